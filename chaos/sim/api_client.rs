@@ -1,4 +1,4 @@
-//! Asking a node's API over the simulated network: what HTTP and TLS would carry.
+//! Calls a node's API over the simulated network, in place of HTTP and TLS.
 
 use crate::invariants::Event;
 use crate::net::{identity, spawn};
@@ -20,16 +20,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Why there is no answer.
+/// The reason that an API call returned no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failed {
-    /// Nobody listens there: nothing was sent.
+    /// The node is not running, so the request was not executed.
     Refused,
-    /// It may have been carried out.
+    /// The call timed out. The request may have been executed.
     Unknown,
 }
 
-/// Asks one node and waits for so long. What is asked is carried out even if nobody waits any more.
+/// Calls the API of node `to` and waits up to `max_wait`. A timeout does not cancel the request.
 pub(crate) async fn ask<T, A, F>(
     world: &Arc<World>,
     from: u64,
@@ -68,12 +68,12 @@ where
     tokio::time::timeout(patience, answer).await.unwrap_or(Err(Failed::Unknown))
 }
 
-/// Who calls, as the certificate says.
+/// Returns the caller identity that a certificate for this address and name would carry.
 pub(crate) fn caller(end: u64, name: &str) -> Option<Caller> {
     Caller::new(Arc::new(identity(end, name)), Some("01".into())).ok()
 }
 
-/// A worker's way to the nodes, its own region's first.
+/// The transport from a worker or application to the nodes. Endpoint 0 is the node in its own region.
 pub(crate) struct Line {
     pub world: Arc<World>,
     pub end: u64,
@@ -91,7 +91,7 @@ impl Line {
         }
     }
 
-    /// The node behind an endpoint.
+    /// Returns the id of the node that an endpoint index refers to.
     pub fn node(end: u64, endpoint: usize) -> u64 {
         let endpoint = u64::try_from(endpoint).unwrap_or(0);
         1 + (place(end) - 1 + endpoint) % 3
@@ -129,7 +129,7 @@ impl Control for Line {
     }
 
     async fn directives(&self, _endpoint: usize, _session: &str) -> Option<Events> {
-        None // `worker::push` brings them.
+        None // `session::push_directives` delivers the directives.
     }
 }
 

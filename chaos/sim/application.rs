@@ -80,7 +80,7 @@ pub(crate) async fn supervise(world: Arc<World>, place: u64) {
     }
 }
 
-/// Starts one life. Returns its tasks, and the token that makes it leave cleanly.
+/// Starts a candidate process. Returns its tasks, and the token that makes it leave cleanly.
 fn start(world: &Arc<World>, end: u64, clock: &Arc<SimClock>) -> (Arc<Life>, CancellationToken) {
     let (life, tasks, leave) =
         (world.next_life(), Arc::<Life>::default(), CancellationToken::new());

@@ -1,4 +1,4 @@
-//! Many seeds at once, one runtime and one thread each, and what they reached together.
+//! Runs many seeds in parallel, each on its own single-threaded runtime, and aggregates the results.
 
 use crate::mutants::Mutant;
 use crate::tally::Tally;
@@ -8,31 +8,30 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// What came of many seeds.
+/// The aggregated results of a range of seeds.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// How many ran.
+    /// The number of seeds that ran.
     pub seeds: u64,
-    /// Seeds that broke something, in order, with what.
+    /// The seeds that failed, in ascending order, each with its violations.
     pub bad: Vec<(u64, Vec<String>)>,
-    /// Everything reached.
+    /// The coverage counters of all seeds.
     pub tally: Tally,
-    /// Events in all traces.
+    /// The total number of trace events.
     pub events: u64,
 }
 
-/// How seeds are run.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// Threads.
+    /// The number of threads.
     pub jobs: usize,
-    /// Each seed two times, with equal traces.
+    /// Run each seed twice, and require identical traces.
     pub twice: bool,
-    /// After so long none begins any more.
+    /// No further seed is started after this time.
     pub within: Option<Duration>,
 }
 
-/// Runs seeds. `each` is told of every one as it is done.
+/// Runs a range of seeds, and calls `each` with every outcome as its seed finishes.
 pub fn run_seeds(
     seeds: std::ops::Range<u64>,
     pace: Pace,
@@ -67,14 +66,14 @@ pub fn run_seeds(
     batch
 }
 
-/// What runs of one kind came to together.
+/// A summary of the outcomes of many directed runs.
 pub trait Table: Default + Send {
-    /// Counts one.
+    /// Adds one run's outcome to the summary.
     fn count(&mut self, outcome: &Outcome);
 }
 
-/// Runs seeds that are each about something: what they came to, and how many were bad. `each` is told of
-/// every one as it is done.
+/// Runs each seed with its theme, and calls `each` with every outcome. Returns the summary and the number of failed
+/// runs.
 pub fn run_directed<T: Table>(
     list: &[(u64, Theme)],
     jobs: usize,
@@ -95,7 +94,7 @@ pub fn run_directed<T: Table>(
     found.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Does something with each number, on so many threads: whoever is free takes the next.
+/// Calls `work` with each number on `jobs` threads. An idle thread takes the next number.
 pub fn spread(numbers: std::ops::Range<u64>, jobs: usize, work: impl Fn(u64) + Sync) {
     let next = AtomicU64::new(numbers.start);
     std::thread::scope(|scope| {

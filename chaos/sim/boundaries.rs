@@ -1,12 +1,11 @@
-//! Runs in which the leader dies at one boundary of a promotion: does it end, and is nothing left half?
+//! Directed runs that kill the leader at a step boundary of a promotion, and check that the promotion ends cleanly.
 //!
-//! A run founds the cluster, lets a holder work, brings about the cause (for a failover and an
-//! emergency the holder is lost), has people ask and agree, and kills the leader where [`Boundary`]
-//! says, to the entry of its log. It is started again after seconds. The promotion must end as `done`,
-//! `rolled_back` or `superseded` within [`END_MAX`], the audit must tell the same as its record
-//! ([`told`]), and at rest nothing may be half ([`half`]); all invariants look on as in any run.
+//! A run initializes the cluster, waits for a holder, and kills that holder if the promotion is a failover or an
+//! emergency. Users then request and approve the promotion. The leader is killed at the log entry that the [`Boundary`]
+//! names, and restarts a few seconds later.
 //!
-//! Next: `boundaries/point.rs` for which boundaries there are, `trap.rs` for how a leader dies there.
+//! The promotion must end as `done`, `rolled_back` or `superseded` within [`END_TIMEOUT`], the audit log must match its
+//! record (`audit`), and no partial state may remain (`consistency`). All invariants are checked as in any other run.
 
 mod audit;
 mod consistency;
@@ -34,71 +33,70 @@ use leader_crash::{Aim, When};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A promotion has ended so long after its leader's death. The longest honest way is an approval that
-/// died with it, and a region that must be watched for the whole detection anew before it can be given
-/// again.
+/// The time from the leader's crash within which the promotion must end. In the slowest correct case an approval is
+/// lost with the leader, and cannot be repeated until the new leader has watched the region for a full detection
+/// period.
 const END_MAX: Duration = Duration::from_secs(120);
-/// From the request until the leader dies: detection, the emergency's age, a run-out of the old lease.
+/// The time allowed from the request to the leader's crash. Covers detection, the minimum age for an emergency, and
+/// expiry of the old lease.
 const SPRING_MAX: Duration = Duration::from_secs(120);
-/// A leader is started again after so long.
+/// The range of delays before a killed leader restarts.
 const DOWN_MS: (u64, u64) = (1000, 6000);
-/// A candidate's worker comes back before anybody calls it lost, or long after.
+/// The target's worker restarts either before it is declared lost, or long after.
 const AWAY_SHORT_MS: (u64, u64) = (500, 2500);
 const AWAY_LONG_MS: (u64, u64) = (18_000, 24_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// What cuts a candidate off from data.
+/// The label of the network cut that separates the target's worker from the other workers.
 const BEHIND: &str = "data_cut";
 
-/// What a run came to.
+/// The result of one boundary run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reached {
-    /// Where the leader should die.
     pub boundary: Boundary,
-    /// Leaders that died by it: one, or two where its successor dies too.
+    /// The number of leaders that the trap killed.
     pub killed: u32,
-    /// How the promotion ended, if it did.
+    /// How the promotion ended, or `None` if it did not.
     pub ended: Option<Ended>,
 }
 
 impl Reached {
-    /// Whether everybody died who should.
+    /// Returns whether as many leaders were killed as the boundary requires.
     pub fn is_there(&self) -> bool {
         self.killed >= self.boundary.how.leaders()
     }
 }
 
-/// An end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// Its one word.
+    /// The outcome's name, such as `rolled_back`.
     pub how: &'static str,
-    /// The reason, where it was not done.
+    /// Why the promotion was rolled back or superseded; otherwise empty.
     pub why: String,
-    /// After the last leader's death.
+    /// The time from the last leader crash to the end of the promotion.
     pub after: Duration,
 }
 
-/// Puts right one thing later.
+/// A killed process that is due to be restarted.
 #[derive(Clone, Copy, Debug)]
 enum Start {
     Node(u64),
     Worker(u64),
 }
 
-/// One run, as far as it is about the promotion.
+/// The state of one boundary run.
 struct Run<'a> {
     world: &'a Arc<World>,
     cluster: &'a mut Cluster,
     boundary: Boundary,
     trap: Arc<Trap>,
-    /// Where the scope shall go.
+    /// The promotion's target region.
     to: u64,
     starts: Vec<(Duration, Start)>,
     killed: u32,
     last_kill: Duration,
 }
 
-/// From rest to the promotion's end.
+/// Runs one promotion on a stable cluster, kills the leader at `boundary`, and records the result.
 pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, boundary: Boundary) {
     let Some(trap) = world.trap.clone() else { return };
     if !rest(world, cluster).await {
@@ -122,20 +120,20 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, boundary: Bou
     world.state().outcome.reached = Some(reached);
 }
 
-/// At rest after the healing.
+/// Checks the sinks and the audit log after the cluster has healed.
 pub(crate) async fn at_the_end(world: &Arc<World>, cluster: &Cluster) {
     consistency::check_sinks(world, cluster).await;
     audit_tells(world, cluster);
 }
 
 impl Run<'_> {
-    /// What the kind needs: a holder that answers, or one that is gone.
+    /// Kills the holder, unless the promotion is a switchover.
     async fn bring_about(&mut self, holder: u64) {
         if self.boundary.kind == Kind::Switchover {
             return;
         }
         if self.world.below(2) == 0 {
-            // Whoever is to take over lacks something that the third region has, until it fetches it.
+            // Let the target fall behind the third region, so that it has records to fetch.
             let others = others(self.to).map(|n| WORKER + n);
             self.world.event(format_args!("{} falls behind", self.to));
             self.world.state().network.cut_both(&[WORKER + self.to], &others, BEHIND);
@@ -149,7 +147,7 @@ impl Run<'_> {
         }
     }
 
-    /// Springs the trap, keeps what died on its way back, and waits for the end.
+    /// Kills the leaders that the trap catches, restarts processes when due, and waits for the promotion to end.
     async fn until_ended(&mut self) -> Option<Ended> {
         let begun = self.world.now();
         loop {
@@ -184,7 +182,7 @@ impl Run<'_> {
         }
     }
 
-    /// The promotion as the newest node has it.
+    /// Returns the promotion under test, from the node with the highest applied index.
     fn own(&self) -> Option<Promotion> {
         let state = self.world.state();
         let newest = state.nodes.values().max_by_key(|handle| handle.node.applied_index())?;
@@ -206,7 +204,7 @@ impl Run<'_> {
         Some(Ended { how: outcome.as_str(), why, after })
     }
 
-    /// The trap caught a leader: it is dead, and what of its disk was not synced is mostly lost.
+    /// Crashes a leader that the trap caught, usually losing its unsynced writes, and schedules its restart.
     fn kill(&mut self, node: u64) {
         let world = self.world.clone();
         let keep = match world.below(4) {
@@ -231,7 +229,7 @@ impl Run<'_> {
                 let (from, to) = if long { AWAY_LONG_MS } else { AWAY_SHORT_MS };
                 let back = world.now() + world.span_ms(from, to);
                 self.starts.push((back, Start::Worker(self.to)));
-                // Where it is undone, the one who undoes it dies as well.
+                // If the promotion is rolled back, kill the leader that rolls it back as well.
                 let when = *world.pick(&[When::Appended, When::Applied]);
                 self.trap.set(Aim::At(Point::Undo), when);
             }
@@ -251,15 +249,15 @@ impl Run<'_> {
         }
     }
 
-    /// Everybody that died by the trap is up again, and what is left stands as it should without any
-    /// help; then the audit is compared.
+    /// Waits until all killed processes are running and the scope has become consistent without intervention, then
+    /// checks the audit log.
     async fn settle_down(&mut self) {
         let begun = self.world.now();
         while !self.world.is_bad() {
             self.start_what_is_due().await;
             let found = match self.cluster.leader() {
                 Some(leader) => leader.node.with_machine(consistency::standing),
-                None => Err("nobody leads".to_owned()),
+                None => Err("there is no leader".to_owned()),
             };
             match found {
                 Ok(()) if self.starts.is_empty() => break,
@@ -275,13 +273,13 @@ impl Run<'_> {
 
 fn audit_tells(world: &World, cluster: &Cluster) {
     let told = cluster.leader().map(|leader| leader.node.with_machine(audit::check));
-    if let Err(why) = told.unwrap_or(Err("nobody leads".to_owned())) {
+    if let Err(why) = told.unwrap_or(Err("there is no leader".to_owned())) {
         world.violation(format!("audit_tells: {why}"));
     }
 }
 
-/// The promotion that a run is about: the first of its kind to its target that people did not turn
-/// down, nor time.
+/// Returns whether this is the promotion under test: it has the given kind and target, and did not end without running
+/// (for example, denied or expired).
 fn is_own(promotion: &Promotion, kind: Kind, to: u64) -> bool {
     let ran = match &promotion.state {
         State::Waiting | State::Running => true,
@@ -291,8 +289,8 @@ fn is_own(promotion: &Promotion, kind: Kind, to: u64) -> bool {
     ran && promotion.kind == kind && promotion.to.as_str() == region(to)
 }
 
-/// People who want it: they ask until it is taken, and agree until it runs. Where its candidate dies
-/// they agree to what is asked next, too.
+/// Acts as the users: repeats the request until it is accepted, and approves it until it runs. If the target's worker
+/// is killed too, also approves the next waiting promotion.
 async fn insist(world: Arc<World>, boundary: Boundary, to: u64) {
     let (me, mut count) = (PERSON + to, 0);
     let Some(ana) = api_client::caller(me, "ana") else { return };
@@ -300,7 +298,7 @@ async fn insist(world: Arc<World>, boundary: Boundary, to: u64) {
         tokio::time::sleep(world.span_ms(100, 400)).await;
         count += 1;
         let Some(mut all) = workload::promotions(&world, me, &ana).await else { continue };
-        all.reverse(); // They come newest first.
+        all.reverse(); // The API lists the newest first.
         let waiting = |p: &&Promotion| p.state == State::Waiting;
         let next: Option<PromotionId> = all.iter().find(waiting).map(|p| p.id);
         let own = all.iter().find(|p| is_own(p, boundary.kind, to));

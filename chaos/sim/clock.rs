@@ -1,7 +1,7 @@
-//! Clocks with an offset and a rate of their own, which faults may change.
+//! Simulated clocks, each with its own offset and rate, which faults can change.
 //!
-//! Within what the protocol tolerates by default; a *wild* seed goes beyond it, and then only what is
-//! promised without clocks is held against the product.
+//! Rates normally stay within the protocol's tolerance. Runs with `Theme::Wild` exceed it, and check only the
+//! guarantees that do not depend on clocks.
 
 use crate::world::World;
 use cryptorun_core::types::time::WallTime;
@@ -9,15 +9,15 @@ use cryptorun_platform::clock::{BootTime, Clock};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// One machine's clocks.
+/// The boot, raw and wall clocks of one host.
 pub(crate) struct SimClock {
     start: tokio::time::Instant,
-    /// The oscillator is off with the boot clock: nothing on that machine can see it.
+    /// The raw clock drifts together with the boot clock, so the host cannot detect the drift.
     blind: bool,
     hands: Mutex<Hands>,
 }
 
-/// Where the hands stood when they were last set, in true time, and how they run since.
+/// The boot clock's reading at true time `at_ns`, its rate since then, and the wall clock's offset.
 #[derive(Clone, Copy)]
 struct Hands {
     at_ns: i128,
@@ -26,17 +26,17 @@ struct Hands {
     wall_offset_ms: i64,
 }
 
-/// The wall clock at the beginning of a run: ten seconds before midnight, so that tables span two days and one
-/// whole candle falls into the faults.
+/// The wall clock at the start of a run: ten seconds before midnight, so that tables span two days and one whole candle
+/// falls within the fault phase.
 pub(crate) const EPOCH_MS: i64 = 1_735_689_590_000;
-/// Rates that the protocol tolerates on every machine: half of ρ, above which a process notices.
+/// The largest rate error that every host may have: half of the rate error bound ρ. A process detects anything larger.
 pub(crate) const RATE_WITHIN_PPM: u64 = 4000;
 
 impl SimClock {
     pub fn draw(world: &World) -> Self {
         let offset_s = 1 + world.below(100_000);
         let rate = i64::try_from(world.below(2 * RATE_WITHIN_PPM)).unwrap_or(0) - 4000;
-        // Where clocks are what is judged, those that are not at fault are kept by a time server.
+        // Directed runs test clock diagnoses, so their healthy clocks are as accurate as with a time server.
         let most = if world.theme.is_directed() { 40 } else { 800 };
         let wall =
             i64::try_from(world.below(2 * most)).unwrap_or(0) - i64::try_from(most).unwrap_or(0);
@@ -60,7 +60,7 @@ impl SimClock {
         self.hands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on it runs so fast.
+    /// Sets the boot clock's rate error from this moment on.
     pub fn set_rate(&self, rate_ppm: i64) {
         let now = self.now_ns();
         let mut hands = self.hands();
@@ -68,17 +68,16 @@ impl SimClock {
         (hands.at_ns, hands.rate_ppm) = (now, rate_ppm);
     }
 
-    /// Jumps the wall clock.
     pub fn step_wall(&self, by_ms: i64) {
         self.hands().wall_offset_ms += by_ms;
     }
 
-    /// The wall clock as a time server would set it.
+    /// Sets the wall clock's offset from true time, as a time server would.
     pub fn set_wall(&self, offset_ms: i64) {
         self.hands().wall_offset_ms = offset_ms;
     }
 
-    /// When this clock shows `boot_ns`, in true time, going on as it goes now.
+    /// Returns the true time at which the boot clock reads `boot_ns`, assuming its current rate.
     pub fn true_time(&self, boot_ns: u64) -> Duration {
         let hands = *self.hands();
         let ahead = i128::from(boot_ns) - hands.boot_ns;

@@ -1,4 +1,4 @@
-//! Three regions and the story of a run: found, disturb, heal, converge.
+//! The simulated three-region cluster and the phases of a run: initialize, inject faults, heal, converge.
 
 use crate::clock::SimClock;
 use crate::diagnosis::{self, Label};
@@ -27,15 +27,14 @@ use tokio::task::JoinHandle;
 
 /// Cluster name in certificates.
 pub(crate) const NAME: &str = "sim";
-/// The three nodes; regions in the order of [`REGIONS`].
+/// The node ids, in the order of [`REGIONS`]. A node's id is also the id of its region.
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 pub(crate) const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
-/// Whoever may approve.
 pub(crate) const APPROVERS: [&str; 3] = ["ana", "ben", "eve"];
-/// The scopes that serve as registers for the linearizability checks: nobody holds them.
+/// The groups of the scopes that serve as registers for the linearizability checks. No worker holds these scopes.
 pub(crate) const REGISTERS: [&str; 3] = ["register-1", "register-2", "register-3"];
 
-/// Short leases, so that much happens in little time.
+/// Returns a timing profile with short leases, so that a short run covers many lease changes.
 pub(crate) fn timing() -> Timing {
     Timing::of(Profile::Near)
 }
@@ -44,7 +43,7 @@ pub(crate) fn region(place: u64) -> &'static str {
     REGIONS[usize::try_from(place.saturating_sub(1)).unwrap_or(0) % 3]
 }
 
-/// The scope that everybody fights for.
+/// Returns the warm scope, which every run has and all workers compete for.
 pub(crate) fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
@@ -62,7 +61,7 @@ pub(crate) fn scopes(theme: Theme, seed: u64) -> Vec<ScopeId> {
     }
 }
 
-/// What a holder does that is cut off.
+/// Returns this run's policy for a holder that is partitioned from the cluster.
 pub(crate) fn partition_writes(world: &World) -> PartitionWrites {
     let forks = match world.theme {
         Theme::Story(Story::TakenBack) => world.seed() % 2 == 1,
@@ -80,7 +79,7 @@ fn config(world: &World) -> ClusterConfig {
     let mut people: BTreeMap<OperatorId, Person> =
         APPROVERS.iter().map(|id| (OperatorId::from(*id), line(Role::Approver))).collect();
     people.insert("root".into(), line(Role::Admin));
-    // Not drawn: what a seed draws stays as it was.
+    // Derived from the seed without a random draw, so that the seed's random sequence is unaffected.
     let partition_writes = partition_writes(world);
     let policy = |members: &[&str], mode, people| ScopePolicy {
         primary: members[0].into(),
@@ -91,13 +90,14 @@ fn config(world: &World) -> ClusterConfig {
         residency: None,
         on_silence: pager::on_silence(world),
     };
-    // There people agree to what is asked; a seed draws neither how many nor how fast.
+    // Boundary and story runs script their approvals, so the number of approvers and the approval timeout are not
+    // random.
     let directed = matches!(world.theme, Theme::Boundary(_) | Theme::Story(_));
     let story = match world.theme {
         Theme::Story(story) => Some(story),
         _ => None,
     };
-    // A promotion that goes through would end what is to be named, or begin before its time.
+    // Directed runs require approval: an automatic promotion would end the fault under diagnosis, or start too early.
     let asks = world.theme.is_directed() || world.below(2) > 0;
     let mode = if asks { Mode::Approve } else { Mode::Auto };
     let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
@@ -122,18 +122,18 @@ fn config(world: &World) -> ClusterConfig {
     }
     let hasty = world.below(3) == 0 && !directed;
     let approval = match story {
-        Some(Story::OneAwake) => Millis::mins(2), // Ten minutes are to see some expire.
+        Some(Story::OneAwake) => Millis::mins(2), // Several requests must expire within the story's ten minutes.
         _ if hasty => Millis::secs(4),
         _ => Millis::mins(30),
     };
-    // In 43 s nobody can be called lost who must be watched for a minute.
+    // These stories need a short detection time: a 43 s cut, for example, ends before the default minute has passed.
     let may_wait =
         !matches!(story, Some(Story::CutForced | Story::SealedWhileBehind | Story::IdleHolder));
-    // Where a gap of three seconds is too much for a failover, an emergency is what fits.
+    // In `CutForced`, a limit of three seconds may rule out a failover, so that an emergency is needed.
     let small_gap = directed && story != Some(Story::CutForced);
     let detection = match quiet {
         true => Millis::secs(5),
-        // As shipped: a step's deadline is shorter than that, and not longer as with the others.
+        // The default detection time exceeds some step deadlines, unlike the short times that other runs use.
         false if directed && world.below(3) == 0 && may_wait => Limits::default().detection,
         false => Millis::secs(5 + world.below(4)),
     };
@@ -144,7 +144,7 @@ fn config(world: &World) -> ClusterConfig {
         regions: regions.collect(),
         people,
         scopes,
-        // Short, so that a run of a minute sees whole failovers.
+        // Short limits, so that a one-minute run covers whole failovers.
         limits: Limits {
             detection,
             cooldown: Millis::secs(2),
@@ -167,12 +167,12 @@ fn config(world: &World) -> ClusterConfig {
     }
 }
 
-/// What is left of processes, and how to start and end them.
+/// Starts and crashes the simulated processes, and owns the state that survives their restarts.
 pub(crate) struct Cluster {
     pub world: Arc<World>,
     pub nodes: BTreeMap<u64, node::Remains>,
     pub workers: BTreeMap<u64, worker::Remains>,
-    /// Ends whose disks are at fault: a start may fail for that.
+    /// The addresses of processes with an injected disk fault, which may therefore fail to start.
     pub hurt: BTreeSet<u64>,
 }
 
@@ -200,7 +200,7 @@ impl Cluster {
         Self { nodes: nodes.into(), workers: workers.into(), hurt: BTreeSet::new(), world }
     }
 
-    /// Starts a node that is down; false where its disk does not let it.
+    /// Starts a node unless it is running. Returns `false` if it fails to start.
     pub async fn start_node(&mut self, id: u64) -> bool {
         if self.world.state().alive.contains_key(&id) {
             return true;
@@ -212,7 +212,7 @@ impl Cluster {
         }
     }
 
-    /// As [`Self::start_node`].
+    /// Starts a region's worker unless it is running. Returns `false` if it fails to start.
     pub fn start_worker(&mut self, place: u64) -> bool {
         if self.world.state().alive.contains_key(&(WORKER + place)) {
             return true;
@@ -224,7 +224,7 @@ impl Cluster {
         }
     }
 
-    /// A disk at fault is a reason; anything else is not.
+    /// Records a failed start, which is a violation unless the process has a disk fault. Always returns `false`.
     fn did_not_start(&mut self, end: u64, why: &str) -> bool {
         self.world.event(format_args!("{end} does not start: {why}"));
         if !self.hurt.contains(&end) {
@@ -234,7 +234,7 @@ impl Cluster {
         false
     }
 
-    /// Cuts the node's outlets; its tasks run on into nothing.
+    /// Crashes a node by cutting its I/O. Its tasks keep running, but have no effect.
     pub fn crash_node(&mut self, id: u64, keep: Keep) {
         let world = self.world.clone();
         let handle = {
@@ -262,7 +262,7 @@ impl Cluster {
         remains.disk.crash(keep);
         crate::mutants::after_crash(&remains.disk);
         remains.history.crash(Keep::Everything);
-        // The store may be gone, or be as it was.
+        // The state store is either lost, or left as it was last flushed.
         remains.store = if world.below(3) == 0 {
             world.tally("store_lost");
             MemoryStore::default()
@@ -274,7 +274,7 @@ impl Cluster {
         spawn(&world, async move { handle.node.abandon().await });
     }
 
-    /// Ends every task of a worker where it stands.
+    /// Crashes a worker by aborting all of its tasks.
     pub fn crash_worker(&mut self, place: u64, keep: Keep) {
         let (world, end) = (self.world.clone(), WORKER + place);
         let handle = {
@@ -296,7 +296,7 @@ impl Cluster {
         world.show(&Event::Died { worker: end });
     }
 
-    /// Ends a worker and replaces its disk with an empty one.
+    /// Crashes a worker and replaces its disk with an empty one.
     pub fn wipe_worker(&mut self, place: u64) {
         self.crash_worker(place, Keep::Nothing);
         let Some(remains) = self.workers.get_mut(&place) else { return };
@@ -321,11 +321,11 @@ impl Cluster {
     pub fn leader(&self) -> Option<node::NodeHandle> {
         let state = self.world.state();
         let lead = state.nodes.values().filter(|n| n.node.leadership().borrow().may_propose);
-        // One that is cut off learns late of the next.
+        // A partitioned leader may not know of its successor yet, so take the highest term.
         lead.max_by_key(|n| n.node.leadership().borrow().term).cloned()
     }
 
-    /// Processes whose disks failed stop by themselves, as a supervisor sees it.
+    /// Removes the processes that have stopped after a disk failure, as a supervisor would. Returns their addresses.
     pub fn reap(&mut self) -> Vec<u64> {
         let workers: Vec<_> = self.world.state().workers.values().cloned().collect();
         let mut gone = Vec::new();
@@ -350,7 +350,7 @@ impl Cluster {
         gone
     }
 
-    /// Founds the cluster through the API, as an operator would.
+    /// Initializes the cluster through the API, as an operator would. Returns whether that succeeded.
     async fn found(&mut self) -> bool {
         let config = config(&self.world);
         let Some(root) = api_client::caller(PERSON + 1, "root") else { return false };
@@ -373,7 +373,7 @@ impl Cluster {
         false
     }
 
-    /// All links up, all processes up, and a minute for it: one leader, equal machines, a holder.
+    /// Ends all faults, waits up to a minute for the clients, then waits for the cluster to converge.
     async fn heal_and_converge(&mut self, nemesis: &mut Nemesis, clients: Vec<JoinHandle<()>>) {
         let world = self.world.clone();
         nemesis.heal(self).await;
@@ -392,7 +392,7 @@ impl Cluster {
         let mut stopped = 0;
         for round in 0..450 {
             tokio::time::sleep(Duration::from_millis(200)).await;
-            // One that noticed late what its disk did before may still stop, once.
+            // A process may notice an earlier disk failure only now, and stop once more.
             for end in self.reap() {
                 stopped += 1;
                 if stopped > NODES.len() {
@@ -457,7 +457,7 @@ impl Cluster {
             .values()
             .map(|n| (n.id, *n.node.leadership().borrow(), n.node.applied_index()))
             .collect();
-        let mut text = format!("not level 90 s after healing: {nodes:?}");
+        let mut text = format!("not converged 90 s after healing: {nodes:?}");
         for id in &self.world.scopes {
             let sink = |worker: &worker::WorkerHandle| {
                 let handle = worker.shared.handles.get(id)?;
@@ -481,7 +481,7 @@ impl Cluster {
     }
 }
 
-/// The scope is held by a live session, and nothing is under way.
+/// Returns whether the scope is held by a live session and no promotion is open.
 fn is_settled(machine: &Machine, id: &ScopeId) -> bool {
     let Some(scope) = machine.scopes().get(id) else { return false };
     scope.phase == Phase::Active
@@ -489,14 +489,14 @@ fn is_settled(machine: &Machine, id: &ScopeId) -> bool {
         && machine.promotions().values().all(|promotion| !promotion.is_open())
 }
 
-/// The whole run.
+/// Executes one run, from cluster initialization to the final checks.
 pub(crate) async fn story(world: Arc<World>) {
     let mut cluster = Cluster::new(world.clone());
     for id in NODES {
         cluster.start_node(id).await;
     }
     if !cluster.found().await {
-        world.violation("founds: the cluster could not be founded in peace".to_owned());
+        world.violation("founds: the cluster could not be initialized without faults".to_owned());
         return;
     }
     let mut nemesis = Nemesis::new(world.clone());
@@ -549,7 +549,7 @@ pub(crate) async fn story(world: Arc<World>) {
     }
 }
 
-/// What can be judged once everybody agrees.
+/// Runs the checks that require a converged cluster.
 async fn finish(world: &Arc<World>) {
     let Some(handle) = world.state().nodes.values().next().cloned() else { return };
     crate::final_checks::check(world, &handle).await;

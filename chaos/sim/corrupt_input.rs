@@ -1,5 +1,7 @@
-//! Every decoder on bent forms of what it was written for: the kept corpus of `chaos/fuzz`, cut,
-//! flipped, spliced and grown by a seed. Not guided by coverage, as that is; it needs no other build.
+//! Fuzzes every decoder with mutations of the corpus in `chaos/fuzz`: truncated, bit-flipped, spliced and extended
+//! according to a seed.
+//!
+//! Unlike `chaos/fuzz`, this is not coverage-guided, and so needs no special build.
 
 use crate::crash::{count_panics, guarded};
 use cryptorun_platform::decoders::Decoder;
@@ -7,25 +9,25 @@ use cryptorun_platform::random::{Random, SeededRandom};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What one decoder was given.
+/// The result of fuzzing one decoder.
 #[derive(Debug)]
 pub struct Bent {
     pub name: &'static str,
     pub inputs: usize,
     pub runs: u64,
-    /// The first input that it panicked on, and how.
+    /// The first input that caused a panic, and the panic message.
     pub wrong: Option<(Vec<u8>, String)>,
 }
 
-/// Numbers that lengths and counts go wrong at.
+/// Boundary values that commonly break length and count fields.
 const EDGES: [u64; 6] = [0, 1, 0x7FFF_FFFF, 0xFFFF_FFFF, u64::MAX - 1, u64::MAX];
 
-/// The corpus that is kept in the repository.
+/// Returns the directory of the checked-in corpus.
 pub fn corpus() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus")
 }
 
-/// Gives each decoder its corpus, then so many bent inputs.
+/// Feeds each decoder its corpus, followed by `runs` mutated inputs.
 pub fn bend(corpus: &Path, runs: u64, seed: u64) -> io::Result<Vec<Bent>> {
     count_panics();
     let lists = [
@@ -43,7 +45,7 @@ fn one(name: &'static str, decoder: Decoder, dir: &Path, runs: u64, seed: u64) -
     for entry in std::fs::read_dir(dir)? {
         kept.push(std::fs::read(entry?.path())?);
     }
-    kept.sort(); // Folders come in any order.
+    kept.sort(); // The order of a directory listing is not deterministic.
     let random = SeededRandom::new(seed);
     let mut bent = Bent { name, inputs: kept.len(), runs: 0, wrong: None };
     let first = kept.iter().cloned();

@@ -1,12 +1,13 @@
-//! Every crash that a disk can have, for everything the product keeps: at each change made to it,
-//! with whatever the medium had of what was not synced, and with the last write torn at each of its
-//! bytes. Then every damage: each byte of what matters changed, each file cut short.
+//! Exhaustive crash and corruption tests for each component that persists data.
 //!
-//! What counts as red: something acknowledged is not there after the restart; a start that is refused
-//! though nothing but a crash happened; a start that is refused without saying which file; a panic.
+//! A component is crashed at each disk operation, with different subsets of its unsynced writes surviving, and with the
+//! last write torn at each byte. Its files are then damaged: bytes are flipped, and each file is truncated.
 //!
-//! Deliberately absent: sockets, other nodes, real file systems but in [`power`], which cuts one.
-//! Next: [`part`] for what a part has to show, one file each for the parts.
+//! A test fails if acknowledged data is missing after the restart, if the component refuses to start after a mere
+//! crash, if it refuses to start without naming the damaged file, or if it panics.
+//!
+//! Sockets and other nodes are not involved. Only [`power`] and the tests of the state store use a real file system.
+//! [`part`] defines the interface of a component under test.
 
 mod crash_points;
 mod damage;
@@ -24,18 +25,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, Once, PoisonError};
 
-/// Wrongs that are printed; more are counted.
+/// The maximum number of failures that are printed. Further ones are only counted.
 const SHOWN_MAX: usize = 20;
 
-/// What was tried and what was wrong.
+/// The cases that were tried, and the failures among them.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Points by part and kind: `log crash`, `queue damage`.
+    /// The number of cases, by component and kind (`crash` or `damage`).
     pub points: BTreeMap<(String, &'static str), u64>,
-    /// Damages that were refused with a reason.
+    /// The number of damage cases that were rejected with an error naming the file or its directory.
     pub refused: u64,
     pub wrong: u64,
-    /// The first of them.
+    /// The messages of the first failures.
     pub shown: Vec<String>,
 }
 
@@ -66,18 +67,17 @@ impl Report {
     }
 }
 
-/// How much is tried. Plain data.
+/// How densely crashes and damage are enumerated, and with how many threads.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// Threads.
     pub jobs: usize,
-    /// The last write is torn at every so many bytes.
+    /// The distance in bytes between the offsets at which the last write is torn.
     pub step: usize,
-    /// Crashes at every so many changes, damages so many apart.
+    /// Only every nth crash point and damage case is tried.
     pub every: u64,
 }
 
-/// Tries everything. `only`: parts whose names contain it.
+/// Runs the crash and damage tests of all components, or of those whose names contain `only`.
 pub fn run(extent: Extent, only: Option<&str>) -> Report {
     count_panics();
     let mut report = Report::default();
@@ -103,7 +103,7 @@ fn every<P: Part>(part: &P, extent: Extent) -> Report {
     report
 }
 
-/// Calls `work` with numbers below `count`, on so many threads.
+/// Calls `work` in parallel with every `options.stride`th number below `count`, and merges the reports.
 fn spread(count: u64, extent: Extent, work: impl Fn(u64, &mut Report) + Sync) -> Report {
     let next = AtomicU64::new(0);
     let all = Mutex::new(Report::default());
@@ -131,7 +131,8 @@ thread_local! {
     static GUARDED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A task that panics is swallowed by its runtime: the hook sees it. Panics of others are told as ever.
+/// Installs a hook that counts panics inside [`catch_panics`], including those of tasks, which their runtime would
+/// swallow. Other panics are reported as usual.
 pub(crate) fn count_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -146,7 +147,7 @@ pub(crate) fn count_panics() {
     });
 }
 
-/// Runs something on this thread; a panic in it or in any of its tasks is an error.
+/// Runs `work` on this thread, and turns a panic in it or in any of its tasks into an error.
 pub(crate) fn guarded<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     let before = PANICS.get();
     GUARDED.set(true);

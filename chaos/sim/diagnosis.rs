@@ -1,15 +1,11 @@
-//! Runs with one fault each whose class we know: does the product call it by its name?
+//! Directed runs that inject one fault of a known class, and check that the cluster diagnoses it correctly.
 //!
-//! A run founds the cluster, lets it come to rest, adds the noise of an ordinary day (lost and late
-//! messages), then one fault, and keeps it up while the leader is asked once a second what is wrong.
-//! What it says for most of the last seconds is compared with the label; then everything is put right
-//! and the run ends as any other.
+//! A run waits for a stable cluster, adds background noise (lost and delayed messages), then injects the fault and
+//! samples the leader's diagnoses once a second. The most frequent diagnosis in the last samples is compared with the
+//! run's label. The cluster is then healed as in any other run.
 //!
-//! Apart from the name: whatever the label, nobody may be called lost while any link of its region
-//! works, and the controller may ask for a promotion only where a holder or a region is truly gone.
-//!
-//! Next: `labelled/fault.rs` for what each label does, `held_out.txt` for the seeds that nothing was
-//! tuned by.
+//! For every label, no region may be diagnosed as lost while any of its links works, and the controller may request a
+//! promotion only if a holder or a region is really lost or stalled.
 
 mod fault;
 #[cfg(test)]
@@ -31,10 +27,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a run's fault is, by the class it should be called.
+/// The diagnosis that a run's injected fault should produce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Label {
-    /// Nothing but noise.
+    /// No fault, only background noise.
     Calm,
     RegionLost,
     IsolatedSelf,
@@ -52,7 +48,6 @@ pub enum Label {
 }
 
 impl Label {
-    /// All of them.
     pub const ALL: [Self; 14] = [
         Self::Calm,
         Self::RegionLost,
@@ -70,7 +65,7 @@ impl Label {
         Self::OneWayLink,
     ];
 
-    /// The class's word.
+    /// Returns the name of the expected diagnosis class.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Calm => CALM,
@@ -90,20 +85,20 @@ impl Label {
         }
     }
 
-    /// The label that a seed has where no list says otherwise.
+    /// Returns the default label of a seed.
     pub fn of(seed: u64) -> Self {
         Self::ALL[usize::try_from(seed % Self::ALL.len() as u64).unwrap_or(0)]
     }
 
-    /// Whether a promotion may be asked for: somebody who should hold the scope is gone, or does
-    /// nothing with it.
+    /// Returns whether the fault justifies a promotion, because a region or the holder is lost, or the holder is
+    /// stalled.
     fn is_a_loss(self) -> bool {
         let gone = matches!(self, Self::RegionLost | Self::IsolatedSelf | Self::HolderLost);
         gone || self == Self::StalledWorker
     }
 }
 
-/// Nothing is wrong.
+/// The class name that stands for the absence of a diagnosis.
 const CALM: &str = "nothing";
 
 impl fmt::Display for Label {
@@ -120,10 +115,10 @@ impl FromStr for Label {
     }
 }
 
-/// Seeds and labels that nothing is tuned by, one a line; `#` begins a comment.
+/// The evaluation set, which was not used to tune the detector: one seed and label per line. `#` starts a comment.
 pub const HELD_OUT: &str = include_str!("diagnosis/held_out.txt");
 
-/// The held-out runs; a test looks that no line is lost.
+/// Parses [`HELD_OUT`], skipping malformed lines. A test checks that no run is dropped.
 pub fn held_out() -> Vec<(u64, Label)> {
     let read = |line: &str| {
         let (seed, label) = line.split_once(' ')?;
@@ -132,26 +127,26 @@ pub fn held_out() -> Vec<(u64, Label)> {
     HELD_OUT.lines().filter_map(read).collect()
 }
 
-/// What a run was called.
+/// The diagnosis that one run produced, compared with its label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Called {
-    /// What it was.
+    /// The injected fault.
     pub label: Label,
-    /// What most of the last looks said: a class's word, or that nothing is wrong.
+    /// The most frequent class in the last samples, or `nothing`.
     pub class: &'static str,
-    /// Whether that was the right class of the right region, link or venue.
+    /// Whether both the class and its region, link or venue were correct.
     pub right: bool,
-    /// From the fault to the first look that was right and confirmed.
+    /// The time from the fault's start to the first correct, confirmed diagnosis.
     pub after: Option<Duration>,
 }
 
-/// The fault lasts so long: a venue must be silent for half a minute before it counts.
+/// The range of a fault's duration. A venue must be silent for 30 s before it is diagnosed.
 const LASTS_MS: (u64, u64) = (60_000, 75_000);
-/// The last looks, which decide.
+/// The number of final samples that determine the result.
 const LAST_LOOKS: usize = 12;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One fault from rest to its end.
+/// Injects one fault into a stable cluster, samples the diagnoses while it lasts, and records the result.
 pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, label: Label) {
     if !rest(world, cluster).await {
         return;
@@ -179,7 +174,7 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, label: Label)
     world.state().outcome.called = Some(called);
 }
 
-/// What is said now: by the leader, or by the node that is cut off itself.
+/// Returns the current diagnoses of the leader or, for `IsolatedSelf`, of the isolated node.
 fn look(cluster: &Cluster, fault: &Fault) -> Vec<Diagnosis> {
     if let Some(own) = fault.asked_of() {
         let nodes = &cluster.world.state().nodes;
@@ -196,7 +191,7 @@ fn brief(found: &Diagnosis) -> String {
     format!("{}{sure}: {}", found.class, found.evidence.join("; "))
 }
 
-/// The most serious that is confirmed.
+/// Returns the class of the most serious confirmed diagnosis.
 fn first(said: &[Diagnosis]) -> Option<&Class> {
     said.iter().find(|found| found.confirmed).map(|found| &found.class)
 }
@@ -226,7 +221,7 @@ fn judge(world: &World, fault: &Fault, looks: &[(Duration, Vec<Diagnosis>)]) -> 
     Called { label, class, right, after: after.map(|(at, _)| *at) }
 }
 
-/// The controller asks where somebody is gone, and nowhere else.
+/// Records a violation if the controller requested a promotion that the fault does not justify.
 fn asked_for_nothing(world: &World, cluster: &Cluster, label: Label) {
     let Some(leader) = cluster.leader().filter(|_| !label.is_a_loss()) else { return };
     let asked = leader.node.with_machine(|machine| {
@@ -238,7 +233,7 @@ fn asked_for_nothing(world: &World, cluster: &Cluster, label: Label) {
     }
 }
 
-/// What a node reported while nobody took it stands in the others' histories once it is back.
+/// Checks that the reports which a node made without a quorum reach the other nodes' histories after it reconnects.
 pub(crate) fn told_late(world: &World, cluster: &Cluster) {
     let kept = cluster.nodes.iter().map(|(id, remains)| (*id, reports_of(&remains.history)));
     let kept: BTreeMap<u64, Reports> = kept.collect();
@@ -254,12 +249,12 @@ pub(crate) fn told_late(world: &World, cluster: &Cluster) {
     }
 }
 
-/// By the reporter's wall clock.
+/// The reports in one node's history, identified by the reporter's wall time.
 #[derive(Default)]
 struct Reports {
-    /// Its own that no quorum took.
+    /// The node's own reports that were not committed.
     in_vain: BTreeSet<WallTime>,
-    /// Others' that it was told late.
+    /// Other nodes' reports that were delivered late.
     late: BTreeSet<WallTime>,
 }
 
@@ -282,20 +277,19 @@ fn reports_of(disk: &SimDisk) -> Reports {
             },
         )
     });
-    drop(read); // What cannot be read is missing, and said so.
+    drop(read); // Unreadable reports count as missing, which the caller reports.
     found
 }
 
-/// What many runs were called.
+/// The confusion matrix of many diagnosis runs.
 #[derive(Clone, Debug, Default)]
 pub struct Confusion {
-    /// By label, then by what was said; a right class of a wrong subject stands under its word, starred.
+    /// Run counts by label, then by diagnosed class. `*` marks the correct class with the wrong region, link or venue.
     pub counts: BTreeMap<Label, BTreeMap<String, u64>>,
-    /// Until the first right word, by label.
+    /// The times to the first correct diagnosis, by label.
     pub after: BTreeMap<Label, Vec<Duration>>,
-    /// Runs that were called right.
+    /// The number of correctly diagnosed runs.
     pub right: u64,
-    /// All of them.
     pub runs: u64,
 }
 
@@ -315,7 +309,7 @@ impl Confusion {
         self.right += u64::from(called.right);
     }
 
-    /// Right ones, in permille.
+    /// Returns the share of correctly diagnosed runs, in permille.
     pub fn right_permille(&self) -> u64 {
         self.right * 1000 / self.runs.max(1)
     }
@@ -325,7 +319,7 @@ impl fmt::Display for Confusion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "| was | runs | called so | called otherwise | first said after, median | most |"
+            "| fault | runs | correct | misdiagnosed as | time to detect, median | max |"
         )?;
         writeln!(f, "| --- | --- | --- | --- | --- | --- |")?;
         for (label, said) in &self.counts {
@@ -350,7 +344,6 @@ fn secs(span: Option<&Duration>) -> String {
     span.map_or("never".to_owned(), |span| format!("{:.0} s", span.as_secs_f64()))
 }
 
-/// A region's name as diagnoses have it.
 fn named(place: u64) -> cryptorun_core::types::region::RegionName {
     region(place).into()
 }

@@ -1,5 +1,4 @@
-//! What runs that tell something on purpose begin with: a cluster at rest, a node that leads, and who
-//! holds the scope.
+//! Setup helpers for directed runs, which follow a script instead of injecting random faults.
 
 use crate::api_client;
 use crate::cluster::{Cluster, NODES, region, warm};
@@ -11,8 +10,8 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits for a holder, and for every region to have reported it; false, and a violation, where that does
-/// not come about in peace.
+/// Waits until the warm scope has a holder and every region has reported, then for a few more seconds. Records a
+/// violation and returns `false` if that takes over a minute.
 pub(crate) async fn rest(world: &World, cluster: &Cluster) -> bool {
     for _ in 0..60 {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -27,11 +26,12 @@ pub(crate) async fn rest(world: &World, cluster: &Cluster) -> bool {
             return true;
         }
     }
-    world.violation("rests: no holder after a minute of peace".to_owned());
+    world.violation("rests: no holder after a minute without faults".to_owned());
     false
 }
 
-/// Whoever founds the cluster leads it, in the holder's region: a drawn node does instead.
+/// Transfers leadership to a random node. Otherwise the leader would always be the initializing node, in the holder's
+/// region.
 pub(crate) async fn lead_from_anywhere(world: &World, cluster: &Cluster) {
     let node = 1 + world.below(3);
     let Some(leader) = cluster.leader() else { return };
@@ -41,7 +41,7 @@ pub(crate) async fn lead_from_anywhere(world: &World, cluster: &Cluster) {
     }
 }
 
-/// Asks whoever leads to hand the lead to that node.
+/// Requests that `leader` transfer leadership to `node`.
 pub(crate) async fn hand_lead(world: &World, leader: &NodeHandle, node: u64) {
     let Some(root) = api_client::caller(PERSON + 1, "root") else { return };
     let to = TransferRequest { to: region(node).to_owned() };
@@ -49,7 +49,7 @@ pub(crate) async fn hand_lead(world: &World, leader: &NodeHandle, node: u64) {
     world.event(format_args!("{node} is to lead: {:?}", asked.is_ok()));
 }
 
-/// Who holds the scope.
+/// Returns the id of the region that holds the warm scope.
 pub(crate) fn holder(cluster: &Cluster) -> Option<u64> {
     let leader = cluster.leader()?;
     let assigned = leader.node.with_machine(|machine| {
@@ -58,7 +58,7 @@ pub(crate) fn holder(cluster: &Cluster) -> Option<u64> {
     NODES.into_iter().find(|place| assigned.as_str() == region(*place))
 }
 
-/// The two other regions.
+/// Returns the ids of the two other regions.
 pub(crate) fn others(place: u64) -> [u64; 2] {
     let mut rest = NODES.into_iter().filter(|n| *n != place);
     [rest.next().unwrap_or(1), rest.next().unwrap_or(1)]

@@ -1,4 +1,4 @@
-//! A run as a person reads it: faults, leaders, sessions, grants, promotions, the violation.
+//! Formats a run for reading: its faults, leaders, sessions, grants, promotions and violations.
 
 use crate::invariants::entry_of;
 use crate::world::Outcome;
@@ -6,7 +6,7 @@ use cryptorun_core::model::command::Command;
 use cryptorun_raft::probe::AppliedEntry;
 use std::fmt::Write as _;
 
-/// One applied entry in a few words.
+/// Returns a short description of an applied entry.
 pub(crate) fn entry(seen: AppliedEntry<'_>) -> String {
     let Some(entry) = entry_of(&seen) else { return "blank".to_owned() };
     let actor = &entry.actor;
@@ -27,7 +27,7 @@ pub(crate) fn entry(seen: AppliedEntry<'_>) -> String {
     }
 }
 
-/// What `explain` prints: the trace without what is always there.
+/// Returns the output of the `explain` command: the trace without routine events, then the counters and violations.
 pub fn story(outcome: &Outcome) -> String {
     let mut told = String::new();
     let mut applied = 0_u64;
@@ -44,7 +44,7 @@ pub fn story(outcome: &Outcome) -> String {
             continue;
         }
         if let Some((_, entry)) = rest.split_once(" applies ") {
-            // Each entry once, from whoever applied it first.
+            // Print each entry once, for the node that applied it first.
             let index = entry.split(' ').next().and_then(|id| id.rsplit('.').next());
             let index: u64 = index.and_then(|index| index.parse().ok()).unwrap_or(u64::MAX);
             if index <= applied {

@@ -1,5 +1,5 @@
-//! What can only be judged at the end: one chain in all regions, every visible write on it or in a
-//! fork, no trade counted twice.
+//! Checks that run after convergence: all regions have the same chain, every visible write is on it or in a fork, and
+//! no trade is counted twice.
 
 use crate::node::NodeHandle;
 use crate::reader::Reader;
@@ -32,7 +32,7 @@ pub(crate) async fn check(world: &Arc<World>, node: &NodeHandle) {
     }
 }
 
-/// Each sink's end, or what of it the others have, lies on the others' chains.
+/// Checks that each sink's chain is a prefix of every chain that is at least as long.
 async fn one_chain(world: &World, sinks: &BTreeMap<u64, Sink>) {
     for ((a, sink), (b, other)) in sinks.iter().flat_map(|a| sinks.iter().map(move |b| (a, b))) {
         let end = other.view().end;
@@ -45,13 +45,13 @@ async fn one_chain(world: &World, sinks: &BTreeMap<u64, Sink>) {
     }
 }
 
-/// Where a token's committed range ends: where the next epoch starts.
+/// Returns the end of a token's committed range, which is the start of the next epoch.
 fn committed_end(epochs: &[Epoch], token: Token) -> Option<Position> {
     let at = epochs.iter().position(|epoch| epoch.token == token)?;
     epochs.get(at + 1).map(|next| next.start)
 }
 
-/// What was visible beyond the start of the next epoch is kept as a fork, record by record.
+/// Checks that every record that was visible beyond the start of the next epoch is kept in a fork.
 fn forks_kept(world: &World, sinks: &BTreeMap<u64, Sink>, epochs: &[Epoch]) {
     for (worker, sink) in sinks {
         let view = sink.view();
@@ -71,7 +71,7 @@ fn forks_kept(world: &World, sinks: &BTreeMap<u64, Sink>, epochs: &[Epoch]) {
             if let Some(lost) = (from..=to).find(|seq| !kept(*seq)) {
                 world.violation(format!(
                     "forks_kept: {}: {worker} showed record {lost} under {token}; it is beyond the next \
-                     reign's start and in no fork of {:?}",
+                     epoch's start and in no fork of {:?}",
                     sink.scope(), view.forks
                 ));
             }

@@ -1,7 +1,7 @@
-//! What must hold, one file each; checked at every event that a run shows.
+//! The invariants of the simulation, one per file, checked at every event of a run.
 //!
-//! They see the machine, sinks and clients from outside and compute what they need anew: an invariant
-//! that asked the product for its opinion would share its mistakes.
+//! Invariants observe the state machine, sinks and clients from outside, and compute their expectations independently.
+//! An invariant that relied on the product's own logic would share its bugs.
 
 mod accepted_in_range;
 mod answers_kept;
@@ -44,164 +44,131 @@ use cryptorun_worker::storage::fenced_log::fence::SinkView;
 use openraft::EntryPayload;
 use std::time::Duration;
 
-/// Something that happened, as far as anybody may judge it.
+/// An observation that is passed to the invariants. `worker` fields hold the network address of a worker or
+/// application, and all times are true simulated time.
 pub enum Event<'a> {
-    /// A node applied an entry.
+    /// A node applied a log entry.
     Applied {
-        /// The node.
         node: u64,
-        /// What it saw.
         seen: AppliedEntry<'a>,
     },
-    /// A node took a snapshot from a peer.
+    /// A node installed a snapshot from a peer.
     Installed {
-        /// The node.
         node: u64,
-        /// Up to where.
+        /// The last index that the snapshot covers.
         index: u64,
-        /// Its state hash.
+        /// The state hash at that index.
         hash: Hash,
     },
-    /// A node leads and may stamp.
+    /// A node became leader and may propose entries.
     Leads {
-        /// The node.
         node: u64,
-        /// The term.
         term: u64,
     },
-    /// The log answered that a command is committed.
+    /// The log acknowledged a command as committed.
     Acknowledged {
-        /// What was proposed.
         command: &'a Command,
-        /// Whether under a key: then the answer may be an earlier entry's.
+        /// Whether the command had an idempotency key, in which case the response may be that of an earlier entry.
         keyed: bool,
-        /// The answer.
         done: &'a Committed,
     },
-    /// A linearizable read was answered.
+    /// A node served a linearizable read.
     Read {
-        /// By which node.
         node: u64,
-        /// When the reader asked.
+        /// When the read was requested.
         began: Duration,
-        /// What was applied there.
+        /// The node's applied index when it served the read.
         index: u64,
     },
-    /// A client's operation on a register is over, or given up as unknown.
+    /// A client's register operation completed, or was abandoned with an unknown outcome.
     Operation {
-        /// Which.
         operation: &'a Operation,
     },
-    /// A client was told that its write of a register did nothing.
+    /// A client's register write failed definitely, so its value must never appear.
     Denied {
-        /// What it would have written.
         value: &'a str,
     },
-    /// A worker sends a renewal, for the first time or again.
+    /// A worker sends or retries a renewal.
     RenewalSent {
-        /// The worker's end.
         worker: u64,
-        /// Its session.
         session: &'a str,
-        /// The renewal's number.
+        /// The renewal's sequence number.
         seq: u64,
     },
-    /// A worker believes that it may write until then, in true time.
+    /// A worker believes that it may write under `token` up to `until`.
     Holds {
-        /// The worker's end.
         worker: u64,
-        /// Under this token.
         token: Token,
-        /// Not a nanosecond later.
         until: Duration,
     },
-    /// A worker has given up whatever it held.
+    /// A worker stopped holding its lease.
     Stopped {
-        /// The worker's end.
         worker: u64,
     },
     /// An application's program runs, and is killed at `until` unless its lease is renewed.
     ProgramRuns {
-        /// The application's end.
         worker: u64,
-        /// Its token.
         token: Token,
-        /// In true time.
         until: Duration,
     },
     /// An application's program has exited.
     ProgramStopped {
-        /// The application's end.
         worker: u64,
     },
-    /// A worker's process is gone, and what it held with it.
+    /// A worker's process died, and so holds no lease.
     Died {
-        /// The worker's end.
         worker: u64,
     },
-    /// A node's or worker's disk refuses writes from about now on.
+    /// A node's or worker's disk is about to fail its writes.
     DiskFails {
-        /// The owner of the disk.
         end: u64,
     },
     /// A disk that failed accepts writes again.
     DiskWorks {
-        /// The owner of the disk.
         end: u64,
     },
     /// A dead worker's disk was replaced with an empty or an older one.
     Wiped {
-        /// The worker's end.
         worker: u64,
     },
-    /// A sink as it shows itself, at each change.
+    /// A sink's state changed.
     Sink {
-        /// The worker's end.
         worker: u64,
-        /// Which life of it.
         life: u64,
-        /// What it says.
         view: &'a SinkView,
     },
-    /// An own write became visible.
+    /// A worker's own write became visible to readers.
     Visible {
-        /// The worker's end.
         worker: u64,
-        /// Under this token.
         token: Token,
-        /// The record.
         at: Position,
     },
-    /// The run is over and the nodes are level.
+    /// The run is over and the nodes have converged on this state.
     End {
-        /// What they agree on.
         machine: &'a Machine,
     },
 }
 
-/// One thing that must hold.
+/// A property that must hold throughout a run.
 pub trait Invariant: Send {
-    /// As its file is called.
+    /// Returns the name that prefixes this invariant's violations, which is also its file name.
     fn name(&self) -> &'static str;
 
-    /// Returns the one scope whose leases, sinks and writes it is shown, or `None` for those of all scopes.
+    /// Returns the scope whose lease, sink and write events this invariant observes, or `None` for all scopes.
     fn scope(&self) -> Option<&ScopeId> {
         None
     }
 
-    /// Judges an event at a moment of true time.
-    ///
-    /// # Errors
-    /// What is wrong.
+    /// Processes an event at true time `now`. Returns a description of the violation, if there is one.
     fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String>;
 
-    /// Hands over what it reached since it was last asked.
+    /// Adds the coverage counts that were collected since the last call to `tally`.
     fn reached(&mut self, tally: &mut Tally) {
         let _ = tally;
     }
 }
 
-/// All of them that a theme allows to judge, fresh.
+/// Creates the invariants that apply to a theme.
 pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
     let in_time = theme != Theme::Wild;
     let mut all: Vec<Box<dyn Invariant>> = vec![
@@ -247,7 +214,7 @@ pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
     all
 }
 
-/// The command of an applied entry, where it has one.
+/// Returns the payload of an applied entry, or `None` for a blank or membership entry.
 pub(crate) fn entry_of<'a>(seen: &AppliedEntry<'a>) -> Option<&'a Entry> {
     match &seen.entry.payload {
         EntryPayload::Normal(payload) => Some(payload.entry()),
@@ -255,12 +222,12 @@ pub(crate) fn entry_of<'a>(seen: &AppliedEntry<'a>) -> Option<&'a Entry> {
     }
 }
 
-/// Lets each index through once, from the first node that gets there.
+/// Deduplicates applied entries, so that each index is processed only for the first node that applies it.
 #[derive(Debug, Default)]
 pub(crate) struct Once(u64);
 
 impl Once {
-    /// Whether this is news.
+    /// Returns whether the entry's index is higher than any seen before, and records it.
     pub fn is_new(&mut self, seen: &AppliedEntry<'_>) -> bool {
         let new = seen.log_id.index > self.0;
         self.0 = self.0.max(seen.log_id.index);

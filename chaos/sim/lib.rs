@@ -1,13 +1,14 @@
 //! Deterministic simulation of a whole cluster in one thread.
 //!
 //! It runs the production nodes, API, detector, controller and workers with simulated time, network, disks and clocks,
-//! and injects faults. The seed determines the run, so a failure prints a command that replays it. A process is
-//! killed by cutting its I/O, like a power failure. Each file under `invariants/` checks one invariant at every event,
-//! and each invariant has [`mutants`] that it must catch.
+//! and injects faults. The seed determines the run, so a failure prints a command that replays it. A process is killed
+//! by cutting its I/O, like a power failure. Each file under `invariants/` checks one invariant at every event, and
+//! each invariant has [`mutants`] that it must catch.
 //!
 //! Start with [`world`], then `cluster` (the schedule), `nemesis` (faults), `node` and `worker` (processes), `market`
-//! and `venue` (market data), `people` and `reader` (clients), [`invariants`] and [`tally`] (coverage). [`labelled`],
-//! [`boundaries`] and [`stories`] are directed tests.
+//! and `venue` (market data), `workload` and `reader` (clients), [`invariants`] and [`tally`] (coverage).
+//! [`diagnosis`], [`boundaries`] and [`stories`] are directed tests, which follow a script instead of injecting random
+//! faults.
 //!
 //! Sockets, TLS, HTTP, real fsync and threads are not simulated; the scenarios with real processes cover them.
 

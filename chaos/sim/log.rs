@@ -1,4 +1,4 @@
-//! The log as the control plane has it, with the invariants looking at every answer.
+//! Wraps the control plane's log to pass its responses to the invariants, and to inject the log mutants.
 
 use crate::invariants::Event;
 use crate::world::World;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// One life's log.
+/// The log of one node for one process lifetime.
 pub(crate) struct SimLog {
     inner: Arc<dyn Log>,
     world: Arc<World>,
@@ -66,7 +66,7 @@ impl Log for SimLog {
         }
         let asked = boundaries::propose(&self.world, &*self.inner, self.life, proposal.clone());
         let done = match asked.await {
-            // Known to be harmless only where the log says so.
+            // Mutant: report an unknown outcome as a definite failure, which only the log may do.
             Err(ProposeError::OutcomeUnknown) if mutants::is("unknown_called_failed") => {
                 return Err(ProposeError::NoLeader);
             }

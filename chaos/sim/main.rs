@@ -20,16 +20,16 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// From so many seeds on, what was never reached makes a run red. The rarest state comes about once in
-/// 130 seeds: 200 of them miss it in one run of five, a thousand hardly ever.
+/// With at least this many seeds, a fault or rare state that was never reached fails the run. The rarest state occurs
+/// about once in 130 seeds, so 200 seeds miss it in one run of five, and 1000 almost never do.
 const ENOUGH_SEEDS: u64 = 1000;
-/// The median of the mutants' medians may be so many seeds.
+/// The limit for the median, over all mutants, of the median number of seeds needed to catch each one.
 const MEDIAN_MAX: u64 = 100;
-/// A mutant that survives so many seeds of a start is not caught from there.
+/// The number of seeds to try from each starting seed before a mutant counts as missed.
 const SEEDS_EACH_MAX: u64 = 250;
 /// The exit code of a run in which nothing failed and something was skipped, as in Automake.
 const EXIT_SKIPPED: u8 = 77;
-/// Starts far from each other: the median is over these.
+/// The widely spaced seeds from which the searches for a mutant start.
 const STARTS: [u64; 5] = [1, 10_000, 20_000, 30_000, 40_000];
 
 #[derive(Parser)]
@@ -41,19 +41,19 @@ struct Arguments {
 
 #[derive(clap::Args, Clone, Copy)]
 struct Setting {
-    /// Simulated seconds of faults in each seed; healing comes after.
+    /// Simulated seconds of faults per seed, before healing
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Put a bug in, by its name in `mutants`.
+    /// Enable the mutant (deliberate bug) with this name
     #[arg(long, value_parser = mutant)]
     mutant: Option<&'static Mutant>,
-    /// One fault of this class, as `detect` runs it.
+    /// Inject one fault of this class, as `detect` does
     #[arg(long)]
     label: Option<Label>,
-    /// The leader's death at this boundary of a promotion, as `boundaries` runs it.
+    /// Kill the leader at this promotion boundary, as `boundaries` does
     #[arg(long)]
     boundary: Option<Boundary>,
-    /// This story, as `stories` tells it.
+    /// Run this scripted incident, as `stories` does
     #[arg(long)]
     story: Option<Story>,
 }
@@ -67,7 +67,7 @@ impl Setting {
     }
 }
 
-/// Returns the command that shows a failed run again.
+/// Returns the command that replays a failed run.
 fn explain_command(seed: u64, theme: Option<Theme>, mutant: Option<&Mutant>) -> String {
     let theme = match theme {
         Some(Theme::Label(label)) => format!(" --label {label}"),
@@ -79,22 +79,22 @@ fn explain_command(seed: u64, theme: Option<Theme>, mutant: Option<&Mutant>) -> 
     format!("cargo run --release -p cryptorun-chaos -- explain {seed}{theme}{mutant}")
 }
 
-/// Runs that are each about one thing by its name.
+/// Options shared by the commands for directed (scripted) runs.
 #[derive(clap::Args)]
 struct Directed {
-    /// The first seed.
+    /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Only those whose names contain this.
+    /// Run only the cases whose names contain this text
     #[arg(long)]
     only: Option<String>,
-    /// Put a bug in, by its name in `mutants`.
+    /// Enable the mutant (deliberate bug) with this name
     #[arg(long, value_parser = mutant)]
     mutant: Option<&'static Mutant>,
-    /// At a time.
+    /// Number of parallel runs
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Say what each came to.
+    /// Print a table of the results
     #[arg(long)]
     table: bool,
 }
@@ -105,15 +105,15 @@ impl Directed {
         all.into_iter().filter(named).collect()
     }
 
-    /// So many runs of each, in turn. A seed of its own for each run: one that all shared would draw the
-    /// same cluster for all.
+    /// Returns `each` runs of every theme, in round-robin order. Every run has its own seed, because a shared seed
+    /// would generate the same cluster for all.
     fn list(&self, wanted: impl IntoIterator<Item = Theme>, each: u64) -> Vec<(u64, Theme)> {
         let wanted: Vec<Theme> = wanted.into_iter().collect();
         let count = wanted.len() as u64 * each;
         (self.from..self.from + count).zip(wanted.into_iter().cycle()).collect()
     }
 
-    /// Runs them, says how far it is and what each broke; what all came to, and how many were bad.
+    /// Executes the runs, printing progress and violations. Returns the summary and the number of failed runs.
     fn run<T: Table + std::fmt::Display>(
         &self,
         list: &[(u64, Theme)],
@@ -133,7 +133,7 @@ impl Directed {
         (table, bad)
     }
 
-    /// Says what a run broke, and how to look at it.
+    /// Prints a run's violations and the command that replays it.
     fn complain(&self, outcome: &Outcome, theme: Theme) {
         let seed = outcome.seed;
         println!("seed {seed} {theme}: {}", outcome.violations.join("\n    "));
@@ -143,131 +143,131 @@ impl Directed {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Runs seeds and names those that break an invariant.
+    /// Run a range of seeds and report those that violate an invariant
     Run {
-        /// How many.
+        /// Number of seeds
         #[arg(long, default_value_t = 200)]
         seeds: u64,
-        /// The first.
+        /// The first seed
         #[arg(long, default_value_t = 1)]
         from: u64,
         #[command(flatten)]
         setting: Setting,
-        /// Run each seed twice and compare the traces' hashes.
+        /// Run each seed twice and compare the trace hashes
         #[arg(long)]
         twice: bool,
-        /// Seeds at a time.
+        /// Number of parallel runs
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Begin no seed after this long, as `12m`: a slow machine runs fewer, and says so.
+        /// Start no further seed after this time, such as `12m`, and report the rest as skipped
         #[arg(long, value_parser = parse_duration)]
         within: Option<Duration>,
-        /// Say how often each fault and each rare state was reached.
+        /// Print how often each fault and each rare state was reached
         #[arg(long)]
         table: bool,
     },
-    /// Runs one fault of a known class each, and says what it was called: the confusion matrix.
+    /// Inject one fault of a known class per run, and check how it is diagnosed
     Detect {
-        /// So many of each; without it the held-out list.
+        /// Runs per fault class; by default, the held-out list is used
         #[arg(long)]
         seeds: Option<u64>,
         #[command(flatten)]
         directed: Directed,
     },
-    /// Kills the leader at every boundary of every step of every kind of promotion; exit 1 where one does
-    /// not end, is told wrongly or leaves something half, and where a boundary was never reached. A name is
-    /// `switchover/seal.start/applied`.
+    /// Kill the leader at every step boundary of every kind of promotion
+    ///
+    /// Exits with 1 if a promotion does not end, is audited incorrectly or leaves partial state, or if a boundary was
+    /// never reached. Boundaries have names such as `switchover/seal.start/applied`.
     Boundaries {
-        /// So many of each.
+        /// Runs per boundary
         #[arg(long, default_value_t = 2)]
         seeds: u64,
         #[command(flatten)]
         directed: Directed,
     },
-    /// Tells stories that everybody knows; exit 1 where what they demand is not so, and where one never
-    /// came about. A name is `cut_43s`.
+    /// Run scripted incidents, such as `cut_43s`
+    ///
+    /// Exits with 1 if a story's checks fail, or if its incident occurred in no run.
     Stories {
-        /// So many of each.
+        /// Runs per story
         #[arg(long, default_value_t = 10)]
         seeds: u64,
         #[command(flatten)]
         directed: Directed,
     },
-    /// Prints a seed's whole trace.
+    /// Print a seed's full trace
     Replay {
-        /// The seed.
         seed: u64,
         #[command(flatten)]
         setting: Setting,
     },
-    /// Prints what a person needs to see of a seed: faults, leaders, grants, promotions, violation.
+    /// Print a seed's faults, leaders, grants, promotions and violations
     Explain {
-        /// The seed.
         seed: u64,
-        /// Also what the product's processes log, on stderr, in the order it happened.
+        /// Also print the simulated processes' logs to stderr, in order
         #[arg(long)]
         logs: bool,
         #[command(flatten)]
         setting: Setting,
     },
-    /// Crashes everything that keeps something, at every change of its disk and every byte of the last
-    /// write, then damages what it kept; exit 1 on a loss, a refusal without cause or a panic.
+    /// Crash each storage component at every disk operation and every byte of the last write, then damage its files
+    ///
+    /// Exits with 1 on data loss, an unjustified refusal to start, or a panic.
     Crash {
-        /// Threads.
+        /// Number of threads
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Tear the last write at every so many bytes.
+        /// Tear the last write at every nth byte
         #[arg(long, default_value_t = 1)]
         step: usize,
-        /// Crash at every so many changes only.
+        /// Try only every nth crash point and damage case
         #[arg(long, default_value_t = 1)]
         every: u64,
-        /// Only parts whose names contain this: node, machine, queue, sink.
+        /// Test only the components whose names contain this text: node, machine, queue, sink
         #[arg(long)]
         only: Option<String>,
     },
-    /// Gives every decoder bent forms of the kept corpus; exit 1 on a panic.
+    /// Fuzz every decoder with mutations of the checked-in corpus, and exit with 1 on a panic
     Bend {
-        /// For each decoder.
+        /// Mutated inputs per decoder
         #[arg(long, default_value_t = 20_000)]
         runs: u64,
-        /// Decides how they are bent.
+        /// Seed for the mutations
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Cuts the power of a real file system under a working log, and looks what is there afterwards.
+    /// Cut the power of a real file system while a log is written, and check that acknowledged data survives
     PowerCut {
-        /// How often.
+        /// Number of power cuts
         #[arg(long, default_value_t = 20)]
         cuts: u64,
-        /// Decides when.
+        /// Seed for the timing of the cuts
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Works in a folder until its disk is cut off: for `power-cut`.
+    /// Write to a directory until its disk fails; used by `power-cut`
     #[command(hide = true)]
     PowerChild {
-        /// Where.
         dir: PathBuf,
-        /// Past the page cache.
+        /// Use direct I/O, bypassing the page cache
         #[arg(long)]
         direct: bool,
     },
-    /// Runs mutants until each is caught: by what, and after how many seeds.
+    /// Run each mutant until it is caught, and report the check that caught it and the number of seeds needed
     Mutants {
-        /// Only so many of them, evenly spread over the list.
+        /// Run only this many mutants, evenly spread over the list
         #[arg(long)]
         sample: Option<usize>,
-        /// Only those whose names contain this.
+        /// Run only the mutants whose names contain this text
         #[arg(long)]
         only: Option<String>,
-        /// Simulated seconds of faults in each seed.
+        /// Simulated seconds of faults per seed
         #[arg(long, default_value_t = 60)]
         seconds: u64,
-        /// From so many different first seeds each; the median is over them.
+        /// Number of starting seeds per mutant, over which the median is taken
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=5))]
         starts: u8,
-        /// Mutants at a time.
+        /// Number of mutants to run in parallel
         #[arg(long, default_value_t = 2)]
         jobs: usize,
     },
@@ -316,7 +316,7 @@ fn main() -> ExitCode {
         }
         Verb::Bend { runs, seed } => code(bends(runs, seed)),
         Verb::PowerCut { cuts, seed } => power_cuts(cuts, seed),
-        // An error is what it waits for.
+        // The child is expected to end with an I/O error.
         Verb::PowerChild { dir, direct } => code(power::child(&dir, direct).is_ok()),
         Verb::Mutants { sample, only, seconds, starts, jobs } => {
             let chosen = chosen(sample, only.as_deref());
@@ -333,10 +333,10 @@ fn code(good: bool) -> ExitCode {
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// So many runs, in permille, must be called right.
+/// The minimum share of runs that must be diagnosed correctly.
 const RIGHT_MIN_PERMILLE: u64 = 980;
 
-/// True when enough were called right, nobody was called lost wrongly, and nothing else broke.
+/// Runs the diagnosis tests. Returns whether enough diagnoses were correct and no run had a violation.
 fn detect(seeds: Option<u64>, directed: &Directed) -> bool {
     let begun = Instant::now();
     let wanted = directed.wanted(Label::ALL);
@@ -351,13 +351,13 @@ fn detect(seeds: Option<u64>, directed: &Directed) -> bool {
     let (confusion, bad): (Confusion, u64) = directed.run(&list, |outcome| {
         let Some(called) = outcome.called.as_ref().filter(|called| !called.right) else { return };
         println!(
-            "seed {} was {} and was called {}: explain {0} --label {1}",
+            "seed {} was {} and was diagnosed as {}: explain {0} --label {1}",
             outcome.seed, called.label, called.class
         );
     });
     let permille = confusion.right_permille();
     println!(
-        "{} of {} runs called right, {}.{} %; {bad} bad; {:.1} s",
+        "{} of {} runs diagnosed correctly, {}.{} %; {bad} bad; {:.1} s",
         confusion.right,
         confusion.runs,
         permille / 10,
@@ -367,14 +367,14 @@ fn detect(seeds: Option<u64>, directed: &Directed) -> bool {
     permille >= RIGHT_MIN_PERMILLE && bad == 0 && confusion.runs == list.len() as u64
 }
 
-/// True when every promotion ended and is told, nothing was left half, and every boundary was reached.
+/// Runs the boundary tests. Returns whether no run had a violation and every boundary was reached.
 fn all_boundaries(each: u64, directed: &Directed) -> bool {
     let begun = Instant::now();
     let wanted = directed.wanted(boundaries::all());
     let list = directed.list(wanted.iter().copied().map(Theme::Boundary), each);
     let (ends, bad): (boundaries::Table, u64) = directed.run(&list, |_| {});
     println!(
-        "{} runs at {} boundaries in {:.1} s: {bad} bad, {} in which nobody died there",
+        "{} runs at {} boundaries in {:.1} s: {bad} bad, {} that did not reach their boundary",
         list.len(),
         wanted.len(),
         begun.elapsed().as_secs_f64(),
@@ -383,7 +383,7 @@ fn all_boundaries(each: u64, directed: &Directed) -> bool {
     bad == 0 && all_reached("reached", &wanted, ends.missing(&wanted))
 }
 
-/// True when nothing that a story demands was broken, and each came about.
+/// Runs the stories. Returns whether no run had a violation and every story's incident occurred.
 fn all_stories(each: u64, directed: &Directed) -> bool {
     let begun = Instant::now();
     let wanted = directed.wanted(Story::ALL);
@@ -391,10 +391,10 @@ fn all_stories(each: u64, directed: &Directed) -> bool {
     let (told, bad): (stories::Table, u64) = directed.run(&list, |_| {});
     let took = begun.elapsed().as_secs_f64();
     println!("{} runs of {} stories in {took:.1} s: {bad} bad", list.len(), wanted.len());
-    bad == 0 && all_reached("came about", &wanted, told.missing(&wanted))
+    bad == 0 && all_reached("occurred", &wanted, told.missing(&wanted))
 }
 
-/// Names what is missing; true where nothing is, and something was wanted.
+/// Prints the cases that were never reached. Returns whether at least one case was wanted and none is missing.
 fn all_reached<T: ToString>(word: &str, wanted: &[T], missing: impl Iterator<Item = T>) -> bool {
     let missing: Vec<String> = missing.map(|it| it.to_string()).collect();
     if !missing.is_empty() {
@@ -403,11 +403,11 @@ fn all_reached<T: ToString>(word: &str, wanted: &[T], missing: impl Iterator<Ite
     missing.is_empty() && !wanted.is_empty()
 }
 
-/// Says now and then how far a long run is, on stderr.
+/// Periodically prints the progress of a long batch to stderr.
 struct Progress {
     all: u64,
     begun: Instant,
-    /// Done, and said so many times.
+    /// The number of finished runs, and the number of progress lines printed.
     done: Mutex<(u64, u32)>,
 }
 
@@ -496,10 +496,10 @@ fn print_table(tally: &tally::Tally) {
     }
 }
 
-/// A run that tries fewer points than this proves too little.
+/// The minimum number of cases that a full crash test must try in order to pass.
 const ENOUGH_POINTS: u64 = 5_000;
 
-/// True when nothing was lost, and enough was tried to say so.
+/// Runs the crash tests. Returns whether no case failed and enough cases were tried.
 fn crashes(extent: crash::Extent, only: Option<&str>) -> bool {
     let begun = Instant::now();
     let report = crash::run(extent, only);
@@ -524,7 +524,7 @@ fn crashes(extent: crash::Extent, only: Option<&str>) -> bool {
     report.wrong == 0 && enough
 }
 
-/// True when no decoder panicked.
+/// Fuzzes the decoders. Returns whether none of them panicked.
 fn bends(runs: u64, seed: u64) -> bool {
     let begun = Instant::now();
     let all = match corrupt_input::bend(&corrupt_input::corpus(), runs, seed) {
@@ -547,7 +547,7 @@ fn bends(runs: u64, seed: u64) -> bool {
     wrong == 0
 }
 
-/// Succeeds if nothing acknowledged was lost.
+/// Runs the power-cut test, which succeeds if no acknowledged write was lost.
 fn power_cuts(cuts: u64, seed: u64) -> ExitCode {
     let begun = Instant::now();
     let scratch = std::env::temp_dir().join(format!("cryptorun-power-{}", std::process::id()));
@@ -587,7 +587,7 @@ fn chosen(sample: Option<usize>, only: Option<&str>) -> Vec<&'static Mutant> {
     }
 }
 
-/// How a mutant was caught from one start.
+/// The number of seeds that it took to catch a mutant, and the check that caught it.
 struct Caught {
     seeds: u64,
     by: String,
@@ -604,8 +604,8 @@ fn catch(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<Caught> {
     })
 }
 
-/// Runs each mutant from each start; prints the table. True when each was caught from most
-/// starts, and half of them soon enough.
+/// Searches for each mutant from each starting seed, and prints a table. Returns whether every mutant was caught from
+/// most starting seeds, and the overall median is within [`MAX_MEDIAN_SEEDS`].
 fn hunt(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -> bool {
     let rows = Mutex::new(BTreeMap::new());
     spread(0..mutants.len() as u64, jobs, |at| {
@@ -634,7 +634,7 @@ fn hunt(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -
         let mut seeds: Vec<u64> = caught.iter().flatten().map(|c| c.seeds).collect();
         seeds.sort_unstable();
         let escaped = caught.len() - seeds.len();
-        // From a start that did not catch it in time it would have taken longer than from the others.
+        // A search that missed the mutant counts as longer than all successful ones.
         let median = seeds.get(caught.len() / 2).copied();
         let shown = median.map_or("-".to_owned(), |n| n.to_string());
         let most = match escaped {

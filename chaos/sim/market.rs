@@ -1,6 +1,6 @@
 //! The venue's own list of trades: the source of truth for every check of stored data.
 //!
-//! A trade is a function of its symbol and id, so the list does not depend on who asks or when.
+//! A trade is a function of its symbol and id, so the list is the same for every caller at any time.
 
 use crate::clock::EPOCH_MS;
 use crate::world::World;
@@ -17,19 +17,19 @@ pub(crate) const QTY_SCALE: u8 = 8;
 const SYMBOLS: [(&str, u64); 3] =
     [("BTC/USD", 1_000_000), ("ETH/USD", 3_000_000), ("XMR/USD", 27_000_000)];
 
-/// What faults and stories have done to the venue.
+/// The faults that are currently injected into the venue.
 #[derive(Default)]
 pub(crate) struct VenueState {
-    /// Regions that reach neither the stream nor the history.
+    /// Regions that can reach neither the venue's stream nor its history.
     pub deaf: BTreeSet<u64>,
-    /// While set, the streams of all other regions silently omit trades.
+    /// While set, only this region's stream carries trades. The other streams silently omit them.
     pub heard_only_in: Option<u64>,
-    /// No stream carries trades, and the history lists them.
+    /// No stream carries trades, but the history still lists them.
     pub are_streams_silent: bool,
     pub is_history_down: bool,
     /// Neither the venue nor another region supplies missing trades by id.
     pub are_repairs_blocked: bool,
-    /// The history no longer lists ids up to these.
+    /// The id up to which the history has dropped each source's trades.
     pub forgotten_to: BTreeMap<Source, u64>,
 }
 

@@ -1,8 +1,8 @@
-//! Bugs on purpose: a check that has not caught its mutant does not count.
+//! Mutants: deliberate bugs that show that the checks work. A check is trusted only once it has caught its mutant.
 //!
-//! Wherever a trait stands between the product and the world, the bug is put into the trait: a disk
-//! that says *synced* too early, a log that answers what it should not. The others are changed lines of
-//! the product: `mutants/*.patch`, which `mutants/build` applies to a copy of the tree.
+//! Where the product does its I/O through a trait, the bug is in a wrapper of that trait, such as a disk that skips
+//! syncs or a log that returns wrong responses. The other mutants are source patches (`mutants/*.patch`), which
+//! `mutants/build` applies to a copy of the tree.
 
 use crate::stories::Story;
 use cryptorun_core::types::time::WallTime;
@@ -15,18 +15,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// One bug.
 #[derive(Debug)]
 pub struct Mutant {
-    /// As `--mutant` takes it.
+    /// The name that `--mutant` accepts.
     pub name: &'static str,
-    /// What is wrong.
+    /// A description of the bug.
     pub bug: &'static str,
-    /// Whether it is a patch of the product.
+    /// Whether the bug is a source patch, as opposed to a trait wrapper.
     pub seeded: bool,
-    /// The story to look for it in, where ordinary seeds hardly ever get there.
+    /// The story in which to search for the bug, if random runs rarely trigger it.
     pub story: Option<Story>,
-    /// It takes tens of seeds and more (`docs/testing.md`): too long for a sample.
+    /// The bug takes tens of seeds or more to find (see `docs/testing.md`), so `--sample` leaves it out.
     pub slow: bool,
 }
 
@@ -46,9 +45,8 @@ const fn slow(name: &'static str, bug: &'static str) -> Mutant {
     Mutant { name, bug, seeded: true, story: None, slow: true }
 }
 
-/// All of them.
 pub const ALL: &[Mutant] = &[
-    // In traits.
+    // Trait wrappers.
     wrapped("append_before_sync", "appended entries are acknowledged before their sync"),
     wrapped("vote_before_sync", "votes are granted before their sync"),
     wrapped("log_tail_lost", "a crash takes the end of the synced log with it"),
@@ -96,7 +94,7 @@ pub const ALL: &[Mutant] = &[
     slow("beyond_end_followed", "records behind a token's committed end are followed"),
     seeded("one_seal_is_enough", "a promotion is granted with one sealed sink of three"),
     slow("start_is_lowest", "the new epoch starts at the lowest sealed end"),
-    // People and promotions.
+    // Approvals and promotions.
     seeded_in(
         Story::NewRules,
         "approval_unbound",
@@ -113,12 +111,12 @@ pub const ALL: &[Mutant] = &[
     seeded_in(
         Story::OneAwake,
         "nobody_else_is_notified",
-        "who comes later on the ladder is never notified",
+        "later escalation levels are never notified",
     ),
     seeded_in(
         Story::OnSilence,
         "silence_before_notified",
-        "silence counts before anybody was notified",
+        "silence counts before any approver was notified",
     ),
     seeded_in(Story::OnSilence, "silence_at_any_loss", "silence is an answer whatever may be lost"),
     seeded("pause_ignored", "the controller asks for promotions of paused scopes"),
@@ -137,19 +135,18 @@ pub const ALL: &[Mutant] = &[
     seeded("trade_written_twice", "a cold holder writes trades that the table already has"),
     seeded("file_judged_by_length", "a table file of the right length passes as intact"),
     seeded("table_file_not_synced", "a table file gets its name before it is synced"),
-    // Audit, machine, API.
+    // Audit log, state machine, API.
     seeded("audit_entry_skipped", "approvals leave no audit entry"),
     seeded("audit_entry_edited", "an audit entry is changed after it was hashed"),
     seeded("apply_remembers", "applying depends on what this process applied before"),
     seeded("request_table_ignored", "a command asked again under its key is carried out again"),
 ];
 
-/// The mutant of that name.
 pub fn named(name: &str) -> Option<&'static Mutant> {
     ALL.iter().find(|mutant| mutant.name == name)
 }
 
-/// Whether this build can run it.
+/// Returns whether this build contains the mutant.
 pub fn is_built(mutant: &Mutant) -> bool {
     !mutant.seeded
 }
@@ -158,13 +155,13 @@ thread_local! {
     static ASKED: Cell<&'static str> = const { Cell::new("") };
 }
 
-/// From now on this thread's runs have that bug.
+/// Sets the mutant that is active on this thread.
 pub(crate) fn arm(mutant: Option<&'static Mutant>) {
     let name = mutant.map_or("", |mutant| mutant.name);
     ASKED.set(name);
 }
 
-/// Whether this bug was asked for.
+/// Returns whether the mutant with this name is active on this thread.
 pub(crate) fn is(name: &str) -> bool {
     ASKED.get() == name
 }
@@ -176,9 +173,9 @@ pub(crate) enum Whose {
     Worker,
 }
 
-/// The disk as the process gets it.
+/// Returns the disk for a process, wrapped to skip syncs if the active mutant requires that.
 pub(crate) fn disk(disk: Arc<SimDisk>, whose: Whose) -> Arc<dyn Disk> {
-    // First bytes of a frame of the log: kind and version of the codec.
+    // A log frame is recognized by its first bytes: its kind and codec version.
     let about = match (whose, ASKED.get()) {
         (Whose::Node, "append_before_sync") => About::Frames([17, 1, 0]),
         (Whose::Node, "vote_before_sync") => About::Frames([16, 1, 0]),
@@ -189,7 +186,7 @@ pub(crate) fn disk(disk: Arc<SimDisk>, whose: Whose) -> Arc<dyn Disk> {
     Arc::new(LyingDisk { disk, about })
 }
 
-/// Wrecks a node's medium after its crash, where the mutant says so.
+/// Erases the end of a crashed node's log if the `log_tail_lost` mutant is active.
 pub(crate) fn after_crash(disk: &SimDisk) {
     if !is("log_tail_lost") {
         return;
@@ -208,12 +205,12 @@ pub(crate) fn after_crash(disk: &SimDisk) {
     }
 }
 
-/// Where the materialised machine is kept.
+/// Returns the state store for a node, wrapped to lose a record if the active mutant requires that.
 pub(crate) fn store(store: MemoryStore) -> Arc<dyn StateStore> {
     if is("store_loses_a_record") { Arc::new(Forgetful(store)) } else { Arc::new(store) }
 }
 
-/// Gives everything back but the last record.
+/// A state store that omits its last record when it is read.
 struct Forgetful(MemoryStore);
 
 impl StateStore for Forgetful {
@@ -234,14 +231,14 @@ impl StateStore for Forgetful {
     }
 }
 
-/// What is not synced.
+/// Selects the writes whose syncs are skipped.
 #[derive(Clone, Copy)]
 enum About {
     Frames([u8; 3]),
     Folder(&'static str),
 }
 
-/// A disk whose syncs of certain things are lies.
+/// A disk that reports success for selected syncs without performing them.
 struct LyingDisk {
     disk: Arc<SimDisk>,
     about: About,
@@ -299,7 +296,7 @@ impl Disk for LyingDisk {
     fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>> {
         let file = self.disk.open(path, open)?;
         let lies = matches!(self.about, About::Folder(dir) if path.starts_with(dir));
-        // What founds a file stays true: a missing header would be no start at all.
+        // Newly created files are synced properly: a missing header would prevent startup altogether.
         let lies = lies && open != Open::Create;
         Ok(Box::new(LyingFile { file, about: self.about, lies }))
     }

@@ -1,7 +1,8 @@
-//! What goes wrong, and when it is put right again.
+//! Injects random faults and schedules their recovery.
 //!
-//! Faults are more frequent than nature's and overlap; each that lasts has its end on a timeline.
-//! Crashes are aimed: one that loses nothing tests little. The theme of a seed narrows the choice.
+//! Faults overlap, and are far more frequent than in production. The end of each lasting fault is kept on a timeline.
+//! Crashes are timed to hit unsynced writes, because a crash that loses nothing tests little. The run's theme restricts
+//! the choice of faults.
 
 mod data;
 mod restore;
@@ -28,10 +29,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A supervisor starts what did not start again after so long.
+/// The delay before a process that failed to start is started again, as by a supervisor.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// What ends a fault.
+/// A scheduled action that ends a fault.
 #[derive(Clone, Copy, Debug)]
 enum Undo {
     StartNode(u64),
@@ -39,7 +40,7 @@ enum Undo {
     Thaw(u64),
     Mend(&'static str),
     Network,
-    /// Whose, and from which change on it failed for want of room.
+    /// Repairs the disk at this address. For a full disk, also holds the change count from which its writes fail.
     Disk(u64, Option<u64>),
     Hear(u64),
     History,
@@ -69,7 +70,7 @@ impl Nemesis {
         self.timeline.insert((self.world.now() + after, self.drawn), undo);
     }
 
-    /// Lets a while pass with what is due in it, then does the next thing.
+    /// Waits for a random time while running the recoveries that fall due, then injects the next fault.
     pub async fn next(&mut self, cluster: &mut Cluster) {
         let until = self.world.now() + self.world.span_ms(150, 1900);
         loop {
@@ -170,7 +171,7 @@ impl Nemesis {
         }
     }
 
-    /// Everything up, connected, healthy and on time.
+    /// Ends all faults: restarts processes, and restores the network, disks and clocks.
     pub async fn heal(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         for undo in std::mem::take(&mut self.timeline).into_values() {
@@ -196,7 +197,7 @@ impl Nemesis {
         }
         cluster.reap();
         if world.theme == Theme::Wild {
-            // Who saw its clock run off holds nothing for minutes: a person starts it anew.
+            // A process that has detected clock drift holds no lease for minutes, so restart it as an operator would.
             for place in NODES {
                 cluster.crash_node(place, Keep::Everything);
                 cluster.crash_worker(place, Keep::Everything);
@@ -217,7 +218,7 @@ impl Nemesis {
         }
     }
 
-    /// One disturbance.
+    /// Injects one random fault that the run's theme allows.
     async fn disturb(&mut self, cluster: &mut Cluster) {
         match self.world.theme {
             Theme::OneLink => self.cut_link(true),
@@ -247,9 +248,9 @@ impl Nemesis {
         }
     }
 
-    /// One node at a time, and nothing else: the cluster must not notice for long.
+    /// Disturbs one node at a time and nothing else, which must not affect the holders.
     async fn disturb_control(&mut self, cluster: &mut Cluster) {
-        // An election is over before the next one begins: what one costs is the question.
+        // Let each election finish before the next fault, so that the run tests the effect of a single election.
         if self.timeline.is_empty() && cluster.leader().is_some() {
             tokio::time::sleep(Duration::from_secs(6)).await;
             match self.world.below(4) {
@@ -271,14 +272,14 @@ impl Nemesis {
             for id in &up {
                 let keep = self.keep();
                 cluster.crash_node(*id, keep);
-                // In an order of its own.
+                // The nodes restart in random order.
                 let after = world.span_ms(100, 4000);
                 self.later(after, Undo::StartNode(*id));
             }
             world.tally("crash_all");
             return;
         }
-        // A cluster that is mostly down shows little.
+        // Usually avoid a second node crash: a cluster without a quorum exercises little code.
         if up.len() < NODES.len() && (quiet || world.below(3) > 0) {
             return;
         }
@@ -290,7 +291,7 @@ impl Nemesis {
         if world.below(8) == 0 {
             return self.stop_node(cluster, id).await;
         }
-        // Aimed: a crash that loses nothing tests little.
+        // Wait for unsynced writes, because a crash that loses nothing tests little.
         for _ in 0..200 {
             let pending = world.state().nodes.get(&id).is_some_and(|n| n.disk.pending() > 0);
             if pending {
@@ -314,7 +315,7 @@ impl Nemesis {
         self.later(after, Undo::StartNode(id));
     }
 
-    /// SIGTERM: leadership is handed over first.
+    /// Stops a node gracefully, as on SIGTERM: it transfers leadership first.
     async fn stop_node(&mut self, cluster: &mut Cluster, id: u64) {
         let world = self.world.clone();
         let Some(handle) = world.state().nodes.get(&id).cloned() else { return };
@@ -360,7 +361,7 @@ impl Nemesis {
         self.later(after, Undo::StartWorker(place));
     }
 
-    /// A worker loses its peers and keeps its nodes: it falls behind, and nobody's lease moves.
+    /// Partitions a worker from the other workers but not from the nodes, so that it falls behind and no lease moves.
     fn cut_data(&mut self, place: u64) {
         let world = self.world.clone();
         world.event(format_args!("cut data_cut at {place}"));
@@ -373,7 +374,7 @@ impl Nemesis {
         self.later(after, Undo::Mend("data_cut"));
     }
 
-    /// A region looks dead from everywhere, while its worker goes on renewing with the other nodes.
+    /// Makes the holder's region appear lost to all others, while its worker keeps renewing through the other nodes.
     fn hide_holder(&mut self) {
         let world = self.world.clone();
         let place = self.holder().unwrap_or(1 + world.below(3));
@@ -390,9 +391,11 @@ impl Nemesis {
         self.later(after, Undo::Mend("hidden_region"));
     }
 
-    /// A holder is cut from everybody and writes on until its deadline. Its peers find it again, the
-    /// nodes do not; a region that cannot reach the next holder asks it for records: what it alone has
-    /// must not travel.
+    /// Partitions the holder from all nodes and workers, so that it writes alone until its deadline, then reconnects it
+    /// to the workers only.
+    ///
+    /// The other two workers are partitioned from each other, so one of them fetches records from the old holder. The
+    /// records that only the old holder has must not be replicated.
     fn leave_behind(&mut self) {
         let world = self.world.clone();
         let Some(place) = self.holder() else { return };
@@ -417,7 +420,7 @@ impl Nemesis {
         }
         let place = self.holder().filter(|_| world.below(3) > 0).unwrap_or(1 + world.below(3));
         if world.below(2) == 0 {
-            // Whoever is to take over lacks something that the third region has.
+            // Let a possible successor fall behind the third region.
             self.cut_data(1 + (place + world.below(2)) % 3);
             tokio::time::sleep(world.span_ms(1500, 4000)).await;
         }
@@ -534,7 +537,8 @@ impl Nemesis {
                 world.state().slow_disks.insert(end, (more, until));
             }
             3..6 => {
-                // A sync that begins in this short while hangs for seconds; a holder's next batch is.
+                // Any sync that starts in this short window hangs for seconds. For a holder, the window covers its next
+                // batch.
                 let holder = self.holder().filter(|_| world.below(2) == 0);
                 let end = holder.map_or(end, |place| WORKER + place);
                 let span = if holder.is_some() { (1500, 1700) } else { (5, 60) };
@@ -561,7 +565,7 @@ impl Nemesis {
         self.later(span, Undo::Disk(end, full));
     }
 
-    /// A process stands still for a while, often about as long as a lease.
+    /// Freezes a process, often for about the duration of a lease.
     fn freeze(&mut self, _cluster: &mut Cluster) {
         let world = self.world.clone();
         let holder = self.holder().filter(|_| world.below(3) > 0);
@@ -637,7 +641,7 @@ impl Nemesis {
         self.later(after, Undo::Hear(place));
     }
 
-    /// A leader's controller out of its mind: `apply` is the check, whoever asks for what.
+    /// Proposes grants prematurely, as a faulty controller would. The state machine must reject them in `apply`.
     fn hurry(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let Some(leader) = cluster.leader() else { return };
@@ -662,7 +666,7 @@ impl Nemesis {
         });
     }
 
-    /// A writer that was stopped long ago goes on, with its old token and no doubts.
+    /// Simulates a former holder that resumes and writes with its stale token, without checking its lease.
     fn show_old_token(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let up = cluster.workers_up();
@@ -687,8 +691,8 @@ impl Nemesis {
     }
 }
 
-/// A former holder whose clock tells it that it holds: until it is sealed nothing stops it, from then
-/// on everything does, and what it wrote is a fork.
+/// Writes as a former holder whose clock still shows its lease as valid. The sink accepts such writes until it is
+/// sealed, and they end up in a fork.
 async fn write_on(worker: &crate::worker::WorkerHandle) {
     let view = worker.sink.view();
     let journal = worker.sink.journal();
@@ -743,7 +747,7 @@ async fn show_token_below(world: &World, worker: &crate::worker::WorkerHandle) {
     }
 }
 
-/// A process stands still for so long, or until it is thawed; false where there is none.
+/// Freezes a process for `span`, or until it is thawed. Returns `false` if it is not running.
 pub(crate) fn freeze(world: &World, end: u64, span: Duration) -> bool {
     let until = world.now() + span;
     let mut state = world.state();
@@ -813,7 +817,7 @@ fn snapshot(cluster: &mut Cluster) {
     });
 }
 
-/// The registers' scopes.
+/// Returns the scope that serves as the register with this group name.
 pub(crate) fn register(group: &str) -> ScopeId {
     ScopeId::new(cryptorun_core::model::scope::Tier::Warm, group)
 }

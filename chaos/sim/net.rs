@@ -1,7 +1,7 @@
-//! Calls and streams that take their time, get lost, and end where a process dies.
+//! Simulated calls and streams between processes, which are delayed, get lost, and end when a process dies.
 //!
-//! A message is a task of its own: a caller that gives up does not take it back. Cuts count at both
-//! ends of the way; a frozen process takes and sends nothing until it goes on.
+//! Each message is its own task, so a caller's timeout does not cancel it. Link cuts are checked both on sending and on
+//! arrival. A frozen process neither sends nor receives until it is thawed.
 
 use crate::invariants::durable_at_send;
 use crate::network::{APPLICATION, PERSON, WORKER, place};
@@ -21,21 +21,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Messages a stream holds in each direction, on each side of the link.
+/// The number of messages that a stream buffers in each direction, on each side of the link.
 const STREAM_BOUND: usize = 64;
 /// The kind of the stream that compares event logs; each venue's stream has a higher one.
 const FIRST_HOT_STREAM: u8 = 14;
 
-/// One life of one process, as a caller.
+/// The outgoing peer transport of one process lifetime.
 pub(crate) struct SimPeers {
     pub me: u64,
     pub life: u64,
     pub world: Arc<World>,
-    /// A worker's numbers for regions; a node's numbers are ends.
+    /// Maps a worker's peer numbers to addresses. `None` for a node, whose peer numbers are addresses already.
     pub ends: Option<Arc<Mutex<BTreeMap<u64, u64>>>>,
 }
 
-/// The identity in an end's certificate.
+/// Returns the certificate identity of the process or user at an address.
 pub(crate) fn identity(end: u64, name: &str) -> SpiffeId {
     let class = match end {
         0..WORKER => Class::Node,
@@ -60,7 +60,7 @@ fn peer(end: u64) -> Peer {
     Peer::named(([127, 0, 0, 1], 1).into(), identity(end, &name))
 }
 
-/// A task with randomness of its own, from the world's seed.
+/// Spawns a task with its own random generator, seeded from the world's.
 pub(crate) fn spawn(
     world: &Arc<World>,
     task: impl Future<Output = ()> + Send + 'static,
@@ -69,7 +69,7 @@ pub(crate) fn spawn(
 }
 
 impl World {
-    /// Waits while a process stands still.
+    /// Waits until the process at this address is not frozen.
     pub async fn moving(&self, end: u64) {
         loop {
             let until = self.state().frozen.get(&end).copied();
@@ -86,7 +86,7 @@ impl World {
         }
     }
 
-    /// A message's way over a link: true when it arrives.
+    /// Simulates one message's transit over a link. Returns whether it arrives.
     pub async fn hop(&self, from: u64, to: u64, answer: bool) -> bool {
         self.moving(from).await;
         let Some(delay) = self.sent(from, to, answer) else { return false };
@@ -95,7 +95,7 @@ impl World {
         self.arrives(from, to)
     }
 
-    /// How long a message takes that is sent now; none where it is lost.
+    /// Returns the delay of a message that is sent at this moment, or `None` if it is lost.
     pub fn sent(&self, from: u64, to: u64, answer: bool) -> Option<Duration> {
         let now = self.now();
         let mut state = self.state();
@@ -139,7 +139,7 @@ fn carries_trades(kind: u8) -> bool {
     matches!(kind, protocol::COVERAGE | protocol::TRADES) || kind >= FIRST_HOT_STREAM
 }
 
-/// Carries one call there and its answer back.
+/// One call in flight: delivers the request and carries the response back.
 struct Errand {
     world: Arc<World>,
     from: (u64, u64),
@@ -187,7 +187,7 @@ impl Peers for SimPeers {
         let (tell, told) = oneshot::channel();
         let errand =
             |body| Errand { world: self.world.clone(), from: (self.me, self.life), to, kind, body };
-        // What a transport of connections may double are calls tried again, and these are harmless.
+        // Duplicate only the calls that a connection-based transport may retry. Those must be idempotent.
         let doubles = kind == lane::VOTE || self.me > WORKER;
         let percent = self.world.state().network.double_percent;
         if doubles && self.world.below(100) < percent {
@@ -241,7 +241,7 @@ impl Peers for SimPeers {
     }
 }
 
-/// One direction of a stream between two lives.
+/// One direction of a stream. `from` and `to` are each an address and a lifetime id.
 struct Link {
     world: Arc<World>,
     from: (u64, u64),
@@ -249,7 +249,7 @@ struct Link {
 }
 
 impl Link {
-    /// Messages overlap on the way and keep their order; a lost one ends the stream.
+    /// Forwards messages in order, with several in flight at a time. A lost message ends the stream.
     async fn carry(self, mut rx: mpsc::Receiver<Bytes>, tx: mpsc::Sender<Bytes>, answers: bool) {
         let (on_the_way, mut arriving) = mpsc::channel::<(tokio::time::Instant, Bytes)>(1024);
         let Self { world, from, to } = self;

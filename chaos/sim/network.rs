@@ -1,22 +1,24 @@
-//! What the network does to messages: delay, jitter, loss, cuts in one or both directions, slow
-//! links, doubles. Ends are numbers: a node `n`, its region's worker `100 + n`, people there `200 + n`.
+//! The network model: delay, jitter, loss, one-way and two-way cuts, slow links and duplicates.
+//!
+//! Addresses are numbers. In region `n`, the node is `n`, the worker `100 + n`, the users `200 + n` and the application
+//! `300 + n`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What is added to a node's number for its region's worker.
+/// The offset from a region's id to its worker's address.
 pub(crate) const WORKER: u64 = 100;
-/// And for people there.
+/// The offset from a region's id to its users' address.
 pub(crate) const PERSON: u64 = 200;
-/// And for its candidate for the application scope.
+/// The offset from a region's id to the address of its candidate for the application scope.
 pub(crate) const APPLICATION: u64 = 300;
 
-/// The region's number of an end.
+/// Returns the id of the region that an address belongs to.
 pub(crate) fn place(end: u64) -> u64 {
     end % 100
 }
 
-/// Every end of a region.
+/// Returns every address in a region.
 pub(crate) fn ends_of(place: u64) -> [u64; 4] {
     [place, WORKER + place, PERSON + place, APPLICATION + place]
 }
@@ -24,27 +26,27 @@ pub(crate) fn ends_of(place: u64) -> [u64; 4] {
 /// The state of all links.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
-    /// Directed links that lose everything, and the fault that cut them.
+    /// The directed links that drop all messages, each with the label of the fault that cut it.
     pub cut: BTreeMap<(u64, u64), &'static str>,
     pub loss_percent: u64,
-    /// Answers alone are lost.
+    /// An additional loss rate that applies only to responses.
     pub lost_answers_percent: u64,
     pub double_percent: u64,
-    /// More jitter, so that messages overtake each other.
+    /// Additional jitter, which reorders messages.
     pub shuffle_ms: u64,
-    /// Between two regions, in both directions.
+    /// The additional delay in milliseconds between two regions, in both directions.
     pub slow: BTreeMap<(u64, u64), u64>,
     base_ms: BTreeMap<(u64, u64), u64>,
     jitter_ms: u64,
-    /// When the last message on a link arrives: a later one may come before it.
+    /// The latest arrival time on each link, used to detect reordering.
     last: BTreeMap<(u64, u64), Duration>,
 }
 
-/// What becomes of one message.
+/// The simulated delivery of one message.
 pub(crate) struct Way {
-    /// None where it is lost at once.
+    /// `None` if the message is lost.
     pub delay: Option<Duration>,
-    /// Fault kinds that had an effect on it.
+    /// The kinds of faults that affected the message.
     pub effects: BTreeSet<&'static str>,
 }
 
@@ -55,13 +57,13 @@ fn pair(a: u64, b: u64) -> (u64, u64) {
 
 impl Network {
     pub fn new(base_ms: u64, jitter_ms: u64) -> Self {
-        // Three regions, three distances.
+        // Give each pair of regions a different latency.
         let far = |n: u64| base_ms + n * base_ms / 5;
         let base = BTreeMap::from([((1, 2), far(0)), ((1, 3), far(2)), ((2, 3), far(3))]);
         Self { base_ms: base, jitter_ms, ..Self::default() }
     }
 
-    /// No fault of the network is left.
+    /// Removes all network faults.
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow.clear();
@@ -69,7 +71,7 @@ impl Network {
         (self.double_percent, self.shuffle_ms) = (0, 0);
     }
 
-    /// Cuts every pair of these ends, from the first to the second.
+    /// Cuts the link from each address in `from` to each address in `to`, in that direction only.
     pub fn cut(&mut self, from: &[u64], to: &[u64], why: &'static str) {
         for a in from {
             for b in to.iter().filter(|b| *b != a) {
@@ -78,23 +80,23 @@ impl Network {
         }
     }
 
-    /// The same from the second to the first as well.
+    /// Cuts the links between two groups of addresses in both directions.
     pub fn cut_both(&mut self, these: &[u64], those: &[u64], why: &'static str) {
         self.cut(these, those, why);
         self.cut(those, these, why);
     }
 
-    /// Ends one kind of cut.
+    /// Restores the links that were cut with this label.
     pub fn mend(&mut self, why: &'static str) {
         self.cut.retain(|_, by| *by != why);
     }
 
-    /// The fault that a message between these ends runs into.
+    /// Returns the label of the fault that has cut this link, if any.
     pub fn cut_by(&self, from: u64, to: u64) -> Option<&'static str> {
         self.cut.get(&(from, to)).copied()
     }
 
-    /// Draws a message's way. No two links tie.
+    /// Randomly decides the loss and delay of a message. A small offset per link avoids ties between links.
     pub fn way(
         &mut self,
         (from, to): (u64, u64),

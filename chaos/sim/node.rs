@@ -1,5 +1,5 @@
-//! One life of one node: the Raft node, its log as the control plane sees it, the API's operations,
-//! the detector and the controller: everything of `cryptorun node` but HTTP and TLS.
+//! A simulated node process: everything in `cryptorun node` except HTTP and TLS, including Raft, the API operations,
+//! the detector and the controller.
 
 use crate::clock::SimClock;
 use crate::cluster::{NAME, NODES, region, timing};
@@ -30,7 +30,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Frees an ended process. Its metric collectors refer to the process, which refers to its metrics.
+/// Clears the metric collectors on drop. They form a reference cycle with their process, which would otherwise never be
+/// freed.
 pub(crate) struct CollectorGuard(pub Metrics);
 
 impl Drop for CollectorGuard {
@@ -39,7 +40,7 @@ impl Drop for CollectorGuard {
     }
 }
 
-/// A node that runs.
+/// A running node.
 #[derive(Clone)]
 pub(crate) struct NodeHandle {
     pub id: u64,
@@ -47,17 +48,17 @@ pub(crate) struct NodeHandle {
     pub node: Arc<Node>,
     pub api: Api,
     pub disk: SimDisk,
-    /// What its HTTP front would count in.
+    /// The metrics that the node's HTTP server would update.
     pub metrics: Metrics,
     pub tasks: Arc<Life>,
     _collectors: Arc<CollectorGuard>,
 }
 
-/// What is left of a node between two lives.
+/// The state of a node that survives a restart.
 pub(crate) struct Remains {
     pub disk: SimDisk,
-    /// Reports and decisions, which nothing depends on: a disk of its own, or every crash would be
-    /// aimed at it.
+    /// The disk for the history of reports and decisions, which no guarantee depends on. It is separate, because its
+    /// unsynced writes would otherwise trigger every timed crash.
     pub history: SimDisk,
     pub store: MemoryStore,
     pub clock: Arc<SimClock>,
@@ -92,7 +93,7 @@ pub(crate) fn remembered(id: u64, remains: &Remains, peer: u64) -> u64 {
         .unwrap_or_default()
 }
 
-/// Shows a node's inside to the invariants.
+/// Passes a node's applied entries and installed snapshots to the invariants.
 struct Window {
     world: Arc<World>,
     node: u64,
@@ -102,7 +103,7 @@ struct Window {
 impl Probe for Window {
     fn applied(&self, seen: AppliedEntry<'_>) {
         if !self.world.is_alive(self.node, self.life) {
-            return; // A dead node's tasks run on into nothing.
+            return; // A crashed node's tasks keep running, but must have no effect.
         }
         let AppliedEntry { log_id, hash, .. } = seen;
         self.world.event(format_args!(
@@ -121,7 +122,7 @@ impl Probe for Window {
     }
 }
 
-/// Starts a node on what is left of it; says why it does not start.
+/// Starts a node from its surviving state, or returns the reason that it cannot start.
 pub(crate) async fn start(
     world: &Arc<World>,
     id: u64,
@@ -170,7 +171,7 @@ pub(crate) async fn start(
     spawner.spawn("access denials", Box::pin(access_denials::run(api.clone())));
     spawner.spawn("notifier", Box::pin(notifier::run(api.clone())));
     if world.theme == Theme::Story(Story::Drained) {
-        // Anywhere else it does nothing within a run: a lead is left in peace for ten minutes.
+        // Upkeep would do nothing in other runs: it leaves a leader in place for ten minutes.
         spawner.spawn("upkeep", Box::pin(upkeep::run(api.clone())));
     }
     spawner.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone())));
@@ -215,7 +216,7 @@ fn api(
     }))
 }
 
-/// Shows each leadership this node takes.
+/// Emits an event whenever this node becomes leader.
 async fn watch_leader(world: Arc<World>, node: Arc<Node>, life: u64) {
     let mut leadership = node.leadership();
     while world.is_alive(node.id(), life) {

@@ -1,5 +1,5 @@
-//! What notifies people in a simulated run: a pager and a telephone, which may be out of order, be slow, or
-//! take a call whose answer never comes back.
+//! Simulated notification drivers: a pager and a phone, which can fail, be slow, or deliver a notification and lose the
+//! response.
 
 use crate::stories::Story;
 use crate::world::{Theme, World};
@@ -14,15 +14,15 @@ use cryptorun_core::wire::NoticeSent;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Notified at once.
+/// The driver that is notified immediately.
 pub(crate) const PAGER: &str = "pager";
-/// Notified while nobody answers.
+/// The driver that is notified if a request stays unanswered.
 pub(crate) const PHONE: &str = "phone";
 
-/// Beyond it silence is no answer.
+/// The `on_silence` policy does not apply if more rows than this could be lost.
 pub(crate) const MAX_LOSS_ROWS: u64 = 1;
 
-/// A call that somebody took.
+/// A notification that was delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Taken {
     pub at: Duration,
@@ -32,7 +32,8 @@ pub(crate) struct Taken {
     pub command: Option<String>,
 }
 
-/// Whom such a run notifies: a seed of four, and every story.
+/// Returns the notification settings: two escalation levels in every story and in a quarter of the seeds, and otherwise
+/// none.
 pub(crate) fn notify(world: &World) -> Notify {
     let later = match world.theme {
         Theme::Story(_) => Millis::mins(1),
@@ -50,7 +51,8 @@ pub(crate) fn notify(world: &World) -> Notify {
     }
 }
 
-/// Some seconds of silence in half of those seeds: nobody's answer is taken for one.
+/// Returns the `on_silence` policy, under which one approval suffices after a wait. Set in the `OnSilence` story and in
+/// half of the random runs that have notifications.
 pub(crate) fn on_silence(world: &World) -> Option<OnSilence> {
     let after = match world.theme {
         Theme::All if world.seed() % 8 == 2 => Millis(400),
@@ -61,7 +63,7 @@ pub(crate) fn on_silence(world: &World) -> Option<OnSilence> {
     Some(OnSilence { after, kinds, people: 1, max_loss_rows: MAX_LOSS_ROWS })
 }
 
-/// One node's way to them.
+/// One node's notification sender.
 pub(crate) struct Pager {
     pub world: Arc<World>,
     pub node: u64,
@@ -78,7 +80,7 @@ impl NotificationSender for Pager {
         let name = argv.concat().trim_start_matches('/').to_owned();
         tokio::time::sleep(world.span_ms(5, 400)).await;
         if !world.is_alive(self.node, self.life) {
-            std::future::pending::<()>().await; // Nobody is there to hear how it went.
+            std::future::pending::<()>().await; // The node has crashed, so it never sees a result.
         }
         let flaky = world.theme == Theme::All;
         if world.state().silent_drivers.contains(&name) || (flaky && world.below(4) == 0) {
@@ -98,7 +100,7 @@ impl NotificationSender for Pager {
         Ok(())
     }
 
-    /// Neither of them forgets.
+    /// Does nothing, because neither driver needs reminders.
     async fn remind(
         &self,
         _: &Driver,
@@ -110,7 +112,7 @@ impl NotificationSender for Pager {
 }
 
 impl Pager {
-    /// Whoever knows that a call was taken does not send it again.
+    /// Records a violation if the node resends a notification that its state machine has recorded as delivered.
     fn once(&self, driver: &str, notice: &NoticeSent) {
         let node = self.world.state().nodes.get(&self.node).cloned();
         let Some(handle) = node.filter(|handle| handle.life == self.life) else { return };

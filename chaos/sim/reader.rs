@@ -31,7 +31,7 @@ const VERSION_AHEAD_MAX_MS: u64 = 12 * 60 * 60 * 1000;
 
 pub(crate) type SourceIds = BTreeMap<Source, IdSet>;
 
-/// What a reader finds in a region's tables.
+/// The content of a region's tables, as a reader sees it.
 #[derive(Default)]
 pub(crate) struct Tables {
     pub trades: SourceIds,
@@ -49,7 +49,7 @@ enum FileRows {
     Candles(Vec<candles::TableCandle>),
 }
 
-/// A reader of one life of one worker. Each method fails with the first row that differs from the venue's.
+/// Reads the data of one worker process. Each method fails with the first row that differs from the venue's.
 pub(crate) struct Reader {
     world: Arc<World>,
     pub worker: WorkerHandle,
@@ -225,7 +225,7 @@ impl Tables {
     }
 }
 
-/// A candle's numbers.
+/// The aggregates of a candle.
 #[derive(Debug, PartialEq, Eq)]
 struct Sums {
     /// Open, high, low and close.

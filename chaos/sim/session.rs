@@ -11,7 +11,7 @@ use cryptorun_core::model::scope::ScopeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The session of one life of a process.
+/// The session of one process lifetime.
 #[derive(Clone)]
 pub(crate) struct SimSession {
     pub end: u64,
@@ -21,7 +21,7 @@ pub(crate) struct SimSession {
     pub clock: Arc<SimClock>,
 }
 
-/// Shows what the worker believes that it holds, in true time.
+/// Emits each change of a worker's lease on `scope`, with the deadline converted to true time.
 pub(crate) async fn watch_leases(world: Arc<World>, worker: SimSession, scope: ScopeId) {
     let mut changes = worker.state.watch_changes();
     let mut held = false;
@@ -57,7 +57,7 @@ pub(crate) async fn watch_leases(world: Arc<World>, worker: SimSession, scope: S
     }
 }
 
-/// Brings directives as the event stream would, from the own region's node or another.
+/// Delivers directives as the event stream would, usually from the node in the worker's own region.
 pub(crate) async fn push(world: Arc<World>, worker: SimSession) {
     let mut turn = 0;
     while world.is_alive(worker.end, worker.life) {

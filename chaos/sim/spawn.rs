@@ -1,4 +1,4 @@
-//! Tasks of one life of one process: they can be frozen together, and end together.
+//! Groups the tasks of a simulated process, so that they can be frozen or killed together.
 
 use cryptorun_platform::spawn::{Spawn, Task};
 use futures_util::future::BoxFuture;
@@ -9,16 +9,16 @@ use std::task::{Context, Poll, Waker};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-/// Polls of one task at one instant. An honest one waits for something long before.
+/// The number of polls at one simulated instant after which a task is considered to be spinning.
 const POLLS_MAX: u32 = 1_000_000;
 
-/// What the tasks of one life share.
+/// The tasks of one process lifetime.
 #[derive(Default)]
 pub(crate) struct Life {
     frozen: AtomicBool,
-    /// Polls that had to wait: what a freeze changed.
+    /// The number of polls that the current freeze has blocked.
     held: AtomicU64,
-    /// The one task that stands still by itself, by name.
+    /// The name of a task that is frozen on its own.
     stuck: Mutex<Option<&'static str>>,
     waiting: Mutex<Vec<Waker>>,
     tasks: Mutex<Vec<AbortHandle>>,
@@ -29,12 +29,12 @@ impl Life {
         self.frozen.store(true, Ordering::Relaxed);
     }
 
-    /// One task hangs while the others go on.
+    /// Freezes the task with this name, while the others keep running.
     pub fn freeze_one(&self, task: &'static str) {
         *lock(&self.stuck) = Some(task);
     }
 
-    /// Goes on; how much had been held up.
+    /// Resumes all tasks, and returns the number of polls that were blocked.
     pub fn thaw(&self) -> u64 {
         self.frozen.store(false, Ordering::Relaxed);
         *lock(&self.stuck) = None;
@@ -43,7 +43,7 @@ impl Life {
         self.held.swap(0, Ordering::Relaxed)
     }
 
-    /// As `kill -9`: no task takes another step.
+    /// Aborts all tasks, like `kill -9`.
     pub fn end(&self) {
         for task in std::mem::take(&mut *lock(&self.tasks)) {
             task.abort();
@@ -51,7 +51,7 @@ impl Life {
     }
 }
 
-/// Starts tasks of a life, on the world's randomness.
+/// Spawns tasks into a [`TaskGroup`], with randomness that derives from the run's seed.
 pub(crate) struct SimSpawn(pub Arc<Life>);
 
 impl Spawn for SimSpawn {
@@ -77,7 +77,7 @@ struct Gated {
     name: &'static str,
     task: BoxFuture<'static, ()>,
     life: Arc<Life>,
-    /// When last, and how often then.
+    /// The instant of the last poll, and the number of repeated polls at that instant.
     polled: (Instant, u32),
 }
 
@@ -115,6 +115,6 @@ mod tests {
             }
         });
         let ends = async { SimSpawn(Arc::default()).spawn("spins", spins).join().await };
-        assert!(!cryptorun_raft::runtime::seeded(1, ends).await, "it never would by itself");
+        assert!(!cryptorun_raft::runtime::seeded(1, ends).await, "a spinning task must be terminated");
     }
 }

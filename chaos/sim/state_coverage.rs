@@ -1,4 +1,4 @@
-//! Sees which rare states a run reached, from the log's entries and the sinks. Judges nothing.
+//! Counts the rare states that a run reaches, by observing log entries and sinks. Never reports a violation.
 
 use crate::cluster::warm;
 use crate::invariants::{Event, Invariant, Once, entry_of};
@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct RareStates {
     once: Once,

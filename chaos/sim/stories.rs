@@ -1,11 +1,8 @@
-//! Runs that tell a story everybody knows: did what should happen come about, and nothing else?
+//! Stories: directed runs that script a well-known incident, and check that the cluster responds as expected.
 //!
-//! A run founds the cluster, lets it come to rest, tells its [`Story`] and puts everything right. All
-//! invariants look on as in any run; what the story itself demands is in its file, and what is broken
-//! of it is a violation under the story's name. Figures of many runs make a [`Table`].
-//!
-//! Next: `stories/cut.rs` for the 43 seconds of 2018-10-21, `flapping.rs`, `one_awake.rs`, `silence.rs`,
-//! `behind.rs`, `idle.rs`, `drained.rs`, `scheduled.rs`, `new_rules.rs`, `taken_back.rs`.
+//! A run waits for a stable cluster, plays its [`Story`], and heals the cluster. All invariants are checked as in any
+//! other run. Each story's file adds its own checks, which report violations under the story's name. A [`StorySummary`]
+//! aggregates many runs.
 
 mod absent_approver;
 mod drained;
@@ -48,35 +45,34 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a run tells.
+/// A scripted incident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Story {
-    /// The holder's region is cut off for 43 s, and nobody agrees to anything.
+    /// The holder's region is partitioned for 43 s, and no user approves a promotion.
     Cut,
-    /// The same, and two people move the scope meanwhile.
+    /// The holder's region is partitioned for 43 s, and two users move the scope meanwhile.
     CutForced,
-    /// A link, or all of the holder's region, comes and goes for ten minutes.
+    /// One link, or every link of the holder's region, flaps for ten minutes.
     Flapping,
-    /// The holder's region is gone for good, and one person of two answers.
+    /// The holder's region is lost permanently, and only one of two approvers responds.
     OneAwake,
-    /// The same, where the policy leaves it to that one after ten minutes.
+    /// As `AbsentApprover`, but the policy accepts a single approval after ten minutes.
     OnSilence,
-    /// A sink is sealed while records still come in.
+    /// A sink is sealed while it is still receiving records.
     SealedWhileBehind,
-    /// The holder renews and does nothing, and two people take the scope from it.
+    /// The holder keeps renewing but writes nothing, and two users move the scope away.
     IdleHolder,
-    /// A region is drained, switched off and taken back, again and again.
+    /// A region is repeatedly drained, shut down and restored.
     Drained,
-    /// People agree to a switchover by night, and then something is in its way.
+    /// Users approve a scheduled switchover, which may be blocked when its time comes.
     Scheduled,
-    /// People change the rules while a request waits that was made under the old ones.
+    /// Users change the configuration while a promotion is waiting for approval.
     NewRules,
-    /// What one region alone had is taken back in after the scope moved away from it.
+    /// Writes that only the old holder had are merged after the scope has moved.
     TakenBack,
 }
 
 impl Story {
-    /// All of them.
     pub const ALL: [Self; 11] = [
         Self::Cut,
         Self::CutForced,
@@ -91,7 +87,6 @@ impl Story {
         Self::TakenBack,
     ];
 
-    /// Its name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Cut => "cut_43s",
@@ -125,34 +120,35 @@ impl FromStr for Story {
     }
 }
 
-/// What a run came to.
+/// The result of one story run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// Which story.
     pub story: Story,
-    /// Whether that came about which the story is about.
+    /// Whether the situation that the story tests actually occurred.
     pub came_about: bool,
-    /// What was counted.
+    /// The story's own counters, by name.
     pub figures: BTreeMap<&'static str, u64>,
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Once a fault is over a scope is held again, requests without a cause have ended, and sinks are level.
+/// The time after a fault within which the scope must be held again, obsolete requests must end, and sinks must catch
+/// up.
 const SETTLED_MAX: Duration = Duration::from_secs(90);
-/// Detection as shipped, an emergency's age, and what it takes to notice.
+/// The time within which the controller must request a promotion. Covers the default detection time, the minimum age
+/// for an emergency, and reaction time.
 const ASKED_WITHIN: Duration = Duration::from_secs(120);
 
-/// One run, as far as it is about its story.
+/// The state of one story run.
 struct Run<'a> {
     world: &'a Arc<World>,
     cluster: &'a mut Cluster,
-    /// Who held the scope when it began.
+    /// The region that held the scope when the story began.
     holder: u64,
     before: Assigned,
     told: Told,
 }
 
-/// Where a scope is to be held, which only a promotion changes.
+/// A scope's assigned region and assignment version, which only a promotion changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Assigned {
     region: RegionName,
@@ -166,7 +162,7 @@ impl Assigned {
     }
 }
 
-/// From rest to the story's end.
+/// Plays a story on a stable cluster, and records the result.
 pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, story: Story) {
     if !rest(world, cluster).await {
         return;
@@ -174,7 +170,7 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, story: Story)
     lead_from_anywhere(world, cluster).await;
     let before = cluster.leader().and_then(|leader| leader.node.with_machine(Assigned::of));
     let Some((holder, before)) = holder(cluster).zip(before) else {
-        return world.violation(format!("{story}: nobody holds the scope in peace"));
+        return world.violation(format!("{story}: the scope has no holder before the first fault"));
     };
     world.event(format_args!("story {story}: {holder} holds"));
     let told = Told { story, came_about: false, figures: BTreeMap::new() };
@@ -198,7 +194,7 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, story: Story)
 }
 
 impl Run<'_> {
-    /// Something that the story demands is not so.
+    /// Records a violation under the story's name.
     fn broken(&self, why: impl fmt::Display) {
         self.world.violation(format!("{}: {why}", self.told.story));
     }
@@ -207,7 +203,7 @@ impl Run<'_> {
         *self.told.figures.entry(what).or_default() += n;
     }
 
-    /// What the leader's machine says; none while nobody leads.
+    /// Queries the leader's state machine. Returns `None` while there is no leader.
     fn ask<T>(&self, what: impl FnOnce(&Machine) -> T) -> Option<T> {
         self.cluster.leader().map(|leader| leader.node.with_machine(what))
     }
@@ -220,7 +216,8 @@ impl Run<'_> {
         self.world.state().workers.get(&(WORKER + place)).cloned()
     }
 
-    /// Waits until that is so; false, and a violation, where it does not become so in time.
+    /// Waits until `condition` holds on the leader. Records a violation and returns `false` if that takes longer than
+    /// `max`.
     async fn until(&self, what: &str, max: Duration, so: impl Fn(&Machine) -> bool) -> bool {
         let end = self.world.now() + max;
         while !self.world.is_bad() {
@@ -243,7 +240,7 @@ impl Run<'_> {
         false
     }
 
-    /// Lets a span pass and looks once a second; nothing may have moved at any look.
+    /// Waits for `span`, and checks once a second that the scope has not moved.
     async fn nothing_moves_for(&mut self, span: Duration) {
         let end = self.world.now() + span;
         while self.world.now() < end && !self.world.is_bad() {
@@ -253,7 +250,7 @@ impl Run<'_> {
         }
     }
 
-    /// The scope is assigned where it was, and no promotion ever got as far as a token.
+    /// Checks that the scope's assignment is unchanged and that no promotion has reserved a token.
     fn nothing_moved(&self) {
         let Some(now) = self.ask(Assigned::of) else { return };
         if now.as_ref() != Some(&self.before) {
@@ -265,8 +262,8 @@ impl Run<'_> {
         }
     }
 
-    /// The scope is held where it is assigned, and nothing is on its way or asked for by the controller. A
-    /// person's request waits until somebody answers it, and is void then.
+    /// Waits until the scope is held, no promotion is running, and no request of the controller is open. A user's
+    /// request may still be waiting: it becomes void only when it is answered.
     async fn held_again(&self) -> bool {
         let over = |p: &Promotion| {
             !p.is_open() || p.state == State::Waiting && p.requester != Actor::Controller
@@ -277,7 +274,8 @@ impl Run<'_> {
         self.until("it is held and nothing is asked for", SETTLED_MAX, settled).await
     }
 
-    /// What the controller next asks people for, other than that; none, and a violation, where nothing comes.
+    /// Waits for a failover or emergency, other than `before`, that needs approval. Records a violation and returns
+    /// `None` on timeout.
     async fn asked(&self, before: Option<PromotionId>) -> Option<Promotion> {
         let end = self.world.now() + ASKED_WITHIN;
         while self.world.now() < end && !self.world.is_bad() {
@@ -290,7 +288,7 @@ impl Run<'_> {
         None
     }
 
-    /// When a driver first took such news of a promotion.
+    /// Returns when `driver` first delivered this event's notification for a promotion.
     fn notified(
         &self,
         driver: &str,
@@ -303,12 +301,12 @@ impl Run<'_> {
         taken.find(|call| call.driver == driver && call.id.starts_with(&about)).map(|call| call.at)
     }
 
-    /// Lets a person there agree to it.
+    /// Approves a promotion as `user`, from the given region.
     async fn agrees(&self, place: u64, who: &str, promotion: &Promotion) {
         workload::approve_as(self.world, PERSON + place, promotion.id, who, "story").await;
     }
 
-    /// Lets both people agree who have not.
+    /// Approves a promotion as ana and as ben, unless they have already done so.
     async fn both_agree(&self, place: u64, promotion: &Promotion) {
         for who in ["ana", "ben"] {
             if !promotion.approvals.contains_key(&OperatorId::from(who)) {
@@ -317,7 +315,7 @@ impl Run<'_> {
         }
     }
 
-    /// Lets a person there ask for a move.
+    /// Requests a promotion to region `to` as `user`, from the given region.
     async fn asks(&self, place: u64, who: &str, kind: Kind, to: u64) {
         let me = PERSON + place;
         let Some(caller) = api_client::caller(me, who) else { return };
@@ -326,8 +324,8 @@ impl Run<'_> {
         workload::ask_for(self.world, me, &caller, key, request).await;
     }
 
-    /// Has a person there ask for a rule change, and ben agree to it; none, and a violation, where that does
-    /// not go.
+    /// Requests a rule change as `user`, and approves it as ben. Records a violation and returns `None` if either call
+    /// fails.
     async fn ruled<A, F>(&self, place: u64, who: &str, what: A) -> Option<RuleId>
     where
         A: Fn(Api, Caller, String) -> F + Clone + Send + 'static,
@@ -343,7 +341,8 @@ impl Run<'_> {
         self.said(place, "ben", agree).await.map(|_| id)
     }
 
-    /// What a person there was told; none, and a violation, where it was refused or nobody knows.
+    /// Calls the API as `user`, with retries. Records a violation and returns `None` if the call is rejected or its
+    /// outcome is unknown.
     async fn said<A, F>(&self, place: u64, who: &str, what: A) -> Option<Accepted>
     where
         A: Fn(Api, Caller, String) -> F + Clone + Send + 'static,
@@ -362,7 +361,7 @@ impl Run<'_> {
     }
 }
 
-/// What waits for people, newest first, but switchovers.
+/// Returns the failovers and emergencies that are waiting for approval, newest first.
 fn waiting(promotions: &[Promotion]) -> impl Iterator<Item = &Promotion> {
     let moves = |p: &&Promotion| p.state == State::Waiting && p.kind != Kind::Switchover;
     promotions.iter().rev().filter(moves)

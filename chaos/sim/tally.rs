@@ -1,13 +1,13 @@
-//! What was reached: a fault that changed nothing and a state that nobody saw prove nothing.
+//! Coverage counters, which show that faults had an effect and that rare states were reached.
 //!
-//! Kinds of faults count where they had an effect (a message dropped, a change lost, a sync held
-//! up), rare states where they were seen in the log or at a sink. A run of many seeds is red unless
-//! each of [`FAULTS`] and [`RARE`] was reached.
+//! A fault counts only if it has an effect, such as a dropped message, a lost write or a delayed sync. A rare state
+//! counts when it is observed in the log or at a sink. A large batch of seeds fails unless it reaches every entry of
+//! [`FAULTS`] and [`RARE`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Kinds of faults, each with what counts as its effect.
+/// The kinds of faults, each with the effect that makes it count.
 pub const FAULTS: &[(&str, &str)] = &[
     ("crash_unsynced_lost", "a node died and lost changes that were not synced"),
     ("crash_torn", "a node died and its last write is on the medium in part"),
@@ -32,7 +32,7 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("control_cut", "a worker lost all nodes while its peers saw it"),
     ("data_cut", "a worker lost the other workers while all nodes saw it"),
     ("hidden_region", "a message was dropped of a region whose worker still reached other nodes"),
-    ("left_alone", "a message was dropped between a holder cut from everybody and its followers"),
+    ("left_alone", "a message was dropped between an isolated holder and its followers"),
     ("left_behind", "a message was dropped of a holder without nodes, or between its followers"),
     ("flapping", "a link was cut and mended three times within seconds"),
     ("loss", "a message was dropped at random"),
@@ -49,7 +49,7 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("disk_stalled", "a sync took a second and more"),
     ("disk_full", "a write failed for want of room"),
     ("disk_broken", "a process stopped since its disk failed"),
-    ("venue_silent", "a region heard nothing from the venue"),
+    ("venue_silent", "a region received nothing from the venue"),
     ("history_down", "a request to the venue's history failed"),
     ("streams_silent", "the venue's streams carried no trades"),
     ("history_forgotten", "the venue stopped listing its older trades"),
@@ -72,25 +72,25 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("asked_twice", "an operator asked again with the same key after an unknown outcome"),
 ];
 
-/// States that are rare, and where bugs live.
+/// The rare states in which bugs are likely, each with its description.
 pub const RARE: &[(&str, &str)] = &[
     ("grant_first", "a scope's first grant"),
-    ("grant_after_run_out", "a grant after a lease had run out"),
+    ("grant_after_run_out", "a grant after a lease had expired"),
     ("regrant", "the assigned region was granted anew"),
     ("regrant_undone", "a regrant under way was rolled back"),
     ("handover", "a holder handed its lease over"),
     ("released", "a holder gave its lease back"),
     ("withheld_reserved", "a renewal did not extend a lease since a token was reserved"),
     ("withheld_stalled", "a renewal did not extend a lease for want of progress"),
-    ("renewal_too_late", "a renewal came after its session had run out"),
+    ("renewal_too_late", "a renewal came after its session had expired"),
     ("promotion_done", "a promotion ended done"),
     ("promotion_rolled_back", "a promotion was rolled back"),
-    ("rolled_back_past_reserve", "one was rolled back with its token reserved"),
-    ("promotion_superseded", "one gave way to the next after its grant"),
-    ("promotion_denied", "one was denied"),
-    ("promotion_cancelled", "one was cancelled"),
-    ("promotion_expired", "nobody agreed in time"),
-    ("promotion_void", "what was bound changed"),
+    ("rolled_back_past_reserve", "a promotion was rolled back with its token reserved"),
+    ("promotion_superseded", "a promotion was superseded after its grant"),
+    ("promotion_denied", "a promotion was denied"),
+    ("promotion_cancelled", "a promotion was cancelled"),
+    ("promotion_expired", "a promotion was not approved in time"),
+    ("promotion_void", "the approved facts changed"),
     ("promotion_across_leaders", "a promotion's steps were driven by two leaders"),
     ("done_switchover", "a switchover was done"),
     ("done_failover", "a failover was done"),
@@ -100,7 +100,7 @@ pub const RARE: &[(&str, &str)] = &[
     ("tail_fetched", "a candidate fetched records from a sealed sink"),
     ("fork_kept", "records were cut into a fork"),
     ("written_apart", "a region without a cluster went on for its own readers"),
-    ("fenced_write", "a sink turned a write away by its token"),
+    ("fenced_write", "a sink rejected a write for its token"),
     ("late_write", "a write came after its lease's end"),
     ("snapshot_installed", "a node took a snapshot from a peer"),
     ("leader_change", "leadership moved"),
@@ -110,7 +110,7 @@ pub const RARE: &[(&str, &str)] = &[
     ("paused", "a scope was paused"),
     ("went_in_silence", "fewer people were enough since the others did not answer"),
     ("glass_broken", "one person moved a scope alone"),
-    ("reconciled", "what had been cut off was taken back in"),
+    ("reconciled", "a fork was merged"),
     ("key_answered_again", "a command was answered from the request table"),
     ("unknown_outcome", "an operation's outcome was unknown to its client"),
     ("forwarded", "a command travelled through another node to the leader"),
@@ -123,7 +123,7 @@ pub const RARE: &[(&str, &str)] = &[
     ("lease_dropped_by_clock", "a worker dropped its leases since its clock ran off"),
 ];
 
-/// Plain figures.
+/// The general counters that a batch prints in its summary.
 pub const FIGURES: &[&str] = &[
     "crashes",
     "calls_of_the_dead",
@@ -139,28 +139,25 @@ pub const FIGURES: &[&str] = &[
     "promotions",
 ];
 
-/// Counts by name, and least values by name.
+/// Counters by name, and minimum values by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally(pub BTreeMap<&'static str, u64>, pub BTreeMap<&'static str, u64>);
 
 impl Tally {
-    /// Counts.
     pub fn add(&mut self, what: &'static str, n: u64) {
         *self.0.entry(what).or_default() += n;
     }
 
-    /// Keeps the least.
+    /// Records `value` if it is the lowest so far for this name.
     pub fn least(&mut self, what: &'static str, value: u64) {
         let known = self.1.entry(what).or_insert(value);
         *known = (*known).min(value);
     }
 
-    /// How often.
     pub fn get(&self, what: &str) -> u64 {
         self.0.get(what).copied().unwrap_or(0)
     }
 
-    /// Adds another run's.
     pub fn absorb(&mut self, other: &Self) {
         for (what, n) in &other.0 {
             self.add(what, *n);
@@ -170,14 +167,14 @@ impl Tally {
         }
     }
 
-    /// Kinds of faults and rare states that were never reached.
+    /// Returns the kinds of faults and the rare states that were never reached.
     pub fn missing(&self) -> Vec<&'static str> {
         let all = FAULTS.iter().chain(RARE).map(|(what, _)| *what);
         all.filter(|what| self.get(what) == 0).collect()
     }
 }
 
-/// What a slow sync counts as.
+/// Returns the name of the counter for a sync that is delayed by `extra_delay`.
 pub(crate) fn slow_disk_word(more: Duration) -> &'static str {
     if more >= Duration::from_secs(1) { "disk_stalled" } else { "disk_slow" }
 }

@@ -1,8 +1,8 @@
-//! Seeds that must hold, seeds that must repeat, and bugs that must be found.
+//! Tests that the invariants hold, that runs are deterministic, and that mutants are caught.
 
 use super::*;
 
-/// Simulated seconds in tests: shorter than `run`'s, so that more seeds fit.
+/// Simulated seconds of faults per seed. Shorter than the default, so that the tests can run more seeds.
 const SECONDS: u64 = 20;
 
 fn options() -> Options {
@@ -16,24 +16,24 @@ fn hold(seeds: std::ops::Range<u64>, options: Options) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The first of those that `.ci/run simulation` runs by the thousand.
+/// Runs the first few of the seeds that `.ci/full simulation` runs by the thousand.
 #[test]
 fn invariants_hold_in_the_first_seeds() {
     hold(1..6, options());
 }
 
-/// Seeds beyond those of every run that broke something once.
+/// Runs seeds that once exposed a bug. Each comment describes that bug.
 #[test]
 fn invariants_hold_in_seeds_that_broke_one() {
-    // A fork that could not be kept left its sink degraded after it was.
+    // After a fork failed to be stored, the sink stayed degraded even when a retry succeeded.
     hold(200_062..200_063, Options::default());
-    // A leader that was back at once stood for election too; two won, and a lease ran out meanwhile.
+    // A leader that restarted quickly also stood for election. Two nodes won, and a lease expired meanwhile.
     hold(200_363..200_364, Options::default());
-    // A failover of a holder with a full disk was taken for a false one.
+    // The failover of a holder with a full disk was flagged as a false failover.
     hold(1770..1771, Options::default());
-    // The same, where an orderly stop kept the disk full for longer than planned.
+    // The same false alarm, when a graceful stop kept the disk full for longer than planned.
     hold(2372..2373, Options::default());
-    // A table file whose folder could not be synced was taken for stored, and lost in a crash.
+    // A table file whose directory sync had failed was treated as durable, and lost in a crash.
     hold(2428..2429, Options::default());
     // The time of a scope's first record counted as proof for the older trades that followed it.
     hold(298..299, Options::default());
@@ -42,7 +42,7 @@ fn invariants_hold_in_seeds_that_broke_one() {
     hold(581..582, Options::default());
     // A feed was reported as silent at its start, and the time without a further report counted as silence.
     hold(871..872, Options::default());
-    // A wiped region knew only later trades as live, and took a watermark for the proof of older candles.
+    // A wiped region knew only later trades as live, and treated a watermark as the proof of older candles.
     hold(3061..3062, Options::default());
     // A heartbeat was moved to an entry that a restored follower no longer had.
     hold(49..50, Options::default());

@@ -35,7 +35,7 @@ const BURST_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const HISTORY_DELAY: Duration = Duration::from_millis(80);
 
-/// The venue as one region reaches it.
+/// The simulated venue, as seen from one region.
 #[derive(Clone)]
 pub(crate) struct SimVenue {
     pub world: Arc<World>,

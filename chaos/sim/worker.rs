@@ -1,4 +1,4 @@
-//! One life of one worker: the assembly of `cryptorun worker`, on a simulated disk, network and venue.
+//! A simulated worker process: the production `cryptorun worker` on a simulated disk, network and venue.
 
 use crate::api_client::Line;
 use crate::clock::SimClock;
@@ -54,7 +54,7 @@ hot: {compare_every: 45s}
 /// Small, so that logs roll over within a run.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-/// A worker that runs. `sink`, `candles` and `status` are those of the warm scope.
+/// A running worker. `sink`, `candles` and `status` are those of the warm scope.
 #[derive(Clone)]
 pub(crate) struct WorkerHandle {
     pub end: u64,
@@ -72,13 +72,13 @@ pub(crate) struct WorkerHandle {
     _collectors: Arc<CollectorGuard>,
 }
 
-/// What is left of a worker between two lives.
+/// The state of a worker that survives a restart.
 pub(crate) struct Remains {
     pub disk: SimDisk,
     pub clock: Arc<SimClock>,
     /// The trades that the event log on this disk has acknowledged.
     pub acknowledged: SourceIds,
-    /// How often the disk was replaced with an empty one.
+    /// The number of times that the disk was wiped or restored to an earlier state.
     pub disks_lost: u32,
     /// Symbols that the worker's settings leave out of a scope.
     pub omitted: BTreeSet<(ScopeId, Source)>,
@@ -99,7 +99,7 @@ fn owner(end: u64) -> Owner {
     Owner(tag)
 }
 
-/// Starts a worker on what is left of it; says why it does not start.
+/// Starts a worker from its surviving state, or returns the reason that it cannot start.
 pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Result<(), String> {
     let (end, life) = (WORKER + place, world.next_life());
     remains.disk = remains.disk.restarted();
@@ -259,7 +259,7 @@ impl WorkerHandle {
         running.as_mut()?.failure().now_or_never().map(|error| error.to_string())
     }
 
-    /// A planned stop: scopes stop first, then the session ends.
+    /// Stops the worker gracefully: its scopes stop first, then its session ends.
     pub async fn stop(&self) {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(running) = running {
@@ -268,7 +268,7 @@ impl WorkerHandle {
     }
 }
 
-/// Shows what the sink says of itself, and each write that became visible, as they come.
+/// Emits an event for each change of a sink's state, and for each write that becomes visible.
 async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
     let (scope, mut views) = (sink.scope(), sink.watch());
     let mut seen = visible(&sink);
@@ -304,7 +304,7 @@ async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
     }
 }
 
-/// The newest own write that became visible.
+/// Returns the token and sequence number of the sink's newest own write that became visible.
 fn visible(sink: &Sink) -> Option<(cryptorun_core::types::token::Token, u64)> {
     let journal = sink.journal();
     let newest = journal.iter().rev().find(|range| range.fate == Fate::Visible)?;

@@ -1,7 +1,7 @@
-//! Whoever uses the cluster through its API: operators who ask, approve, deny, cancel and pause, and
-//! clients who write and read registers for the linearizability checks.
+//! The simulated API clients: operators who request, approve, deny and cancel promotions and pause scopes, and clients
+//! that write and read registers for the linearizability checks.
 //!
-//! An operation without an answer is asked again under its key, or stays unknown for good.
+//! An operation without a response is retried with the same idempotency key, or its outcome stays unknown.
 
 use crate::api_client::{self, Failed, ask};
 use crate::cluster::{APPROVERS, REGIONS, REGISTERS, warm};
@@ -24,12 +24,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// How long a person waits for one answer.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// A register's value stands so long.
+/// The duration of the pause whose reason stores a register's value. It outlasts the run.
 const LONG_MS: u64 = 3_600_000;
 
-/// Starts everybody.
+/// Spawns the register clients and, unless the theme requires leases to stay in place, the operators.
 pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     let mut tasks = Vec::new();
     for n in 1..=3 {
@@ -43,14 +42,14 @@ pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     tasks
 }
 
-/// What became of an operation.
+/// The outcome of an API call, as its client sees it.
 pub(crate) enum Said<T> {
     Done(T),
     No(ApiError),
     Unknown,
 }
 
-/// Asks here and there, under one key, until somebody says what became of it.
+/// Calls the API up to `tries` times on varying nodes, until the call has a definite outcome.
 pub(crate) async fn until_said<T, A, F>(
     world: &Arc<World>,
     from: u64,
@@ -82,8 +81,8 @@ where
                 | ApiError::Stopping
                 | ApiError::NotReady { .. }),
             )) => last = error,
-            // An answer from the log, or of no use to ask again. It may come from a node that lags, and
-            // says nothing of an attempt whose outcome is unknown.
+            // The error is final, so a retry is pointless. It may come from a lagging node, and so does not resolve an
+            // earlier attempt whose outcome is unknown.
             Ok(Err(error)) => {
                 last = error;
                 break;
@@ -100,7 +99,7 @@ where
     Said::No(last)
 }
 
-/// Writes and reads three registers.
+/// Writes and reads the three registers at random until the run stops.
 async fn registers(world: Arc<World>, me: u64) {
     let name = APPROVERS[usize::try_from(place(me) - 1).unwrap_or(0) % 3];
     let Some(caller) = api_client::caller(me, name) else { return };
@@ -120,7 +119,7 @@ async fn registers(world: Arc<World>, me: u64) {
                     let operation =
                         Operation { client, register, called, returned: None, what, index: None };
                     world.show(&Event::Operation { operation: &operation });
-                    client += 1; // A client whose outcome is unknown is not heard of again.
+                    client += 1; // The operation may still be in flight, so continue under a new client id.
                     continue;
                 }
                 Said::No(_) => {
@@ -179,7 +178,7 @@ async fn read(
     Some((scope.pause.map(|pause| pause.reason), status.at.index))
 }
 
-/// Asks for promotions, approves them, denies some, pauses and resumes.
+/// Performs random operator actions until the run stops, such as requesting, approving or denying promotions.
 async fn operators(world: Arc<World>, me: u64) {
     let mut count = 0;
     while !world.stopping() {
@@ -239,7 +238,7 @@ async fn act(world: &Arc<World>, me: u64, count: u64) {
     }
 }
 
-/// Has everything taken back in that was cut off, as some node knows it.
+/// Requests a merge of all forks of the warm scope that the first running node knows of.
 async fn reconcile(world: &Arc<World>, me: u64, caller: Caller, key: String) {
     let forks = {
         let state = world.state();
@@ -280,7 +279,7 @@ async fn request(world: &Arc<World>, me: u64, caller: Caller, key: String) {
     }
 }
 
-/// What a person writes who wants the scope there.
+/// Builds a request to move the warm scope to region `to`.
 pub(crate) fn request_for(kind: Option<Kind>, to: &str) -> PromotionRequest {
     PromotionRequest {
         at: None,
@@ -295,7 +294,7 @@ pub(crate) fn request_for(kind: Option<Kind>, to: &str) -> PromotionRequest {
     }
 }
 
-/// Asks for a promotion; what was said, where it was taken.
+/// Requests a promotion. Returns the outcome if the request was accepted.
 pub(crate) async fn ask_for(
     world: &Arc<World>,
     me: u64,
@@ -313,13 +312,13 @@ pub(crate) async fn ask_for(
     Some(outcome)
 }
 
-/// Another person puts a name to it. Under one word the same person gets the first answer again.
+/// Approves a promotion as a random approver.
 pub(crate) async fn approve(world: &Arc<World>, me: u64, id: PromotionId, word: &str) {
     let who = *world.pick(&APPROVERS);
     approve_as(world, me, id, who, word).await;
 }
 
-/// A person of that name does.
+/// Approves a promotion as `user`. `word` prefixes the idempotency key, so repeating it returns the first response.
 pub(crate) async fn approve_as(
     world: &Arc<World>,
     me: u64,
@@ -353,7 +352,7 @@ async fn open_promotion(world: &Arc<World>, me: u64, caller: &Caller) -> Option<
     all.into_iter().find(|p| !matches!(p.state, State::Ended(_))).map(|p| p.id)
 }
 
-/// All there are, newest first, by some node.
+/// Returns all promotions, newest first, from a random node.
 pub(crate) async fn promotions(
     world: &Arc<World>,
     me: u64,
@@ -367,8 +366,7 @@ pub(crate) async fn promotions(
     Some(all.into_iter().map(|status| status.promotion).collect())
 }
 
-/// After the healing: whatever waits for people gets its answer, pauses end, and the rest is the
-/// product's to finish.
+/// Approves or denies the open promotions and ends any pause after healing, so that the cluster can converge by itself.
 pub(crate) async fn settle(world: &Arc<World>) {
     let me = PERSON + 1;
     let Some(ana) = api_client::caller(me, "ana") else { return };
@@ -392,7 +390,7 @@ pub(crate) async fn settle(world: &Arc<World>) {
                 quiet = 0;
                 approve(world, me, id, "a").await;
             }
-            // It cannot go any more: its cause is over.
+            // Approvals have not finished the promotion, so its cause is presumably gone.
             Some(id) => {
                 quiet = 0;
                 let ana = ana.clone();

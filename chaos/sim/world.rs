@@ -1,5 +1,5 @@
-//! One simulated run: the seed's generator, the trace, what is alive, what the network does to
-//! messages, what was seen.
+//! The shared state of one simulated run: the random generator, the trace, the running processes, the network and the
+//! invariants.
 
 use crate::boundaries::{Boundary, Reached, Trap};
 use crate::cluster;
@@ -22,16 +22,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
-/// How to run a seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Simulated seconds of faults; healing comes after.
+    /// Simulated seconds of faults, before healing.
     pub seconds: u64,
     /// Keep the trace's text, not only its hash.
     pub keep_trace: bool,
-    /// A bug on purpose.
+    /// The deliberate bug to enable.
     pub mutant: Option<&'static Mutant>,
-    /// What the run is about; without it the seed decides.
+    /// Overrides the theme, which the seed determines by default.
     pub theme: Option<Theme>,
 }
 
@@ -41,47 +40,45 @@ impl Default for Options {
     }
 }
 
-/// What came of a run.
+/// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// The seed.
     pub seed: u64,
-    /// Hash of the trace: equal for equal seeds.
+    /// The hash of the trace. Runs with the same seed and options have the same hash.
     pub hash: u64,
-    /// Events in it.
+    /// The number of events in the trace.
     pub events: u64,
-    /// What went wrong.
     pub violations: Vec<String>,
-    /// What was reached: fault kinds that had an effect, rare states, figures.
+    /// The run's coverage counters.
     pub tally: Tally,
-    /// What a labelled run was called.
+    /// Set by runs with [`Theme::Label`].
     pub called: Option<Called>,
-    /// What a run about a boundary came to.
+    /// Set by runs with [`Theme::Boundary`].
     pub reached: Option<Reached>,
-    /// What a story came to.
+    /// Set by runs with [`Theme::Story`].
     pub told: Option<Told>,
-    /// The trace, if kept.
+    /// The trace's text, if [`Options::keep_trace`] is set.
     pub trace: String,
 }
 
-/// What a run is about. Most are about everything at once.
+/// Selects the faults that a run injects. Most runs use `All`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Theme {
-    /// All faults, clocks within what is tolerated.
+    /// All faults, with clock rates within the protocol's tolerance.
     All,
-    /// Clocks beyond it: only what is promised without clocks must hold.
+    /// All faults, with clock rates beyond the tolerance. Only guarantees that do not depend on clocks must hold.
     Wild,
-    /// One link is cut, and cut again: no lease may move.
+    /// One link is cut repeatedly. No lease may move.
     OneLink,
-    /// The control plane alone is disturbed, one node at a time: no healthy holder loses its lease.
+    /// Only nodes are disturbed, one at a time. No healthy holder may lose its lease.
     ControlOnly,
-    /// Holders that some still see and others do not, again and again.
+    /// Repeated partial partitions, in which only some processes can reach the holder.
     HalfSeen,
-    /// One fault whose class is known.
+    /// One fault with a known diagnosis.
     Label(Label),
-    /// The leader dies at one boundary of a promotion.
+    /// The leader crashes at one boundary of a promotion.
     Boundary(Boundary),
-    /// One of the stories.
+    /// A scripted incident.
     Story(Story),
 }
 
@@ -97,7 +94,7 @@ impl fmt::Display for Theme {
 }
 
 impl Theme {
-    /// Whether the run is a story told on purpose, and not whatever the seed draws.
+    /// Returns whether the run follows a script instead of injecting random faults.
     pub fn is_directed(self) -> bool {
         matches!(self, Self::Label(_) | Self::Boundary(_) | Self::Story(_))
     }
@@ -113,7 +110,7 @@ impl Theme {
     }
 }
 
-/// Everything the tasks of one run share.
+/// The state that all tasks of one run share.
 pub(crate) struct World {
     state: Mutex<State>,
     start: tokio::time::Instant,
@@ -121,7 +118,7 @@ pub(crate) struct World {
     pub theme: Theme,
     /// The scopes that every worker keeps.
     pub scopes: Vec<ScopeId>,
-    /// Where a leader shall die, if the run is about that.
+    /// The trap that kills the leader in a boundary run.
     pub trap: Option<Arc<Trap>>,
 }
 
@@ -129,23 +126,23 @@ pub(crate) struct State {
     random: u64,
     keep: bool,
     pub outcome: Outcome,
-    /// Processes that run, by end, and which life it is.
+    /// The lifetime id of each running process, by address. Every start of a process gets a new id.
     pub alive: BTreeMap<u64, u64>,
     pub nodes: BTreeMap<u64, NodeHandle>,
     pub workers: BTreeMap<u64, WorkerHandle>,
-    /// Who answers peers' calls at an end.
+    /// The handler for peer calls at each address.
     pub services: BTreeMap<u64, Arc<dyn Service>>,
     pub network: Network,
-    /// Disks that are slow for the moment, by end: this much more a sync, until then.
+    /// The extra latency per sync of each slow disk and the time at which it ends, by address.
     pub slow_disks: BTreeMap<u64, (Duration, Duration)>,
-    /// Processes that stand still, by end, until then.
+    /// The time until which each frozen process stays frozen, by address.
     pub frozen: BTreeMap<u64, Duration>,
     pub venue: VenueState,
-    /// Table files that a fault has damaged, by end.
+    /// Table files that a fault has damaged, each with its worker's address.
     pub flipped: BTreeSet<(u64, PathBuf)>,
-    /// What notified people and was taken.
+    /// The notifications that were delivered.
     pub taken: Vec<Taken>,
-    /// Drivers that reach nobody.
+    /// The notification drivers that currently fail every delivery.
     pub silent_drivers: BTreeSet<String>,
     pub stopping: bool,
     lives: u64,
@@ -153,9 +150,9 @@ pub(crate) struct State {
 }
 
 thread_local! {
-    /// Panics of tasks would vanish in their join handles.
+    /// The messages of this thread's panics. A task's panic would otherwise be lost in its join handle.
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-    /// Whether this thread simulates: others keep their panics to themselves.
+    /// Suppresses the printing of this thread's panics, which are expected when a mutant is active.
     static QUIET: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
@@ -176,16 +173,16 @@ fn note_panics(quiet: bool) {
     PANICS.with_borrow_mut(Vec::clear);
 }
 
-/// openraft asserts that nobody calls a node while it is being shut down; here callers of a dead
-/// node's last life do, and in production a process that is ending.
+/// Returns whether a panic is openraft's assertion that a node is not called during shutdown. Callers of a crashed node
+/// trigger it here, and in production only an exiting process does.
 fn is_of_the_dead(panic: &str) -> bool {
     panic.contains("raft/raft_inner.rs")
 }
 
-/// A run with more events than any honest one: something spins where no time passes.
+/// More events than any correct run produces. Reaching this limit means that a task spins without time advancing.
 const EVENTS_MAX: u64 = 400_000;
 
-/// Runs one seed from founding to convergence.
+/// Runs one seed from cluster initialization to convergence.
 pub fn run(seed: u64, options: Options) -> Outcome {
     note_panics(options.mutant.is_some());
     crate::mutants::arm(options.mutant);
@@ -202,7 +199,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     let inside = runtime.enter();
     let world = Arc::new(World::new(seed, options));
     let story = cryptorun_raft::runtime::seeded(world.draw(), cluster::story(world.clone()));
-    // A panic of the story itself is noted by the hook like any other.
+    // The panic hook records a panic of the main task like any other.
     drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(story))));
     drop(inside);
     let (mut outcome, nodes, workers, services) = {
@@ -284,29 +281,29 @@ impl World {
         self.state().below(bound)
     }
 
-    /// One of several.
+    /// Returns a random element.
     pub fn pick<'a, T>(&self, from: &'a [T]) -> &'a T {
         &from[usize::try_from(self.below(from.len() as u64)).unwrap_or(0)]
     }
 
-    /// A span between two, in milliseconds.
+    /// Returns a random duration in the range `from..to`, in milliseconds.
     pub fn span_ms(&self, from: u64, to: u64) -> Duration {
         Duration::from_millis(from + self.below(to.saturating_sub(from)))
     }
 
-    /// True time: nobody's clock shows it.
+    /// Returns the true time since the start of the run, which no simulated process can read.
     pub fn now(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// One line of the trace.
+    /// Appends a line to the trace.
     pub fn event(&self, text: fmt::Arguments<'_>) {
         let now = self.now().as_micros();
         tracing::info!(target: "sim", "{now} {text}");
         self.state().note(now, text);
     }
 
-    /// Something was reached.
+    /// Increments a coverage counter.
     pub fn tally(&self, what: &'static str) {
         self.state().outcome.tally.add(what, 1);
     }
@@ -316,12 +313,12 @@ impl World {
         self.state().outcome.violations.push(text);
     }
 
-    /// Shows an event to every invariant.
+    /// Passes an event to every invariant.
     pub fn show(&self, event: &Event<'_>) {
         self.show_to(event, |_| true);
     }
 
-    /// Shows an event of one scope to the invariants of that scope and of the whole cluster.
+    /// Passes an event of one scope to the invariants of that scope and of the whole cluster.
     pub fn show_in(&self, scope: &ScopeId, event: &Event<'_>) {
         self.show_to(event, |invariant| invariant.scope().is_none_or(|own| own == scope));
     }
@@ -353,19 +350,19 @@ impl World {
         self.state().stopping
     }
 
-    /// A new life's number.
+    /// Allocates the id of a new process lifetime.
     pub fn next_life(&self) -> u64 {
         let mut state = self.state();
         state.lives += 1;
         state.lives
     }
 
-    /// Whether something went wrong already: a run need not go on.
+    /// Returns whether a violation has been recorded, in which case the run can stop early.
     pub fn is_bad(&self) -> bool {
         !self.state().outcome.violations.is_empty()
     }
 
-    /// How long a sync at this end takes now.
+    /// Returns the random duration of a sync that starts at this moment on the disk at `address`.
     pub fn sync_takes(&self, end: u64) -> Duration {
         let now = self.now();
         let mut state = self.state();

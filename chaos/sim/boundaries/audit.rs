@@ -1,11 +1,10 @@
-//! The audit tells what became of each promotion and why, and agrees with its record.
+//! Checks that the audit log records the outcome of each promotion and its reason, and matches the promotion's record.
 
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::promotion::{Outcome, Promotion, State, StepState};
 
-/// # Errors
-/// What the audit does not tell, or tells otherwise.
+/// Returns an error for the first promotion whose audit entries are missing or differ from its record.
 pub(super) fn check(machine: &Machine) -> Result<(), String> {
     machine.promotions().values().try_for_each(|promotion| {
         let told = Told::of(machine, promotion);
@@ -20,7 +19,8 @@ fn brief(entry: &AuditEntry) -> String {
     format!("{} {} by {}: {}", entry.seq, entry.action, entry.actor, entry.detail)
 }
 
-/// All entries about one promotion, oldest first; refusals and calls to people changed nothing.
+/// The audit entries of one promotion, oldest first. Refusals and notifications are left out, because they change no
+/// state.
 struct Told<'a>(Vec<&'a AuditEntry>);
 
 impl<'a> Told<'a> {
@@ -34,18 +34,18 @@ impl<'a> Told<'a> {
         self.0.iter().filter(|entry| entry.action == action).copied().collect()
     }
 
-    /// At most one.
+    /// Returns the entry with this action, if any. Fails if there are several.
     fn one(&self, action: &str) -> Result<Option<&'a AuditEntry>, String> {
         match self.all(action)[..] {
             [] => Ok(None),
             [one] => Ok(Some(one)),
-            _ => Err(format!("'{action}' stands there more than once")),
+            _ => Err(format!("'{action}' is recorded more than once")),
         }
     }
 
     fn agrees(&self, promotion: &Promotion) -> Result<(), String> {
         if self.one("request")?.is_none_or(|asked| asked.actor != promotion.requester) {
-            return Err("who asked is not told".to_owned());
+            return Err("the requester is not recorded".to_owned());
         }
         self.names_everybody(promotion)?;
         self.one("on_silence")?;
@@ -55,10 +55,10 @@ impl<'a> Told<'a> {
             promotion.token.is_some_and(|token| detail.contains(&format!("token={token}")))
         };
         if reserved.map(names) != promotion.token.map(|_| true) {
-            return Err("the reserved token is not told".to_owned());
+            return Err("the reserved token is not recorded".to_owned());
         }
         if granted.map(names) != promotion.start.map(|_| true) {
-            return Err("the grant is not told".to_owned());
+            return Err("the grant is not recorded".to_owned());
         }
         self.tells_the_end(promotion)
     }
@@ -69,7 +69,7 @@ impl<'a> Told<'a> {
             let person = cryptorun_core::model::users::Actor::Person(person.clone());
             let told = approved.iter().any(|e| e.actor == person && e.at == approval.at);
             if !told && person != promotion.requester {
-                return Err(format!("{person}'s approval is not told"));
+                return Err(format!("{person}'s approval is not recorded"));
             }
         }
         let own = promotion.approvals.keys().filter(|person| {
@@ -77,7 +77,7 @@ impl<'a> Told<'a> {
         });
         match approved.len() + own.count() == promotion.approvals.len() {
             true => Ok(()),
-            false => Err("more approvals are told than there are".to_owned()),
+            false => Err("more approvals are recorded than there are".to_owned()),
         }
     }
 
@@ -87,13 +87,13 @@ impl<'a> Told<'a> {
         let State::Ended(outcome) = &promotion.state else {
             return if ends.is_empty() { Ok(()) } else { Err("it ended only in the audit".into()) };
         };
-        let [end] = ends[..] else { return Err(format!("{} ends are told", ends.len())) };
+        let [end] = ends[..] else { return Err(format!("{} ends are recorded", ends.len())) };
         if end.action != outcome.as_str() || Some(end.at) != promotion.ended {
-            return Err("another end is told".to_owned());
+            return Err("another end is recorded".to_owned());
         }
-        // What it cost in truth is told once everybody is back.
+        // Only `settled` may follow the end: it records the actual loss once all regions are back.
         if self.0.iter().rfind(|entry| entry.action != "settled") != Some(end) {
-            return Err("something is told after the end".to_owned());
+            return Err("an entry follows the end".to_owned());
         }
         self.one("settled")?;
         let why = match outcome {
@@ -102,7 +102,7 @@ impl<'a> Told<'a> {
             _ => end.detail.clone(),
         };
         if why.trim().is_empty() || end.detail != why {
-            return Err(format!("the reason is '{why}' and '{}' is told", end.detail));
+            return Err(format!("the reason is '{why}' and '{}' is recorded", end.detail));
         }
         let over =
             |state: &StepState| matches!(state, StepState::Done { .. } | StepState::Skipped { .. });

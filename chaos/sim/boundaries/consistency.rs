@@ -1,4 +1,4 @@
-//! Nothing is left half: what a scope and its sinks may look like once a promotion is over.
+//! Checks that a finished promotion leaves no partial state in the scope or its sinks.
 
 use crate::cluster::{Cluster, region, warm};
 use crate::network::WORKER;
@@ -10,11 +10,12 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::token::Token;
 use std::time::Duration;
 
-/// Workers have heard of the last grant so long after the nodes agree.
+/// The time within which workers must learn of the last grant, once the nodes agree.
 const HEARD_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The scope in the log: held under the newest token, or vacant since whoever may hold it is away.
+/// Checks that the warm scope is either held under the newest token, or vacant because its assigned region has no
+/// worker.
 pub(super) fn standing(machine: &Machine) -> Result<(), String> {
     let Some(scope) = machine.scopes().get(&warm()) else { return Err("no scope".to_owned()) };
     if let Some(reservation) = &scope.reservation {
@@ -37,7 +38,7 @@ pub(super) fn standing(machine: &Machine) -> Result<(), String> {
     }
 }
 
-/// A switchover that is done goes on where the old holder stopped, to the record.
+/// Checks that every completed switchover continues exactly at the record where the old holder stopped.
 fn lost_nothing(machine: &Machine) -> Result<(), String> {
     let mut done = machine.promotions().values().filter(|promotion| {
         promotion.kind == Kind::Switchover && promotion.state == State::Ended(Outcome::Done)
@@ -48,7 +49,7 @@ fn lost_nothing(machine: &Machine) -> Result<(), String> {
     }
 }
 
-/// Whoever holds it does so by the last epoch, where it is assigned.
+/// Checks that the scope's current epoch has the highest token and belongs to the assigned region.
 fn is_granted(scope: &Scope) -> Result<(), String> {
     let epoch = scope.epoch().filter(|epoch| epoch.token == scope.highest);
     match epoch {
@@ -57,8 +58,7 @@ fn is_granted(scope: &Scope) -> Result<(), String> {
     }
 }
 
-/// The audit says why nobody holds it: the last that it says of a lease is that one ended, or that
-/// the promotion which was to bring the next was rolled back.
+/// Checks that the audit log explains the vacancy: a `vacant` entry with a reason follows the scope's last `grant`.
 fn why_vacant(machine: &Machine) -> Result<(), String> {
     let name = warm().to_string();
     let about = machine.audit().values().rev();
@@ -67,12 +67,12 @@ fn why_vacant(machine: &Machine) -> Result<(), String> {
         .find(|entry| matches!(entry.action.as_str(), "vacant" | "grant"));
     match last {
         Some(entry) if entry.action == "vacant" && !entry.detail.is_empty() => Ok(()),
-        other => Err(format!("it is vacant and the audit's last word is {other:?}")),
+        other => Err(format!("it is vacant and the last audit entry is {other:?}")),
     }
 }
 
-/// At rest: one worker writes under the granted token, the others follow it, and no sink knows of a
-/// token above it or is closed for one.
+/// Waits until one worker writes under the granted token, the others replicate it, and no sink is sealed or has another
+/// highest token. Records a violation on timeout.
 pub(super) async fn check_sinks(world: &World, cluster: &Cluster) {
     let mut found = Ok(());
     let mut waited = Duration::ZERO;
@@ -90,7 +90,7 @@ pub(super) async fn check_sinks(world: &World, cluster: &Cluster) {
 }
 
 fn sinks(world: &World, cluster: &Cluster) -> Result<(), String> {
-    let leader = cluster.leader().ok_or("nobody leads")?;
+    let leader = cluster.leader().ok_or("there is no leader")?;
     let (assigned, token) = leader.node.with_machine(|machine| {
         standing(machine)?;
         let scope = machine.scopes().get(&warm()).ok_or("no scope")?;

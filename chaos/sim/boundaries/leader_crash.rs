@@ -1,11 +1,11 @@
-//! How a leader dies at an entry of its log.
+//! Kills a leader at a chosen entry of its log.
 //!
-//! The trap stands where the control plane hands commands to the log. A command that it is set for
-//! goes in as always; its proposer is dead as soon as the entry is appended, or as it is applied and
-//! before the proposer says another word. The controller proposes chains of steps at once: where the
-//! entry is to be applied, what stands behind it in the chain is held, so that the log ends there.
+//! The [`Trap`] intercepts the commands that the control plane proposes. A matching command is proposed as usual, and
+//! its leader dies either once the entry is appended, or once it is applied and before the leader sends anything else.
+//! The controller proposes several steps at once, so in the second case its later commands are held back and the log
+//! ends at the chosen entry.
 //!
-//! Death is the loss of all outlets at that instant; the run then does to its disk what a crash does.
+//! The trap only cuts the node's I/O. The run then applies the crash to the node's disk.
 
 use super::Point;
 use crate::world::World;
@@ -17,22 +17,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Which entry.
+/// The log entry that triggers the trap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Aim {
     At(Point),
-    /// Whichever comes next.
+    /// The promotion's next entry, of any kind.
     Next,
 }
 
-/// How far it must have come.
+/// How far the entry must have progressed when the leader dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum When {
     Appended,
     Applied,
 }
 
-/// See the module.
+/// Intercepts a leader's proposals, and kills the leader at a chosen entry of a promotion.
 pub(crate) struct Trap {
     kind: Kind,
     state: Mutex<State>,
@@ -42,12 +42,12 @@ pub(crate) struct Trap {
 #[derive(Default)]
 struct State {
     aim: Option<(Aim, When)>,
-    /// The life whose further commands wait for what became of its entry.
+    /// The process lifetime whose controller commands are held back until the trapped entry is applied.
     holding: Option<u64>,
     caught: Option<u64>,
 }
 
-/// Hands a command to the log; pending for good where its proposer dies by it.
+/// Proposes a command to the log. Never returns if the trap kills the proposer.
 pub(crate) async fn propose(
     world: &Arc<World>,
     log: &dyn Log,
@@ -79,7 +79,7 @@ impl Trap {
         self.state().aim = None;
     }
 
-    /// The next leader that it caught.
+    /// Waits until the trap catches a leader, and returns its node id.
     pub(super) async fn sprung(&self) -> u64 {
         loop {
             if let Some(node) = self.state().caught.take() {
@@ -102,7 +102,7 @@ impl Trap {
     }
 }
 
-/// One command of one leader on its way into the trap.
+/// A proposal that matched the trap, with the leader that made it.
 struct One<'a> {
     trap: &'a Trap,
     world: &'a Arc<World>,
@@ -128,7 +128,7 @@ impl One<'_> {
                 }
             }
         }
-        // At once, or with the entry on its disk and not synced, or on its way to the others.
+        // Die immediately, with the entry written but not synced, or with the entry in flight to the followers.
         let wait = Duration::from_micros(*self.world.pick(&[0, 200, 2500]));
         tokio::select! {
             biased;
@@ -152,7 +152,7 @@ impl One<'_> {
         done
     }
 
-    /// Nothing of it reaches anybody any more, unless the trap was taken away meanwhile.
+    /// Cuts the leader's I/O and returns whether it is dead. Does nothing if the trap has been disarmed.
     fn dies(&self, point: Point, when: When) -> bool {
         let node = self.log.node();
         if !self.world.is_alive(node, self.life) {

@@ -1,4 +1,4 @@
-//! Which boundaries there are: for each kind, where each step of its plan starts and ends in the log.
+//! Enumerates the boundaries of each kind of promotion: the log entries at which its steps start and end.
 
 use crate::cluster::{REGIONS, warm};
 use cryptorun_core::machine::Machine;
@@ -10,23 +10,22 @@ use cryptorun_core::types::region::RegionName;
 use std::fmt;
 use std::str::FromStr;
 
-/// An entry of a promotion at which somebody may die.
+/// A log entry of a promotion at which the leader can be killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Point {
-    /// The last person's approval: from here on it runs.
+    /// The last required approval, which starts the promotion.
     Agreed,
-    /// A step begins.
     Start(Step),
-    /// A step is over: done or skipped.
+    /// A step is completed or skipped.
     End(Step),
-    /// The holder gives its lease away, in a switchover and at any moment of its seals.
+    /// The holder of a switchover gives up its lease, at any time during the seal step.
     Handover,
-    /// A step failed, or all of it is rolled back.
+    /// A step fails, or the promotion is rolled back.
     Undo,
 }
 
 impl Point {
-    /// What a command is to a promotion of this kind.
+    /// Returns the point that a command represents in a warm-scope promotion of this kind, if any.
     pub(super) fn of(command: &Command, machine: &Machine, kind: Kind) -> Option<Self> {
         let is_of_it = |id: PromotionId| {
             let found = machine.promotions().get(&id);
@@ -65,24 +64,22 @@ impl fmt::Display for Point {
     }
 }
 
-/// What dies, and how far its log had come.
+/// Which processes are killed at a boundary, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum How {
-    /// The leader, as soon as the entry is in its own log and committed nowhere.
+    /// The leader dies once the entry is in its own log, before it is committed.
     Appended,
-    /// The leader, as it has applied the entry: whatever it would have proposed next is not in any log.
+    /// The leader dies once it has applied the entry, before its next proposal reaches any log.
     Applied,
-    /// So, and its successor when it has appended the promotion's next entry.
+    /// As `Applied`, and the next leader dies once it has appended the promotion's next entry.
     Twice,
-    /// So, and the candidate's worker with it; where that undoes the promotion, its undoer as well.
+    /// As `Applied`, and the target's worker dies too. If that causes a rollback, the leader that rolls back also dies.
     WithCandidate,
 }
 
 impl How {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Appended, Self::Applied, Self::Twice, Self::WithCandidate];
 
-    /// The word.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Appended => "appended",
@@ -92,7 +89,7 @@ impl How {
         }
     }
 
-    /// Leaders that must die for it to count.
+    /// Returns the number of leaders that must die for the boundary to count as reached.
     pub fn leaders(self) -> u32 {
         if self == Self::Twice { 2 } else { 1 }
     }
@@ -105,18 +102,15 @@ impl How {
     }
 }
 
-/// Where the leader dies in a run.
+/// The place in a promotion at which a run kills the leader, and the way in which it does so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Boundary {
-    /// Of a promotion of this kind.
     pub kind: Kind,
-    /// At this entry.
     pub point: Point,
-    /// In this way.
     pub how: How,
 }
 
-/// Every boundary of every kind, in the order of the plans.
+/// Returns every boundary of every kind of promotion, in plan order.
 pub fn all() -> Vec<Boundary> {
     let kinds = [Kind::Switchover, Kind::Failover, Kind::Emergency];
     kinds.into_iter().flat_map(of_kind).collect()
@@ -132,13 +126,13 @@ fn of_kind(kind: Kind) -> impl Iterator<Item = Boundary> {
     }
     points.into_iter().flat_map(move |point| {
         let over = point == Point::End(Step::Report);
-        // Behind its last entry there is nothing left to go wrong.
+        // Nothing follows the last entry, so a second crash there would test nothing.
         let ways = How::ALL.into_iter().filter(move |how| !over || *how <= How::Applied);
         ways.map(move |how| Boundary { kind, point, how })
     })
 }
 
-/// The steps of a plan, as the product makes it.
+/// Returns the steps of the production plan for this kind of promotion.
 fn steps(kind: Kind) -> Vec<Step> {
     let members: Vec<RegionName> = REGIONS.iter().map(|name| (*name).into()).collect();
     let policy = ScopePolicy {

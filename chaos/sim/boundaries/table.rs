@@ -1,4 +1,4 @@
-//! What many runs came to: kind, boundary and way of dying, with how often each end came.
+//! Summarizes boundary runs: how often each promotion outcome occurred, by kind, crash point and crash mode.
 
 use super::{Boundary, Ended, How, Point, Reached, all};
 use crate::world::Outcome;
@@ -7,17 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    /// Ends of runs whose leader died where it should.
+    /// The promotion outcomes of the runs that reached their boundary, with their counts.
     ends: BTreeMap<Boundary, BTreeMap<&'static str, u64>>,
-    /// Why promotions were not done.
+    /// The reasons for which promotions did not complete, with their counts.
     reasons: BTreeMap<(Kind, &'static str, String), u64>,
     slowest: Duration,
-    /// Leaders that died while they undid a promotion.
+    /// The number of leaders that died while rolling back a promotion.
     undoers: u64,
-    /// Runs in which it did not come to that.
+    /// The number of runs that did not reach their boundary.
     pub missed: u64,
 }
 
@@ -45,7 +44,7 @@ impl Table {
         }
     }
 
-    /// Boundaries at which nobody died in any run.
+    /// Returns the wanted boundaries that no run reached.
     pub fn missing<'a>(&'a self, wanted: &'a [Boundary]) -> impl Iterator<Item = Boundary> + 'a {
         wanted.iter().copied().filter(|boundary| !self.ends.contains_key(boundary))
     }
@@ -60,7 +59,7 @@ impl Table {
     }
 }
 
-/// One reason however long it took and whichever record it was.
+/// Replaces each number with `#`, so that reasons that differ only in a duration or position are grouped.
 fn without_numbers(why: &str) -> String {
     let mut text = String::new();
     for c in why.chars() {

@@ -1,11 +1,9 @@
-//! A few boundaries of one kind, where `.ci/run boundaries` goes through all of them; and that a boundary
-//! which nobody reached is said to be missing.
+//! Tests a few switchover boundaries and the reporting of unreached ones. `.ci/full boundaries` runs all boundaries.
 
 use super::*;
 use crate::{Options, Theme, run as run_seed};
 
-/// Those whose names contain one of these; the reservation and the grant are where half a promotion
-/// would hurt.
+/// Runs the boundaries whose names contain one of `names`, and asserts that each is reached without a violation.
 fn hold(seed: u64, names: &[&str]) {
     let mut table = Table::default();
     let few: Vec<Boundary> = all()
@@ -18,7 +16,7 @@ fn hold(seed: u64, names: &[&str]) {
             Options { theme: Some(Theme::Boundary(*boundary)), ..Options::default() },
         );
         assert!(outcome.violations.is_empty(), "{boundary} {seed}: {:?}", outcome.violations);
-        table.add(&outcome.reached.expect("the run was about it"));
+        table.add(&outcome.reached.expect("a boundary run has a result"));
     }
     assert!(!few.is_empty());
     assert_eq!(table.missing(&few).count(), 0, "\n{table}");
@@ -51,7 +49,7 @@ fn every_step_of_every_plan_has_its_boundaries() {
 
 #[test]
 fn a_run_in_which_too_few_died_leaves_its_boundary_missing() {
-    let boundary: Boundary = "switchover/drain.start/twice".parse().expect("there is such a one");
+    let boundary: Boundary = "switchover/drain.start/twice".parse().expect("the boundary exists");
     let ended = Ended { how: "done", why: String::new(), after: Duration::ZERO };
     let mut table = Table::default();
     table.add(&Reached { boundary, killed: 1, ended: Some(ended.clone()) });

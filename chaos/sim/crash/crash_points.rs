@@ -1,12 +1,12 @@
-//! Where a story can end, and what is left of it then.
+//! Crashes a component at each disk operation of its workload, and checks each disk state that the crash can leave.
 
 use super::part::{Part, Wrong};
 use super::{Extent, Report, guarded, spread};
 use cryptorun_platform::disk::{Fault, Keep, SimDisk};
 
-/// Endings in which each sector and each name is kept or lost by itself.
+/// The number of random crash states in which each sector and each directory entry survives or is lost independently.
 const SECTORS: u64 = 12;
-/// Zeroed space looks the same wherever it is torn.
+/// The distance between tears in zero padding, where every offset gives the same content.
 const ZEROS_STEP: usize = 4096;
 
 pub fn every_crash<P: Part>(part: &P, extent: Extent) -> Report {
@@ -14,7 +14,7 @@ pub fn every_crash<P: Part>(part: &P, extent: Extent) -> Report {
     let told = guarded(|| Ok(part.run(&whole)));
     if let Err(why) = told {
         let mut report = Report::default();
-        report.wrong(format!("{}: the story itself: {why}", part.name()));
+        report.wrong(format!("{}: the workload failed without a fault: {why}", part.name()));
         return report;
     }
     spread(whole.changes() + 1, extent, |after, report| {
@@ -45,7 +45,7 @@ pub fn every_crash<P: Part>(part: &P, extent: Extent) -> Report {
     })
 }
 
-/// Which of a part's folders the crash hits.
+/// Returns the report label of a crash: the component's name and the directory of the last unsynced write.
 fn place(part: &str, disk: &SimDisk) -> String {
     let path = disk.last_pending().map(|(path, _)| path).unwrap_or_default();
     let folder = path.parent().and_then(|dir| dir.file_name()).and_then(|name| name.to_str());
@@ -62,7 +62,7 @@ fn endings(disk: &SimDisk, step: usize) -> Vec<Keep> {
     }
     keeps.extend((0..SECTORS).map(|seed| Keep::Sectors { seed }));
     if let Some((_, bytes)) = disk.last_pending() {
-        // Behind the content a direct write is padding.
+        // A direct write has zero padding after its content.
         let content = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         keeps.extend((0..=content).step_by(step.max(1)).map(|bytes| Keep::Torn { bytes }));
         let zeros = (content..bytes.len()).step_by(ZEROS_STEP).skip(1);

@@ -1,22 +1,22 @@
-//! Bytes that changed on the medium, and files that are shorter than they were.
+//! Flips bytes in a component's files or truncates them, and checks that it recovers or names the damaged file.
 
 use super::part::{Part, Wrong};
 use super::{Extent, Report, guarded, spread};
 use cryptorun_platform::disk::{Disk as _, Keep, SimDisk};
 use std::path::{Path, PathBuf};
 
-/// From the start of each file: any header, and the first records.
+/// Each of this many bytes at the start of a file is flipped. They cover the header and the first records.
 const HEAD: usize = 160;
-/// Up to the last byte in use: the newest records.
+/// Each of this many bytes at the end of a file's content is flipped. They cover the newest records.
 const TAIL: usize = 400;
-/// Between them, every so many bytes.
+/// The distance between flipped bytes in the middle of a file.
 const BETWEEN: usize = 61;
 
 pub fn every_damage<P: Part>(part: &P, extent: Extent) -> Report {
     let disk = SimDisk::new();
     let knows = match guarded(|| Ok(part.run(&disk))) {
         Ok(knows) => knows,
-        Err(_) => return Report::default(), // Counted by the crashes.
+        Err(_) => return Report::default(), // The crash tests report this failure.
     };
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
@@ -33,7 +33,7 @@ pub fn every_damage<P: Part>(part: &P, extent: Extent) -> Report {
         let shown = format!("{}: {path:?}, {damage:?}", part.name());
         match guarded(|| Ok(part.check(&disk, &knows))) {
             Ok(Ok(())) => {}
-            // The message has to lead a person to the file or its folder.
+            // The error must name the damaged file or its directory.
             Ok(Err(Wrong::Refused(why))) if names(&why, path) => report.refused += 1,
             Ok(Err(Wrong::Refused(why))) => report.wrong(format!("{shown}: refused, but: {why}")),
             Ok(Err(Wrong::Lost(why))) => report.wrong(format!("{shown}: {why}")),
@@ -50,9 +50,9 @@ fn names(why: &str, path: &Path) -> bool {
 
 #[derive(Clone, Copy, Debug)]
 enum Damage {
-    /// This byte has another value.
+    /// XORs the byte at this offset with `mask`.
     Flip { at: usize, mask: u8 },
-    /// The file ends here.
+    /// Truncates the file to this length.
     Cut { at: usize },
 }
 
@@ -74,7 +74,7 @@ fn damages(disk: &SimDisk) -> Vec<(PathBuf, Damage)> {
     for path in disk.files() {
         let Ok(bytes) = disk.read(&path) else { continue };
         if bytes.is_empty() {
-            continue; // A lock.
+            continue; // A lock file.
         }
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         let head = 0..HEAD.min(used);

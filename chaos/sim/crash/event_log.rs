@@ -1,4 +1,5 @@
-//! The worker's queue: what was appended is read until it is acknowledged, and where feeds go on.
+//! Crash test of the worker's event log: appended events stay readable until a consumer acknowledges them, and the
+//! feeds' resume points survive.
 
 use super::part::{Part, Wrong, block, chain};
 use cryptorun_core::types::time::WallTime;
@@ -20,12 +21,12 @@ const ALL: usize = 1 << 30;
 
 pub struct WorkerQueue;
 
-/// Trades have the ids 0, 1, 2 and so on.
+/// The workload's progress, counted in trades. Trade ids are consecutive from 0.
 #[derive(Clone, Default)]
 pub struct Knows {
     sent: u64,
     appended: u64,
-    /// Below it everything was given back as done.
+    /// The consumer has acknowledged every trade with a lower id.
     done: u64,
 }
 
@@ -87,7 +88,7 @@ async fn run(disk: &SimDisk, knows: &mut Knows) -> Result<(), EventLogError> {
     Ok(())
 }
 
-/// Says how many trades there are afterwards.
+/// Reopens the event log, checks its content and appends one trade. Returns the resulting number of trades.
 async fn check(disk: &SimDisk, knows: &Knows) -> Result<u64, Wrong> {
     let lost = |what: String| Err(Wrong::Lost(what));
     let queue = open(disk).map_err(|error| Wrong::Refused(chain(&error)))?;

@@ -1,5 +1,7 @@
-//! The materialised machine in sled: gone, cut short, overwritten, of another time. It is derived, so
-//! a start has to come up with everything whatever became of it. On real files: sled has no others.
+//! Damage test of the state machine's sled store, whose files are deleted, truncated, corrupted or overwritten.
+//!
+//! The store is derived from the log, so a node must recover its full state after any such damage. The test uses real
+//! files, because sled cannot run on a simulated disk.
 
 use super::node::{Knows, check, start, use_for_a_while};
 use super::part::{Wrong, block};
@@ -13,7 +15,7 @@ use std::sync::Arc;
 pub fn every_ruin() -> Report {
     let mut report = Report::default();
     if let Err(error) = try_every_ruin(&mut report) {
-        report.wrong(format!("machine: the story itself: {error}"));
+        report.wrong(format!("machine: the test setup failed: {error}"));
     }
     report
 }
@@ -44,7 +46,7 @@ fn try_every_ruin(report: &mut Report) -> io::Result<()> {
                 Err(Wrong::Lost(why)) => Err(why),
             }
         });
-        // sled's own panics are caught by the store and answered by a fresh start.
+        // Ignore sled's own panics: the store catches them and starts empty.
         match checked {
             Err(why) if !why.starts_with("panic") => {
                 report.wrong(format!("machine: {ruin:?}: {why}"));
@@ -53,7 +55,7 @@ fn try_every_ruin(report: &mut Report) -> io::Result<()> {
         }
         drop(std::fs::remove_dir_all(&dir));
     }
-    // A store that fell behind, or never was: the log goes on from there.
+    // With an empty store, the node must rebuild its state from the log.
     report.count("machine", "crash");
     let empty = guarded(|| Ok(block(check(&disk, Arc::new(MemoryStore::default()), &knows))));
     if empty != Ok(Ok(())) {
@@ -129,7 +131,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A folder that goes with the value.
+/// A temporary directory that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {

@@ -1,4 +1,4 @@
-//! A node of the control plane, alone in its cluster: log, audit bodies, snapshots, their purging.
+//! Crash test of a single-node cluster: its Raft log, audit entries and snapshots, and their purging.
 
 use super::part::{Part, Wrong, block, chain};
 use cryptorun_core::model::audit;
@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Sessions opened: several snapshots, purges and segments.
+/// The number of sessions to open: enough for several snapshots, purges and segments.
 const SESSIONS: u64 = 40;
 const ID: u64 = 1;
 /// Long enough for any election, in simulated time.
@@ -34,12 +34,12 @@ pub struct ControlNode;
 
 #[derive(Clone, Default)]
 pub struct Knows {
-    /// Its disk, once it took part in a cluster.
+    /// The node's disk id, once the node has committed an entry.
     pub disk: Option<DiskId>,
     pub term: u64,
-    /// Index of the last entry that was answered.
+    /// The index of the last acknowledged entry.
     pub index: u64,
-    /// Where the audit chain stood then.
+    /// The end of the audit chain after that entry.
     pub audit: Position,
 }
 
@@ -65,13 +65,13 @@ impl Part for ControlNode {
         if !knows.index.is_multiple_of(5) {
             return Ok(());
         }
-        // What was added after the restart is as durable as what was there before it.
+        // Entries written after the restart must survive another crash, too.
         disk.crash(Keep::Nothing);
         block(check(&disk.restarted(), Arc::new(MemoryStore::default()), knows))
     }
 }
 
-/// Founds a cluster of one, opens sessions, stops; ends early when the disk does.
+/// Initializes a single-node cluster, opens sessions and shuts down. Returns early if the disk fails.
 pub async fn use_for_a_while(node: &Node, knows: &mut Knows) {
     let alone = BTreeMap::from([(ID, Member { disk: Some(node.disk()), ..member() })]);
     if node.initialize(alone).await.is_err() {
@@ -82,7 +82,7 @@ pub async fn use_for_a_while(node: &Node, knows: &mut Knows) {
     }
     for number in 0..=SESSIONS {
         let Ok(done) = open_session(node, number).await else { return };
-        // Beginning promises nothing by itself: openraft answers before the disk has it.
+        // Record the disk id only after a commit: openraft acknowledges `initialize` before it is durable.
         knows.disk = Some(node.disk());
         knows.index = done.index;
         knows.term = node.metrics().term;
@@ -91,7 +91,7 @@ pub async fn use_for_a_while(node: &Node, knows: &mut Knows) {
     node.shutdown().await;
 }
 
-/// Number 0 founds the cluster.
+/// Opens the session with this boot number. Number 0 initializes the cluster instead.
 async fn open_session(node: &Node, number: u64) -> Result<Committed, ProposeError> {
     let (actor, command) = match number {
         0 => (Actor::Node(ID), Command::Found(Found { id: ClusterId(7), config: config() })),
@@ -134,7 +134,7 @@ pub async fn check(disk: &SimDisk, store: Arc<dyn StateStore>, knows: &Knows) ->
             head.seq, knows.audit.seq
         ));
     }
-    let number = 1000 + term; // One that was never opened.
+    let number = 1000 + term; // A boot number that the workload never used.
     match open_session(&node, if knows.index == 0 { 0 } else { number }).await {
         Ok(done) if done.index > knows.index => Ok(()),
         Ok(done) => lost(format!("the next entry got index {}", done.index)),

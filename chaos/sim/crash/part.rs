@@ -1,34 +1,34 @@
-//! What a part of the product has to show to be crashed.
+//! The interface between the crash tests and a component under test.
 
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_worker::storage::findings::Findings;
 use std::future::Future;
 
-/// Something that keeps what it was given.
+/// A component that persists data, with a workload and a recovery check.
 pub trait Part: Sync {
-    /// What its user knows afterwards: what was acknowledged, and what was sent.
+    /// The workload's record of the writes that were sent and of those that were acknowledged.
     type Knows: Sync;
 
     fn name(&self) -> &'static str;
 
-    /// Uses the part for a while: to the end, or until the disk fails it.
+    /// Runs the workload until it completes or the disk fails.
     fn run(&self, disk: &SimDisk) -> Self::Knows;
 
-    /// Starts again on what is left. Everything acknowledged has to be there, nothing that was never
-    /// sent, and it has to go on.
+    /// Restarts the component on `disk`. It must have all acknowledged data, have no data that was never sent, and
+    /// accept new writes.
     fn check(&self, disk: &SimDisk, knows: &Self::Knows) -> Result<(), Wrong>;
 }
 
-/// How a restart went wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// It did not start, or started without damaged data, and says why.
+    /// The component refused to start, or started without the damaged data, and gave this reason.
     Refused(String),
-    /// It started and something is not as it was acknowledged.
+    /// The component started, but its state differs from the acknowledged one.
     Lost(String),
 }
 
-/// Fails with the damage that a worker's log has reported. Its records come back from other regions.
+/// Fails with the damage that a worker's log has reported, if any. In production, other regions supply the damaged
+/// records.
 pub fn ensure_undamaged(findings: &Findings) -> Result<(), Wrong> {
     let result = findings.take_result();
     match result.is_failure() {
@@ -37,7 +37,7 @@ pub fn ensure_undamaged(findings: &Findings) -> Result<(), Wrong> {
     }
 }
 
-/// `error` and everything behind it, on one line.
+/// Formats an error and all of its sources on one line.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -49,7 +49,7 @@ pub fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Runs on a runtime of its own with paused time; whatever is still running then ends with it.
+/// Runs a future on a new runtime with paused time. Tasks that are still running when it completes are dropped.
 pub(crate) fn block<T>(future: impl Future<Output = T>) -> T {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();

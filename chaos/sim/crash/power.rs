@@ -1,10 +1,11 @@
-//! Power cuts of a real file system: ext4 on a loop device, shut down without its journal, so that
-//! everything that no sync covers is gone; then mounted again.
+//! Power-cut test on a real file system: ext4 on a loop device is shut down without flushing its journal, which
+//! discards all unsynced data, and is then remounted.
 //!
-//! A child appends to a log (threads, real disk, both ways of syncing) and replaces a file, and says
-//! what was acknowledged. The cut comes at a moment nobody chose. Needs root, loop devices, mkfs.ext4
-//! and python3 for the ioctl (this workspace has no unsafe code); what is missing is said, and the
-//! test is skipped.
+//! A child process appends to a log (with real threads, in either sync mode), replaces a file, and prints each
+//! acknowledgement. The cut is not synchronized with the child's writes.
+//!
+//! The test needs root, loop devices, mkfs.ext4, and python3 for the ioctl (this workspace has no unsafe code). If one
+//! is missing, the test reports it and is skipped.
 
 use cryptorun_platform::disk::{self, Disk, RealDisk, SyncMode};
 use cryptorun_platform::random::{Random, SeededRandom};
@@ -14,25 +15,25 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-/// Room for some segments and the file system's own.
+/// Large enough for several segments and the file system's metadata.
 const IMAGE_BYTES: u64 = 96 << 20;
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// Appends that are acknowledged together, at most.
+/// The maximum number of appends that one sync acknowledges.
 const TOGETHER: u64 = 8;
-/// Acknowledged before the cut, at most.
+/// The upper bound for the random number of acknowledged records that triggers the cut.
 const ACKED_MAX: u64 = 2_000;
 
-/// FS_IOC_SHUTDOWN with NOLOGFLUSH: nothing more reaches the device, not even the journal.
+/// A Python script that issues FS_IOC_SHUTDOWN with NOLOGFLUSH: no further write reaches the device, not even the
+/// journal.
 const CUT: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
-/// What came of it.
 pub enum Outcome {
     Skipped(String),
     Done { cuts: u64, acked: u64, wrong: Vec<String> },
 }
 
-/// Cuts the power so many times. `program` is this one: its `power-child` is what gets cut.
+/// Performs `cuts` power cuts. `program` is the simulator's own executable, whose `power-child` command is the writer.
 pub fn run(cuts: u64, seed: u64, program: &Path, scratch: &Path) -> io::Result<Outcome> {
     if let Err(why) = Mounted::make(scratch, "probe").and_then(|probe| probe.cut()) {
         return Ok(Outcome::Skipped(why.to_string()));
@@ -58,9 +59,9 @@ pub fn run(cuts: u64, seed: u64, program: &Path, scratch: &Path) -> io::Result<O
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// Records 0, 1, 2 and so on.
+    /// The number of log records, which are numbered from 0.
     records: u64,
-    /// The number in the file that is replaced.
+    /// The round number stored in the atomically replaced file.
     file: u64,
 }
 
@@ -83,16 +84,16 @@ fn work_until_cut(disk: &Mounted, mode: SyncMode, program: &Path, until: u64) ->
             _ => acked.file = number,
         }
         if acked.records >= until && !cut {
-            // What is acknowledged up to the cut itself still comes through the pipe.
+            // Keep reading: acknowledgements from before the cut are still in the pipe.
             disk.cut()?;
             cut = true;
         }
     }
-    child.wait()?; // Ended by the error that the cut gave it.
+    child.wait()?; // The child exits with the I/O error that the cut causes.
     Ok(acked)
 }
 
-/// The one that is cut: works until the disk fails.
+/// Runs the child process: writes and prints acknowledgements until the disk fails.
 pub fn child(dir: &Path, direct: bool) -> io::Result<()> {
     let mode = if direct { SyncMode::Direct } else { SyncMode::FdataSync };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -140,7 +141,7 @@ fn found(dir: &Path, mode: SyncMode) -> Result<Kept, String> {
         put(&mut body, *number);
         record.body != body
     });
-    // Its threads hold the file system until they have ended.
+    // The log's threads keep the file system busy until they exit.
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let closed = runtime.map_err(|error| error.to_string())?.block_on(log.close());
     closed.map_err(|error| format!("it does not close: {error}"))?;
@@ -155,7 +156,7 @@ fn found(dir: &Path, mode: SyncMode) -> Result<Kept, String> {
     Ok(Kept { records: records.len() as u64, file })
 }
 
-/// A file system in a file; unmounted and removed with the value.
+/// A file system in an image file, which is unmounted and removed on drop.
 struct Mounted {
     image: PathBuf,
     dir: PathBuf,
@@ -180,7 +181,7 @@ impl Mounted {
         call(Command::new("python3").args(["-c", CUT]).arg(&self.dir))
     }
 
-    /// Mounts what the cut left and looks at it.
+    /// Remounts the file system after a cut, and calls `inspect` with its directory.
     fn again<T>(&self, look: impl FnOnce(&Path) -> T) -> io::Result<T> {
         call(Command::new("umount").arg(&self.dir))?;
         self.mount()?;

@@ -1,4 +1,4 @@
-//! A sink: its batch log and fence, its forks, and the store that is rebuilt from the log.
+//! Crash test of a sink: its batch log, fence and forks, and the store that is rebuilt from the log.
 
 use super::part::{Part, Wrong, block, chain};
 use cryptorun_client::session::state::ClockState;
@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 const REGION: &str = "us-east-1";
-/// Small, so that epochs cross segments.
+/// Small, so that an epoch spans several segments.
 const SEGMENT_BYTES: u64 = 4096;
 const REIGNS: u64 = 4;
 
@@ -36,11 +36,11 @@ pub struct ScopeSink;
 
 #[derive(Clone, Default)]
 pub struct Knows {
-    /// The chain as it was visible, and has to be again.
+    /// The positions of the records that became visible. They must survive a restart.
     visible: Vec<Position>,
-    /// Shown to a seal or a grant that answered.
+    /// The highest token whose seal was acknowledged.
     highest: Token,
-    /// Rows that were said to be kept as forks.
+    /// The number of rejected rows that the sink must have kept in forks.
     forked: u64,
     epochs: Vec<Epoch>,
 }
@@ -70,14 +70,15 @@ impl Part for ScopeSink {
     }
 }
 
-/// Reigns that follow each other: each writes, is late once, and is sealed by the next.
+/// Runs successive epochs. Each one seals its predecessor, writes records, and ends with a write whose lease expires
+/// midway.
 async fn run(sink: &Sink, knows: &mut Knows) -> Result<(), SinkError> {
     for epoch in 1..=REIGNS {
         let token = token(epoch);
         sink.seal(token).await?;
         knows.highest = token;
         if epoch > 1 {
-            // The one before does not know yet.
+            // The previous holder writes once more, unaware of the seal.
             let refused = write(sink, epoch - 1, Kind::Data, 900 + epoch, always()).await;
             if matches!(refused, Err(SinkError::Fenced { .. })) {
                 knows.forked += 1;
@@ -128,13 +129,13 @@ async fn check(disk: &SimDisk, knows: &Knows) -> Result<(), Wrong> {
     if stored != view.end {
         return lost(format!("the store is at {}, the chain at {}", stored.seq, view.end.seq));
     }
-    // Whoever reigned is fenced by whoever comes next, and that one can write.
+    // A new seal must fence the previous holder, and the new holder must be able to write.
     let next = token(view.highest.epoch + 1);
     sink.seal(next).await.map_err(failed)?;
     if let Some(epoch) = next.epoch.checked_sub(1).filter(|epoch| *epoch > 0) {
         let old = write(&sink, epoch, Kind::Data, 700, always()).await;
         if !matches!(old, Err(SinkError::Fenced { .. })) {
-            return lost(format!("a sealed token was not turned away: {:?}", old.map(|p| p.seq)));
+            return lost(format!("a sealed token was not rejected: {:?}", old.map(|p| p.seq)));
         }
     }
     let mut epochs = knows.epochs.clone();
@@ -202,7 +203,7 @@ fn always() -> LeaseCheck {
     Arc::new(|| true)
 }
 
-/// True so many times, then false.
+/// Returns a lease check that passes `checks` times and then fails.
 fn lives_for(checks: u32) -> LeaseCheck {
     let left = AtomicU32::new(checks);
     Arc::new(move || {

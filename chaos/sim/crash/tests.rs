@@ -1,4 +1,4 @@
-//! Stores that make the classic mistakes are caught, a careful one is not.
+//! Checks that the crash tests catch stores with typical durability bugs, and pass a correct store.
 
 use super::part::{Part, Wrong};
 use super::{Extent, Report, count_panics, every};
@@ -9,17 +9,17 @@ use std::path::Path;
 #[derive(Clone, Copy)]
 enum Store {
     Careful,
-    /// Says that it is kept before it is.
+    /// Acknowledges writes without syncing them.
     NeverSyncs,
-    /// Reads whatever is there.
+    /// Reads the file without validating it.
     TrustsBytes,
-    /// Starts only from an intact file.
+    /// Overwrites the file in place, and refuses to start unless it is intact.
     Fussy,
     Panics,
 }
 
 const FILE: &str = "one/kept";
-/// What is kept: a number and its complement.
+/// The number of writes. Each stores a number and its complement.
 const NUMBERS: u8 = 4;
 
 impl Store {

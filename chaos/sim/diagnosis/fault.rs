@@ -1,4 +1,4 @@
-//! What each label does to the world, and what it is rightly called.
+//! Injects the fault for each label, and defines the correct diagnosis for it.
 
 use super::{Label, named};
 use crate::cluster::{Cluster, NODES, warm};
@@ -12,39 +12,40 @@ use cryptorun_platform::disk::Keep;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One fault, drawn.
+/// A fault with randomly chosen parameters.
 #[derive(Debug)]
 pub(super) struct Fault {
     what: What,
     label: Label,
-    /// The region it is about, or one end of a link.
+    /// The affected region, or one side of the affected link.
     place: u64,
-    /// The link's other end.
+    /// The region on the other side of the affected link.
     other: u64,
-    /// So much of it: milliseconds of an offset, a sync, a pause; of a cycle on and off.
+    /// Parameters that depend on the kind: a sync delay, an error rate, a clock step and its sign, a number of regions,
+    /// or the two phases of a cycle. Times are in milliseconds.
     size: (u64, u64),
 }
 
-/// How a label comes about; several ways for some.
+/// The mechanism that produces a fault. Some labels have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum What {
     Nothing,
-    /// Both processes of a region die.
+    /// The region's node and worker crash.
     Die,
-    /// Both stand still.
+    /// The region's node and worker are frozen.
     Freeze,
-    /// A region is cut from both others.
+    /// The region is partitioned from both other regions.
     Cut,
-    /// A worker dies, its node goes on.
+    /// The worker crashes while its node keeps running.
     WorkerDies,
-    /// A worker loses every node: its lease runs out while its region reports.
+    /// The worker is partitioned from all nodes, so its lease expires while its region still reports.
     WorkerCut,
-    /// The part of a worker that makes batches stands still.
+    /// The worker's task that writes batches is frozen.
     Stall,
     SlowSyncs,
     Errors,
     StepClock,
-    /// A node gets a part of its time only.
+    /// The node is frozen repeatedly, as if starved of CPU time.
     Starve,
     Deafen,
     Flap,
@@ -52,7 +53,7 @@ enum What {
     CutOneWay,
 }
 
-/// The noise of an ordinary day.
+/// Adds background noise: a little message loss and reordering.
 pub(super) fn noise(world: &Arc<World>) {
     let mut state = world.state();
     state.network.loss_percent = state.below(3);
@@ -108,17 +109,17 @@ impl Fault {
         self.label
     }
 
-    /// Whether a whole region is gone by it.
+    /// Returns whether the fault takes out a whole region.
     pub fn loses_a_region(&self) -> bool {
         matches!(self.what, What::Die | What::Freeze | What::Cut)
     }
 
-    /// The node to ask, where it is not the leader.
+    /// Returns the node whose diagnoses are sampled, or `None` for the leader.
     pub fn asked_of(&self) -> Option<u64> {
         (self.label == Label::IsolatedSelf).then_some(self.place)
     }
 
-    /// Whether this is what it is called.
+    /// Returns whether `class` is the correct diagnosis of this fault, including its region, link or venue.
     pub fn is_called(&self, class: Option<&Class>) -> bool {
         let own = named(self.place);
         let is_pair = |a: &RegionName, b: &RegionName| {
@@ -200,7 +201,7 @@ impl Fault {
         }
     }
 
-    /// What goes on while it lasts, for a span.
+    /// Keeps the fault active for `span`, driving the kinds that need periodic action.
     pub async fn keep_up(&mut self, cluster: &mut Cluster, span: Duration) {
         let world = cluster.world.clone();
         match self.what {
@@ -233,7 +234,7 @@ impl Fault {
         }
     }
 
-    /// Twenty answers a second, so many in a thousand of them errors.
+    /// Counts one second's API responses (twenty) in the node's metrics, of which `params.0` permille are errors.
     fn answer_with_errors(&self, world: &World) {
         let handle = world.state().nodes.get(&self.place).cloned();
         let Some(handle) = handle else { return };
@@ -243,7 +244,7 @@ impl Fault {
         }
     }
 
-    /// What the end of a run does not put right by itself.
+    /// Thaws frozen tasks, which the general healing at the end of a run does not do.
     pub async fn end(&mut self, cluster: &mut Cluster) {
         let world = cluster.world.clone();
         match self.what {
@@ -262,7 +263,7 @@ impl Fault {
     }
 }
 
-/// Longer than any fault: what stood still wakes by itself in the end.
+/// Longer than any fault lasts, but finite, so that messages waiting for a frozen process are eventually delivered.
 const FROZEN: Duration = Duration::from_secs(78);
 const VENUE: &str = "kraken";
 const WHY: &str = "labelled";

@@ -1,9 +1,9 @@
-//! That labels are told from each other, and that a wrong word is counted as one.
+//! Tests a few diagnosis runs, the held-out list and the confusion matrix.
 
 use super::*;
 use crate::{Options, Theme, run as run_seed};
 
-/// Three of them; `.ci/run detection` runs hundreds of each.
+/// Runs three labels. `.ci/full detection` runs all of them, 50 times each.
 #[test]
 fn labels_are_called_by_their_names() {
     let mut confusion = Confusion::default();
@@ -12,7 +12,7 @@ fn labels_are_called_by_their_names() {
         let outcome =
             run_seed(seed, Options { theme: Some(Theme::Label(label)), ..Options::default() });
         assert!(outcome.violations.is_empty(), "{label} {seed}: {:?}", outcome.violations);
-        confusion.add(&outcome.called.expect("it was judged"));
+        confusion.add(&outcome.called.expect("a diagnosis run has a result"));
     }
     assert_eq!(confusion.right, confusion.runs, "\n{confusion}");
 }
@@ -23,7 +23,7 @@ fn the_held_out_list_has_each_label_as_often() {
     let mut seeds = std::collections::BTreeSet::new();
     for (seed, label) in held_out() {
         *counts.entry(label).or_default() += 1;
-        assert!(seeds.insert(seed), "{seed} stands there twice");
+        assert!(seeds.insert(seed), "{seed} is listed twice");
     }
     assert_eq!(counts.len(), Label::ALL.len());
     assert!(counts.values().all(|count| *count == 50), "{counts:?}");

@@ -1,5 +1,5 @@
-//! Accepted ranges of two tokens never overlap: a sink that knows of a later epoch takes no record of
-//! an older token from behind where that epoch starts, wherever the record came from.
+//! Invariant: the accepted ranges of two tokens never overlap. A sink that knows of a later epoch accepts no record of
+//! an older token beyond that epoch's start, whatever the record's source.
 
 use super::{Event, Invariant, Once};
 use cryptorun_core::model::scope::{Epoch, ScopeId};
@@ -8,12 +8,11 @@ use cryptorun_worker::storage::fenced_log::fence::SinkView;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 pub struct AcceptedInRange {
     scope: ScopeId,
     once: Once,
     epochs: Vec<Epoch>,
-    /// By sink and life: the highest token it knew and where it ended when it was last seen.
+    /// Each sink's last observed highest token and end sequence number, by worker and process lifetime.
     known: BTreeMap<(u64, u64), (Token, u64)>,
 }
 
@@ -23,7 +22,7 @@ impl AcceptedInRange {
         Self { scope, once, epochs, known }
     }
 
-    /// A record behind the start of an epoch that the sink knew of before it took it.
+    /// Returns a later epoch, no newer than `known_token`, whose start the sink's last record lies beyond.
     fn beyond(&self, view: &SinkView, knew: Token) -> Option<&Epoch> {
         let last = view.last?;
         self.epochs.iter().find(|epoch| {
@@ -57,7 +56,7 @@ impl Invariant for AcceptedInRange {
                     return Ok(());
                 };
                 if view.end.seq <= ended {
-                    return Ok(()); // What it had was cut, or stands as it did.
+                    return Ok(()); // The chain was truncated or has not grown.
                 }
                 match self.beyond(view, knew) {
                     None => Ok(()),

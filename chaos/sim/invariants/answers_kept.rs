@@ -1,18 +1,17 @@
-//! A committed answer is never lost or changed: what a client was told stands in the log that every
-//! node ends up with.
+//! Invariant: an acknowledged command is never lost or changed. Every node applies it at the index that the client was
+//! given.
 
 use super::{Event, Invariant, entry_of};
 use cryptorun_core::model::command::Entry;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct AnswersKept {
     applied: BTreeMap<u64, Option<Entry>>,
-    /// Highest index acknowledged.
+    /// The highest acknowledged index.
     acknowledged: u64,
-    /// Highest index applied on each node since it last started or installed.
+    /// The index that each node last applied or installed.
     reached: BTreeMap<u64, u64>,
 }
 
@@ -55,7 +54,7 @@ impl Invariant for AnswersKept {
                     other => Err(format!("acknowledged {} holds {other:?}", done.index)),
                 }
             }
-            // Renewals go on while the nodes are judged: the one that is ahead counts.
+            // Renewals continue during the final checks, so use the node that is furthest ahead.
             Event::End { .. } => {
                 let reached = self.reached.values().max().copied().unwrap_or(0);
                 if reached >= self.acknowledged {

@@ -1,5 +1,5 @@
-//! Each change of authority, each promise of a person and each end of a promotion has its entry in
-//! the audit, whose chain holds at every step.
+//! Invariant: every reservation, grant, request, approval and promotion outcome has an audit entry, and the audit hash
+//! chain is valid after every log entry.
 
 use super::{Event, Invariant, Once};
 use cryptorun_core::machine::Machine;
@@ -10,16 +10,15 @@ use cryptorun_core::types::position::Position;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often each thing happened, by the word its entry carries.
+/// The number of occurrences of each audit action.
 type Counts = BTreeMap<&'static str, u64>;
 
-/// See the module.
 #[derive(Default)]
 pub struct AuditChain {
     once: Once,
     end: Position,
     before: Counts,
-    /// Entries seen, by word.
+    /// The number of audit entries seen, by action.
     told: BTreeMap<String, u64>,
 }
 
@@ -30,7 +29,7 @@ fn happened(machine: &Machine) -> Counts {
             scope.highest.epoch.min(scope.epoch().map_or(0, |epoch| epoch.token.epoch));
         *counts.entry("reserve").or_default() += scope.highest.epoch;
     }
-    // Whoever asks is told as the one who asked.
+    // A requester's own approval is audited as `request`, not as `approve`.
     let agreed = |requester: &Actor, names: usize| {
         u64::try_from(names).unwrap_or(0) - u64::from(matches!(requester, Actor::Person(_)))
     };

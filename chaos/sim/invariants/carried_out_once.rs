@@ -1,12 +1,10 @@
-//! What was asked under a key is carried out once: the same command asked again under it does
-//! nothing that anybody could find in the audit.
+//! Invariant: a command with an idempotency key is executed once. A retry with the same key adds no audit entry.
 
 use super::{Event, Invariant, Once, entry_of};
 use cryptorun_core::model::record::RequestKey;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct CarriedOutOnce {
     once: Once,
@@ -28,7 +26,7 @@ impl Invariant for CarriedOutOnce {
         if self.asked.insert(key.clone()) {
             return Ok(());
         }
-        // What ran out by itself at the same moment is nobody's act.
+        // Expiries that are audited at the same index have another actor, and are not caused by the retry.
         let index = seen.log_id.index;
         let newest = seen.machine.audit().values().rev().take_while(|noted| noted.index == index);
         match newest.into_iter().find(|noted| noted.actor == entry.actor) {

@@ -1,5 +1,5 @@
-//! What forks hold is accounted for, row by row, whoever takes them back in; and taking the same forks in
-//! a second time finds nothing that is missing.
+//! Invariant: a fork merge accounts for every row of its forks, and merging the same forks again finds no missing
+//! trade.
 
 use super::{Event, Invariant, Once, entry_of};
 use cryptorun_core::model::command::Command;
@@ -10,13 +10,13 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct Conservation {
     once: Once,
-    /// Rows in the forks that an order is about.
+    /// The number of rows in the forks of each merge order, by order id.
     ordered: BTreeMap<u64, u64>,
-    /// What was settled last, and under which token: a later holder may have lost it again.
+    /// The order id, fork digest and token of each scope's last merge. The token matters because a later holder may
+    /// lack the merged rows.
     settled: BTreeMap<ScopeId, (u64, Hash, Token)>,
 }
 
@@ -52,7 +52,7 @@ impl Invariant for Conservation {
             let again = before.is_some_and(|(_, forks, by)| (forks, by) == (order.forks, token));
             if again && *trades > 0 {
                 return Err(format!(
-                    "{id}: {trades} trades were missing again after they were taken in"
+                    "{id}: {trades} trades were missing again after they were merged"
                 ));
             }
         }

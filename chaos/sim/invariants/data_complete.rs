@@ -1,9 +1,9 @@
-//! Data that a reader is given as complete equals the venue's own list, and no trade is missing before the time
-//! from which its age is counted. After healing, every region has every trade that any region or the venue still has,
+//! Invariant: data that is served as complete equals the venue's own list, and no trade is missing before the time from
+//! which the data's age is counted. After healing, every region has every trade that any region or the venue still has,
 //! from the first trade that any region received, and serves it as complete.
 //!
-//! Unlike the other invariants this one reads: [`watch`] samples each worker during the faults, and
-//! [`after_healing`] waits for all of them.
+//! Unlike the other invariants, this one polls: [`watch`] samples each worker during the faults, and [`after_healing`]
+//! waits for all workers to catch up.
 
 use crate::cluster::{cold, warm};
 use crate::market::{self, MINUTE_US};
@@ -25,10 +25,10 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// A table version is committed before its log entry is written, and a failed write is repeated at the next
 /// scan. The coverage record may be ahead of the files for this many samples in a row.
 const TABLE_SAMPLES_BEHIND_MAX: u32 = 8;
-/// Covers a repair's longest backoff, followed by the answers that it needs to declare a trade lost.
+/// Covers a repair's longest backoff, plus the responses that it needs to declare a trade lost.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(240);
 
-/// Samples a worker for as long as it lives.
+/// Samples a worker until it dies, and records a violation if its coverage record overstates its data.
 pub(crate) async fn watch(world: Arc<World>, worker: WorkerHandle) {
     let mut reader = Reader::new(world.clone(), worker);
     let mut samples_behind = 0;
@@ -49,7 +49,7 @@ pub(crate) async fn watch(world: Arc<World>, worker: WorkerHandle) {
     world.violation(format!("data_complete: {}: {why}", reader.worker.end));
 }
 
-/// Waits until every region has all that was traded up to now and can still be had.
+/// Waits until every region has all trades up to the present that are still available anywhere.
 pub(crate) async fn after_healing(world: &Arc<World>) {
     let (until_us, deadline) = (market::now_us(world), world.now() + REPAIRED_WITHIN);
     let workers: Vec<WorkerHandle> = world.state().workers.values().cloned().collect();
@@ -102,7 +102,7 @@ async fn find_lack(
     Ok(None)
 }
 
-/// What one worker holds, and what it claims to hold.
+/// A snapshot of one worker's stored data and of its claimed coverage.
 struct Sample {
     coverage: Vec<(Source, SourceCoverage)>,
     logged: SourceIds,
@@ -113,7 +113,8 @@ struct Sample {
 }
 
 impl Sample {
-    /// The simulator runs blocking work in place, so no other task runs between these reads.
+    /// Samples the worker atomically: the simulator runs blocking work in place, so no other task runs between these
+    /// reads.
     async fn take(reader: &mut Reader) -> Result<Self, String> {
         let coverage = reader.worker.shared.coverage.report().await;
         let (logged, counted) = (reader.event_log()?, reader.candles().await?);
@@ -160,7 +161,7 @@ impl Sample {
         self.coverage.iter().filter_map(overstates).min()
     }
 
-    /// Describes what the worker still lacks of a source's `expected` trades.
+    /// Describes the first way in which the worker still lacks a source's `expected` trades.
     fn lack(&self, source: &Source, expected: &IdSet, until_us: u64) -> Option<String> {
         if let Some(path) = self.tables.damaged.first() {
             return Some(format!("{} is not repaired", path.display()));

@@ -1,16 +1,17 @@
-//! A holder's deadline counts from before the first attempt of a renewal left: seen at the wire, not
-//! asked of the session client. A late answer shortens a lease, a retry never stretches it.
+//! Invariant: a holder's deadline is counted from before the first attempt of a renewal was sent. A late response
+//! shortens a lease, and a retry never extends it.
+//!
+//! Send times are observed on the network, not taken from the session client.
 
 use super::{Event, Invariant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct DeadlinesHonest {
-    /// By worker: the newest renewal's session and number, and when its first attempt left.
+    /// The session, sequence number and first send time of each worker's newest renewal.
     sent: BTreeMap<u64, (String, u64, Duration)>,
-    /// What a renewal gives, as the cluster was founded.
+    /// How long a holder may act after sending a renewal, under the cluster's initial timing.
     span: Option<Duration>,
 }
 
@@ -36,7 +37,7 @@ impl Invariant for DeadlinesHonest {
             Event::Holds { worker, token, until } => {
                 let Some((_, seq, sent)) = self.sent.get(worker) else { return Ok(()) };
                 let Some(span) = self.span else { return Ok(()) };
-                // The holder's clock may be slow by as much as is tolerated, and changes its rate.
+                // Allow for a holder's clock that is slow within the tolerance, and for changes of its rate.
                 let latest = *sent + span + span / 100 + Duration::from_millis(30);
                 if *until <= latest {
                     return Ok(());

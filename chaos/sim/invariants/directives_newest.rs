@@ -1,5 +1,5 @@
-//! A worker never goes back to an older directive: the revision it says that it obeys only grows
-//! within a session.
+//! Invariant: a worker never returns to an older directive. The revision that it reports never decreases within a
+//! session.
 
 use super::{Event, Invariant, Once, entry_of};
 use crate::cluster::warm;
@@ -8,11 +8,10 @@ use cryptorun_core::model::session::SessionKey;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct DirectivesNewest {
     once: Once,
-    /// By session: the newest renewal's number and the revision it named.
+    /// The sequence number and directive revision of each session's newest renewal.
     obeyed: BTreeMap<SessionKey, (u64, u64)>,
 }
 
@@ -32,7 +31,7 @@ impl Invariant for DirectivesNewest {
         let Some(report) = renew.report.scopes.get(&warm()) else { return Ok(()) };
         let known = self.obeyed.entry(renew.session.clone()).or_default();
         if renew.seq <= known.0 {
-            return Ok(()); // The same renewal again.
+            return Ok(()); // A retried or older renewal.
         }
         let before = std::mem::replace(known, (renew.seq, report.rev));
         if report.rev < before.1 {

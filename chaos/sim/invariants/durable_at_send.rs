@@ -1,5 +1,5 @@
-//! No vote answer and no acknowledgement of an append leaves a node before the bytes are on its
-//! medium: the plug of a copy of its disk is pulled the moment the answer is sent.
+//! Invariant: a node sends a vote or acknowledges an append only after the data is durable. The check simulates a power
+//! cut on a copy of the node's disk at the moment the response is sent.
 
 use crate::world::World;
 use cryptorun_platform::disk::{Disk, Keep};
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Looks whether a node started from what is on its medium now would keep this promise.
+/// Records a violation if the node would not honour `promise` after a power cut at this moment.
 pub(crate) async fn check(world: &Arc<World>, node: u64, promise: DurabilityClaim) {
     match kept(world, node, promise).await {
         Some(Ok(true)) => world.tally("promises_checked"),
@@ -24,7 +24,7 @@ pub(crate) async fn check(world: &Arc<World>, node: u64, promise: DurabilityClai
     }
 }
 
-/// See [`check`]; none where the node has no disk.
+/// Returns whether `promise` survives a power cut of the node's disk, or `None` if the node is not running.
 pub(crate) async fn kept(
     world: &Arc<World>,
     node: u64,

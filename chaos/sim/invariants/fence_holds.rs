@@ -1,5 +1,5 @@
-//! A sink's highest token never goes back, across crashes too; and what a seal answered is final:
-//! nothing of an older token lands behind it, but what the candidate fetches.
+//! Invariant: a sink's highest token never decreases, even across crashes. The end that a sink reports for a seal is
+//! final until the grant, except for the tail that the promotion's target fetches.
 
 use super::{Event, Invariant, Once};
 use crate::network::place;
@@ -10,16 +10,15 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 pub struct FenceHolds {
     scope: ScopeId,
     once: Once,
     highest: BTreeMap<u64, Token>,
-    /// What each sink last answered to a seal.
+    /// The token and end position of each sink's latest seal.
     sealed: BTreeMap<u64, (Token, Position)>,
     granted: Token,
-    /// Which region may fetch a tail under which token, and up to where; late ones may land after
-    /// their promotion was undone.
+    /// The position up to which a region may fetch a tail under each token. Entries are kept, because a fetch may
+    /// complete after its promotion was rolled back.
     fetches: BTreeMap<(Token, RegionName), Position>,
 }
 
@@ -49,7 +48,7 @@ impl Invariant for FenceHolds {
                 }
                 Ok(())
             }
-            // The fence was on the disk; only what the new disk has seen can be demanded of it.
+            // The fence was lost with the disk, so only tokens that the new disk has seen count.
             Event::Wiped { worker } => {
                 self.highest.remove(worker);
                 self.sealed.remove(worker);

@@ -1,5 +1,5 @@
-//! No grant without seals: enough sinks truly refused below the token first, and the new epoch starts
-//! behind everything any of them held. What sinks did is seen at the sinks, not in reports.
+//! Invariant: before a grant, enough sinks reject lower tokens, and the new epoch starts no earlier than the end of any
+//! sink whose seal was counted. Seals are observed at the sinks, not taken from their reports.
 
 use super::{Event, Invariant, Once, entry_of};
 use crate::cluster::region;
@@ -10,16 +10,15 @@ use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// See the module.
 pub struct GrantsSealed {
     scope: ScopeId,
     once: Once,
-    /// By token and sink: where it ended when it began to refuse.
+    /// Each sink's end position at the time it was sealed, by token and worker.
     sealed: BTreeMap<(Token, u64), Position>,
     /// Seals of a disk that was wiped since. Each counts until the new disk is sealed under the same token.
     wiped: BTreeSet<(Token, u64)>,
     granted: Token,
-    /// Regions whose seals the machine went by, as of the entry before.
+    /// The reserved token and the regions whose seals the state machine had recorded, as of the previous entry.
     counted: (Token, BTreeSet<String>),
 }
 
@@ -83,7 +82,7 @@ impl Invariant for GrantsSealed {
                 if !ends.iter().any(|(worker, _)| region(place(*worker)) == epoch.region.as_str()) {
                     return Err(format!("{}: the candidate's own sink is not sealed", epoch.token));
                 }
-                // One that answered too late was listed, and what it has beyond is a fork.
+                // A seal that was reported too late is not counted, and that sink's extra records become a fork.
                 let went_by = |worker: u64| {
                     counted.0 == epoch.token && counted.1.contains(region(place(worker)))
                 };

@@ -1,11 +1,11 @@
-//! All nodes' state hashes agree at each index, whether they applied their way there or installed.
+//! Invariant: all nodes have the same state hash at each index, whether they applied the entries or installed a
+//! snapshot.
 
 use super::{Event, Invariant};
 use cryptorun_core::types::position::Hash;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct HashesAgree {
     at: BTreeMap<u64, (u64, Hash)>,

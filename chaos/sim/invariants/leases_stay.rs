@@ -1,12 +1,11 @@
-//! A cut of one link moves no lease; nor does a control plane that loses one node at a time: no
-//! healthy holder loses its lease. Only in seeds that are about nothing else.
+//! Invariant: a healthy holder keeps its lease when one link is cut, or when one node at a time is down. Checked only
+//! in runs that have no other faults.
 
 use super::{Event, Invariant, Once};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::token::Token;
 use std::time::Duration;
 
-/// See the module.
 pub struct LeasesStay {
     scope: ScopeId,
     once: Once,

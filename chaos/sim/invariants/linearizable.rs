@@ -1,9 +1,9 @@
-//! Histories of the API are linearizable; an unknown outcome counts as either, and what is said to
-//! have done nothing never stands.
+//! Invariant: API histories are linearizable. A write with an unknown outcome may or may not take effect, and a
+//! rejected write never does.
 //!
-//! Two judges. The witness takes the server's word for where in the log an operation stands and holds
-//! it to that: an acknowledged write stood by its index, a read shows the value as of its index. The
-//! search ([`wgl`]) takes nobody's word.
+//! There are two checks. The first uses the log index that the server returned: an acknowledged write has taken effect
+//! by its index, and a read returns the value as of its index. The second ([`wgl`]) searches for a valid order without
+//! using any index.
 
 use super::{Event, Invariant, Once, entry_of};
 use crate::cluster::REGISTERS;
@@ -14,15 +14,14 @@ use cryptorun_linearizability::wgl::{self, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct Linearizable {
     once: Once,
-    /// By register: from which index on it has which value.
+    /// Each register's values, by the index at which they took effect.
     values: [BTreeMap<u64, Option<String>>; 3],
-    /// Every write's entries, asked again ones too.
+    /// The value of every write entry, including retries, by index.
     writes: BTreeMap<u64, String>,
-    /// Writes of which a client was told that they did nothing.
+    /// The values of the writes that clients saw rejected.
     denied: BTreeSet<String>,
     history: [Vec<Operation>; 3],
     gave_up: u64,
@@ -34,7 +33,7 @@ impl Linearizable {
             return Ok(());
         };
         match &operation.what {
-            // A command asked again under its key is answered by a later entry than its own.
+            // A retry with the same idempotency key is acknowledged at a later index than the original write.
             What::Write { value } => {
                 let stood = values.range(..=index).any(|(_, stood)| stood.as_ref() == Some(value));
                 match self.writes.get(&index) {

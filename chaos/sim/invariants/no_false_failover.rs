@@ -1,6 +1,6 @@
-//! No false failover: the controller asks for one only if the holder's own lease is over, or its disk
-//! has failed, or, for an emergency, it has written nothing for the whole detection time. It calls no
-//! region lost whose holder has renewed since the loss is said to have begun.
+//! Invariant: the controller requests a failover only if the holder's own deadline has passed or its disk has failed,
+//! or, for an emergency, if the holder has written nothing for the whole detection time. The controller does not mark a
+//! region as lost if its holder renewed during the detection time.
 
 use super::{Event, Invariant, Once, entry_of};
 use cryptorun_core::model::command::{Command, SetLink};
@@ -13,25 +13,23 @@ use cryptorun_raft::probe::AppliedEntry;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Clocks that count a loss may be a hundredth faster than true time, and a report takes its way.
+/// Allows for detection clocks that run up to 1% fast, and for a report's network delay.
 const SLACK: Duration = Duration::from_millis(500);
 /// A holder that cannot write tries again after this time.
 const WRITE_RETRY: Duration = Duration::from_secs(1);
 
-/// See the module.
 pub struct NoFalseFailover {
     scope: ScopeId,
     once: Once,
     promotions: usize,
-    /// Workers that may write, and until when.
+    /// The write deadline of each worker that holds the lease.
     holds: BTreeMap<u64, Duration>,
-    /// Where each sink ends.
     ends: BTreeMap<u64, End>,
-    /// The disks that have failed, and since when each works again.
+    /// The disks that have failed, each with the time of its recovery, if any.
     disks: BTreeMap<u64, Option<Duration>>,
 }
 
-/// Where a sink ends, and the times at which that changed, oldest first.
+/// A sink's end position and the times at which it changed, oldest first.
 struct End {
     at: Position,
     changes: Vec<Duration>,
@@ -89,7 +87,7 @@ impl Invariant for NoFalseFailover {
                         Ok(())
                     }
                     Command::RequestPromotion(_) if self.is_read_only(*worker, now, seen) => Ok(()),
-                    // What follows from a drain people agreed to (`people_agree`).
+                    // The controller's switchovers follow from an approved region drain, which `people_agree` checks.
                     Command::RequestPromotion(asked) if asked.kind == Kind::Switchover => Ok(()),
                     Command::RequestPromotion(_) if grew => Err(format!(
                         "the controller asks for a promotion; {worker} may write until {until:?}"
@@ -127,14 +125,14 @@ impl NoFalseFailover {
         Self { scope, once, promotions, holds, ends, disks }
     }
 
-    /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to say so.
+    /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to report it.
     fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let is_recent = |since| now < since + WRITE_RETRY + told_within(seen);
         self.disks.get(&worker).is_some_and(|works_since| works_since.is_none_or(is_recent))
     }
 
-    /// Returns whether a holder has written nothing for the detection time, or resumed after such a
-    /// pause too recently for its last renewal to say so.
+    /// Returns whether a holder has written nothing for the detection time, or resumed after such a pause too recently
+    /// for its last renewal to report it.
     fn is_idle(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let detection = seen.machine.limits().detection.to_duration();
         let Some(End { changes, .. }) = self.ends.get(&worker) else { return true };

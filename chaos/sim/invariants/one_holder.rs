@@ -1,8 +1,9 @@
-//! At most one holder: the machine never replaces a lease that lives in LogTime; and in true time the
-//! holder's own deadline lies at least the guard before the next grant, unless it gave up first.
+//! Invariant: a scope has at most one holder. The state machine never replaces a lease that is live in LogTime. In true
+//! time, the holder's own deadline precedes the next grant by at least the guard interval, unless the holder released
+//! the lease.
 //!
-//! Beliefs are the workers' deadlines, translated into true time; their clocks have offsets and rates
-//! of their own. Beyond tolerated rates beliefs may overlap, and only writes count ([`super::visible_once`]).
+//! Workers' deadlines are converted from their own clocks to true time. If clock rates exceed the tolerance, deadlines
+//! may overlap, and only writes are checked ([`super::visible_once`]).
 
 use super::{Event, Invariant, Once, entry_of};
 use crate::cluster::timing;
@@ -15,22 +16,21 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Clocks are read a moment before and after; rates may change while a lease runs.
+/// Allows for clocks being read at slightly different moments, and for rate changes during a lease.
 const SLACK: Duration = Duration::from_millis(45);
 
-/// See the module.
 pub struct OneHolder {
     scope: ScopeId,
     in_time: bool,
     once: Once,
     beliefs: BTreeMap<u64, (Token, Duration)>,
     granted: Token,
-    /// Lease and when it would run out, as of the entry before.
+    /// The token, holder and expiry of the lease, as of the previous entry.
     leases: BTreeMap<ScopeId, (Token, SessionKey, LogTime)>,
     gap: Option<Duration>,
-    /// The last lease was given back by its holder, which had stopped: no gap is owed.
+    /// The last holder stopped and released its lease, so the next grant needs no guard interval.
     given_back: bool,
-    /// By token: when the cluster may at the earliest take it for run out, as renewals went.
+    /// The true time at which the cluster considers each token's lease expired, given the renewals so far.
     runs_out: BTreeMap<Token, Duration>,
 }
 
@@ -49,7 +49,7 @@ impl OneHolder {
         }
     }
 
-    /// A lease that lives is replaced by nobody but its holder.
+    /// Checks that a live lease is ended only by its own holder.
     fn replaced(
         &mut self,
         scope: &ScopeId,
@@ -75,7 +75,7 @@ impl OneHolder {
         Err(format!("{scope}: {holder} lost {token} at {at}, before {end}, by {command:?}"))
     }
 
-    /// A new epoch begins: everybody else has stopped for long enough.
+    /// Checks that every earlier holder's deadline passed at least the guard interval before `token` is granted.
     fn granted(&mut self, now: Duration, token: Token) -> Result<(), String> {
         let guard = timing().guard.to_duration();
         for (worker, (theirs, until)) in &self.beliefs {
@@ -129,7 +129,7 @@ impl Invariant for OneHolder {
                 }
             }
             Event::Stopped { worker } | Event::Died { worker } => {
-                // One that ran out stays known: the gap to the next grant counts from there.
+                // Keep a deadline that has passed: the gap to the next grant is measured from it.
                 self.beliefs.retain(|who, (_, until)| who != worker || *until < now);
                 Ok(())
             }

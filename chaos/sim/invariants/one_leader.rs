@@ -1,16 +1,14 @@
-//! One leader per committed leader id, and leaderships in the log only grow.
+//! Invariant: each log index has one leader id, and leader ids never decrease along the log.
 //!
-//! Two nodes may lead in one term: the id is term and node. So the id that a leadership's entries
-//! carry must be one that its node really took, and along the log ids never go back.
+//! A leader id consists of a term and a node, so two nodes may lead in the same term.
 
 use super::{Event, Invariant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct OneLeader {
-    /// Highest leader id applied at or below an index, with that index.
+    /// The leader id (term, node) of each applied index.
     along: BTreeMap<u64, (u64, u64)>,
     took: BTreeSet<(u64, u64)>,
 }

@@ -1,5 +1,5 @@
-//! No two processes run an application's program under one token. While clocks keep their rates, a token is granted
-//! only after every program with a lower one has exited or been killed at its deadline.
+//! Invariant: no two processes run an application's program under one token. While clock rates are within the
+//! tolerance, a token is granted only after every program with a lower one has exited or been killed at its deadline.
 
 use super::{Event, Invariant, Once};
 use crate::tally::Tally;

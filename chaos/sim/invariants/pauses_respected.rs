@@ -1,5 +1,5 @@
-//! A paused or observed scope sees no act of the controller: it asks for nothing there. Switchovers it asks for
-//! on behalf of people alone, who agreed to them before: these a pause holds up, and a mode does not.
+//! Invariant: the controller requests no promotion for a scope that is paused or in `observe` mode. It requests
+//! switchovers only on behalf of users who approved them earlier, so a pause blocks them but the mode does not.
 
 use super::{Event, Invariant, Once, entry_of};
 use cryptorun_core::model::command::Command;
@@ -9,12 +9,11 @@ use cryptorun_core::model::users::Actor;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct PausesRespected {
     once: Once,
     promotions: usize,
-    /// As of the entry before.
+    /// Each scope's pause and mode, as of the previous entry.
     pauses: BTreeMap<ScopeId, (Option<Pause>, Mode)>,
 }
 

@@ -1,8 +1,8 @@
-//! No change of region without the people that its policy demands: distinct ones, each of whom put
-//! their name to this very thing: this promotion, at this version of the assignment, in time, once.
+//! Invariant: a scope changes region only with the approvals that its policy requires. They must come from distinct
+//! users, refer to this promotion at the current assignment version, arrive in time, and be used once.
 //!
-//! Counted here from the log's entries, not from the product's own sums. Who put their name to the drain
-//! of a region put it to each switchover that follows from it, and who agreed to one at a time, to that one.
+//! Approvals are counted from the log entries, not taken from the product's totals. The approval of a region drain
+//! covers each switchover that follows from it, and that of a scheduled switchover covers that switchover.
 
 use super::{Event, Invariant, Once, entry_of};
 use cryptorun_core::machine::Machine;
@@ -18,24 +18,23 @@ use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A name under a promotion.
+/// The assignment version and target region that a user approved.
 struct Name {
     version: u64,
     to: String,
 }
 
-/// See the module.
 #[derive(Default)]
 pub struct PeopleAgree {
     once: Once,
     names: BTreeMap<PromotionId, BTreeMap<OperatorId, Name>>,
     opened: BTreeMap<PromotionId, (Actor, LogTime)>,
     used: BTreeMap<PromotionId, Token>,
-    /// Names under rule changes.
+    /// The approvers of each rule change.
     rules: BTreeMap<RuleId, BTreeSet<OperatorId>>,
-    /// When somebody first took a call about it.
+    /// When the first notification of each promotion request was delivered.
     notified: BTreeMap<PromotionId, LogTime>,
-    /// As of the entry before.
+    /// Each scope's assignment version, as of the previous entry.
     versions: BTreeMap<ScopeId, u64>,
     granted: BTreeMap<ScopeId, Token>,
     reserved: BTreeMap<ScopeId, Token>,
@@ -45,14 +44,15 @@ impl PeopleAgree {
     fn signed(&mut self, machine: &Machine, id: PromotionId, who: &OperatorId) {
         let Some(promotion) = machine.promotions().get(&id) else { return };
         if !promotion.approvals.contains_key(who) {
-            return; // Refused.
+            return; // The approval was rejected.
         }
         let version = self.versions.get(&promotion.scope).copied().unwrap_or(0);
         let name = Name { version, to: promotion.to.to_string() };
         self.names.entry(id).or_default().entry(who.clone()).or_insert(name);
     }
 
-    /// Names that a drain or a time brings along: each must stand under the rule that it came of.
+    /// Records the approvals that a promotion inherits from a drain or a scheduled switchover, and checks that each
+    /// user approved that rule change.
     fn inherited(&mut self, machine: &Machine, id: PromotionId) -> Result<(), String> {
         let Some(promotion) = machine.promotions().get(&id) else { return Ok(()) };
         for who in promotion.approvals.keys() {
@@ -100,7 +100,8 @@ impl PeopleAgree {
         Ok(())
     }
 
-    /// Whether the policy lets so few do, since the others have been silent for long enough.
+    /// Returns whether the `on_silence` policy accepts `count` approvals, because the other approvers have not
+    /// responded for long enough.
     fn silent(&self, scope: &Scope, id: PromotionId, machine: &Machine, count: usize) -> bool {
         let Some((policy, notified)) = scope.policy.on_silence.as_ref().zip(self.notified.get(&id))
         else {
@@ -153,7 +154,7 @@ impl Invariant for PeopleAgree {
                     wrong = Err(format!("{} took {who}'s name after its time", it.promotion));
                 }
             }
-            // Whoever breaks the glass stands behind it like everybody else; perhaps that was enough.
+            // Break-glass also counts as that user's approval, which may complete the required number.
             (Command::BreakGlass(it), Actor::Person(who)) => {
                 self.signed(machine, it.promotion, who);
             }

@@ -1,5 +1,5 @@
-//! Every promotion ends, once, and as what happened says: done and superseded after its grant, rolled
-//! back before it; steps go in the plan's order and none goes back.
+//! Invariant: every promotion ends exactly once, with an outcome that matches its progress (for example, `done` only
+//! after its grant and `rolled_back` only before). Steps complete in plan order and are never reverted.
 
 use super::{Event, Invariant, Once};
 use cryptorun_core::model::command::{Cancel, Command, Deny};
@@ -8,14 +8,13 @@ use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct PromotionsEnd {
     once: Once,
-    /// How far each open one had come, and how ended ones ended.
+    /// The number of finished steps of each open promotion.
     open: BTreeMap<PromotionId, usize>,
     ended: BTreeMap<PromotionId, (Outcome, Option<Token>)>,
-    /// Denied or cancelled, as somebody was told.
+    /// The promotions whose denial or cancellation was acknowledged to a client.
     called_off: BTreeSet<PromotionId>,
 }
 
@@ -43,7 +42,7 @@ impl PromotionsEnd {
         let granted = promotion.is_past_grant();
         let fits = match outcome {
             Outcome::Done => granted,
-            // Moved on after its grant, or overtaken while it waited for people.
+            // Superseded after its grant, or while it was still waiting for approval.
             Outcome::Superseded { .. } => granted || promotion.token.is_none(),
             Outcome::RolledBack { .. } => !granted,
             Outcome::Denied { .. }

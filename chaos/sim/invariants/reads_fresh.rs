@@ -1,12 +1,11 @@
-//! A linearizable read shows everything acknowledged before it was asked.
+//! Invariant: a linearizable read reflects every entry that was acknowledged before the read began.
 
 use super::{Event, Invariant};
 use std::time::Duration;
 
-/// See the module.
 #[derive(Default)]
 pub struct ReadsFresh {
-    /// When each index was acknowledged, in order of time; indices only grow here.
+    /// The time at which each new highest index was acknowledged, in ascending order.
     acknowledged: Vec<(Duration, u64)>,
 }
 

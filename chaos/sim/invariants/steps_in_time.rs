@@ -1,7 +1,7 @@
-//! No step of a promotion waits without end: past its time, a leader that goes on leading ends it.
+//! Invariant: a leader that stays in office ends a promotion step that has passed its deadline.
 //!
-//! A leader is given the time to notice: two entries that it stamped after it saw the step overdue,
-//! seconds apart, come behind whatever it proposes about the step.
+//! The leader gets time to react: a violation requires two later entries from it, stamped seconds apart, which must
+//! follow anything that it proposed about the overdue step.
 
 use super::{Event, Invariant, Once};
 use cryptorun_core::machine::Machine;
@@ -11,39 +11,38 @@ use cryptorun_core::types::time::{LogTime, Millis};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A leader looks at what is open at least once a second.
+/// The time that a leader gets to notice an overdue step. It checks open promotions at least once a second.
 const NOTICED: Millis = Millis::secs(2);
 
-/// How long a step may take; counted here, so that a forgotten deadline is noticed.
+/// Returns a step's deadline. Defined independently of the product, so that a deadline missing there is caught.
 const fn limit(step: Step) -> Millis {
     match step {
         Step::Preflight | Step::Reserve | Step::Report => Millis::secs(10),
         Step::Drain | Step::Seal | Step::InvalidateCaches | Step::Redirect => Millis::secs(30),
         Step::FetchTail => Millis::secs(120),
-        // A run-out of the profile under test, and ten seconds.
+        // The lease expiry time of the simulated profile, plus ten seconds.
         Step::Grant => Millis::secs(16),
         Step::Activate | Step::Validate => Millis::secs(60),
     }
 }
 
-/// One attempt at one step, overdue under a leader.
+/// An attempt at a step that is overdue under one leader.
 #[derive(Debug)]
 struct Overdue {
     step: (PromotionId, Step, u32),
     leader: (u64, u64),
-    /// An entry stamped after this comes behind what the leader proposed when it saw this.
+    /// An upper bound on the leader's LogTime when the step was first seen overdue.
     seen: LogTime,
-    /// Such an entry's stamp.
+    /// The stamp of the first entry that is more than [`REACTION_TIME`] after `seen`.
     after: Option<LogTime>,
 }
 
-/// See the module.
 #[derive(Default)]
 pub struct StepsInTime {
     once: Once,
-    /// By node: LogTime of the last entry it applied.
+    /// The LogTime of the last entry that each node applied.
     applied: BTreeMap<u64, LogTime>,
-    /// The leader of the moment: node, term, when it won in true time, its LogTime then.
+    /// The current leader's node and term, the true time of its election, and its LogTime at that moment.
     led: Option<((u64, u64), Duration, LogTime)>,
     overdue: Vec<Overdue>,
 }
@@ -51,7 +50,7 @@ pub struct StepsInTime {
 impl StepsInTime {
     fn judge(&mut self, now: Duration, machine: &Machine, stamp: LogTime) -> Result<(), String> {
         let Some((leader, won, base)) = self.led else { return Ok(()) };
-        // LogTime at the leader by now, and a hundredth for its clock.
+        // Estimate the leader's current LogTime, allowing for a clock that is 1% fast.
         let elapsed = u64::try_from((now - won).as_millis()).unwrap_or(u64::MAX);
         let seen = base + Millis(elapsed + elapsed / 100);
         let mut still = Vec::new();

@@ -1,4 +1,4 @@
-//! Tokens only grow, and LogTime never goes back: in the order of the log, whoever led.
+//! Invariant: fencing tokens and LogTime never decrease along the log, across all leaders.
 
 use super::{Event, Invariant};
 use cryptorun_core::model::scope::ScopeId;
@@ -7,9 +7,8 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
 pub struct TokensGrow {
-    /// Whether clocks stay within what is tolerated.
+    /// Whether clock rates stay within the protocol's tolerance.
     in_time: bool,
     last: u64,
     now: LogTime,
@@ -29,7 +28,7 @@ impl Invariant for TokensGrow {
 
     fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
-        // The first node to get there; `hashes_agree` holds the others to it.
+        // Check only the first node to apply an index. `hashes_agree` ensures that the others match it.
         if seen.log_id.index <= self.last && self.last > 0 {
             return Ok(());
         }
@@ -39,7 +38,7 @@ impl Invariant for TokensGrow {
             return Err(format!("LogTime went from {} back to {log}", self.now));
         }
         self.now = log;
-        // Within the rate error of true time: half a per cent, and the run's start.
+        // LogTime may lead true time only by the clock rate error (1% is allowed), plus 10 ms for the start of the run.
         let true_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         if self.in_time && log.0 > true_ms + true_ms / 100 + 10 {
             return Err(format!("LogTime {log} runs ahead of true time {true_ms} ms"));

@@ -1,6 +1,6 @@
-//! Liveness: users are told about every scope that stays vacant, and no promotion outlives its grant.
+//! Liveness invariant: users are notified of every scope that stays vacant, and no promotion outlives its grant.
 //!
-//! Only time in which a leader could act counts. Between two entries, that is the smaller of the log's time and the
+//! Only time in which a leader could act counts. Between two entries, that is the smaller of the elapsed LogTime and
 //! true time: a leader without a quorum stamps entries that are committed later, all at once.
 
 use super::{Event, Invariant, Once};
@@ -19,7 +19,7 @@ const REACTION: Millis = Millis::secs(10);
 #[derive(Default)]
 pub struct VacanciesReported {
     once: Once,
-    /// The log's time and the true time at which the latest entry was first applied.
+    /// The LogTime of the latest entry, and the true time at which it was first applied.
     latest: Option<(LogTime, Duration)>,
     /// The time for which each vacant scope has been overdue without a report.
     unreported: BTreeMap<ScopeId, Millis>,

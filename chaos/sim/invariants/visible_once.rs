@@ -1,6 +1,8 @@
-//! Two regions' writes are never both visible as the primary's: nothing becomes visible under a token
-//! once a later one is granted, nor past the
-//! holder's own deadline. Beyond tolerated clock rates: at no sink that knows of a later one.
+//! Invariant: only one region's writes become visible at a time. No write becomes visible after a later token is
+//! granted, or after the holder's own deadline.
+//!
+//! If clock rates exceed the tolerance, only a weaker rule is checked: no write becomes visible at a sink that knows of
+//! a later token.
 
 use super::{Event, Invariant, Once};
 use cryptorun_core::model::scope::ScopeId;
@@ -8,18 +10,17 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Rates change while a lease runs.
+/// Allows for clock rate changes during a lease.
 const LATE: Duration = Duration::from_millis(45);
 
-/// See the module.
 pub struct VisibleOnce {
     scope: ScopeId,
     in_time: bool,
     once: Once,
     granted: (Token, Duration),
-    /// The highest token that each sink said it has on its medium.
+    /// The highest token that each sink has reported as durable.
     highest: BTreeMap<u64, Token>,
-    /// Under which token each worker may write, and until when.
+    /// The write deadline of each worker under each token.
     holds: BTreeMap<(u64, Token), Duration>,
 }
 

@@ -1,35 +1,31 @@
-//! What clients did and were told, as the checkers read it.
+//! The client operations that the linearizability checkers take as input.
 
 use std::time::Duration;
 
 /// One operation of one client on one register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Does one thing at a time.
+    /// The client's id. A client has at most one operation in flight.
     pub client: u64,
-    /// Which register.
     pub register: usize,
-    /// When it was asked.
+    /// When the request was sent.
     pub called: Duration,
-    /// When the answer came; never, where the outcome is unknown.
+    /// When the response arrived, or `None` if the outcome is unknown.
     pub returned: Option<Duration>,
-    /// What.
     pub what: What,
-    /// Where in the log, as the server says; an unknown outcome has none.
+    /// The log index that the server returned, or `None` if the outcome is unknown.
     pub index: Option<u64>,
 }
 
-/// See [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// The register has this value from then on. No value is written twice.
+    /// Sets the register to this value. No value is written twice.
     Write {
-        /// Which.
         value: String,
     },
-    /// The register had this value.
+    /// Observed this value in the register.
     Read {
-        /// Which; none before the first write.
+        /// `None` before the first write.
         value: Option<String>,
     },
 }

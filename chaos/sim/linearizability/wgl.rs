@@ -1,38 +1,35 @@
-//! Wing, Gong and Lowe's search for an order in which a register's history makes sense.
+//! The Wing, Gong and Lowe algorithm: searches for a linearization of one register's history.
 //!
-//! It trusts nothing that the server says about order: calls, returns and values alone. Visited
-//! (operations done, value) pairs are remembered under Zobrist hashes. An operation whose outcome is
-//! unknown returns at the end of time, and may never have happened; one that wrote a value which
-//! nobody read is left out beforehand, which changes no verdict, since values are unique and a read
-//! says which one it saw. A search beyond its budget is no verdict.
+//! It uses only call times, return times and values, never the order that the server reports. Visited states (the set
+//! of linearized operations and the register's value) are cached by Zobrist hash.
+//!
+//! An operation with an unknown outcome is treated as returning at infinity, and may never have happened. Such a write
+//! is dropped beforehand if no read saw its value, which cannot change the verdict because values are unique.
 
 use crate::history::{Operation, What};
 use std::collections::{BTreeMap, HashSet};
 
-/// Steps before the search gives up.
+/// The number of steps after which the search gives up without a verdict.
 pub const STEPS_MAX: u64 = 5_000_000;
 
-/// What came of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is such an order.
     Linearizable,
-    /// There is none.
     Not,
-    /// The budget ran out.
+    /// The search exceeded [`STEPS_MAX`].
     GaveUp,
 }
 
 #[derive(Clone, Copy)]
 struct Node {
     operation: usize,
-    /// Its return's place in the list, for a call; none for a return.
+    /// For a call, the list index of its return. `None` for a return.
     returns: Option<usize>,
     prev: usize,
     next: usize,
 }
 
-/// Judges one register's history.
+/// Checks whether one register's history is linearizable.
 pub fn check(history: &[Operation]) -> Verdict {
     let read: HashSet<&str> = history
         .iter()
@@ -53,9 +50,9 @@ pub fn check(history: &[Operation]) -> Verdict {
 }
 
 struct Search {
-    /// The first is the list's head.
+    /// A doubly linked list of calls and returns in time order. Index 0 is the head sentinel.
     list: Vec<Node>,
-    /// By operation: what it writes, or what it read; 0 is no value.
+    /// The id of the value that each operation writes, if any. In `reads`, id 0 means an unset register.
     writes: Vec<Option<u32>>,
     reads: Vec<u32>,
     known: Vec<bool>,
@@ -80,7 +77,7 @@ impl Search {
             reads.push(value);
             known.push(operation.returned.is_some());
             let returned = operation.returned.map_or(u128::MAX, |at| at.as_nanos());
-            // At one instant calls come first: what overlaps may be reordered.
+            // At equal times, calls sort before returns, so that the operations count as concurrent.
             events.push((operation.called.as_nanos(), 0, n));
             events.push((returned, 1, n));
         }
@@ -143,7 +140,7 @@ impl Search {
                 continue;
             }
             if !self.known[operation] {
-                return Verdict::Linearizable; // What is left need not have happened.
+                return Verdict::Linearizable; // The remaining operations need not have happened.
             }
             let Some((call, before)) = done.pop() else { return Verdict::Not };
             hash ^= self.zobrist[self.list[call].operation];
@@ -241,7 +238,7 @@ mod tests {
         let mut history = Vec::new();
         for n in 0..4000_u64 {
             let (client, at) = (n % 6, n * 3);
-            // Every client's operations overlap its neighbours'.
+            // Each operation overlaps those of the neighbouring clients.
             let what =
                 if n % 2 == 0 { write(&format!("v{n}")) } else { read(&format!("v{}", n - 1)) };
             history.push(op(client, at, Some(at + 5), what));

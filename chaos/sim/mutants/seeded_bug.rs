@@ -1,7 +1,7 @@
-//! Bugs on purpose, in a copy of the tree that nobody installs (`chaos/sim/mutants/build`).
+//! Runtime switch for the deliberate bugs that `chaos/sim/mutants/build` patches into a test-only copy of the tree.
 //!
-//! Lines that the patches beside this file put into the copy behave wrongly while the simulator asks for
-//! it by their name, on the thread that asked. `CRYPTORUN_SEEDED_BUG` names a bug for a whole process.
+//! A patched line misbehaves only while its bug is enabled by name. The simulator enables a bug for one thread, and
+//! `CRYPTORUN_SEEDED_BUG` enables one for a whole process.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -14,18 +14,19 @@ thread_local! {
     static APPLIED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Whether this bug was asked for on this thread or in this process.
+/// Returns whether the named bug is enabled on this thread or in this process.
 #[inline]
 pub fn is(name: &str) -> bool {
     ASKED.with(|asked| asked.get() == name) || *OF_PROCESS == name
 }
 
-/// From now on this thread runs with that bug; an empty name ends it.
+/// Enables the named bug on this thread. An empty name disables it.
 pub fn ask_for(name: &'static str) {
     ASKED.with(|asked| asked.set(name));
 }
 
-/// What no replica may ask: whether this process applied a certain number of entries before.
+/// Returns `true` on every 500th call on this thread. Makes `apply` depend on process-local state, which a replica must
+/// never do.
 pub fn applied_before() -> bool {
     APPLIED.with(|applied| {
         applied.set(applied.get() + 1);

@@ -1,4 +1,4 @@
-//! Faults that take data away or falsify it: disks, symbol lists, table files, clocks and the venue's history.
+//! Faults that lose or corrupt data: wiped disks, omitted symbols, damaged table files, clock jumps and venue outages.
 
 use super::{Nemesis, Undo};
 use crate::cluster::{Cluster, NODES, cold, warm};
@@ -142,7 +142,7 @@ impl Nemesis {
         }
     }
 
-    /// Leaves trades that only the venue's history has.
+    /// Disconnects every region from the venue, so that some trades exist only in its history.
     fn deafen_all(&mut self) {
         self.world.event(format_args!("no region reaches the venue"));
         for place in NODES {

@@ -7,12 +7,12 @@ use crate::network::WORKER;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_raft::MemoryStore;
 
-/// The images that a run has taken and not restored yet.
+/// The disk images that a run has taken and not restored yet.
 #[derive(Default)]
 pub(super) struct Images {
     node: Option<NodeImage>,
     worker: Option<(u64, SimDisk)>,
-    /// A second restore could come before the first has been repaired.
+    /// Limits a run to one node restore, because a second could occur before the first has been repaired.
     is_node_restored: bool,
 }
 
@@ -25,7 +25,7 @@ struct NodeImage {
 }
 
 impl Nemesis {
-    /// Takes images and later restores them, in half of the runs.
+    /// Takes disk images and later restores them, in half of the runs.
     pub(super) fn restore_disks(&mut self, cluster: &mut Cluster) {
         if self.world.seed() % 4 >= 2 {
             return;
@@ -37,7 +37,8 @@ impl Nemesis {
         }
     }
 
-    /// Restores a node once both peers have a later state of it on their disks, which is the documented limit.
+    /// Takes an image of a node's disk, or restores it once both peers have durably recorded a later state of that
+    /// node. Earlier restores are a documented limitation.
     fn restore_node(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let nodes = world.state().nodes.clone();
@@ -56,7 +57,7 @@ impl Nemesis {
         let remembers = |peer: u64| {
             let remembered =
                 cluster.nodes.get(&peer).map(|it| crate::node::remembered(peer, it, image.id));
-            // A sync of the image may have been complete and not counted yet.
+            // Allow for one batch that was synced in the image but not counted yet.
             remembered.is_some_and(|batches| batches > image.batches + 1)
         };
         if !NODES.into_iter().filter(|peer| *peer != image.id).all(remembers) {
@@ -71,7 +72,8 @@ impl Nemesis {
         self.later(world.span_ms(200, 4000), Undo::StartNode(id));
     }
 
-    /// A restored disk counts as a lost one: two of them can hold the only copies of a committed record.
+    /// Takes an image of a worker's disk, or restores it. A restored disk counts as lost, and a run loses at most one:
+    /// two disks can hold the only copies of a committed record.
     fn restore_worker(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         if cluster.workers.values().any(|remains| remains.disks_lost > 0) {
@@ -96,7 +98,7 @@ impl Nemesis {
     }
 }
 
-/// Returns what a power cut would leave of a disk.
+/// Returns a copy of a disk as a power cut would leave it.
 fn image_of(disk: &SimDisk) -> SimDisk {
     let image = disk.copy();
     image.crash(Keep::Nothing);

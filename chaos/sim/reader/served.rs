@@ -1,4 +1,4 @@
-//! Compares what a worker's read paths say about completeness and age with the venue's own list.
+//! Compares the completeness and age that a worker's read paths report with the venue's own list.
 
 use super::{Reader, SourceIds, Sums, minute, source_of};
 use crate::cluster::warm;
@@ -12,7 +12,7 @@ use cryptorun_worker::query::candles::CandleReader;
 use cryptorun_worker::query::{factors, minutes};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What readers are told about one source.
+/// The completeness that a worker reports to readers for one source.
 #[derive(Default)]
 pub(crate) struct Served {
     pub proven_to: Option<WallTime>,
@@ -72,7 +72,8 @@ impl Reader {
         Ok(all)
     }
 
-    /// Returns the trades after the first held one and before `proven_to` that are neither held nor lost.
+    /// Returns the trades that the venue lists after the start of the last run of `held` ids and before `proven_to`,
+    /// and that are not held.
     fn lacking(&self, source: &Source, held: Option<&IdSet>, proven_to: WallTime) -> IdSet {
         let Some((held, first)) =
             held.and_then(|held| Some((held, held.ranges().next_back()?.first)))
@@ -81,7 +82,8 @@ impl Reader {
         };
         let listed =
             self.world.state().venue.listed(source, (proven_to.0 * 1000).saturating_sub(1));
-        // Trades from before a copy's first one may still be arriving, and leave holes behind its last run.
+        // Trades older than a copy's first one may still be arriving and leave holes, so only its last run of ids is
+        // checked.
         listed.within(&IdSet::span(first, u64::MAX)).without(held)
     }
 

@@ -1,8 +1,8 @@
-//! The holder's region is gone for good, two people must agree, and one of them sleeps for ten minutes.
+//! Story: the holder's region is lost permanently, and one of the two required approvers is absent for ten minutes.
 //!
-//! Meanwhile nothing moves, and whoever asks is told the way: which verb is open and that another person
-//! is lacking. What was asked for expires, and is asked for again while its cause lasts. The pager is
-//! notified for each request, and the telephone for each that waits longer.
+//! Meanwhile the scope must not move, and `explain` must report the available action and the missing approval. A
+//! request expires, and is renewed while its cause lasts. The pager is notified of each request, and the phone of each
+//! request that keeps waiting.
 
 use super::{Run, waiting};
 use crate::api_client;
@@ -21,15 +21,15 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const MINUTES: u64 = 10;
-/// Detection as shipped, and what it takes to notice.
+/// The minutes within which the loss must be detected: the default detection time plus reaction time.
 const NOTICED_AFTER: u64 = 2;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Between the end of a request and the next.
+/// The maximum time between the end of one request and the next request.
 const ASKED_AGAIN_WITHIN: Duration = Duration::from_secs(10);
-/// As the ladder of a story has it, and what calls take.
+/// The delay of the second escalation level in stories. `SLACK` allows for delivery times.
 const ESCALATED_AFTER: Duration = Duration::from_secs(60);
 const SLACK: Duration = Duration::from_secs(4);
-/// From ben's approval until it is done.
+/// The time allowed from ben's return to the end of the promotion.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(run: &mut Run<'_>) {
@@ -55,7 +55,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
     ben_wakes(run).await;
 }
 
-/// Ana puts her name to whatever waits; that alone moves nothing. Once noticed, something always waits.
+/// Approves every waiting request as ana for `span`, and checks that the scope does not move. Once the loss is
+/// `noticed`, a request must always be waiting.
 async fn ana_agrees_for(run: &mut Run<'_>, span: Duration, noticed: bool) {
     let end = run.world.now() + span;
     let mut idle = Duration::ZERO;
@@ -66,7 +67,7 @@ async fn ana_agrees_for(run: &mut Run<'_>, span: Duration, noticed: bool) {
         let Some(waits) = waiting(&promotions).next() else {
             idle += POLL_INTERVAL;
             if noticed && idle > ASKED_AGAIN_WITHIN {
-                run.broken(format_args!("nothing waits for people for {idle:?}"));
+                run.broken(format_args!("no request awaits approval for {idle:?}"));
             }
             continue;
         };
@@ -78,7 +79,7 @@ async fn ana_agrees_for(run: &mut Run<'_>, span: Duration, noticed: bool) {
     }
 }
 
-/// What `GET /v1/explain` answers ana about that target: a verb is open, and lacks a person.
+/// Checks that `GET /v1/explain` offers ana a promotion to this region, and reports a missing approval.
 async fn names_the_way(run: &mut Run<'_>, place: u64) {
     let (Some(ana), Some(leader)) =
         (api_client::caller(PERSON + place, "ana"), run.cluster.leader())
@@ -96,15 +97,16 @@ async fn names_the_way(run: &mut Run<'_>, place: u64) {
         .changes
         .iter()
         .any(|change| matches!(change, Change::MorePeople { missing: 1.. }));
-    // Where ana stands behind what waits there is nothing more for her to type.
+    // There is no command to suggest if ana has already approved the waiting request.
     let goes_on = said.command.is_some() || said.waiting.is_some();
     if said.decision.choice != Choice::Ask || !lacks_people || !goes_on {
-        run.broken(format_args!("explain {} names no way: {said:?}", region(place)));
+        run.broken(format_args!("explain {} suggests no action: {said:?}", region(place)));
     }
     run.count("answers that name the way", 1);
 }
 
-/// The pager at once, the telephone a minute later, both before its end; and that it ended.
+/// Checks that an expired request was sent to the pager, a minute later to the phone, and that its imminent expiry and
+/// its end were notified.
 fn was_escalated(run: &mut Run<'_>, promotion: &Promotion) {
     let notified = |driver, event| run.notified(driver, promotion, event);
     let (pager, phone) = (notified(PAGER, Event::Asked), notified(PHONE, Event::Asked));
@@ -120,7 +122,7 @@ fn was_escalated(run: &mut Run<'_>, promotion: &Promotion) {
     run.count("requests that were escalated", 1);
 }
 
-/// The second person agrees, and it is done.
+/// Adds the second approval, and checks that the promotion completes.
 async fn ben_wakes(run: &mut Run<'_>) {
     let end = run.world.now() + DONE_WITHIN;
     while run.world.now() < end && !run.world.is_bad() {

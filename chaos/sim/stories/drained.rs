@@ -1,5 +1,7 @@
-//! A region is drained, switched off and taken back, again and again. Two people agree once a round;
-//! nobody is woken, the lead goes elsewhere, and there is no promotion but the drain's own.
+//! Story: a region is repeatedly drained, shut down and restored.
+//!
+//! Two users approve each drain. Leadership must move away, no incident may be paged, and the drain's switchovers must
+//! be the only promotions.
 
 use super::{Run, SETTLED_MAX};
 use crate::cluster::{region, warm};
@@ -12,15 +14,15 @@ use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
 const ROUNDS: u64 = 3;
-/// Longer than any drain here takes.
+/// The requested duration of a drain, which is longer than any round.
 const HOUR_MS: u64 = 3_600_000;
-/// The controller looks at once, the lead goes within a second or two.
+/// The time allowed for the scope, and then for leadership, to leave the region. Both normally move within seconds.
 const EMPTY_WITHIN: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(run: &mut Run<'_>) {
     let home = region(run.holder);
     for round in 0..ROUNDS {
-        // Once in a while a region that holds nothing: there is as little noise about it.
+        // Sometimes drain a region that holds no scope, which must cause no pages either.
         let place = if run.world.below(4) == 0 { others(run.holder)[0] } else { run.holder };
         one_round(run, place).await;
         if run.world.is_bad() {
@@ -40,10 +42,10 @@ pub(super) async fn run(run: &mut Run<'_>) {
     }
     let moved = run.promotions().len() as u64;
     run.count("switchovers", moved);
-    // What asks for a drain's approval is all that anybody was notified about.
+    // The only notifications must be those about the drains' rule changes.
     let calls: Vec<String> = run.world.state().taken.iter().map(|call| call.id.clone()).collect();
     if let Some(call) = calls.iter().find(|id| !id.starts_with("R-")) {
-        run.broken(format_args!("somebody was woken: {call}"));
+        run.broken(format_args!("unexpected notification: {call}"));
     }
 }
 
@@ -91,5 +93,5 @@ async fn one_round(run: &mut Run<'_>, place: u64) {
             && machine.live_lease(&warm()).is_some()
             && machine.promotions().values().all(|p| !p.is_open())
     };
-    run.until("it has what was its own", SETTLED_MAX, in_use).await;
+    run.until("the region is restored", SETTLED_MAX, in_use).await;
 }

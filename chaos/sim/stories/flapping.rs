@@ -1,8 +1,7 @@
-//! Five seconds on, five seconds off, for ten minutes: one link, or all links of the holder's region.
+//! Story: one link, or every link of the holder's region, is down for five seconds out of every ten, for ten minutes.
 //!
-//! One link moves nothing and is no reason to ask for anything. A region that comes and goes as a whole
-//! loses its lease when a gap takes longer than one lives; it is granted anew within the region, and
-//! nobody else gets it.
+//! One flapping link must cause no promotion request. A flapping region loses its lease if an outage outlasts it. The
+//! lease must then be granted to the same region again, never to another.
 
 use super::Run;
 use crate::cluster::{NODES, warm};

@@ -1,11 +1,11 @@
-//! The holder's region alone hears what is traded, is cut off, and two people move the scope. What only it
-//! had counted is on nobody else's disk, and a fork once it is back. A person has that taken in: every trade
-//! is counted in every region, once, and a second time changes nothing.
+//! Story: only the holder's region receives trades, it is partitioned, and two users move the scope. When it
+//! reconnects, the trades that only it counted form a fork. A user merges the fork: every region must then count each
+//! trade once, and a second merge must change nothing.
 //!
-//! Repairs by id are blocked, since they would bring the trades without the fork.
+//! Repairs by id are blocked, since they would fetch the trades without the fork.
 //!
-//! In half of the clusters the region goes on for its own readers meanwhile. Where the venue has forgotten
-//! what was traded, what nobody can tell is left to people.
+//! In half of the runs, the partitioned region keeps writing for its local readers. If the venue's history is
+//! unavailable, rows that cannot be verified are quarantined for review.
 
 use super::link_cut::level;
 use super::tail::{counts_all, minute_ends};
@@ -23,14 +23,16 @@ use cryptorun_core::wire::ReconcileRequest;
 use std::time::Duration;
 
 const WHY: &str = "story_taken_back";
-/// Long enough for a minute of which nobody else has anything.
+/// How long only the old holder receives trades if it keeps writing: enough for a whole minute that no other region
+/// has.
 const GOES_ON_MS: (u64, u64) = (75_000, 130_000);
-/// Shorter than what is left of its lease: what it hears later it writes nowhere.
+/// How long only the old holder receives trades if it stops at its deadline: less than the rest of its lease, because
+/// it would not write later trades.
 const WRITES_ON_MS: (u64, u64) = (1500, 3000);
-/// From hearing a trade to having written it.
+/// The maximum time from receiving a trade to writing it.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(4);
 const DONE_WITHIN: Duration = Duration::from_secs(90);
-/// The running minute ends first, and the venue is asked.
+/// The time allowed for a merge, which waits for the current minute to end and then queries the venue.
 const TAKEN_IN_WITHIN: Duration = Duration::from_secs(180);
 
 pub(super) async fn run(run: &mut Run<'_>) {
@@ -76,7 +78,7 @@ async fn others_hear_again(run: &Run<'_>, at: Duration) {
     run.world.state().venue.heard_only_in = None;
 }
 
-/// What was cut off is taken in, twice, and then everybody has everything.
+/// Merges the forks twice, and checks that the second merge changes nothing and that every region counts all trades.
 async fn take_in(run: &mut Run<'_>) {
     let venue_knows = run.world.below(4) > 0;
     run.world.state().venue.is_history_down = !venue_knows;
@@ -87,7 +89,7 @@ async fn take_in(run: &mut Run<'_>) {
     if !venue_knows {
         let asked = run.ask(|m| m.reviews().values().any(|review| review.decided.is_none()));
         if fates.quarantined > 0 && asked != Some(true) {
-            run.broken(format_args!("{fates}, and nobody is asked"));
+            run.broken(format_args!("{fates}, but no review is open"));
         }
         return;
     }
@@ -112,7 +114,8 @@ async fn take_in(run: &mut Run<'_>) {
     }
 }
 
-/// Ana has every fork taken in that there is; none, and a violation, where that fails.
+/// Merges all forks as ana, and returns the rows' fates and the number of merged trades. Records a violation and
+/// returns `None` on failure.
 async fn taken_in(run: &Run<'_>) -> Option<(Fates, u64)> {
     let kept: usize =
         NODES.iter().filter_map(|p| run.worker(*p)).map(|w| w.sink.view().forks.len()).sum();
@@ -131,7 +134,7 @@ async fn taken_in(run: &Run<'_>) -> Option<(Fates, u64)> {
     };
     run.said(others(run.holder)[0], "ana", order).await?;
     let over = |machine: &Machine| machine.to_reconcile(&warm()).is_none();
-    if !run.until("the forks are taken in", TAKEN_IN_WITHIN, over).await {
+    if !run.until("the forks are merged", TAKEN_IN_WITHIN, over).await {
         return None;
     }
     match run.ask(|m| m.reconciliations().get(&warm())?.ended.clone())?? {

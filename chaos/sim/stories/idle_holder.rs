@@ -1,9 +1,9 @@
-//! The holder renews and does nothing with what comes in, until two people take the scope from it.
+//! Story: the holder keeps renewing but writes nothing, until two users move the scope.
 //!
-//! It is the only move away from a lease that lives: everybody else has sealed long before the old lease
-//! is over, and nothing but that lease keeps the grant waiting. The old holder's clock runs as slowly as
-//! is tolerated and everybody else's as fast, so that what is left between the two is the guard alone. In
-//! half of the runs the holder hears of nothing any more, and counts on its lease to the end.
+//! This is the only promotion away from a live lease: the other sinks are sealed long before it expires, so only the
+//! lease delays the grant. The old holder's clock is as slow as the protocol tolerates and the nodes' clocks are as
+//! fast, so only the guard interval separates the two holders. In half of the runs the holder is also partitioned from
+//! the nodes, and relies on its lease until the deadline.
 
 use super::Run;
 use crate::clock::RATE_WITHIN_PPM;
@@ -15,7 +15,7 @@ use cryptorun_core::model::promotion::{Outcome, State};
 use std::time::Duration;
 
 const WHY: &str = "story_idle";
-/// A lease that runs out and what follows.
+/// Covers the expiry of the old lease and the remaining steps.
 const DONE_WITHIN: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(run: &mut Run<'_>) {
@@ -45,13 +45,13 @@ pub(super) async fn run(run: &mut Run<'_>) {
             run.broken(format_args!("{id} ended as {end:?}"));
         }
     }
-    // What it wakes up to belongs to somebody else by now.
+    // The old holder resumes after the scope has moved to another region.
     old.tasks.thaw();
     world.state().network.mend(WHY);
     run.held_again().await;
 }
 
-/// The holder's worker is slow, and the nodes are fast: both as far as nobody notices.
+/// Slows the holder's clock and speeds up the nodes' clocks, each by the largest tolerated rate error.
 fn clocks_drift_apart(run: &Run<'_>) {
     let most = i64::try_from(RATE_WITHIN_PPM).unwrap_or(0);
     if let Some(worker) = run.cluster.workers.get(&run.holder) {

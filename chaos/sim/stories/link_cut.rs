@@ -1,9 +1,9 @@
-//! The cut of 2018-10-21: for 43 s the region that holds the scope reaches no other, while its worker goes
-//! on taking input in. What it wrote until its deadline the others lack.
+//! Story: the partition of 2018-10-21. The holder's region is cut off for 43 s while its worker keeps ingesting, so the
+//! other regions lack the records that it wrote up to its deadline.
 //!
-//! Told twice. Where nobody agrees, nothing moves, the same region holds again, and its tail comes to
-//! everybody. Where two people move the scope meanwhile, that tail is no part of the chain any more: it
-//! is kept as a fork, counted, and served by nobody.
+//! There are two variants. Without approvals, the scope must stay in its region, and this tail must be replicated
+//! everywhere. If two users move the scope, the tail must leave the chain: it is kept as a fork, counted as a loss, and
+//! not served.
 
 use super::tail::{Tail, counts_all, is_on_chain, minute_ends};
 use super::{Run, SETTLED_MAX, waiting};
@@ -19,7 +19,8 @@ use cryptorun_core::types::time::Millis;
 use std::time::Duration;
 
 const LASTS: Duration = Duration::from_secs(43);
-/// In half of the runs data stops so much earlier: then the nodes know of records that others lack.
+/// In half of the runs, replication is cut this much earlier, so that the nodes know of records that the other workers
+/// lack.
 const DATA_FIRST_MS: (u64, u64) = (2000, 7000);
 const WHY: &str = "story_cut";
 
@@ -43,7 +44,7 @@ pub(super) async fn nobody_agrees(run: &mut Run<'_>) {
 pub(super) async fn two_agree(run: &mut Run<'_>) {
     begin(run).await;
     let to = *run.world.pick(&others(run.holder));
-    // Half of the time they wait for the controller to ask.
+    // In half of the runs, the users wait for the controller's request instead of making their own.
     let by_themselves = run.world.below(2) == 0;
     let until = run.world.now() + LASTS;
     let mut done = None;
@@ -66,7 +67,7 @@ pub(super) async fn two_agree(run: &mut Run<'_>) {
     }
 }
 
-/// Cuts the holder's region off.
+/// Partitions the holder's region from the others.
 async fn begin(run: &mut Run<'_>) {
     let (world, holder) = (run.world, run.holder);
     if world.below(2) == 0 {
@@ -80,7 +81,7 @@ async fn begin(run: &mut Run<'_>) {
     world.event(format_args!("{holder} is cut off"));
 }
 
-/// Ends the cut. What the old holder has behind `start`, or behind everything that others have.
+/// Ends the partition. Returns the old holder's records after `start`, or by default those that no other region has.
 async fn end(run: &mut Run<'_>, start: Option<Position>) -> Option<Tail> {
     if run.world.is_bad() {
         return None;
@@ -107,7 +108,7 @@ async fn end(run: &mut Run<'_>, start: Option<Position>) -> Option<Tail> {
     Some(tail)
 }
 
-/// Whatever the controller asked for ended without having done anything.
+/// Checks that every promotion that the controller requested became void or expired.
 fn asked_in_vain(run: &mut Run<'_>) {
     for promotion in run.promotions() {
         run.count("asked for by the controller", 1);
@@ -118,7 +119,8 @@ fn asked_in_vain(run: &mut Run<'_>) {
     }
 }
 
-/// Waits until all sinks end together, at a record behind the fault.
+/// Waits until every sink has passed the highest end position at the time of the call. Records a violation and returns
+/// `false` on timeout.
 pub(super) async fn level(run: &Run<'_>) -> bool {
     let ends = || NODES.map(|place| run.worker(place).map_or(0, |w| w.sink.view().end.seq));
     let goal = ends().into_iter().max().unwrap_or(0);
@@ -128,14 +130,14 @@ pub(super) async fn level(run: &Run<'_>) -> bool {
             return true;
         }
         if run.world.now() >= until {
-            run.broken(format_args!("sinks are not level after {SETTLED_MAX:?}: {:?}", ends()));
+            run.broken(format_args!("sinks have not caught up after {SETTLED_MAX:?}: {:?}", ends()));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     false
 }
 
-/// Everything up to there is on the chain of that region, and no trade is missing.
+/// Checks that a region's chain contains `end`, and that the region counts every trade.
 async fn keeps_all_on_chain(run: &Run<'_>, place: u64, end: Position) {
     let Some(worker) = run.worker(place) else { return };
     if !is_on_chain(&worker, end).await {
@@ -146,12 +148,12 @@ async fn keeps_all_on_chain(run: &Run<'_>, place: u64, end: Position) {
     }
 }
 
-/// The move that people wanted, once it is done.
+/// Returns the completed promotion, if there is one.
 fn forced(run: &Run<'_>) -> Option<Promotion> {
     run.promotions().into_iter().find(|p| p.state == State::Ended(Outcome::Done))
 }
 
-/// Ana asks where nobody did, and both agree to what waits.
+/// Approves the waiting promotion as both users. If none is waiting and `users_request` is set, requests one as ana.
 async fn push(run: &mut Run<'_>, to: u64, by_themselves: bool) {
     let promotions = run.promotions();
     if promotions.iter().any(|p| p.state == State::Running) {
@@ -169,8 +171,8 @@ async fn push(run: &mut Run<'_>, to: u64, by_themselves: bool) {
     run.both_agree(place, waiting).await;
 }
 
-/// What the old holder alone had is kept in its fork, told to the nodes, and on nobody's chain; and how
-/// the loss that was told beforehand compares with it.
+/// Checks that the old holder's tail is kept in its fork, is reported to the nodes and is on no region's chain, then
+/// checks the recorded loss.
 async fn judge_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     run.count(done.kind.as_str(), 1);
     let Some(old) = run.worker(run.holder) else { return };
@@ -195,8 +197,8 @@ async fn judge_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     settled(run, done, tail).await;
 }
 
-/// What was lost is told as it was, in the record and in the audit; and what had been told before it was
-/// agreed to covers it: what the holder had reported by name, what it wrote afterwards by time.
+/// Checks that the promotion records the actual loss, with one audit entry. The estimate that the approvers saw must
+/// cover that loss: reported records by sequence number, and later ones by time.
 async fn settled(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     let id = done.id;
     let measured = |machine: &Machine| machine.promotions().get(&id).map(|p| p.measured.clone());
@@ -206,11 +208,11 @@ async fn settled(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     }
     let Some(Some(measured)) = run.ask(measured) else { return };
     let told = (measured.lost_records.unwrap_or(0), measured.lost_rows.unwrap_or(0));
-    // One more where a record was in flight when the lease ended: kept as well, and never visible.
+    // One more record may have been in flight when the lease ended. It is kept too, but was never visible.
     let (records, rows) = (tail.count(), tail.rows);
     let in_flight = told.0.saturating_sub(records);
     if told.0 < records || in_flight > 1 || told.1 < rows || (in_flight == 0 && told.1 != rows) {
-        run.broken(format_args!("{records} records, {rows} rows were lost, and {told:?} are told"));
+        run.broken(format_args!("{records} records, {rows} rows were lost, and {told:?} are recorded"));
     }
     run.count("records in flight that were kept", in_flight);
     let entries = run.ask(|machine| {
@@ -218,13 +220,13 @@ async fn settled(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
         entries.filter(|e| e.is_about(&id.to_string()) && e.action == "settled").count()
     });
     if entries != Some(1) {
-        run.broken(format_args!("the audit tells of it {entries:?} times"));
+        run.broken(format_args!("the audit log records the loss {entries:?} times"));
     }
     let named = |seq: u64| (done.loss.from_seq..=done.loss.to_seq).contains(&seq);
     let unnamed = (tail.from_seq..=tail.to_seq).filter(|seq| !named(*seq)).count();
     run.count("records lost", tail.count());
     run.count("of them written after the last report", unnamed as u64);
     if unnamed > 0 && done.loss.known && done.loss.unreported == Millis::ZERO {
-        run.broken(format_args!("{unnamed} records were lost that nobody told of before"));
+        run.broken(format_args!("{unnamed} lost records were not in the loss estimate"));
     }
 }

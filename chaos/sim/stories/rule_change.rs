@@ -1,8 +1,8 @@
-//! The holder's region is gone for good, and while a request waits for its second person, two people change
-//! the rules that it was asked under.
+//! Story: the holder's region is lost permanently, and two users change the configuration while the promotion request
+//! waits for its second approval.
 //!
-//! A yes to the old rules is none to the new ones: the request is void at once, and what the controller asks
-//! for next goes as the new rules have it.
+//! An approval under the old rules does not carry over: the request must become void immediately, and the controller's
+//! next request must follow the new rules.
 
 use super::Run;
 use crate::cluster::warm;
@@ -19,7 +19,7 @@ use std::time::Duration;
 const AT_ONCE: Duration = Duration::from_secs(5);
 const DONE_WITHIN: Duration = Duration::from_secs(120);
 
-/// What the new rules say.
+/// The configuration change that a run makes.
 #[derive(Clone, Copy, Debug)]
 enum New {
     NobodyIsAsked,
@@ -37,7 +37,7 @@ impl New {
         }
     }
 
-    /// Whose yes it takes then.
+    /// Returns the users who must approve after the change.
     fn people(self) -> &'static [&'static str] {
         match self {
             Self::NobodyIsAsked => &[],
@@ -78,11 +78,11 @@ pub(super) async fn run(run: &mut Run<'_>) {
     goes(run, id, new).await;
 }
 
-/// Has root and ben change the rules.
+/// Requests the configuration change as root and approves it as ben. Returns whether that succeeded.
 async fn changed(run: &Run<'_>, desk: u64, new: New) -> bool {
     let config = run.ask(|machine| machine.cluster().map(|cluster| cluster.config.clone()));
     let Some(was) = config.flatten() else {
-        run.broken("nobody knows the rules");
+        run.broken("the configuration cannot be read from a leader");
         return false;
     };
     let mut becomes = was.clone();
@@ -98,7 +98,7 @@ async fn changed(run: &Run<'_>, desk: u64, new: New) -> bool {
     asked.await.is_some()
 }
 
-/// The next promotion is done, with the names that the new rules want.
+/// Checks that a later promotion than `first` completes, with exactly the approvals that the new rules require.
 async fn goes(run: &mut Run<'_>, first: PromotionId, new: New) {
     let done = |machine: &Machine| {
         machine.promotions().values().any(|p| p.state == State::Ended(Outcome::Done))

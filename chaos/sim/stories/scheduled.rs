@@ -1,7 +1,7 @@
-//! Two people agree by day to a switchover by night, and then something is in its way.
+//! Story: two users approve a scheduled switchover, which may be blocked when its time comes.
 //!
-//! It does not go before its time, nor while a condition does not hold; it goes once all do, under their
-//! names, or it is missed and told.
+//! The switchover must not start early, or while a condition fails. It must either run with the original approvals once
+//! all conditions hold, or be reported as missed.
 
 use super::Run;
 use crate::cluster::{region, warm};
@@ -16,23 +16,23 @@ use cryptorun_core::wire::{PauseRequest, PromotionRequest};
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
-/// The leader's wall clock may be off by so much.
+/// The maximum error of the leader's wall clock.
 const SLACK: Duration = Duration::from_secs(10);
-/// From the moment at which nothing is in its way.
+/// The time allowed for the switchover once nothing blocks it.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
 const HOUR_MS: u64 = 3_600_000;
 
-/// What the night brings.
+/// The fault that occurs at the scheduled time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Night {
     Quiet,
-    /// The leader dies about that time.
+    /// The leader crashes around the scheduled time.
     LeaderDies,
-    /// Somebody looks at the scope and wants nothing to move.
+    /// A user has paused the scope.
     Paused,
-    /// The target's worker is down for some minutes.
+    /// The target's worker is down for up to five minutes.
     TargetDown,
-    /// For longer than it is tried.
+    /// The target's worker is down for longer than the switchover is attempted.
     TargetGone,
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     run.count(night.as_str(), 1);
 }
 
-/// Ana asks for it, ben agrees.
+/// Schedules the switchover as ana and approves it as ben.
 async fn agreed(run: &Run<'_>, desk: u64, to: u64, ahead: Duration) -> Option<RuleId> {
     let now = run.ask(|machine| machine.now().wall)?;
     let at =
@@ -123,7 +123,7 @@ async fn paused(run: &mut Run<'_>, desk: u64) {
     resume.await;
 }
 
-/// One promotion, under the names of those who agreed by day.
+/// Checks that exactly one promotion moves the scope, with the approvals that were given in advance.
 async fn goes(run: &mut Run<'_>, to: u64) {
     let there = |machine: &Machine| {
         machine.schedule().is_empty()
@@ -131,7 +131,7 @@ async fn goes(run: &mut Run<'_>, to: u64) {
             && machine.live_lease(&warm()).is_some()
             && machine.promotions().values().all(|p| !p.is_open())
     };
-    if !run.until("it went", SLACK + DONE_WITHIN, there).await {
+    if !run.until("the switchover completed", SLACK + DONE_WITHIN, there).await {
         return;
     }
     let promotions = run.promotions();
@@ -144,7 +144,7 @@ async fn goes(run: &mut Run<'_>, to: u64) {
     }
 }
 
-/// Nothing moves any more, and somebody was told.
+/// Checks that the scope stays in place, and that the missed switchover is audited and notified.
 async fn was_missed(run: &mut Run<'_>, rule: RuleId) {
     run.nothing_moves_for(DONE_WITHIN).await;
     let noted = run.ask(|machine| {

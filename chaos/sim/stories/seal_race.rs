@@ -1,11 +1,9 @@
-//! A sink is sealed while records still come in.
+//! Story: a sink is sealed while it is still receiving records.
 //!
-//! A worker obeys a seal between two records: before each directive it passes the gate of its sink, so
-//! that whatever was on its way is on the chain by then, and nobody else writes there. That is how
-//! workers are written today, and not what a seal may rely on. So a replica loses its data path, and as
-//! soon as a promotion runs, what it lacks is given to its sink one record after the other, as answers
-//! that come late: a seal must wait for the one under way, have it in the end that it tells, and refuse
-//! the next.
+//! Workers only seal between two records, because they wait for their sink's gate before each directive and are its
+//! only writer. The sink must not rely on that. This story therefore partitions a replica and, during a promotion,
+//! feeds the missing records directly to its sink, like late replication responses. The seal must wait for the record
+//! in flight, include it in the end position that it reports, and reject the next record.
 
 use super::Run;
 use super::tail::Tail;
@@ -21,22 +19,22 @@ use cryptorun_core::types::token::Token;
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
-/// A replica lacks what came in so long: a batch every second and a half.
+/// How long the replica is partitioned before the promotion. It misses one batch every 1.5 s.
 const BEHIND_MS: (u64, u64) = (14_000, 20_000);
-/// A sync there takes so much longer: people and directives are quicker, and meet a record under way.
+/// The extra sync latency at the replica, so that the seal arrives while a record is being written.
 const SYNC_MS: (u64, u64) = (600, 1200);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// From the first request to the end.
+/// The time allowed for each phase of the promotion.
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
 const WHY: &str = "story_behind";
 
-/// Which move, and who is behind.
+/// The promotion's kind and target, and the region whose sink lags.
 struct Cast {
     kind: Kind,
     to: u64,
     late: u64,
     third: u64,
-    /// Records that were on the late sink's chain only after the token was reserved.
+    /// The number of records that the lagging sink accepted after the token was reserved.
     came_in: u64,
 }
 
@@ -44,7 +42,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let world = run.world;
     let kind = *world.pick(&[Kind::Switchover, Kind::Failover]);
     let to = *world.pick(&others(run.holder));
-    // A switchover's target has the barrier, whatever it takes: there the third region is late.
+    // A switchover waits for its target to receive the barrier, so only the third region can lag.
     let third = others(run.holder).into_iter().find(|place| *place != to).unwrap_or(to);
     let late = if kind == Kind::Switchover { third } else { *world.pick(&[to, third]) };
     world.event(format_args!("{kind} to {to}, {late} falls behind"));
@@ -74,7 +72,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     }
 }
 
-/// Ana asks until it is taken, and both agree; meanwhile a late answer comes in.
+/// Repeats the request until it is accepted, then approves it as both users while one late record is delivered.
 async fn agreed(run: &mut Run<'_>, cast: &mut Cast) -> Option<PromotionId> {
     let (world, end) = (run.world, run.world.now() + ENDS_WITHIN);
     while world.now() < end && !world.is_bad() {
@@ -91,11 +89,11 @@ async fn agreed(run: &mut Run<'_>, cast: &mut Cast) -> Option<PromotionId> {
         }
         return Some(own.id);
     }
-    run.broken("nobody could ask");
+    run.broken("the promotion request was never accepted");
     None
 }
 
-/// Late answers come to the late sink, one after the other, until it is sealed, and once after.
+/// Delivers late records to the lagging sink until it is sealed, then one more, which it must reject.
 async fn sealed(run: &mut Run<'_>, cast: &mut Cast, own: PromotionId) {
     let (world, end) = (run.world, run.world.now() + ENDS_WITHIN);
     while world.now() < end && !world.is_bad() {
@@ -123,27 +121,26 @@ async fn sealed(run: &mut Run<'_>, cast: &mut Cast, own: PromotionId) {
     }
 }
 
-/// That a sink ends behind what it told when it was sealed.
+/// Returns a violation message if a sink has grown past the end that it reported for its seal.
 fn beyond_its_seal(worker: &WorkerHandle) -> Option<String> {
     let view = worker.sink.view();
     let sealed = view.sealed.filter(|sealed| view.end.seq > sealed.end.seq)?;
     Some(format!("{} ends at {} and was sealed at {}", worker.end, view.end, sealed.end))
 }
 
-/// What is reserved for it.
+/// Returns the token that is reserved for the promotion.
 fn token(run: &Run<'_>, own: PromotionId) -> Option<Token> {
     run.ask(|machine| machine.promotions().get(&own).and_then(|p| p.token)).flatten()
 }
 
-/// Gives the late sink the next record that it lacks; how many it took.
+/// Delivers the lagging sink's next missing record. Returns the number of records that it accepted.
 async fn late_answer(run: &Run<'_>, cast: &Cast) -> Option<u64> {
     let late = run.worker(cast.late)?;
     let (record, epochs) = lacking(run, cast, &late).await?;
     late.sink.follow(vec![record], epochs).await.ok().map(|taken| taken as u64)
 }
 
-/// The next record that the late sink lacks, by the chain of the sink that has most, and what the cluster
-/// granted so far.
+/// Returns the lagging sink's next missing record, taken from the longest other chain, and the scope's epochs.
 async fn lacking(run: &Run<'_>, cast: &Cast, late: &WorkerHandle) -> Option<(Bytes, Vec<Epoch>)> {
     let others = [run.holder, cast.to, cast.third].into_iter().filter(|n| *n != cast.late);
     let has_most = others.filter_map(|n| run.worker(n)).max_by_key(|w| w.sink.view().end.seq)?;

@@ -1,9 +1,9 @@
-//! The holder's region is gone for good, two people must agree, one of them sleeps, and the policy leaves
-//! it to the other after ten minutes.
+//! Story: the holder's region is lost permanently, one of the two required approvers is absent, and the `on_silence`
+//! policy accepts a single approval after ten minutes.
 //!
-//! The ten minutes begin when somebody was notified: in half of the runs no driver reaches anybody for a while,
-//! and that while does not count. Nobody's yes is never enough, nor is one where rows are missing that the
-//! holder is known to have had. Leadership may move meanwhile.
+//! The ten minutes start at the first delivered notification. In half of the runs all drivers fail at first, and that
+//! time must not count. Zero approvals are never enough, and neither is one if the known loss exceeds the policy's
+//! limit. Leadership may move during the wait.
 
 use super::Run;
 use crate::directed::{hand_lead, others};
@@ -15,24 +15,24 @@ use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
 const WHY: &str = "story_silence";
-/// Spreads neighbouring seeds: stories told together take every seventh.
+/// A multiplier that decorrelates seeds, because a batch gives each story seeds at a fixed stride.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
-/// Several batches long.
+/// How long replication is cut before the holder is lost: several batches.
 const LAG_MS: (u64, u64) = (4000, 9000);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// As the policy says.
+/// The wait that the `on_silence` policy configures.
 const SILENCE: Duration = Duration::from_secs(600);
-/// LogTime may run behind true time by what clocks may be off, and a little waits for a tick.
+/// Allows for LogTime lagging true time through clock error, and for the wait until the next tick.
 const SLACK: Duration = Duration::from_secs(10);
-/// Drivers are out of order for so long.
+/// How long all notification drivers fail.
 const UNREACHED: Duration = Duration::from_secs(180);
-/// From the first try that succeeds: tries grow a minute apart.
+/// The time allowed for a delivery once the drivers work. Retries back off to one minute.
 const REACHED_WITHIN: Duration = Duration::from_secs(70);
-/// From the end of the silence until it is done.
+/// The time allowed from the end of the wait to the end of the promotion.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(run: &mut Run<'_>) {
-    // By the seed itself, so that each of these is told by a seed that one can name.
+    // Derive the variant from the seed itself, not from a random draw, so that a known seed selects each variant.
     let (holder, mixed) = (run.holder, run.world.seed().wrapping_mul(GOLDEN) >> 56);
     let (unreached, ana_says_yes, lag) = (mixed % 2 == 1, mixed & 6 != 0, (mixed >> 3) % 3 == 0);
     if unreached {
@@ -71,7 +71,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
     }
 }
 
-/// What the holder writes now the nodes know of, and no other region has.
+/// Cuts replication, so that the holder writes records that the nodes know of but no other region has.
 async fn others_lag(run: &Run<'_>) {
     let (world, holder) = (run.world, run.holder);
     let data = others(holder).map(|place| WORKER + place);
@@ -80,7 +80,7 @@ async fn others_lag(run: &Run<'_>) {
     tokio::time::sleep(world.span_ms(LAG_MS.0, LAG_MS.1)).await;
 }
 
-/// When somebody first took a call about it.
+/// Waits for the first delivered notification of the request, and returns its time.
 async fn notified(run: &mut Run<'_>, asked: &Promotion) -> Option<Duration> {
     let end = run.world.now() + REACHED_WITHIN;
     while run.world.now() < end && !run.world.is_bad() {
@@ -90,11 +90,11 @@ async fn notified(run: &mut Run<'_>, asked: &Promotion) -> Option<Duration> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    run.broken(format_args!("nobody is notified about {} within {REACHED_WITHIN:?}", asked.id));
+    run.broken(format_args!("no notification is delivered for {} within {REACHED_WITHIN:?}", asked.id));
     None
 }
 
-/// Another node leads, where one can.
+/// Transfers leadership to another running node, if there is one.
 async fn lead_elsewhere(run: &Run<'_>) {
     let Some(leader) = run.cluster.leader() else { return };
     let to = run.world.state().nodes.keys().copied().find(|id| *id != leader.id);
@@ -103,7 +103,8 @@ async fn lead_elsewhere(run: &Run<'_>) {
     }
 }
 
-/// It runs and is done, and the audit names whoever was enough.
+/// Checks that the promotion completes, and that it has an `on_silence` audit entry exactly if ana's approval was the
+/// only one.
 async fn goes(run: &mut Run<'_>, asked: &Promotion) {
     let id = asked.id;
     let done = run

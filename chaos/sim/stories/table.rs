@@ -1,11 +1,10 @@
-//! What many runs came to: how often each story came about, and what was counted in all of them.
+//! Summarizes story runs: how often each story's incident occurred, and the totals of its counters.
 
 use super::{Story, Told};
 use crate::world::Outcome;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct Table(BTreeMap<Story, Row>);
 
@@ -32,7 +31,7 @@ impl Table {
         }
     }
 
-    /// Stories that came about in no run.
+    /// Returns the wanted stories whose incident occurred in no run.
     pub fn missing<'a>(&'a self, wanted: &'a [Story]) -> impl Iterator<Item = Story> + 'a {
         let came_about = |story: &Story| self.0.get(story).is_some_and(|row| row.came_about > 0);
         wanted.iter().copied().filter(move |story| !came_about(story))

@@ -1,5 +1,5 @@
-//! What a sink has and others lack, counted from the sink itself and from nothing that the product says
-//! about it.
+//! Measures the records that one sink has and others lack, by reading the sink instead of trusting the product's
+//! reports.
 
 use crate::market::{self, MINUTE_US};
 use crate::reader::Reader;
@@ -14,25 +14,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A minute is over for so long before its trades must all be counted.
+/// The time after the end of a minute by which all of its trades must be counted.
 const COUNTED_AFTER: Duration = Duration::from_secs(20);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The records of a chain behind a position.
+/// The records of a chain after a given position.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     pub records: Vec<Bytes>,
     pub rows: u64,
     pub from_seq: u64,
     pub to_seq: u64,
-    /// The token of the last.
+    /// The token of the last record.
     pub token: Token,
-    /// Where it ends.
     pub end: Position,
 }
 
 impl Tail {
-    /// Behind `after`, as the sink has it now.
+    /// Reads the records that a worker's sink currently has after position `after`.
     pub async fn of(worker: &WorkerHandle, after: Position) -> Result<Self, String> {
         let end = worker.sink.view().end;
         let read = worker.sink.read(after, usize::MAX).await;
@@ -51,7 +50,7 @@ impl Tail {
         self.records.len() as u64
     }
 
-    /// Each record stands in a fork of that worker, byte for byte.
+    /// Checks that a fork on the worker's disk contains each record, byte for byte.
     pub fn is_kept_by(&self, worker: &WorkerHandle) -> Result<(), String> {
         let Some(last) = self.records.last() else { return Ok(()) };
         let forks = worker.sink.view().forks;
@@ -76,12 +75,12 @@ impl Tail {
     }
 }
 
-/// Whether a position lies on the chain of a sink, and with it everything before.
+/// Returns whether a sink's chain contains a position, and therefore all records before it.
 pub(super) async fn is_on_chain(worker: &WorkerHandle, at: Position) -> bool {
     at.seq <= worker.sink.view().end.seq && worker.sink.read(at, 1).await.is_ok()
 }
 
-/// Lets the present minute end, and be counted.
+/// Waits until the current minute has ended and its trades must have been counted.
 pub(super) async fn minute_ends() {
     tokio::time::sleep(MINUTE + COUNTED_AFTER).await;
 }

@@ -1,4 +1,4 @@
-//! One story, whole; `.ci/run stories` tells each ten times.
+//! Tests one complete story and the story summary. `.ci/full stories` runs every story.
 
 use super::*;
 use crate::{Options, Outcome, Theme, mutants, run as run_seed};
@@ -9,7 +9,7 @@ fn run(seed: u64, story: Story) -> Outcome {
 
 #[test]
 fn a_switchover_by_night_goes_as_agreed_and_the_same_each_time() {
-    // Nothing is in its way in this one, which makes it the shortest.
+    // Nothing blocks the switchover in this seed, which makes it the shortest story.
     let outcome = run(10, Story::Scheduled);
     assert!(outcome.violations.is_empty(), "{:?}", outcome.violations);
     assert!(outcome.told.as_ref().is_some_and(|told| told.came_about), "{outcome:?}");
