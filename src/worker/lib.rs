@@ -25,7 +25,7 @@ pub mod tiers;
 
 pub use cryptorun_ingest as ingest;
 
-/// Locks a mutex, also after a holder has panicked.
+/// Locks a mutex, ignoring poisoning.
 fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
-//! Copies of a fenced log in other regions, byte for byte: `follower.rs` asks, `server.rs` answers, in the words
-//! of `protocol.rs`; `peers.rs` knows where the others are. Who lacks records that are gone
-//! everywhere gets the rows as they stand (`copies.rs`).
+//! Byte-for-byte replication of a fenced log between regions.
+//!
+//! A follower that needs records which have been deleted copies a snapshot of the rows instead.
 
 pub mod access;
 pub mod copies;

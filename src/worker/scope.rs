@@ -1,12 +1,12 @@
-//! One scope at one worker: does what the directive says, and writes only while the lease lives.
+//! Runs one scope on one worker: carries out its directive, and writes only while the lease is valid.
 //!
-//! The directive is where to go, the lease is what allows it. Before anything else each new
-//! directive's epochs are acknowledged: the fence goes up and what lies beyond a later epoch's
-//! start is cut. Then: follow, seal, fetch a tail, write, hand over, or wait.
+//! The directive states the desired role, and only the lease permits writing. The epochs of each new directive are
+//! acknowledged first, which raises the fence and cuts an older token's records beyond a later epoch's start. The
+//! worker then follows, seals, fetches a tail, writes, hands over or waits.
 //!
-//! What always holds:
-//!  1. nothing is applied, served as a tail or written before the epochs known are acknowledged;
-//!  2. a restrictive directive interrupts whatever waits; `Primary` alone allows nothing.
+//! Invariants:
+//! 1. Nothing is applied, served as a tail or written before the known epochs are acknowledged.
+//! 2. A restrictive directive interrupts any wait. A `Primary` directive alone permits nothing.
 
 pub mod conflict;
 pub mod job;
@@ -39,39 +39,39 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// While there is nothing to do but wait for news.
+/// The longest wait for a directive or lease change before the current directive is run again.
 const WAIT: Duration = Duration::from_millis(500);
-/// After something failed that will be tried again.
+/// Delay before a failed step is retried.
 const PAUSE: Duration = Duration::from_millis(100);
-/// After a failed write. Each attempt reloads the tier's state.
+/// Delay before a failed write is retried. Each attempt reloads the tier's state.
 const WRITE_RETRY: Duration = Duration::from_secs(1);
-/// Records behind a source that count as level.
+/// A replica that lags its source by at most this many records counts as caught up.
 const LEVEL_WITHIN: u64 = 1;
 
-/// What reports say of a scope beyond what its sink knows.
+/// The state that a worker reports for a scope, in addition to the sink's view.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub role: Role,
-    /// The directive it obeys.
+    /// The revision of the directive being carried out.
     pub rev: u64,
-    /// Written or followed under.
+    /// The token under which the worker writes or follows.
     pub token: Token,
     pub barrier: Option<Position>,
-    /// The time by which the holder of a token must have written its next batch.
+    /// The holder's token, and its deadline for writing the next batch.
     pub due: Option<(Token, BootTime)>,
-    /// Behind the source that last answered, in records.
+    /// Lag behind the last source that responded.
     pub records_behind: u64,
-    /// What came of the last order to take forks back in.
+    /// The result of the last order to merge forks.
     pub carried: Option<ReconcileResult>,
-    /// Rows that it wrote while its region's clock was in quarantine.
+    /// The number of rows written while this region's clock was quarantined.
     pub misdated: u64,
-    /// Since when the holder's writes have failed, and why.
+    /// When the holder's writes started to fail, and the latest error.
     pub failing: Option<(BootTime, String)>,
     /// How long the newest record took from its writer to this replica.
     pub delivery: Option<Millis>,
 }
 
-/// What the acts of one scope share.
+/// The dependencies shared by all operations on one scope.
 pub struct ScopeParts {
     pub platform: Platform,
     pub sink: Sink,
@@ -80,11 +80,11 @@ pub struct ScopeParts {
     pub regions: Arc<Regions>,
     pub status: watch::Sender<Status>,
     pub seal_every: Duration,
-    /// What its records name beside the log.
+    /// Copies the files that the scope's records refer to.
     pub blobs: Option<Arc<dyn Blobs>>,
 }
 
-/// The cluster version whose programs open a batch log that has lost its oldest segments.
+/// The first cluster version whose binaries can open a batch log without its oldest segments.
 const SHORTENED_SINCE: u32 = 3;
 
 impl ScopeParts {
@@ -92,8 +92,8 @@ impl ScopeParts {
         set_rev(&self.status, rev);
     }
 
-    /// Seals the own sink and passes the lease on behind a barrier; none when it is not held, or the
-    /// chain does not end with that barrier.
+    /// Seals the local sink if requested, then hands over the lease. Returns `None`, without handing over, if the lease
+    /// is not held or the chain does not end with the expected barrier.
     pub async fn hand_over(&self, over: &HandOver) -> Option<ReleaseOutcome> {
         let HandOver { promotion, token, end, seal } = *over;
         let sealed = match seal {
@@ -113,12 +113,12 @@ impl ScopeParts {
             report.await;
             return None;
         }
-        // First the hand-over: when the leader hears of the last seal, the lease is to be gone.
+        // Send the handover first, so that the lease is already released when the leader learns of the last seal.
         let given = self.client.hand_over(self.sink.scope(), promotion, token, end);
         Some(tokio::join!(given, report).0)
     }
 
-    /// Whether the sink was sealed for this token now.
+    /// Seals the sink under `token`. Returns false if it was already sealed under that token, or if sealing failed.
     async fn seal(&self, token: Token) -> bool {
         if self.sink.view().sealed.is_some_and(|sealed| sealed.token == token) {
             return false;
@@ -141,9 +141,9 @@ pub struct ScopeWorker<T> {
     parts: ScopeParts,
     tier: T,
     follower: Follower,
-    /// Records were cut: on the way back until level again.
+    /// Set when records are cut from the chain, and cleared once the replica has caught up.
     rejoining: bool,
-    /// Why the epochs were not acknowledged, and the data is said to be degraded.
+    /// The error from acknowledging the epochs, for which the sink is marked as degraded.
     unacknowledged: Option<String>,
 }
 
@@ -156,7 +156,7 @@ impl<T: Tier> ScopeWorker<T> {
 
     #[boxed]
     pub async fn run(mut self, stop: CancellationToken) {
-        // An earlier life did, and did not come to an end with it.
+        // Resume isolated writing if the previous process stopped without ending it.
         if self.parts.sink.is_isolated().await {
             self.tier.go_on_isolated(&self.parts, &stop).await;
         }
@@ -201,12 +201,12 @@ impl<T: Tier> ScopeWorker<T> {
                 }
                 if cut {
                     self.rejoining = true;
-                    let token = self.parts.status.borrow().token; // Not borrowed while it is set.
+                    let token = self.parts.status.borrow().token; // Release the borrow before `set_role` writes.
                     self.set_role(Role::Rejoining, token);
                     self.parts.session.renew_now();
                 }
             }
-            // A seal above the last grant is on: the directive says what to do about it.
+            // The sink is sealed under a token above the last grant. The directive determines the next action.
             Err(crate::storage::fenced_log::fence::SinkError::Fenced { .. }) => {}
             Err(error) => {
                 tracing::error!(scope = %directive.scope, %error, "epochs not acknowledged");
@@ -245,7 +245,7 @@ impl<T: Tier> ScopeWorker<T> {
             }
             Want::Replica { upstream, token } => {
                 if let Some(held) = held.filter(|held| held.token <= *token) {
-                    // It stopped to get here; the next holder need not wait for the lease to end.
+                    // Writing has stopped, so release the lease: the next holder need not wait for it to expire.
                     let end = self.parts.sink.view().end;
                     self.parts.client.release(&directive.scope, held.token, end, None).await;
                 }
@@ -261,7 +261,8 @@ impl<T: Tier> ScopeWorker<T> {
         }
     }
 
-    /// Whether it was the writer until nobody answered any more, and is to go on.
+    /// Returns whether to continue in isolation: the policy allows forks, the last record has `token`, and the worker
+    /// is cut off from the cluster.
     fn goes_on(&self, directive: &Directive, token: Token) -> bool {
         let wrote = self.parts.sink.view().last.is_some_and(|last| last.token == token);
         let may = directive.partition_writes == PartitionWrites::Fork;
@@ -279,17 +280,17 @@ impl<T: Tier> ScopeWorker<T> {
         let view = self.parts.sink.view();
         let goes_on = view.last.is_some_and(|last| last.token == token);
         if !goes_on && view.end != start {
-            // The grant says that we have it all; what is missing comes from the others.
+            // The grant assumes a chain that ends at `start`. Fetch any missing records from other regions first.
             return self.follow(directive, None, token, news).await;
         }
-        // A tier that began from a store without the newest records would write their rows again.
+        // Bring the store up to date first, or the tier would write the newest records' rows again.
         let end = match self.parts.sink.ensure_stored().await {
             Ok(()) => PrimaryWriter::new(&self.parts, &mut self.tier, token).run(stop).await,
             Err(error) => EpochEnd::Failed(error.to_string()),
         };
         let role = match end {
             EpochEnd::Fenced => Role::Fenced,
-            // It keeps the lease and serves what it has.
+            // After a write failure, the worker keeps the lease and serves its existing data.
             EpochEnd::Failed(_) => self.parts.status.borrow().role,
             _ => Role::CatchingUp,
         };
@@ -298,8 +299,8 @@ impl<T: Tier> ScopeWorker<T> {
             self.write_failed(why);
             drop(tokio::time::timeout(WRITE_RETRY, news).await);
         }
-        // Directed: what it does next is told with it, a seal above all. A renewal on its way already
-        // would hold that back by a round trip and a commit.
+        // After a new directive, leave the renewal to the next action, so that it reports the result, especially a
+        // seal. A renewal already in flight would delay that report by a round trip and a commit.
         if end != EpochEnd::Directed {
             self.parts.session.renew_now();
         }
@@ -349,7 +350,7 @@ impl<T: Tier> ScopeWorker<T> {
         }
     }
 
-    /// Follows until there is news.
+    /// Replicates until the directive or the lease changes.
     async fn follow(
         &mut self,
         directive: &Directive,
@@ -364,14 +365,14 @@ impl<T: Tier> ScopeWorker<T> {
         tokio::pin!(news);
         loop {
             let step = {
-                // Asked once, whatever comes from the venue meanwhile.
+                // Keep the same request in flight while venue events are processed.
                 let step = self.follower.step(directive, upstream);
                 tokio::pin!(step);
                 loop {
                     tokio::select! {
                         step = &mut step => break step,
                         input = next_input(&mut self.tier) => {
-                            // A log that cannot be read stops the worker elsewhere.
+                            // An unreadable event log stops the worker through another task.
                             match input {
                                 Ok(input) => drop(take_input(&mut self.tier, input).await),
                                 Err(_) => tokio::time::sleep(PAUSE).await,
@@ -395,7 +396,7 @@ impl<T: Tier> ScopeWorker<T> {
             Step::Applied { turning, .. } => {
                 let was = self.parts.status.borrow().role;
                 let now = self.parts.session.cluster_time();
-                // A record that is fetched while catching up says nothing about the link.
+                // A record fetched while catching up does not measure the link's latency.
                 let delivery =
                     view.last.filter(|_| was == Role::Replica).map(|it| now.since(it.sealed_at));
                 self.parts.status.send_modify(|status| status.delivery = delivery);
@@ -451,8 +452,8 @@ impl<T: Tier> ScopeWorker<T> {
     }
 }
 
-/// Returns when what the scope's directive says, or what is held of it, is no longer as it was. A
-/// later number on the same words is obeyed as it stands: a question under way is not asked anew.
+/// Returns when the directive's content or the held token changes, or on shutdown. A new revision with the same content
+/// only updates the status, so that a request in flight is not restarted.
 async fn news(
     session: &SessionState,
     status: &watch::Sender<Status>,
@@ -483,7 +484,7 @@ fn set_rev(status: &watch::Sender<Status>, rev: u64) {
     status.send_if_modified(|status| std::mem::replace(&mut status.rev, rev) != rev);
 }
 
-/// Waits for news, and no longer than is good for trying again.
+/// Waits for a directive or lease change, for at most `RECHECK_INTERVAL`.
 async fn wait(news: impl Future<Output = ()>) {
     let _ = tokio::time::timeout(WAIT, news).await;
 }
@@ -514,6 +515,6 @@ mod tests {
         assert_eq!(status.borrow().rev, 2);
         session.direct(vec![replica(3, Token { incarnation: 0, epoch: 1 })]);
         assert_eq!(news.as_mut().now_or_never(), Some(()));
-        assert_eq!(status.borrow().rev, 2, "whoever acts on it says so");
+        assert_eq!(status.borrow().rev, 2, "a changed directive's revision is set only when it is carried out");
     }
 }

@@ -1,4 +1,4 @@
-//! The worker's durable logs, and the damage that is found in stored data.
+//! The worker's durable logs, and the tracking of damage to stored data.
 
 pub(crate) mod codec;
 pub mod event_log;

@@ -1,16 +1,13 @@
-//! Who may read here: people and services by the cluster's people table, and nobody where a scope's
-//! data may not go.
+//! Access control: checks users and services against the cluster's user table, and enforces data residency.
 //!
-//! Both come from the cluster: the table with the answers to this worker's session and renewals, a
-//! scope's residency with its directive. `worker.yaml` may name a residency too; then both hold.
+//! The user table arrives in session and renewal responses, and a scope's residency in its directive. If `worker.yaml`
+//! also sets a residency, both apply.
 //!
-//! What always holds:
-//!  1. while the cluster cannot be reached, what it said last goes on, across a restart as well
-//!     ([`keep`]); a worker that never heard it shows nothing to people and services;
-//!  2. before a scope's first directive its data goes to nobody outside the worker's own region;
-//!  3. nodes and workers may read, and nothing else.
-//!
-//! Next: `api.rs` and `replication/server.rs` for the ports that ask.
+//! Invariants:
+//! 1. While the cluster is unreachable, its last known state applies, also across a restart ([`persist_user_table`]). A
+//!    worker that has never reached the cluster serves nothing to users and services.
+//! 2. Before a scope's first directive, its data is not served outside the worker's own region.
+//! 3. Nodes and workers may read, and do nothing else.
 
 use cryptorun_client::session::state::{KnownPeople, SessionState};
 use cryptorun_core::model::scope::ScopeId;
@@ -28,20 +25,19 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-/// In the data folder.
+/// Relative to the data folder.
 const FILE: &str = "people.json";
-/// After a failed attempt to keep the table.
 const KEEP_AGAIN: Duration = Duration::from_secs(10);
 
-/// Who may read what this worker keeps.
+/// Decides which clients may access this worker's data.
 pub struct Access {
     session: Arc<SessionState>,
     region: RegionName,
-    /// By `worker.yaml`: the regions that scopes' data may not leave.
+    /// Residencies from `worker.yaml`: the region that each scope's data must not leave.
     homes: BTreeMap<ScopeId, RegionName>,
 }
 
-/// Why somebody is shown nothing.
+/// The reason why access was denied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error(
@@ -72,18 +68,12 @@ impl Access {
         Arc::new(Self { session, region, homes })
     }
 
-    /// Whether somebody may read at all, or what is about one scope.
-    ///
-    /// # Errors
-    /// What is missing.
+    /// Checks that a client has the reader role, in general or for one scope.
     pub fn reads(&self, who: &SpiffeId, scope: Option<&ScopeId>) -> Result<(), Denied> {
         self.may(who, Role::Reader, scope)
     }
 
-    /// Whether somebody has at least that role here.
-    ///
-    /// # Errors
-    /// What is missing.
+    /// Checks that a client has at least `role` on this worker.
     pub fn may(&self, who: &SpiffeId, role: Role, scope: Option<&ScopeId>) -> Result<(), Denied> {
         let who = match who.class {
             Class::Node | Class::Worker if role == Role::Reader => return Ok(()),
@@ -94,21 +84,18 @@ impl Access {
         match self.session.people() {
             Some(known) => {
                 let line = line_of(&known.table.people, &who);
-                // As at the nodes, a grant's region limits where its holder may act, not what they may read.
+                // As on the nodes, a grant's region limits where the user may act, not what they may read.
                 let region = Some(&self.region).filter(|_| role > Role::Reader);
                 let may = line.is_some_and(|line| line.has(role, scope, region));
                 if may { Ok(()) } else { Err(Denied::Role { who, role }) }
             }
-            // Nodes of an older program tell no table; whoever has a certificate reads there.
+            // Nodes of an older release send no user table, so any user or service with a certificate is allowed.
             None if self.session.answered_ago().is_some() => Ok(()),
             None => Err(Denied::Unheard(self.session.trouble())),
         }
     }
 
-    /// Whether a scope's data may be shown in that region.
-    ///
-    /// # Errors
-    /// Where it stays.
+    /// Checks that a scope's data may be served to region `to`.
     pub fn leaves(&self, scope: &ScopeId, to: &str) -> Result<(), Denied> {
         let directive = self.session.directive(scope);
         if directive.is_none() && to != self.region.as_str() {
@@ -129,8 +116,8 @@ impl Access {
         self.session.directive(scope).and_then(|it| it.residency).or(self.homes.get(scope).cloned())
     }
 
-    /// Where `worker.yaml` and the cluster do not say the same of a scope's data: it is shown only
-    /// where both allow it.
+    /// Describes each scope whose residency in `worker.yaml` differs from the cluster's. Such a scope's data is served
+    /// only where both allow it.
     pub fn contradictions(&self) -> Vec<String> {
         let differ = |(scope, own): (&ScopeId, &RegionName)| {
             let shown = match self.session.directive(scope)?.residency {
@@ -138,7 +125,7 @@ impl Access {
                 Some(told) => {
                     format!("the cluster keeps it in {told}, so its data is not served anywhere")
                 }
-                // Nodes of an older program say nothing of it.
+                // Nodes of an older release send neither a user table nor residencies.
                 None if self.session.people().is_none() => return None,
                 None => format!("the cluster gives it no residency; it is served only in {own}"),
             };
@@ -150,7 +137,7 @@ impl Access {
         self.homes.iter().filter_map(differ).collect()
     }
 
-    /// Tells of contradictions, each once.
+    /// Logs each residency conflict once, when it appears.
     #[boxed]
     pub async fn report_contradictions(self: Arc<Self>, stop: CancellationToken) {
         let (mut directives, mut told) = (self.session.watch_directives(), Vec::new());
@@ -165,10 +152,7 @@ impl Access {
     }
 }
 
-/// The people table that this worker had when it last ran.
-///
-/// # Errors
-/// The file is there and cannot be read.
+/// Loads the user table that an earlier run of this worker saved, if there is one.
 pub fn kept(disk: &dyn Disk) -> io::Result<Option<KnownPeople>> {
     let path = Path::new(FILE);
     if !disk.exists(path)? {
@@ -177,8 +161,8 @@ pub fn kept(disk: &dyn Disk) -> io::Result<Option<KnownPeople>> {
     serde_json::from_slice(&disk.read(path)?).map(Some).map_err(io::Error::other)
 }
 
-/// Keeps the people table on the disk, so that a worker that starts while the cluster cannot be
-/// reached knows whom it may show what it has.
+/// Saves the user table whenever it changes, so that a worker that starts while the cluster is unreachable can still
+/// authorize clients.
 #[boxed]
 pub async fn keep(platform: Platform, session: Arc<SessionState>, stop: CancellationToken) {
     let mut told = session.watch_people();

@@ -1,5 +1,5 @@
-//! Copies of rows that other regions are reading. Each holds the state of one moment, so it ends soon after
-//! nobody asks for more.
+//! Row snapshots that other regions are copying. Each pins the store's state at one position, so it expires soon after
+//! its last request.
 
 use crate::replication::protocol::RowsHead;
 use crate::storage::fenced_log::fence::{RowsCopy, Sink, SinkError};
@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A reader that is silent for longer begins anew.
+/// A snapshot expires after this long without a request, and its reader must start over.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Two other regions, and one that asks again.
+/// Enough for two other regions and one retry.
 const OPEN_MAX: usize = 3;
-/// Rows in one answer. The frame is 16 MiB.
+/// Target size of the rows in one response. The frame limit is 16 MiB.
 const PAGE_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct Open {
 }
 
 impl Copies {
-    /// A page with what comes before it.
+    /// Returns the next page of an open snapshot, or the first page of a new one, with the page's header.
     pub async fn page(
         &self,
         sink: &Sink,

@@ -1,9 +1,8 @@
-//! Following: records of other sinks, applied in order.
+//! The follower: fetches records from other regions' sinks and applies them in order.
 //!
-//! The primary's region is asked first, any other that keeps the scope when it does not answer: a
-//! cut link costs a detour, not the copy. Each question waits at the other end for something new,
-//! so a batch travels in half a round trip. What arrives is checked by the sink against the epochs
-//! that the cluster committed; who it came from does not matter.
+//! It fetches from the primary's region, and from any other member if that does not respond, so a cut link does not
+//! stop replication. Each fetch is a long poll, so a new batch arrives in half a round trip. The sink checks every
+//! record against the epochs that the cluster committed, regardless of which region sent it.
 
 use crate::replication::peers::Regions;
 use crate::replication::protocol::{
@@ -25,65 +24,64 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a question waits at the primary's, and at others that may not be ahead at all.
+/// Long-poll durations: for the primary, and for other regions, which may have nothing newer.
 const WAIT_PRIMARY: Duration = Duration::from_millis(2_000);
 const WAIT_OTHER: Duration = Duration::from_millis(300);
-/// On top of the wait, before the answer counts as lost: two round trips across an ocean.
+/// Time allowed for a response beyond the long poll: two intercontinental round trips.
 const ANSWER_WITHIN: Duration = Duration::from_millis(800);
-/// A source that kept silent is left alone this long; one that said no, or what was not ours to
-/// take, may be asked again soon.
+/// How long a source is avoided after a timeout, and after another error or a rejected record.
 const AVOID_SILENT: Duration = Duration::from_secs(5);
 const AVOID_REFUSING: Duration = Duration::from_millis(500);
-/// A page of rows: megabytes across an ocean.
+/// Allows for several megabytes over an intercontinental link.
 const PAGE_WITHIN: Duration = Duration::from_secs(10);
-/// When nobody can be asked.
+/// Delay when no source is available.
 const IDLE_FOR: Duration = Duration::from_millis(100);
 
-/// What one question brought.
+/// The result of one replication request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Records were applied; whether one of them ends or begins a token.
+    /// Records were applied. `crosses_epoch` is set if one is a barrier or an epoch start, or if a row copy completed.
     Applied { count: usize, turning: bool },
-    /// A page of rows was copied: records that lead to them are gone.
+    /// A row copy has begun or advanced by a page, because the needed records were deleted.
     Copied,
-    /// The source had nothing more, or was not ahead.
+    /// The source had no new records.
     Level,
-    /// A record's token is not known to be granted yet: ask the cluster.
+    /// A record's token is not yet known to be granted; the caller should query the cluster.
     NotGranted,
-    /// Sealed for a token that is not granted yet: nothing is taken until it is.
+    /// The sink is sealed under a token that is not granted yet, and accepts no records until it is.
     Sealed,
-    /// The source did not answer, or what it sent is not ours to take.
+    /// The request failed, or the sink rejected the records.
     Failed(String),
-    /// Histories differ where they must not.
+    /// The two hash chains conflict at this sequence number.
     Diverged(u64),
 }
 
-/// Files that a tier's records name, kept beside the log.
+/// Copies the files that a tier's records refer to, which are stored outside the log.
 #[async_trait]
 pub trait Blobs: Send + Sync {
-    /// Brings those that these records name and this region lacks; `from` has them.
+    /// Copies from region `from` the files that `records` refer to and this region lacks.
     async fn copy(&self, records: &[Bytes], from: &RegionName) -> Result<(), String>;
 }
 
-/// Asks for and applies what follows.
+/// Fetches and applies the records after the end of a sink's chain.
 pub struct Follower {
     sink: Sink,
     regions: Arc<Regions>,
     blobs: Option<Arc<dyn Blobs>>,
     avoid: BTreeMap<RegionName, BootTime>,
-    /// What the cluster last said; news may make a bad source a good one.
+    /// The last directive revision seen. A new one clears `avoid`, because a failed source may have become usable.
     rev: u64,
     turn: usize,
     copying: Option<Copying>,
-    /// Where the last source stood that answered.
+    /// The chain end of the last source that responded.
     pub source_end: Position,
 }
 
-/// Rows of another region, on their way here.
+/// The progress of a row copy from another region.
 #[derive(Clone)]
 struct Copying {
     source: RegionName,
-    /// The copy and the cursor to go on with; none before the first page.
+    /// The snapshot id and cursor to continue from; `None` before the first page.
     from: Option<(u64, String)>,
     staged: u64,
 }
@@ -102,7 +100,7 @@ impl Follower {
         }
     }
 
-    /// One question to the best source. Safe to drop while it waits.
+    /// Sends one request to the best source and applies the response. Safe to cancel while it waits.
     pub async fn step(&mut self, directive: &Directive, upstream: Option<&RegionName>) -> Step {
         if let Some(copying) = self.copying.clone() {
             return self.copy(directive, copying).await;
@@ -147,7 +145,7 @@ impl Follower {
         }
     }
 
-    /// Fetches one page; the last one takes effect with all before it.
+    /// Fetches and stages one page of rows. After the last page, installs all staged rows together.
     async fn copy(&mut self, directive: &Directive, copying: Copying) -> Step {
         let Copying { source, from, staged } = copying;
         let request = RowsRequest { scope: self.sink.scope().clone(), copy: from.clone() };
@@ -185,7 +183,7 @@ impl Follower {
         }
     }
 
-    /// Fetches the tail of a sealed sink and takes it over under the reserved token.
+    /// Fetches the records up to `to` from sealed sinks, and adopts them under the reserved token.
     pub async fn tail(
         &mut self,
         token: Token,
@@ -268,7 +266,7 @@ impl Follower {
             self.avoid.clear();
         }
         self.avoid.retain(|_, until| *until > now);
-        // The probe knows within a second that a link is cut; a question would find out in three.
+        // The probe detects a cut link within a second; a fetch would take three to time out.
         let open: Vec<_> = directive
             .peers
             .iter()

@@ -1,4 +1,4 @@
-//! What was cut off in each region that keeps a scope, for whoever takes it back in.
+//! Collects a scope's forks from its member regions, for review and merging.
 
 use crate::replication::peers::Regions;
 use crate::replication::protocol::{self, FORKS, ForksRequest};
@@ -13,23 +13,23 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Some megabytes across an ocean.
+/// Allows for several megabytes over an intercontinental link.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// What was cut off, from everywhere that answered.
+/// The forks of all regions that responded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchedForks {
     pub forks: Forks,
     pub records: Vec<(RegionName, Bytes)>,
-    /// Who did not, and why.
+    /// The regions whose forks could not be fetched, each with its error.
     pub unheard: BTreeMap<RegionName, String>,
 }
 
 impl FetchedForks {
-    /// The records, if they are of the forks that were looked at.
+    /// Returns the records if the forks still have the digest that was reviewed.
     ///
     /// # Errors
-    /// They are others, or somebody did not answer.
+    /// The digest differs, because the forks have changed or a region did not respond.
     pub fn of(self, looked_at: Hash) -> Result<Vec<(RegionName, Bytes)>, String> {
         if digest(&self.forks) == looked_at {
             return Ok(self.records);
@@ -58,7 +58,7 @@ impl FetchedForks {
     }
 }
 
-/// Asks every other region of `others` and looks here.
+/// Collects the local forks and those of the regions in `others`.
 pub async fn gather(sink: &Sink, regions: &Regions, others: &[RegionName]) -> FetchedForks {
     let scope = sink.scope();
     let mut gathered = FetchedForks::default();

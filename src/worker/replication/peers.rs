@@ -1,10 +1,10 @@
-//! The other workers as this one reaches them: numbers for `Peers`, who keeps which scope in a region, who
-//! answers, and where data last arrived from.
+//! The directory of other workers: their `Peers` numbers, their scopes, their reachability, and when each region's data
+//! last arrived.
 //!
-//! Addresses come from directives; a host's own file may say that a region, or one worker there, is reached
-//! elsewhere from here (a tunnel, the lab's links), and that wins. Whom no directive names any more is forgotten.
+//! Addresses come from directives, unless the host's settings override them for a region or a single worker (for a
+//! tunnel, or the lab's links). A worker is removed once other workers have replaced it in all its scopes.
 //!
-//! Files of the cold tier come over a connection of their own, so that trades and leases never wait behind them.
+//! Cold-tier files use a separate connection, so that they never delay trades or leases.
 
 use bytes::Bytes;
 use cryptorun_core::controller::directive::{Directive, DirectivePeer};
@@ -20,16 +20,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Tells the network where a worker is, or that it is nowhere any more.
+/// Sets a worker's address in the network layer, or removes it if given `None`.
 pub type Locate = Box<dyn Fn(u64, Option<Target>) + Send + Sync>;
 
-/// Added to a worker's number for the connection that files take.
+/// Set in a worker's number to select its file transfer connection.
 const BULK: u64 = 1 << 63;
 
 pub struct Regions {
     pub peers: Arc<dyn Peers>,
     clock: Arc<dyn Clock>,
-    /// Data address as seen from here, by region, or by region and worker: `us-west-2/w2`.
+    /// Overrides of data addresses, keyed by region or by region and worker, such as `us-west-2/w2`.
     overrides: BTreeMap<String, String>,
     locate: Locate,
     book: Mutex<AddressBook>,
@@ -38,22 +38,23 @@ pub struct Regions {
 #[derive(Default)]
 struct AddressBook {
     workers: BTreeMap<u64, Worker>,
-    /// Who keeps a scope in a region.
+    /// The number of the worker that serves each scope in each region.
     by_scope: BTreeMap<(ScopeId, RegionName), u64>,
-    /// When data of a region's primary last arrived.
+    /// When data from each region's primary last arrived.
     arrived: BTreeMap<RegionName, BootTime>,
     last_number: u64,
 }
 
 struct Worker {
     region: RegionName,
-    /// As in its certificate.
+    /// The worker id in its certificate.
     id: String,
     watch: PathMonitor,
 }
 
 impl AddressBook {
-    /// The number of a scope's worker, given at first mention, and who keeps nothing any more.
+    /// Registers a scope's worker and returns its number, which is assigned on first use. Also returns the number of
+    /// the worker that it replaces, if that worker has no scope left and was removed.
     fn know(&mut self, scope: &ScopeId, peer: &DirectivePeer) -> (u64, Option<u64>) {
         let mut known = self.workers.iter();
         let known = known.find(|(_, it)| it.region == peer.region && it.id == peer.worker);
@@ -87,14 +88,14 @@ impl Regions {
         self.clock.boot()
     }
 
-    /// Learns of the peers that a directive names.
+    /// Registers the peers that a directive lists.
     pub fn learn(&self, directive: &Directive) {
         for peer in &directive.peers {
             self.know(&directive.scope, peer);
         }
     }
 
-    /// Learns who keeps a scope in a region; its number.
+    /// Registers the worker that serves a scope in a region, and returns its number.
     pub fn know(&self, scope: &ScopeId, peer: &DirectivePeer) -> u64 {
         let (region, id) = (peer.region.as_str(), &peer.worker);
         let own = self.overrides.get(&worker_name(region, id));
@@ -112,10 +113,10 @@ impl Regions {
         number
     }
 
-    /// Asks whoever keeps a scope in a region.
+    /// Calls the worker that serves a scope in a region.
     ///
     /// # Errors
-    /// As [`Peers::call`]; nobody is known to keep it there.
+    /// Those of [`Peers::call`], or `Unreachable` if no such worker is known.
     pub async fn ask(
         &self,
         scope: &ScopeId,
@@ -130,10 +131,10 @@ impl Regions {
         }
     }
 
-    /// Opens a stream for many bytes to whoever keeps a scope of the cold tier in a region.
+    /// Opens a file transfer stream to the worker that serves a cold scope in a region.
     ///
     /// # Errors
-    /// As [`Peers::stream`]; nobody is known to keep it there.
+    /// Those of [`Peers::stream`], or `Unreachable` if no such worker is known.
     pub async fn bulk(
         &self,
         scope: &ScopeId,
@@ -148,14 +149,14 @@ impl Regions {
         self.book().by_scope.get(&(scope.clone(), region.clone())).copied()
     }
 
-    /// Regions where somebody keeps a scope.
+    /// Returns the regions with a known worker for a scope.
     pub fn with_scope(&self, scope: &ScopeId) -> Vec<RegionName> {
         let book = self.book();
         let all = book.by_scope.keys().filter(|(of, _)| of == scope);
         all.map(|(_, region)| region.clone()).collect()
     }
 
-    /// The same, the one with the shortest round trip first, and last those that do not answer.
+    /// Returns the regions with a known worker for a scope, by ascending round-trip time, with unreachable ones last.
     pub fn nearest(&self, scope: &ScopeId) -> Vec<RegionName> {
         let (ways, mut regions) = (self.paths(), self.with_scope(scope));
         regions.sort_by_key(|region| match ways.get(region) {
@@ -165,25 +166,25 @@ impl Regions {
         regions
     }
 
-    /// Workers that keep some scope of these, with their regions.
+    /// Returns the region and number of each worker that serves a scope matching the filter.
     pub fn workers(&self, of: impl Fn(&ScopeId) -> bool) -> BTreeSet<(RegionName, u64)> {
         let book = self.book();
         let all = book.by_scope.iter().filter(|((scope, _), _)| of(scope));
         all.map(|((_, region), number)| (region.clone(), *number)).collect()
     }
 
-    /// Whether a worker still keeps something.
+    /// Returns whether a worker still serves any scope.
     pub fn is_known(&self, number: u64) -> bool {
         self.book().workers.contains_key(&number)
     }
 
-    /// Data that this region's primary wrote has arrived, by whatever way.
+    /// Records that data written by `region`'s primary has arrived, directly or through another region.
     pub fn arrived(&self, region: &RegionName) {
         let now = self.clock.boot();
         self.book().arrived.insert(region.clone(), now);
     }
 
-    /// A probe sent at `sent` has come back, or has not.
+    /// Records the success or failure of a probe that was sent at `sent`.
     pub fn probed(&self, number: u64, sent: BootTime, answered: bool) {
         let now = self.clock.boot();
         if let Some(known) = self.book().workers.get_mut(&number) {
@@ -194,21 +195,21 @@ impl Regions {
         }
     }
 
-    /// This process stood still for so long: nobody looked, and nothing could arrive.
+    /// Records that this process was stalled for `span`, so that the time does not count as silence of its peers.
     pub fn record_stall(&self, span: Duration) {
         let AddressBook { workers, arrived, .. } = &mut *self.book();
         workers.values_mut().for_each(|known| known.watch.record_stall(span.into()));
         arrived.values_mut().for_each(|at| *at = *at + span);
     }
 
-    /// Whether some worker of a region answers, as far as is known.
+    /// Returns whether any worker in a region responds to probes. True if none is known.
     pub fn is_up(&self, region: &RegionName) -> bool {
         let book = self.book();
         let mut own = book.workers.values().filter(|known| known.region == *region).peekable();
         own.peek().is_none() || own.any(|known| known.watch.is_up())
     }
 
-    /// Whether who keeps a scope in a region answers, as far as is known.
+    /// Returns whether the worker for a scope in a region responds to probes. True if none is known.
     pub fn reaches(&self, scope: &ScopeId, region: &RegionName) -> bool {
         let worker = self.worker_for(scope, region);
         let book = self.book();
@@ -221,7 +222,7 @@ impl Regions {
         book.arrived.iter().map(|(region, at)| (region.clone(), (now - *at).into())).collect()
     }
 
-    /// The way to each region, by whichever of its workers answers best.
+    /// Returns the link status of each region, based on its most responsive worker.
     pub fn paths(&self) -> BTreeMap<RegionName, Path> {
         let now = self.clock.boot().millis();
         let mut ways: BTreeMap<RegionName, Path> = BTreeMap::new();
@@ -250,7 +251,7 @@ pub(crate) mod tests {
     use cryptorun_platform::clock::ManualClock;
     use cryptorun_platform::net::NoPeers;
 
-    /// A region's only worker.
+    /// Returns a region's only worker.
     pub(crate) fn peer(region: &str) -> DirectivePeer {
         let addresses = WorkerAddresses::default();
         DirectivePeer { region: region.into(), worker: "w".to_owned(), addresses }

@@ -1,4 +1,4 @@
-//! Is the data path to the other regions open? One small call a second to each.
+//! Probes the data path to other regions, with one small call per second to each worker.
 
 use crate::replication::peers::Regions;
 use crate::replication::protocol::PING;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 const EVERY: Duration = Duration::from_secs(1);
-/// A timer that is late by more did not run, and neither did anything else here.
+/// A timer that fires more than this late indicates that the whole process was stalled.
 const LATE: Duration = Duration::from_millis(100);
-/// Three round trips across an ocean.
+/// Three intercontinental round trips.
 const ANSWER_WITHIN: Duration = Duration::from_millis(900);
 
 #[boxed]

@@ -1,10 +1,13 @@
-//! What sinks of one scope say to each other over the data port.
+//! The replication protocol between the sinks of one scope, on the data port.
 //!
-//! The calls about a chain are *ping* (is the data path open), *position* (where do you stand), *fetch* (what
-//! follows this position; waits a while for it), *tail* (the same from a sink that is sealed), *forks*
-//! (what was cut off there), *rows* (all rows as they stand there, page by page: for a sink that lacks
-//! records which are gone everywhere). Files that records name come in streams (`cold/transfer.rs`).
-//! Questions and the heads of answers are JSON, records follow as they are hashed.
+//! - `PING` checks that the data path is open.
+//! - `POSITION` returns the end of a sink's chain.
+//! - `FETCH` long-polls for the records after a position; `TAIL` reads them from a sealed sink.
+//! - `FORKS` returns a sink's fork records.
+//! - `ROWS` pages through a snapshot of all rows, for a sink that needs records which were deleted.
+//!
+//! Requests and response headers are JSON. Records follow as the exact bytes that are hashed. Files that records refer
+//! to are sent in streams (`cold/transfer.rs`).
 
 use crate::storage::fenced_log::record::{Header, Record, decode_header};
 use bytes::Bytes;
@@ -26,14 +29,14 @@ pub const ROWS: u8 = 6;
 pub const COVERAGE: u8 = 9;
 /// Searches the event log for trades by id.
 pub const TRADES: u8 = 10;
-/// Compares a part of a scope's rows (`validation.rs`).
+/// Compares a part of a scope's rows (`scope/validation.rs`).
 pub const COMPARE_ROWS: u8 = 11;
-/// Returns the venues' answers to another region (`coverage/facts.rs`).
+/// Shares the venues' responses with another region (`coverage/facts.rs`).
 pub const FACTS: u8 = 12;
 
-/// Records in one answer; the frame is 16 MiB.
+/// Size limit for the records in one response. The frame limit is 16 MiB.
 pub const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// The longest a fetch waits for something new.
+/// The longest time that a fetch waits for new records.
 pub const WAIT_MS_MAX: u64 = 5_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,9 +49,9 @@ pub struct PositionRequest {
 #[serde(deny_unknown_fields)]
 pub struct FetchRequest {
     pub scope: ScopeId,
-    /// Where the asker's chain ends.
+    /// The end of the requester's chain.
     pub after: Position,
-    /// Answer empty after this long.
+    /// How long to wait for new records before responding with none.
     pub wait_ms: u64,
 }
 
@@ -56,7 +59,7 @@ pub struct FetchRequest {
 #[serde(deny_unknown_fields)]
 pub struct TailRequest {
     pub scope: ScopeId,
-    /// The sink must be sealed under it: only then is a tail final.
+    /// The responding sink must be sealed under this token, because only then is its tail final.
     pub token: Token,
     pub after: Position,
 }
@@ -65,7 +68,7 @@ pub struct TailRequest {
 #[serde(deny_unknown_fields)]
 pub struct ForksRequest {
     pub scope: ScopeId,
-    /// Records that earlier answers brought.
+    /// The number of records received in earlier responses.
     pub skip: usize,
 }
 
@@ -73,33 +76,33 @@ pub struct ForksRequest {
 #[serde(deny_unknown_fields)]
 pub struct RowsRequest {
     pub scope: ScopeId,
-    /// Goes on with a copy, behind a cursor; none begins one.
+    /// The snapshot id and cursor to continue from; `None` starts a new snapshot.
     pub copy: Option<(u64, String)>,
 }
 
-/// What comes before the rows of a page: this, then the header of the record that they stand at.
+/// The header of a page of rows. It is followed by the header of the record at `at`, and then by the rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowsHead {
     pub copy: u64,
     pub at: Position,
-    /// In the chain up to there.
+    /// The total number of rows in the chain up to `at`.
     pub count: u64,
-    /// The cursor to go on with; none after the last page.
+    /// The cursor of the next page; `None` on the last page.
     pub next: Option<String>,
 }
 
-/// The head of every answer about a scope: where the answering sink stands.
+/// The state of the responding sink, sent at the start of every response about a scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SinkHead {
     pub region: RegionName,
     pub end: Position,
     pub rows: u64,
-    /// Seal time of its last record.
+    /// When the sink's last record was sealed.
     pub sealed_at: WallTime,
     pub highest: Token,
-    /// Its wall clock.
+    /// The responder's wall clock.
     pub wall: WallTime,
-    /// The oldest record it has, where the asker lacks older ones.
+    /// The oldest record that the sink still has. Set only if the requester needs older ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest: Option<u64>,
 }
@@ -147,7 +150,7 @@ pub fn page(head: &SinkHead, rows: &RowsHead, last: &Header, page: Vec<Vec<u8>>)
     answer(head, &blocks)
 }
 
-/// What an answer's blocks say, if they are a page.
+/// Decodes a response's blocks as a page of rows.
 pub fn paged(blocks: Vec<Bytes>) -> Result<(RowsHead, Header, Vec<Bytes>), String> {
     let mut blocks = blocks.into_iter();
     let (Some(head), Some(last)) = (blocks.next(), blocks.next()) else {

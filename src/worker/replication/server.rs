@@ -1,7 +1,7 @@
-//! The data port: what this worker's sinks tell the sinks of other regions.
+//! The data port's server, which serves this worker's sinks to other regions.
 //!
-//! Only regions that the cluster names as keeping the scope are answered, and only while it does;
-//! where its data may not leave a region, no other is, whoever is named. A tail is served by a sealed sink alone.
+//! A scope is served only to regions that the cluster currently lists as its members. A scope with a residency is never
+//! served outside that region, even to a listed member. Only a sealed sink serves a tail.
 
 use crate::replication::access::Access;
 use crate::replication::copies::Copies;
@@ -64,12 +64,12 @@ impl DataService {
         Self { sinks, session, access, clock, copies, calls, streams, stop }
     }
 
-    /// Until then: nobody who waits for something new, and no stream, holds up the worker's end.
+    /// Ends long polls and streams when `stop` is cancelled, so that they do not delay shutdown.
     pub fn until(self, stop: CancellationToken) -> Self {
         Self { stop, ..self }
     }
 
-    /// Registers the handler of some kinds of calls.
+    /// Registers a handler for the given call kinds.
     pub fn with_calls(
         mut self,
         kinds: impl IntoIterator<Item = u8>,
@@ -79,7 +79,7 @@ impl DataService {
         self
     }
 
-    /// Registers the handler of some kinds of streams.
+    /// Registers a handler for the given stream kinds.
     pub fn with_streams(
         mut self,
         kinds: impl IntoIterator<Item = u8>,
@@ -117,7 +117,7 @@ impl DataService {
         let mut changes = sink.watch();
         let ready = changes.wait_for(|view| view.end.seq > after.seq);
         let wait = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
-        // Empty after the wait: the asker learns where we stand.
+        // On timeout, respond without records: the requester still learns this sink's position.
         let _ = self.stop.run_until_cancelled(tokio::time::timeout(wait, ready)).await;
         self.records(sink, after).await
     }

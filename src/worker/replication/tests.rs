@@ -1,4 +1,4 @@
-//! A region that asks another, without a network between them.
+//! Tests of replication between two regions, without a network.
 
 use super::follower::{Follower, Step};
 use super::peers::Regions;
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
 
-/// Calls go straight to the other region's service.
+/// A transport that calls the other region's service directly.
 struct Direct(DataService);
 
 #[async_trait]
@@ -39,7 +39,7 @@ impl Peers for Direct {
     }
 }
 
-/// The east as the west reaches it, until that moment.
+/// Returns the west's peer directory, connected to an east service that shuts down on `stop`.
 fn regions(host: &Host, east: &Kept, stop: &CancellationToken) -> Arc<Regions> {
     let known = session();
     known.direct(vec![Directive { peers: vec![peer(WEST)], ..directive(None) }]);
@@ -78,7 +78,7 @@ async fn a_region_that_lacks_records_which_are_gone_gets_all_rows_and_follows_fr
     let regions = regions(&east_host, &east, &CancellationToken::new());
     let told =
         Directive { peers: vec![peer(EAST)], epochs: vec![epoch.clone()], ..directive(None) };
-    // Killed after so many steps, it begins anew.
+    // A follower that is killed after this many steps must still catch up after its restart.
     for killed_after in 0..3 {
         let folder = tempfile::tempdir().unwrap();
         let mut host = Host::new(WEST);

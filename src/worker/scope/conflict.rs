@@ -1,4 +1,4 @@
-//! Two payloads under one trade id, and which of them counts.
+//! A conflict between two payloads with the same trade id, and its resolution.
 
 use crate::ingest::model::Trade;
 use cryptorun_core::types::time::WallTime;
@@ -12,7 +12,8 @@ pub struct Conflict {
     pub found_at: WallTime,
 }
 
-/// What chose between the payloads; a later variant overrules an earlier one. Variants are sent by number.
+/// The rule that chose between the payloads; a later variant overrules an earlier one. Variants are serialized by
+/// index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Decider {
     /// Nothing was chosen: each region keeps its payload, and users review the conflict.

@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 /// A task that runs until its token is cancelled.
 pub type Job = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()> + Send>;
 
-/// Names a task.
+/// Boxes a task and pairs it with its name.
 pub(crate) fn job<F: Future<Output = ()> + Send + 'static>(
     name: &'static str,
     run: impl FnOnce(CancellationToken) -> F + Send + 'static,

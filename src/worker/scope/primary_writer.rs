@@ -1,17 +1,13 @@
-//! An epoch: writing under a lease, until something takes it away.
+//! The holder's write loop: writes a scope for one epoch, as long as its lease is valid.
 //!
-//! The first record opens the epoch at once, so that the pause a switchover costs ends with it and
-//! not with the first full batch. The backlog follows at once. Then a batch is sealed every interval, a
-//! heartbeat when nothing came. Drained, it stops admission and seals a barrier as its token's last record; it resumes by
-//! its own clock if nothing further came and no hand-over was sent.
+//! The epoch start is written immediately, so that a switchover's pause does not last until the first full batch. The
+//! backlog follows immediately, and then one batch per interval, or a heartbeat if there are no rows. A drain stops
+//! input and writes a barrier as the token's last record. The writer resumes by its own clock if no further directive
+//! arrives and no handover was sent.
 //!
-//! What always holds:
-//!  1. every write carries the token the epoch began with, and asks about its lease just before
-//!     and just after;
-//!  2. once a hand-over or release was sent, nothing is written any more unless the log refused.
-//!
-//! Deliberately absent: what the rows are; `tier.rs` says what is asked for them.
-//! Next: `scope.rs` for how an epoch begins.
+//! Invariants:
+//! 1. Every write carries the token that the epoch began with, and checks the lease just before and just after.
+//! 2. Once a handover or release has been sent, nothing more is written unless the cluster refused it.
 
 use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError, next_input, take_input};
 use crate::scope::{ScopeParts, Status};
@@ -34,25 +30,25 @@ use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-/// Given back at a planned stop; the scope waits this long for our return.
+/// How long the scope stays reserved for this worker after it releases the lease in a planned shutdown.
 const KEEP_FOR: Millis = Millis::secs(60);
-/// Behind a barrier that an earlier turn sealed.
+/// How long to wait before resuming after a barrier that an earlier run of the writer left.
 const RESUME_AFTER: Duration = Duration::from_secs(30);
-/// Looked at even if nobody says that something changed: a deadline may have passed.
+/// How often the lease and the directive are checked without a notification, because a deadline may have passed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why an epoch ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EpochEnd {
-    /// The lease ran out, or was taken away.
+    /// The lease expired or was revoked.
     RunOut,
-    /// Somebody else is meant to write, or nobody.
+    /// The directive no longer lets this worker write.
     Directed,
-    /// A higher token was shown to the sink.
+    /// The sink has seen a higher token.
     Fenced,
     HandedOver,
     Released,
-    /// The disk or the data failed.
+    /// A disk error or invalid data stopped the writer.
     Failed(String),
 }
 
@@ -62,13 +58,13 @@ pub struct PrimaryWriter<'a, T: Tier> {
     token: Token,
     opened_at: WallTime,
     drained: Option<Drained>,
-    /// Resumed by the own clock: this promotion's drain is not begun again.
+    /// The promotion whose drain has ended with a resume, by timeout or by directive. That drain is not started again.
     given_up: Option<PromotionId>,
-    /// Forks that are being fetched, to be taken back in.
+    /// Forks that are being fetched for a merge.
     gathering: Option<Gathering<T::Forked>>,
 }
 
-/// An order, and what is fetched for it beside everything else.
+/// A merge order, and the receiver for its forks, which are fetched in the background.
 type Gathering<F> = (Order, oneshot::Receiver<Result<Option<F>, String>>);
 
 struct Drained {
@@ -114,7 +110,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         if self.parts.sink.view().last.is_none_or(|last| last.token != token) {
             self.write(Kind::EpochStart, PendingWrite::default()).await?;
         } else if self.last_kind() == Some(Kind::Barrier) {
-            // The directive decides below whether it goes on or is handed over.
+            // The directive, checked below, decides whether the writer resumes or hands over.
             self.parts.status.send_modify(|status| status.due = None);
             self.drained = Some(Drained {
                 barrier: self.parts.sink.view().end,
@@ -162,7 +158,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         }
     }
 
-    /// What the lease, the directive and the own clock say now.
+    /// Checks the lease, the directive and the drain deadline, and acts on them. Returns `Some` if the epoch ends.
     async fn look(&mut self) -> Result<Option<EpochEnd>, TierError> {
         let parts = self.parts;
         if parts.session.holds(parts.sink.scope()).is_none_or(|held| held.token != self.token) {
@@ -196,7 +192,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     fn wanted(&self, directive: &Directive) -> Wanted {
         match &directive.want {
             Want::Primary { token, .. } if *token == self.token => Wanted::Write,
-            // Not told of this grant yet: the lease speaks for itself.
+            // The directive predates this grant; the lease alone permits writing.
             Want::Primary { token, .. } | Want::Replica { token, .. } if *token < self.token => {
                 Wanted::Write
             }
@@ -209,7 +205,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         }
     }
 
-    /// Has the forks fetched, once an order.
+    /// Starts fetching the forks in the background, once per order.
     fn gather(&mut self, order: Order, directive: &Directive) {
         let carried = self.parts.status.borrow().carried.as_ref().map(|carried| carried.order);
         let known = self.gathering.as_ref().map(|(order, _)| order.id).or(carried);
@@ -226,7 +222,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         self.gathering = Some((order, told));
     }
 
-    /// Writes what the forks have and the chain lacks, then says what came of it.
+    /// Writes the fork rows that the chain lacks, then reports the result.
     async fn merge_forks(
         &mut self,
         order: Order,
@@ -286,7 +282,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         self.write_beside(ready).await
     }
 
-    /// A record that no interval asks for.
+    /// Writes a data record outside the batch interval, if it has any rows.
     async fn write_beside(&mut self, ready: PendingWrite) -> Result<(), TierError> {
         if ready.count > 0 {
             self.write(Kind::Data, ready).await?;
@@ -294,8 +290,8 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         Ok(())
     }
 
-    /// Stops admission, seals what is there as the barrier, and says so at once. One record: of two,
-    /// the second would reach the others a round trip later.
+    /// Stops input, writes the remaining rows in the barrier, and reports it immediately. Rows and barrier share one
+    /// record, because a second record would reach the replicas a round trip later.
     async fn drain(
         &mut self,
         promotion: Option<PromotionId>,
@@ -315,7 +311,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         Ok(())
     }
 
-    /// Goes on behind a barrier: told to, or because nothing further came.
+    /// Resumes writing after a barrier, if the directive says so or the drain's deadline has passed.
     async fn resume_if_due(&mut self, told: bool) -> Result<(), TierError> {
         let now = self.parts.platform.clock.boot();
         if self.drained.as_ref().is_some_and(|drained| told || now >= drained.resume_at) {
@@ -326,7 +322,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         Ok(())
     }
 
-    /// A planned stop: everything sealed, given back, kept for our return.
+    /// Drains and releases the lease for a planned shutdown. The scope stays reserved for `RESERVE_AFTER_RELEASE`.
     async fn release(&mut self) -> Result<EpochEnd, TierError> {
         if self.drained.is_none() {
             self.drain(None, KEEP_FOR).await?;
@@ -337,8 +333,8 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         Ok(EpochEnd::Released)
     }
 
-    /// What was admitted under a lease that is over goes into a fork: counted, never visible. The
-    /// event log still has what they were made of.
+    /// Saves the rows that were pending when the lease ended in a fork, where they are counted but never visible. Their
+    /// events remain in the event log.
     async fn keep_in_flight(&mut self) {
         let before = self.watermark();
         let ready = self.tier.reader().and_then(|it| it.in_flight(before)).unwrap_or_default();
@@ -398,12 +394,13 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         self.parts.sink.view().last.map(|last| last.kind)
     }
 
-    /// Twice the time between two batches from now: whoever has not written by then hangs.
+    /// Returns the deadline for the next write, two batch intervals from now. A writer that misses it counts as
+    /// stalled.
     fn next_due(&self) -> (Token, BootTime) {
         (self.token, self.parts.platform.clock.boot() + self.parts.seal_every * 2)
     }
 
-    /// Changes what reports say, and asks for one at once.
+    /// Updates the reported status, and triggers a renewal to send it immediately.
     fn say(&self, role: Role) {
         let barrier = self.drained.as_ref().map(|drained| drained.barrier);
         let token = self.token;
@@ -417,13 +414,13 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
 async fn hand_over(parts: &ScopeParts, over: &HandOver) -> EpochEnd {
     match parts.hand_over(over).await {
         Some(ReleaseOutcome::Committed | ReleaseOutcome::Unknown) => EpochEnd::HandedOver,
-        // For a barrier that is not the end any more; or the lease is listed again by the next
-        // renewal, if it lives, and a new epoch resumes.
+        // `None`: the barrier is no longer the chain's end, or the lease is not held. `Refused`: the next renewal lists
+        // the lease again if it is still valid, and a new run of the writer resumes.
         None | Some(ReleaseOutcome::Refused(_)) => EpochEnd::Directed,
     }
 }
 
-/// What was fetched, once it was; for ever where nothing is.
+/// Waits for the background fetch of forks. Never returns if there is none.
 async fn gathered<F>(gathering: &mut Option<Gathering<F>>) -> (Order, Result<Option<F>, String>) {
     match gathering {
         Some((order, found)) => {

@@ -3,11 +3,10 @@
 use crate::ingest::model::Trade;
 use crate::scope::conflict::Conflict;
 
-/// Trades for a tier's writer that do not come through the event log.
 #[derive(Debug)]
 pub enum Refill {
     /// Trades that the tier lacks.
     Missing(Vec<Trade>),
-    /// A trade whose stored payload may be wrong, with those of [`StoredIds::needed_to_correct`].
+    /// A trade whose stored payload may be wrong, with the neighbouring trades that the tier needs to correct it.
     Corrected { conflict: Box<Conflict>, neighbours: Vec<Trade> },
 }

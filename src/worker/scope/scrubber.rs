@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// For a page of rows, and for the log to reach the record at which they were copied.
+/// Timeout for a page of rows, and for the log to reach the position of the copied rows.
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Scrubber {
@@ -38,7 +38,7 @@ impl Scrubber {
             .await;
     }
 
-    /// A replica would otherwise retry only with the next record.
+    /// Retries the records that the store rejected. A replica would otherwise retry only when the next record arrives.
     async fn keep_stored(&self) {
         let mut view = self.sink.watch();
         while view.wait_for(|view| view.degraded.is_some()).await.is_ok() {
@@ -64,7 +64,7 @@ impl Scrubber {
             }
             let rest = rest_for(self.clock.boot() - begun);
             let due = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY).max(rest);
-            // A store may reject records because of damage that no read has met.
+            // A store may reject records because of damage that no read has detected.
             let is_rejecting = || self.sink.store_failure().is_some();
             if is_damaged() {
                 sleep(doubled(RETRY_INTERVAL, retries, RETRY_INTERVAL_MAX)).await;
@@ -87,7 +87,7 @@ impl Scrubber {
         let findings = self.sink.findings();
         let was_reported = findings.damage(StoredPart::Store).is_some();
         let Some(mut fault) = self.sink.examine_store().await.map_err(text)? else {
-            // The connection in use has met damage that a fresh one does not see.
+            // Rebuild if the connection in use has reported damage that a fresh connection does not detect.
             return if was_reported { self.rebuild().await } else { Ok(()) };
         };
         findings.found(StoredPart::Store, fault.cause());

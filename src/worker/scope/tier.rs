@@ -1,5 +1,5 @@
-//! What a tier adds to a scope: the rows that are written while its lease is held here, and what it does with
-//! its input while it is not.
+//! The interface between a scope and its tier: the rows to write while this worker holds the lease, and the handling of
+//! input while it does not.
 
 use crate::scope::ScopeParts;
 use crate::scope::refill::Refill;
@@ -23,35 +23,35 @@ use tokio_util::sync::CancellationToken;
 pub enum TierError {
     #[error(transparent)]
     Sink(#[from] SinkError),
-    /// Its input cannot be read, or contradicts what is stored.
+    /// The tier's input is unreadable or contradicts the stored data.
     #[error(transparent)]
     Data(Box<dyn Error + Send + Sync>),
 }
 
-/// What is ready to be written.
+/// Rows that are ready to be written as one record.
 #[derive(Default)]
 pub struct PendingWrite {
-    /// As their tier encodes them, one behind the other.
+    /// The concatenated rows, in the tier's encoding.
     pub rows: Vec<u8>,
     pub count: u32,
-    /// Everything at or below it has been taken in.
+    /// All input up to and including this time has been processed.
     pub watermark: WallTime,
-    /// `None` leaves those of the previous record in force.
+    /// `None` keeps the previous record's proofs.
     pub proofs: Option<Arc<Proofs>>,
-    /// Of the event log, to be acknowledged once the rows are visible.
+    /// The event log position to acknowledge once the rows are visible.
     pub upto: LogOffset,
 }
 
-/// What came of taking rows of forks in.
+/// The outcome of merging fork rows.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ForkMergeResult {
     pub fates: Fates,
-    /// Events that were missing.
+    /// The number of events that were missing before the merge.
     pub gained: u64,
 }
 
 impl ForkMergeResult {
-    /// A row whose events decide alone: so many of them were missing.
+    /// Counts a fork row as merged if it supplied `gained` missing events, or as a duplicate if it supplied none.
     pub fn add(&mut self, gained: u64) {
         self.gained += gained;
         self.fates += match gained {
@@ -61,24 +61,24 @@ impl ForkMergeResult {
     }
 }
 
-/// What every tier does while it holds a lease. Optional abilities are traits of their own.
+/// The operations that every tier provides while it holds a lease. Optional capabilities are separate traits.
 #[async_trait]
 pub trait Tier: Send + 'static {
-    /// What [`ForkMerger::gather`] fetches.
+    /// The fork data that [`ForkMerger::gather`] fetches.
     type Forked: Send + 'static;
 
-    /// Begins an epoch: loads what is stored, and rewinds to the events that are not acknowledged.
+    /// Begins an epoch: loads the stored state, and rewinds to the first unacknowledged event.
     async fn begin(&mut self) -> Result<(), TierError> {
         Ok(())
     }
 
-    /// Ends an epoch.
     fn end(&mut self) {}
 
-    /// Returns what changed since the last call, to be written under `token`; `before` was the watermark then.
+    /// Returns the rows that changed since the last call, to be written under `token`. `before` is the previous
+    /// watermark.
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError>;
 
-    /// Serves this region's readers without a lease, until the cluster answers again.
+    /// Serves this region's readers without a lease, until the cluster is reachable again.
     async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
         stop.run_until_cancelled(parts.session.heard()).await;
     }
@@ -96,24 +96,24 @@ pub trait Tier: Send + 'static {
     }
 }
 
-/// What a tier makes its rows of.
+/// Input from which a tier builds its rows.
 pub enum Input {
     Events(Vec<LoggedEvent>),
     Refill(Refill),
 }
 
-/// A tier whose rows are made of the event log's trades.
+/// A tier that builds its rows from the event log's trades.
 #[async_trait]
 pub trait EventReader: Send {
-    /// Waits for input. Safe to drop while it waits; what it returns must be passed to [`EventReader::take`].
+    /// Waits for input. Safe to cancel while it waits; the result must be passed to [`EventReader::process`].
     async fn next(&mut self) -> Result<Input, TierError>;
 
     async fn take(&mut self, input: Input) -> Result<(), TierError>;
 
-    /// Takes all events that the log has now.
+    /// Processes all events that are currently in the event log.
     async fn drain_input(&mut self) -> Result<(), TierError>;
 
-    /// Returns whether more has changed than fitted into one record.
+    /// Returns whether changed rows remain that did not fit into one record.
     fn has_backlog(&self) -> bool;
 
     /// Returns the rows that an expired lease leaves unwritten, unless the event log is enough to restore them.
@@ -122,14 +122,14 @@ pub trait EventReader: Send {
     /// Acknowledges the events up to `upto`, whose rows are now visible.
     fn written(&mut self, upto: LogOffset);
 
-    /// Acknowledges the events whose trades the followed chain now holds.
+    /// Acknowledges the events whose trades are now in the replicated chain.
     async fn followed(&mut self) -> Result<(), TierError>;
 }
 
 /// A tier whose forks hold rows that can be merged back.
 #[async_trait]
 pub trait ForkMerger<F>: Send {
-    /// Fetches the forks of these regions and its own, if they are still those that `looked_at` names.
+    /// Fetches the forks of this region and of `others`. Fails unless they still have the digest that was reviewed.
     fn gather(
         &self,
         parts: &ScopeParts,
@@ -137,25 +137,25 @@ pub trait ForkMerger<F>: Send {
         looked_at: Hash,
     ) -> BoxFuture<'static, Result<F, String>>;
 
-    /// Takes what the chain lacks of them; [`Tier::drain`] returns it next.
+    /// Merges the fork data that the chain lacks. The next [`TierWriter::drain`] returns the resulting rows.
     async fn merge_fork(&mut self, forked: &F) -> Result<ForkMergeResult, TierError>;
 }
 
-/// A tier that also writes records which no event causes. They are never part of a barrier, because other regions
-/// may take long to copy the files that they name.
+/// A tier that also writes maintenance and import records. These are never part of a barrier, because other regions may
+/// need a long time to copy the files that they refer to.
 #[async_trait]
 pub trait Upkeep: Send {
     /// Returns the next compaction, correction or removal of a lost file.
     async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError>;
 
-    /// Returns what is notified when an import waits.
+    /// Returns the notifier that fires when an import is waiting.
     fn import_waiting(&self) -> Arc<Notify>;
 
     /// Returns the next batch of an import.
     async fn import(&mut self, token: Token) -> Result<PendingWrite, TierError>;
 }
 
-/// Waits for a tier's input; forever where it reads no events.
+/// Waits for a tier's input. Never returns for a tier that reads no events.
 pub async fn next_input(tier: &mut impl Tier) -> Result<Input, TierError> {
     match tier.reader() {
         Some(reader) => reader.next().await,
@@ -163,7 +163,7 @@ pub async fn next_input(tier: &mut impl Tier) -> Result<Input, TierError> {
     }
 }
 
-/// Passes on what [`next_input`] returned.
+/// Passes the result of [`next_input`] to the tier.
 pub async fn take_input(tier: &mut impl Tier, input: Input) -> Result<(), TierError> {
     match tier.reader() {
         Some(reader) => reader.take(input).await,

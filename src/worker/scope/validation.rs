@@ -1,7 +1,7 @@
-//! Validation of a scope's copy: when checks run, and their latest results.
+//! Schedules the validation of a scope's copy, and keeps the latest results.
 //!
-//! A tier's [`Validator`] checks recent data at the start, when a promotion asks for it, after a partition and on a
-//! schedule, and more often while a check fails. Its scrub covers older data at a bounded share of a core.
+//! A tier's [`Validator`] checks recent data at startup, when a promotion requests it, after a partition and on a
+//! schedule, and more often while a check fails. Its scrub covers older data, using a bounded share of one core.
 
 mod enhanced;
 #[cfg(test)]
@@ -34,12 +34,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// The interval while a check of integrity fails, and after a partition until the copy is verified.
+/// The validation interval while an integrity check fails, and after a partition until the copy is verified.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// A fault that a minute of retries has not cleared is retried this often.
+/// The validation interval once a minute of retries has not cleared a fault.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const QUICK_RETRIES: u32 = 30;
-/// A worker that starts this soon after a merge takes part in the enhanced alerting.
+/// A worker that starts this soon after a fork merge also enables enhanced alerting.
 const RECENT_MERGE: Millis = Millis::mins(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -50,7 +50,7 @@ pub trait Validator: Send + Sync + 'static {
     /// if a reachable region could not be compared with yet.
     async fn validate(&self) -> bool;
 
-    /// Checks all stored data once, resting with [`rest_after`].
+    /// Checks all stored data once, throttled with [`rest_after`].
     async fn scrub(&self);
 
     /// Restores damaged rows of the store from the tier's other files; returns whether there were any.
@@ -58,13 +58,13 @@ pub trait Validator: Send + Sync + 'static {
         false
     }
 
-    /// Returns once a read or a scan has met damage.
+    /// Waits until a read or a scan detects damage.
     async fn damage_found(&self);
 
-    /// Answers another region's [`Others::ask`].
+    /// Responds to another region's [`PeerRegions::compare`].
     async fn answer(&self, request: &[u8]) -> Result<Bytes, String>;
 
-    /// Adds what only the tier knows to a report.
+    /// Adds tier-specific fields to a report.
     async fn amend(&self, report: &mut ScopeReport);
 }
 
@@ -79,24 +79,24 @@ pub struct CheckResults {
 #[derive(Default)]
 struct Results {
     latest: BTreeMap<Check, CheckResult>,
-    /// Failures that no report has carried yet. One that is repaired at once must still reach the audit.
+    /// Failures that have not been reported yet. A failure that is repaired immediately must still reach the audit log.
     unreported: BTreeMap<Check, CheckResult>,
     validated: Option<Validated>,
-    /// The checks that fail while there is unrepaired damage.
+    /// Checks that fail while their findings have unrepaired damage.
     watched: Vec<(Check, Findings)>,
     enhanced: Option<EnhancedAlerting>,
 }
 
 impl CheckResults {
     pub fn new(scope: ScopeId, region: RegionName, metrics: Metrics) -> Arc<Self> {
-        // A counter that first appears at 1 shows no increase.
+        // Initialize the counters to zero, because a metric that first appears at 1 shows no increase.
         for label in Check::ALL.into_iter().filter_map(error_label) {
             metrics.data_consistency_errors_total.add([label], 0);
         }
         Arc::new(Self { scope, region, metrics, state: Mutex::default() })
     }
 
-    /// Records a result; logs and counts the beginning of a failure.
+    /// Records a result. Logs and counts a failure when it begins.
     pub fn set(&self, check: Check, result: CheckResult) {
         let (scope, fails) = (&self.scope, result.is_failure());
         let mut state = self.state();
@@ -114,12 +114,12 @@ impl CheckResults {
         self.metrics.check_failing.set(labels, f64::from(u8::from(fails)));
     }
 
-    /// Has a check fail for these findings.
+    /// Makes `check` fail while `findings` has unrepaired damage.
     pub fn watch(&self, check: Check, findings: &Findings) {
         self.state().watched.push((check, findings.clone()));
     }
 
-    /// Updates the checks of [`CheckResults::watch`].
+    /// Updates the checks registered with [`CheckResults::watch`].
     pub fn refresh(&self) {
         let watched = self.state().watched.clone();
         watched.iter().for_each(|(check, findings)| self.set(*check, findings.take_result()));
@@ -130,8 +130,8 @@ impl CheckResults {
         self.state().latest.clone()
     }
 
-    /// Writes the results into a report. Nodes of different releases must draw the same conclusions from it, so it has
-    /// only the checks that the cluster's version knows.
+    /// Adds the results to a report. Includes only the checks that the cluster version supports, so that nodes of
+    /// different releases draw the same conclusions.
     pub fn report(&self, report: &mut ScopeReport, session: &SessionState) {
         self.refresh();
         let mut state = self.state();
@@ -194,14 +194,14 @@ fn error_label(check: Check) -> Option<&'static str> {
     }
 }
 
-/// Runs a validator until told to stop.
+/// Runs a validator's checks and scrubs until it is stopped.
 pub struct Schedule {
     pub sink: Sink,
     pub validator: Arc<dyn Validator>,
     pub results: Arc<CheckResults>,
     pub session: Arc<SessionState>,
     pub validate_every: Duration,
-    /// From the start of one scrub to the start of the next, if it takes less.
+    /// The interval between the starts of two scrubs, unless a scrub takes longer.
     pub scrub_every: Duration,
 }
 
@@ -268,7 +268,7 @@ impl Schedule {
     }
 }
 
-/// The events after which a copy may differ from the others.
+/// Detects events after which a copy may differ from other regions' copies.
 struct Divergence {
     was_cut_off: bool,
     fork_bytes: u64,
@@ -281,10 +281,10 @@ impl Divergence {
         Self { was_cut_off: false, fork_bytes, merged_at: None }
     }
 
-    /// Returns whether the region has rejoined, cut off a fork or learnt of a merge since the last call.
+    /// Returns whether the region has rejoined, stored a fork or learned of a merge since the last call.
     fn has_ended(&mut self, sink: &Sink, session: &SessionState) -> bool {
         if session.is_cut_off() {
-            // A worker that is starting has not been answered yet.
+            // A starting worker that has never reached the cluster does not count as having been cut off.
             self.was_cut_off |= session.answered_ago().is_some();
             return false;
         }
@@ -299,7 +299,7 @@ impl Divergence {
     }
 }
 
-/// The other regions that keep a scope.
+/// The other member regions of a scope.
 pub struct Others {
     pub scope: ScopeId,
     pub region: RegionName,
@@ -307,16 +307,16 @@ pub struct Others {
     pub session: Arc<SessionState>,
 }
 
-/// Another region's answer about its rows.
+/// Another region's response to a row comparison.
 pub enum Answer<T> {
-    /// It stands at the same record, so its rows should be equal.
+    /// The region is at the same position, so its rows should be equal.
     Comparable(T),
     OtherPosition,
     Silent,
 }
 
 impl Others {
-    /// Returns the regions that answer at present, nearest first.
+    /// Returns the regions that are currently reachable, nearest first.
     pub fn reachable(&self) -> Vec<RegionName> {
         let mut regions = self.regions.nearest(&self.scope);
         regions
@@ -324,7 +324,7 @@ impl Others {
         regions
     }
 
-    /// Returns how many other regions keep the scope, or `None` before the cluster has said so.
+    /// Returns the number of other members, or `None` before the scope's first directive.
     pub fn count(&self) -> Option<usize> {
         let directive = self.session.directive(&self.scope)?;
         Some(directive.members.len().saturating_sub(1).max(directive.peers.len()))
@@ -339,7 +339,7 @@ impl Others {
         }))
     }
 
-    /// Asks a region's [`Validator::answer`], which returns its position and a `T`.
+    /// Sends a request to a region's [`Validator::handle_comparison`], which returns its position and a `T`.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         region: &RegionName,

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub fn encode(message: &impl Serialize) -> Bytes {
-    // Nothing in them can fail to be written.
+    // Serializing these message types cannot fail.
     bincode::serde::encode_to_vec(message, bincode::config::standard()).unwrap_or_default().into()
 }
 
@@ -18,5 +18,5 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     }
 }
 
-/// A frame has 16 MiB; a message stays far below.
+/// Size limit for decoding a message, well below the 16 MiB frame limit.
 const BYTES_MAX: usize = 8 << 20;

@@ -1,25 +1,21 @@
-//! The event log: what came from venues, and is on the disk before anybody makes something of it.
+//! The event log: stores venue events durably before they are processed.
 //!
-//! The feed appends; consumers (one for each scope fed from here) read at their own pace and
-//! acknowledge how far they are done; what all have acknowledged and is a day old is deleted, segment by
-//! segment, or earlier where room is short. Consumers read from the log itself, so a restart, a takeover and
-//! an ordinary second take the same path.
+//! The feed appends. Each scope fed from the log has a consumer, which reads at its own pace and acknowledges its
+//! progress. A segment is deleted once all consumers have acknowledged it and it is a day old, or earlier if space is
+//! short. Consumers always read from the log, so restarts, takeovers and normal operation share one code path.
 //!
-//! What always holds:
-//!  1. an event is read by a consumer only after it is on the medium, and then until the consumer
-//!     acknowledged it, whatever crashes;
-//!  2. an event may be stored twice (after a crash or a full disk), never not at all once `append`
-//!     returned; trades carry ids, so consumers count them once;
-//!  3. nothing that the region's consumers keep up with is shed: at the bound, or on a full disk,
-//!     `append` waits, the feed stops reading its socket, and what is missed then is a gap with ids,
-//!     fetched afterwards. A consumer that alone is more than half the bound behind does not stop the
-//!     others: it goes on where half of the bound begins. What its scope lacks then is a hole in
-//!     `coverage`.
+//! Invariants:
+//! 1. A consumer can read an event only once it is durable, and then until it acknowledges the event, despite any
+//!    crash.
+//! 2. Once `append` has returned, an event is stored at least once. A crash or a full disk may duplicate it; consumers
+//!    deduplicate trades by id.
+//! 3. No event is dropped for a consumer that keeps up. At the size limit or on a full disk, `append` waits and the
+//!    feed stops reading its socket; the missed trades form an id gap that is fetched later. A consumer that lags by
+//!    more than half the limit does not block those that keep up: when the limit is reached, it skips ahead to the
+//!    newest half, and `coverage` shows the skipped trades as a hole in its scope.
 //!
-//! Damage is the exception to 1 and 2: its trades are fetched again and appended (`events/damage.rs`).
-//! A full disk is waited out, and said. Any other I/O error is final, as it is for every log here.
-//! Next: `events/consumer.rs` for readers, `codec.rs` for the records, `retention.rs` for how long they stay,
-//! `platform/segments` for the log beneath.
+//! Damage is the exception to 1 and 2: the lost trades are fetched and appended again (`event_log/damage.rs`). On a
+//! full disk, the log reports the condition and waits. Any other I/O error is fatal.
 
 mod codec;
 mod consumer;
@@ -64,31 +60,32 @@ use crate::ingest::sequence::{ResumePoint, ResumePoints};
 use crate::lock;
 use crate::storage::findings::{Findings, StoredPart};
 
-/// Hours of every market this is meant for, and no disk worth the name is smaller.
+/// Default size limit: holds hours of data for all supported markets, and fits on any realistic disk.
 pub const BYTES_MAX: u64 = 8 << 30;
 
-/// Small against the bound, so that what is acknowledged is soon deleted.
+/// Small relative to the size limit, so that acknowledged events can be deleted soon.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// How long events stay that every consumer has acknowledged: another region may have been away, and readers
-/// ask for them. Never more than half of the bound.
+/// How long fully acknowledged events are retained, for readers and for regions that were offline. They never occupy
+/// more than half of the size limit.
 pub const KEEP: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// From this cluster version on, no older program has to open the log: trades are kept with how they came.
+/// The first cluster version in which trades are stored with their provenance, because no older binary needs to open
+/// the log.
 pub const VIA_SINCE: u32 = 3;
 
-/// Between two looks at a full disk.
+/// Interval between attempts to reopen the log on a full disk.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// Read at once where all is read.
+/// Chunk size for sequential reads.
 const READ_BYTES: usize = 1 << 20;
 
-/// What is appended under one sync, at most.
+/// The maximum number of events per sync.
 const BATCH_EVENTS: usize = 1_024;
 
-/// Between two appends while little comes: a sync for each event, and everybody who wakes by it, would take ten times
-/// the CPU of all else. One that comes after a pause does not wait. Shorter than the pause between two reads of a
-/// venue's socket, so that what came with one read is stored at once.
+/// Minimum interval between appends at low volume. One sync per event, with the wakeups that it causes, would use ten
+/// times the CPU of everything else. An event after an idle period is not delayed. The interval is shorter than that
+/// between two reads of a venue's socket, so the events of one read are stored immediately.
 const APPEND_EVERY: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
@@ -114,7 +111,7 @@ impl EventLogSettings {
     }
 }
 
-/// Makes a driver for each time the log is opened.
+/// Creates a driver each time the log is opened.
 pub type MakeDriver = Arc<dyn Fn() -> Driver + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
@@ -133,7 +130,7 @@ pub enum EventLogError {
     Name,
 }
 
-/// A handle; clones share the queue.
+/// A handle to the event log. Clones share the same log.
 #[derive(Clone)]
 pub struct EventLog {
     inner: Arc<Inner>,
@@ -147,19 +144,19 @@ struct Inner {
     log: Mutex<Log>,
     summary: Arc<Mutex<LogSummary>>,
     starts: Mutex<SegmentStarts>,
-    /// No older program will have to open it.
+    /// Whether trades are stored with their provenance, which older binaries cannot read.
     keeps_via: AtomicBool,
     status: Mutex<Status>,
-    /// There is more to read.
+    /// Notified when there are new events to read.
     grown: Notify,
-    /// There may be room again.
+    /// Notified when space may have been freed.
     shrunk: Notify,
     findings: Findings,
-    /// Damage may have taken trades that the coverage record still claims.
+    /// Set if damage may have destroyed trades that the coverage record still lists.
     has_lost_events: AtomicBool,
 }
 
-/// An event with the position to acknowledge once it and all before it are done.
+/// An event, with the position to acknowledge once it and all earlier events are processed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedEvent {
     pub event: FeedEvent,
@@ -167,7 +164,7 @@ pub struct LoggedEvent {
 }
 
 impl EventLog {
-    /// Opens or founds the queue. Blocks.
+    /// Opens or creates the event log. Blocks.
     pub fn open(
         clock: Arc<dyn Clock>,
         disk: Arc<dyn Disk>,
@@ -188,7 +185,7 @@ impl EventLog {
             }
         };
         let log = open_log(&disk, &settings, &driver, &summary, &findings, visit)?;
-        // An earlier process may have stopped before it had looked for the lost trades.
+        // An earlier process may have stopped before it searched for the lost trades.
         let names = disk.list(&settings.dir).unwrap_or_default();
         let has_lost_events = names.iter().any(|name| name.ends_with(".damaged"))
             || findings.damage(StoredPart::EventLog).is_some();
@@ -223,13 +220,12 @@ impl EventLog {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// What it ever knew of each source.
+    /// Returns the resume point of every source that the log has ever seen.
     pub fn resume_all(&self) -> BTreeMap<Source, ResumePoint> {
         lock(&self.inner.summary).resume.clone()
     }
 
-    /// Shows the events of the newest segments, of which there is always one that is full or the first.
-    /// Blocks.
+    /// Visits the events of the two newest segments, which include a full segment unless only one exists. Blocks.
     pub fn newest(&self, mut see: impl FnMut(FeedEvent)) -> Result<(), EventLogError> {
         let log = self.inner.log();
         let segment = log.end().segment.saturating_sub(1).max(log.first_segment());
@@ -244,7 +240,7 @@ impl EventLog {
         }
     }
 
-    /// Where to begin reading for trades of a source from an id on, as far back as they are kept.
+    /// Returns the offset from which to read a source's trades from `id` onward, as far as they are retained.
     pub fn holding(&self, source: &Source, id: u64) -> LogOffset {
         let segment = lock(&self.inner.starts).holding(source, id);
         LogOffset { segment: segment.max(self.inner.log().first_segment()), offset: 0 }
@@ -255,13 +251,14 @@ impl EventLog {
         self.inner.log().first_segment()
     }
 
-    /// By source, the last trade before the oldest that are all there. Blocks.
+    /// Returns, per source, the trade id after which the log has deleted nothing. Empty if no segment was deleted.
+    /// Blocks.
     pub fn complete_after(&self) -> Result<BTreeMap<Source, u64>, EventLogError> {
         let log = self.inner.log();
         if log.first_segment() == 0 {
             return Ok(BTreeMap::new()); // Nothing was ever deleted.
         }
-        // What a segment says of those before it can be a batch behind: the first one has that batch.
+        // A segment's summary can lag by one batch. Use the second segment's, since the first holds that batch.
         let segment = (log.first_segment() + 1).min(log.current_segment());
         let at = LogOffset { segment, offset: 0 };
         let mut before = LogSummary::default();
@@ -271,8 +268,8 @@ impl EventLog {
         Ok(before.resume.into_iter().map(|(source, resume)| (source, resume.last.id)).collect())
     }
 
-    /// Some events from there on, whoever still needs them, and where to go on; the same place at the end.
-    /// Blocks.
+    /// Reads a chunk of events from `from`, regardless of acknowledgements. Also returns the next offset, which equals
+    /// `from` at the end of the log. Blocks.
     pub fn read(&self, from: LogOffset) -> Result<(Vec<FeedEvent>, LogOffset), EventLogError> {
         let records = self.inner.read(from, READ_BYTES)?;
         let next = records.last().map_or(from, |last| last.next);
@@ -283,19 +280,19 @@ impl EventLog {
         Ok((events, next))
     }
 
-    /// No older program will have to open it: from now on trades are kept with how they came.
+    /// Stores trades with their provenance from now on. Call only once no older binary needs to open the log.
     pub fn enable_provenance(&self) {
         self.inner.keeps_via.store(true, Ordering::Relaxed);
     }
 
-    /// Where each symbol's feed has to go on, as far as this queue ever knew.
+    /// Returns the resume point of each of a venue's symbols that the log has ever seen.
     pub fn resume(&self, venue: VenueId) -> ResumePoints {
         let summary = lock(&self.inner.summary);
         let of_venue = summary.resume.iter().filter(|(source, _)| source.venue == venue);
         of_venue.map(|(source, resume)| (source.symbol.clone(), resume.clone())).collect()
     }
 
-    /// Stores events; on return they are on the medium. Waits while there is no room. How many bytes they are.
+    /// Appends events durably, waiting while there is no space. Returns their encoded size in bytes.
     #[boxed]
     pub async fn append(&self, events: &[FeedEvent]) -> Result<u64, EventLogError> {
         let mut stored = 0;
@@ -331,8 +328,8 @@ impl EventLog {
         Ok(stored)
     }
 
-    /// Proves that the disk takes a write: a small record, synced. For each renewal. A full disk
-    /// takes none: what is left of the segment is for acknowledgements, which make room.
+    /// Checks that the disk accepts writes by syncing a small record. Called for each renewal. Fails without writing on
+    /// a full disk, where the rest of the segment is reserved for acknowledgements, which free space.
     #[boxed]
     pub async fn prove(&self) -> Result<(), EventLogError> {
         let log = self.inner.log();
@@ -357,8 +354,8 @@ impl EventLog {
         }
     }
 
-    /// A reader with a place of its own, kept under its name. A new one begins at the oldest event
-    /// there is; from now on nothing it has not acknowledged is deleted.
+    /// Returns the consumer with this name, at its stored position. A new consumer starts at the oldest event, and from
+    /// then on its unacknowledged events are retained.
     pub fn consumer(&self, name: &str) -> Result<Consumer, EventLogError> {
         if name.is_empty() || name.len() > usize::from(u8::MAX) {
             return Err(EventLogError::Name);
@@ -367,7 +364,7 @@ impl EventLog {
         Ok(Consumer::new(self.clone(), name, at))
     }
 
-    /// How many bytes each consumer still needs. Whoever needs the most holds back the others' room.
+    /// Returns each consumer's unacknowledged bytes. The largest backlog determines how much space can be freed.
     pub fn needs(&self) -> BTreeMap<String, u64> {
         let summary = lock(&self.inner.summary);
         let log = self.inner.log();
@@ -375,14 +372,14 @@ impl EventLog {
         needs.map(|(name, at)| (name.clone(), self.inner.bytes_from(*at, &log))).collect()
     }
 
-    /// A consumer that will not come back no longer holds anything.
+    /// Removes a consumer permanently, so that it no longer prevents the deletion of events.
     pub fn dismiss(&self, name: &str) {
         lock(&self.inner.summary).acknowledged.remove(name);
-        // The others' acknowledgements carry the news to the disk, at the next segment.
+        // The removal becomes durable with the summary at the start of the next segment.
         self.inner.delete_acknowledged(self.inner.settings.keep);
     }
 
-    /// Writes what is under way and lets go of the directory.
+    /// Flushes pending writes and releases the directory.
     #[boxed]
     pub async fn close(&self) -> io::Result<()> {
         self.inner.log().close().await
@@ -420,7 +417,7 @@ impl EventLog {
         }
     }
 
-    /// Waits while the disk is full, and says so.
+    /// Reports a full disk, deletes acknowledged segments, and waits until there is space.
     async fn space(&self) {
         let log = self.inner.log();
         if let Some(short) = log.no_space() {
@@ -430,7 +427,8 @@ impl EventLog {
         }
     }
 
-    /// An append that meets a full disk under way waits inside the log: it is said here.
+    /// Appends a batch. If the disk fills up meanwhile, the append waits inside the segment log, so the condition is
+    /// reported here.
     async fn append_and_say(&self, batch: &[FeedEvent]) -> io::Result<u64> {
         let mut space = self.inner.log().space();
         let mut append = std::pin::pin!(self.try_append(batch));
@@ -447,10 +445,9 @@ impl EventLog {
         append.await
     }
 
-    /// The log beneath stops for good when a sync finds no room; a new one takes its place once the
-    /// disk has some.
+    /// Reopens the segment log once the disk has space. A segment log fails permanently if a sync finds the disk full.
     async fn reopen(&self) -> Result<(), EventLogError> {
-        let _ = self.inner.log().close().await; // Its error is why we are here.
+        let _ = self.inner.log().close().await; // Its error is the reason for reopening.
         loop {
             tokio::time::sleep(FULL_RETRY).await;
             let inner = &self.inner;
@@ -458,7 +455,7 @@ impl EventLog {
             match open_log(disk, settings, driver, summary, findings, |_| {}) {
                 Ok(log) => {
                     *lock(&inner.log) = log;
-                    inner.grown.notify_waiters(); // What was under way may have arrived.
+                    inner.grown.notify_waiters(); // The failed batch may have reached the disk.
                     return Ok(());
                 }
                 Err(OpenError::Full { .. }) => {}
@@ -468,7 +465,7 @@ impl EventLog {
     }
 }
 
-/// Returns the trades of these sources among some events.
+/// Returns the trades in `events` that belong to `sources`.
 pub fn trades_of<'a>(
     events: &'a [LoggedEvent],
     sources: &'a BTreeSet<Source>,
@@ -479,7 +476,8 @@ pub fn trades_of<'a>(
     })
 }
 
-/// Moves a feed into the queue for as long as the feed lives; `stored` is shown what is on the disk then.
+/// Appends a feed's events to the log until the feed ends. Calls `stored` with each batch and its size once it is
+/// durable.
 pub async fn fill(
     queue: &EventLog,
     events: &mut mpsc::Receiver<FeedEvent>,
@@ -504,13 +502,14 @@ impl Inner {
     }
 }
 
-/// None in the log's own records.
+/// Decodes a record's event. Returns `None` for the log's internal records.
 fn event_in(record: &Record) -> Result<Option<FeedEvent>, EventLogError> {
     let event = codec::read_event(record.kind, record.version, &record.body);
     event.map_err(|source| EventLogError::Record { at: record.at, source })
 }
 
-/// Opens the log and mends its damaged segments. `visit` then sees the records again from the first on.
+/// Opens the segment log and repairs damaged segments. After a repair, `visit` receives the records again from the
+/// start.
 fn open_log(
     disk: &Arc<dyn Disk>,
     settings: &EventLogSettings,
@@ -530,7 +529,7 @@ fn open_log(
         sync: settings.sync,
         record_version: codec::VERSION,
         at_segment_start: Some(restate),
-        // Each begins with the summary; events are read by their consumers.
+        // Each segment starts with the summary, so a full replay is unnecessary.
         replay: Replay::Newest,
         ..Settings::new(settings.owner)
     };
@@ -546,7 +545,7 @@ fn open_log(
     }
 }
 
-/// Records that nobody wrote; the first byte is the kind. See [`crate::app::decoders`].
+/// Fuzz target: decodes arbitrary bytes as a record whose kind is the first byte. See [`crate::app::decoders`].
 pub(crate) fn decode_any(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
     if let Ok(Some(event)) = codec::read_event(*kind, codec::VERSION, body) {

@@ -1,11 +1,7 @@
-//! A hash-chained log that takes no write under an old token.
+//! A hash-chained log that rejects writes with a stale fencing token.
 //!
-//! `fence.rs` is the fence and everything behind it; `record.rs` a record, `log.rs` the chain on the disk,
-//! `start.rs` from where on it is kept, `store.rs` what a tier makes of it and `sqlite.rs` how that is kept,
-//! `fork.rs` what was cut off,
-//! `journal.rs` who wrote what under which token.
-//!
-//! Deliberately absent: any tier's rows. They are bytes here.
+//! `fence.rs` defines the sink, which combines the chain on disk (`log.rs`), the tier's store (`store.rs`), the forks
+//! (`fork.rs`) and the journal of writes (`journal.rs`). Rows are opaque bytes in this layer.
 
 pub mod fence;
 pub mod fork;

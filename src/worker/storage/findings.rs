@@ -1,4 +1,4 @@
-//! Damage to stored data from its discovery to its repair. Every repair is logged and counted here.
+//! Tracks damage to stored data from detection to repair. Every repair is logged and counted here.
 
 use crate::lock;
 use cryptorun_core::model::checks::CheckResult;
@@ -56,7 +56,7 @@ impl StoredPart {
     }
 }
 
-/// A handle; clones share the findings.
+/// The known damage to stored data, and the repair counts. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct Findings {
     state: Arc<Mutex<State>>,
@@ -67,13 +67,14 @@ pub struct Findings {
 struct State {
     /// The cause of each part's unrepaired damage.
     open: BTreeMap<StoredPart, String>,
-    /// Damage that is repaired at once must still fail the check once, so that it reaches the audit.
+    /// Damage that no check has reported yet. Even if repaired immediately, it must fail the check once to reach the
+    /// audit log.
     unseen: Option<String>,
     repairs: BTreeMap<StoredPart, u64>,
 }
 
 impl Findings {
-    /// Records damage, unless that part is known to be damaged. `cause` names the file.
+    /// Records damage, unless the part is already known to be damaged. `cause` should name the file.
     pub fn found(&self, part: StoredPart, cause: impl ToString) {
         let mut state = lock(&self.state);
         if let Entry::Vacant(entry) = state.open.entry(part) {
@@ -120,7 +121,7 @@ impl Findings {
         open.or(unseen).map_or(CheckResult::Pass, CheckResult::Fail)
     }
 
-    /// Returns once further damage has been found. For one waiter.
+    /// Waits until new damage is recorded. Supports only one waiter.
     pub async fn changed(&self) {
         self.found.notified().await;
     }

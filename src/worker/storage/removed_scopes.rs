@@ -1,7 +1,7 @@
-//! Scopes that left `worker.yaml`: nobody reads the queue for them any more, so they must not hold it.
+//! Removes the event log consumers of scopes that are no longer in `worker.yaml`, so that they do not block deletion.
 //!
-//! One exception: a scope that was writing in isolation (`isolated_writer.rs`) when it left. What it told this region's
-//! readers last is in the queue alone, so it is kept, and said.
+//! A scope that was removed while writing in isolation (`warm/isolated_writer.rs`) keeps its consumer, with a warning,
+//! because the data that it last served exists only in the event log.
 
 use crate::storage::event_log::EventLog;
 use crate::storage::fenced_log::fork::Forks;
@@ -11,12 +11,12 @@ use cryptorun_platform::disk::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where a scope's sink is, in the data folder.
+/// Returns the folder of a scope's sink, relative to the data folder.
 pub fn folder(scope: &ScopeId) -> PathBuf {
     PathBuf::from(format!("{}-{}", scope.tier, scope.group))
 }
 
-/// Dismisses all consumers that are not `configured`.
+/// Removes every consumer that is not `configured`, unless its scope was writing in isolation.
 pub fn dismiss(
     queue: &EventLog,
     disk: &dyn Disk,

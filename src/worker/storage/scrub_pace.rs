@@ -3,18 +3,18 @@
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A scrub rests this many times as long as it worked: half a percent of a core.
+/// A scrub sleeps this many times as long as it worked, which limits it to half a percent of a core.
 const SCRUB_REST: u32 = 200;
 
 /// The longest interval between two scrubs of files on this host. `scrub_every` is longer with a bucket.
 pub const LOCAL_SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
 
-/// Rests in proportion to the work that a scrub has just done.
+/// Sleeps in proportion to the work that a scrub has just done.
 pub async fn rest_after(work: Duration) {
     sleep(rest_for(work)).await;
 }
 
-/// Returns how long a scrub rests after this much work.
+/// Returns how long a scrub sleeps after `work`.
 pub fn rest_for(work: Duration) -> Duration {
     (work * SCRUB_REST).max(Duration::from_millis(10))
 }

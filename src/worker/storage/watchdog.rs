@@ -1,4 +1,4 @@
-//! Detects a data folder that is gone, which writes do not report.
+//! Detects a deleted data folder, which writes to open files do not reveal.
 
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::Disk;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const FOLDERS_EVERY: Duration = Duration::from_secs(1);
 
-/// Returns whether a folder of log segments is gone or empty. Writes to open files go on succeeding after that.
+/// Returns whether a folder of log segments is missing or empty. Writes to its open files would still succeed.
 pub fn is_gone(disk: &dyn Disk, folder: &Path) -> bool {
     match disk.list(folder) {
         Ok(files) => files.is_empty(),
@@ -15,7 +15,7 @@ pub fn is_gone(disk: &dyn Disk, folder: &Path) -> bool {
     }
 }
 
-/// Waits until one of these folders is gone, and returns it.
+/// Waits until one of `folders` is missing or empty, and returns its path.
 pub async fn vanished(platform: &Platform, folders: &[PathBuf]) -> PathBuf {
     loop {
         tokio::time::sleep(FOLDERS_EVERY).await;

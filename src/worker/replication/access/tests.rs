@@ -19,7 +19,7 @@ fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
-/// Somebody in the east.
+/// Returns an identity in the east region.
 pub(crate) fn id(class: Class, name: &str) -> SpiffeId {
     SpiffeId::new("test.example", "trial", class, EAST, name).unwrap()
 }
@@ -28,7 +28,7 @@ pub(crate) fn session() -> Arc<SessionState> {
     SessionState::new(Arc::new(ManualClock::new(WallTime(0))))
 }
 
-/// A table of readers, some for one tier alone.
+/// Returns a user table of readers, each optionally limited to one tier.
 pub(crate) fn table(version: u64, readers: &[(&str, Option<Tier>)]) -> KnownPeople {
     let line = |(name, tier): &(&str, Option<Tier>)| {
         let grants = vec![Grant { role: Role::Reader, tier: *tier, region: None }];
@@ -63,7 +63,7 @@ fn who_left_the_people_table_reads_nothing_from_the_next_answer_on() {
     session.set_people(table(4, &[("ana", None), ("service:grafana", None)]));
     assert_eq!(access.reads(&ana, Some(&warm())), Ok(()));
     assert_eq!(access.reads(&id(Class::Service, "grafana"), None), Ok(()));
-    assert!(access.reads(&id(Class::Service, "ana"), None).is_err(), "not whom it is named like");
+    assert!(access.reads(&id(Class::Service, "ana"), None).is_err(), "a service does not get the role of a user with its name");
 
     session.set_people(table(5, &[("ben", None)]));
     assert!(access.reads(&ana, None).unwrap_err().to_string().contains("role reader"));
@@ -89,9 +89,9 @@ fn a_worker_that_never_heard_the_cluster_shows_people_nothing_and_says_why() {
     let access = access(&session, None);
     assert_eq!(access.reads(&ana, None), Err(Denied::Unheard(None)));
     assert!(session.in_trouble("nobody listens on h:7400".to_owned()));
-    assert!(!session.in_trouble("nobody listens on h:7400".to_owned()), "told once");
+    assert!(!session.in_trouble("nobody listens on h:7400".to_owned()), "the same error is reported once");
     assert!(access.reads(&ana, None).unwrap_err().to_string().contains("nobody listens on h:7400"));
-    // A node of an older program opens sessions and tells no table.
+    // A node of an older release opens sessions but sends no user table.
     open_session(&session);
     assert_eq!(access.reads(&ana, None), Ok(()));
     assert_eq!(session.trouble(), None);
@@ -121,7 +121,7 @@ async fn a_worker_that_starts_while_the_cluster_is_away_knows_who_may_read() {
 
 #[test]
 fn data_stays_where_the_cluster_or_worker_yaml_keeps_it() {
-    // What the cluster says, what worker.yaml says, and who is shown the data.
+    // Each case: the cluster's residency, the residency in worker.yaml, and the regions that are served.
     for (told, own, shown) in [
         (None, None, &[EAST, WEST, EU][..]),
         (Some(EAST), None, &[EAST]),
@@ -131,7 +131,7 @@ fn data_stays_where_the_cluster_or_worker_yaml_keeps_it() {
     ] {
         let session = session();
         let access = access(&session, own);
-        assert!(access.leaves(&warm(), WEST).is_err(), "before the cluster said anything");
+        assert!(access.leaves(&warm(), WEST).is_err(), "denied before the first directive");
         session.direct(vec![directive(told)]);
         let may = |region: &&str| access.leaves(&warm(), region).is_ok();
         let found: Vec<&str> = [EAST, WEST, EU].into_iter().filter(may).collect();

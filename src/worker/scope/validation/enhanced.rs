@@ -16,7 +16,7 @@ pub struct EnhancedAlerting {
 }
 
 impl EnhancedAlerting {
-    /// Takes the outcome of a validation; returns `None` once the copy has passed often enough.
+    /// Returns the state after one validation, or `None` once enough consecutive validations have passed.
     pub fn after(self, is_compared: bool, is_failing: bool) -> Option<Self> {
         let passes = if is_compared && !is_failing { self.passes + 1 } else { 0 };
         let failing_since = is_failing.then(|| self.failing_since.unwrap_or_else(Instant::now));

@@ -1,4 +1,5 @@
-//! Damage to whole workers: each case must be repaired, counted, and leave the data equal to the venue's list.
+//! Damage tests on complete workers: each case must be repaired, be counted, and leave the data equal to the venue's
+//! list.
 
 mod logs;
 mod split_brain;
@@ -14,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 const BTC: &str = "BTC/USD";
 
-/// Starts workers whose stores are files; the first one holds both scopes. Short batches shorten the warm log soon.
+/// Starts workers with file-backed stores; the first region holds both scopes. With a short `seal_every`, the warm log
+/// soon deletes its oldest segments.
 fn on_files(regions: &[&'static str], seal_every: &'static str) -> Lab {
     let lab = Lab::new();
     lab.state().data = Some(tempfile::tempdir().unwrap());

@@ -1,6 +1,6 @@
-//! What queue records are made of. Little-endian, exact length, one version for all kinds.
+//! The encoding of event log records: little-endian, exact length, and one version for all kinds.
 //!
-//! A record's kind is the log's own; its body is what stands here. Kinds are never reused.
+//! The segment log stores a record's kind, and this module defines its body. Kind numbers are never reused.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +18,13 @@ pub const WATERMARK: u8 = 2;
 pub const GAP_OPENED: u8 = 3;
 pub const GAP_CLOSED: u8 = 4;
 pub const GAP_LOST: u8 = 5;
-/// A trade, with how it came here.
+/// A trade with its provenance.
 pub const TRADE_VIA: u8 = 6;
-/// The queue's own summary, restated at the start of each segment.
+/// The log's summary, written at the start of each segment.
 pub const SMALL: u8 = 16;
-/// A consumer has what lies before a position.
+/// A consumer has processed all events before a position.
 pub const ACKNOWLEDGED: u8 = 17;
-/// Nothing but proof that the disk still takes a write.
+/// Written only to check that the disk accepts writes.
 pub const PROOF: u8 = 18;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -39,8 +39,8 @@ pub enum CodecError {
     Newer { version: u8 },
 }
 
-/// Returns the kind of an event's record, or `None` if the event is not stored. `via`: whether every program that may
-/// open the log knows trades with how they came.
+/// Returns the record kind for an event, or `None` if the event is not stored. `via` states whether every binary that
+/// may open the log can read trades with provenance.
 pub fn kind_of(event: &FeedEvent, via: bool) -> Option<u8> {
     Some(match event {
         FeedEvent::Trade(_, Via::Log) => TRADE,
@@ -54,7 +54,7 @@ pub fn kind_of(event: &FeedEvent, via: bool) -> Option<u8> {
     })
 }
 
-/// The body of a record of that kind.
+/// Encodes an event as the body of a record of `kind`.
 pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
     match event {
         FeedEvent::Trade(trade, via) => {
@@ -98,7 +98,7 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
     }
 }
 
-/// `None` for the queue's own records.
+/// Decodes an event. Returns `None` for the log's internal records.
 pub fn read_event(kind: u8, version: u8, body: &[u8]) -> Result<Option<FeedEvent>, CodecError> {
     if version != VERSION {
         return Err(CodecError::Newer { version });
@@ -193,7 +193,7 @@ fn write_source(source: &Source, to: &mut Vec<u8>) {
 
 fn write_via(via: &Via, to: &mut Vec<u8>) {
     match via {
-        Via::Log => {} // Of the other kind.
+        Via::Log => {} // Stored as `TRADE`, without provenance.
         Via::Feed => to.push(1),
         Via::History => to.push(2),
         Via::Region(region) => {
@@ -203,7 +203,7 @@ fn write_via(via: &Via, to: &mut Vec<u8>) {
     }
 }
 
-/// Symbols and consumer names are shorter than 256 bytes: both are checked where they are made.
+/// Writes text with a one-byte length. Symbols and consumer names are checked on creation to be under 256 bytes.
 fn write_text(text: &str, to: &mut Vec<u8>) {
     let bytes = &text.as_bytes()[..text.len().min(usize::from(u8::MAX))];
     to.push(bytes.len() as u8);

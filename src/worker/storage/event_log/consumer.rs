@@ -9,18 +9,18 @@ use cryptorun_platform::segments::LogOffset;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two reads of one consumer that keeps up. Each opens a file and wakes a scope; whoever is about to write
-/// reads what there is first.
+/// Minimum interval between reads by a consumer that is caught up, since each read opens a file and wakes a scope. A
+/// writer reads all pending events before it writes, regardless of this interval.
 const READ_EVERY: Duration = Duration::from_millis(250);
 
-/// Reads in order, from what it acknowledged last.
+/// Reads events in order, starting at its last acknowledged position.
 pub struct Consumer {
     queue: EventLog,
     name: String,
     at: LogOffset,
-    /// When it is to wait for events no longer.
+    /// The earliest time for the next read in [`Consumer::next`].
     due: Instant,
-    /// While another region writes what is made of these events.
+    /// Trades that were read here and that another region's holder is expected to write.
     unconfirmed: Unconfirmed,
 }
 
@@ -30,7 +30,7 @@ impl Consumer {
         Self { queue, name, at, due: Instant::now(), unconfirmed }
     }
 
-    /// What has come, about `max_bytes` of it; waits when there is nothing.
+    /// Returns the next events, up to about `max_bytes`. Waits if there are none.
     #[boxed]
     pub async fn next(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
         let inner = self.queue.inner.clone();
@@ -49,11 +49,11 @@ impl Consumer {
         }
     }
 
-    /// As [`Consumer::next`], without waiting. Blocks for a read from the disk.
+    /// Like [`Consumer::next`], but does not wait for events. Blocks on the disk read.
     pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
         loop {
             let kept = lock(&self.queue.inner.summary).acknowledged.get(&self.name).copied();
-            self.at = self.at.max(kept.unwrap_or_default()); // It may have been passed over.
+            self.at = self.at.max(kept.unwrap_or_default()); // The log may have skipped this consumer ahead.
             let records = self.queue.inner.read(self.at, max_bytes)?;
             let Some(last) = records.last() else { return Ok(Vec::new()) };
             self.at = last.next;
@@ -69,8 +69,8 @@ impl Consumer {
         }
     }
 
-    /// Everything before `next` is safe elsewhere. Written with the next sync: after a crash the
-    /// last few may have to be acknowledged again.
+    /// Acknowledges that all events before `next` are stored elsewhere. This becomes durable with the next sync, so a
+    /// crash may lose the latest acknowledgements.
     pub fn acknowledge(&self, next: LogOffset) {
         let inner = &self.queue.inner;
         {
@@ -97,7 +97,7 @@ impl Consumer {
         if let Some(position) = self.unconfirmed.confirm(stored) {
             self.acknowledge(position);
         }
-        // Trades that no holder writes must not fill the log and stop the feeds. They remain a hole.
+        // Trades that no holder writes must not fill the log and stop the feeds. They remain a coverage hole.
         let inner = &self.queue.inner;
         let is_too_old = |at| inner.bytes_from(at, &inner.log()) > inner.settings.bytes_max / 2;
         if let Some(position) = self.unconfirmed.give_up(is_too_old) {
@@ -106,7 +106,7 @@ impl Consumer {
         }
     }
 
-    /// Back to what was acknowledged: after a takeover everything else is read again.
+    /// Returns to the last acknowledged position, so that a new holder reads all unacknowledged events again.
     pub fn rewind(&mut self) {
         self.unconfirmed = Unconfirmed::default();
         let summary = lock(&self.queue.inner.summary);

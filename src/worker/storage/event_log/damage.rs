@@ -1,5 +1,5 @@
-//! Repairs the event log. A reader that finds a damaged segment has it mended and continues. The scrub then removes
-//! the lost trades from the coverage record, so that gap repair fetches them from other regions or the venue.
+//! Repairs the event log. A reader that finds a damaged segment repairs it and continues. The scrub then removes the
+//! lost trades from the coverage record, so that gap repair fetches them from other regions or the venue.
 
 use super::{EventLog, EventLogError, Inner, codec};
 use crate::storage::findings::{Findings, StoredPart};
@@ -7,7 +7,7 @@ use cryptorun_platform::segments::{LogOffset, ReadError, Record};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Stands where events were lost. Every release skips this kind, whatever its body.
+/// The record kind that replaces lost events. Every release skips this kind, regardless of its body.
 pub(super) const FILLER: u8 = codec::PROOF;
 
 impl EventLog {
@@ -21,19 +21,19 @@ impl EventLog {
         self.first_segment()..=self.inner.log().current_segment()
     }
 
-    /// Returns the flag that is set whenever mending a segment has lost events.
+    /// Returns the flag that is set whenever a segment repair loses events.
     pub(crate) fn has_lost_events(&self) -> &AtomicBool {
         &self.inner.has_lost_events
     }
 
-    /// Verifies one segment, and mends it if it is damaged. Blocks.
+    /// Verifies one segment, and repairs it if it is damaged. Blocks.
     pub(crate) fn scrub_segment(&self, number: u64) -> Result<(), EventLogError> {
         let log = self.inner.log();
         let Err(error) = log.verify(number) else { return Ok(()) };
         if self.inner.mend(&error)? {
             return Ok(());
         }
-        // A reader may have mended it, or it may have been deleted.
+        // A reader may have repaired the segment, or it may have been deleted.
         Ok(log
             .verify(number)
             .inspect_err(|it| self.inner.findings.found(StoredPart::EventLog, it))?)
@@ -41,7 +41,7 @@ impl EventLog {
 }
 
 impl Inner {
-    /// Reads records from `from` on, past any damage. Blocks.
+    /// Reads records starting at `from`, repairing and skipping any damage. Blocks.
     pub(super) fn read(
         &self,
         from: LogOffset,
@@ -58,14 +58,15 @@ impl Inner {
                     }
                 },
                 Err(error) if self.mend(&error)? => {}
-                // Another reader has mended it, and `from` may be the offset of a record that is filler now.
+                // Another reader has repaired the segment, so `from` may point into filler. Retry from the segment's
+                // start.
                 Err(ReadError::Corrupt { .. }) if !is_retry => (at.offset, is_retry) = (0, true),
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Returns whether the error was damage that has been mended.
+    /// Repairs the segment if `error` reports damage. Returns whether it was repaired.
     fn mend(&self, error: &ReadError) -> Result<bool, EventLogError> {
         let ReadError::Corrupt { segment, path, .. } = error else { return Ok(false) };
         let mended = self.log().mend(*segment, FILLER).map_err(|source| {

@@ -1,11 +1,11 @@
-//! Which segments of the event log are deleted, and when.
+//! The event log's retention: decides which segments are deleted, and when.
 
 use super::{Inner, codec, lock};
 use cryptorun_platform::segments::{Log, LogOffset};
 use std::time::Duration;
 
 impl Inner {
-    /// Bytes that some consumer still needs, and the end of the log.
+    /// Returns the unacknowledged bytes of the slowest consumer, and the end of the log.
     pub(super) fn waiting(&self) -> (u64, LogOffset) {
         let log = self.log();
         let end = log.end();
@@ -21,7 +21,8 @@ impl Inner {
         whole.saturating_sub(at.offset)
     }
 
-    /// Makes room where some consumers keep up and others hold them back; whether it did.
+    /// Frees space by skipping ahead the consumers that lag by more than half the size limit, unless all of them do.
+    /// Returns whether any was skipped.
     pub(super) fn pass_over(&self) -> bool {
         let log = self.log();
         let (end, half) = (log.end(), self.settings.bytes_max / 2);
@@ -49,7 +50,7 @@ impl Inner {
         !behind.is_empty()
     }
 
-    /// Deletes what all have acknowledged and is that old; older ones go first.
+    /// Deletes, oldest first, the fully acknowledged segments that are older than `keep` or exceed half the size limit.
     pub(super) fn delete_acknowledged(&self, keep: Duration) {
         let Some(done) = lock(&self.summary).acknowledged.values().min().copied() else { return };
         let log = self.log();
@@ -60,7 +61,7 @@ impl Inner {
         if kept > first {
             match log.remove_segments_below(kept) {
                 Ok(_) => lock(&self.starts).forget_below(kept),
-                // They stay until the next acknowledgement; nothing depends on their going.
+                // The next acknowledgement retries the deletion; correctness does not depend on it.
                 Err(error) => {
                     tracing::warn!(
                         error = &error as &dyn std::error::Error,
@@ -72,7 +73,7 @@ impl Inner {
         self.shrunk.notify_waiters();
     }
 
-    /// Counts and logs that a consumer is about to be moved to `to` without being done.
+    /// Counts and logs the unprocessed bytes that a consumer is about to skip by moving to `to`.
     pub(super) fn record_skip(&self, name: &str, to: LogOffset) {
         let (log, at) = (self.log(), lock(&self.summary).acknowledged.get(name).copied());
         let needed = self.bytes_from(at.unwrap_or(to), &log);

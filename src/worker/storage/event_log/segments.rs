@@ -1,4 +1,4 @@
-//! What is known of each segment of the event log: which trades came before it, and so how old it is.
+//! An index of the event log's segments: the newest trades before each one, which also give its age.
 
 use crate::ingest::model::Source;
 use crate::ingest::sequence::{ResumePoint, TradeMark};
@@ -6,19 +6,19 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// By segment, the newest trade of each source before it.
+/// For each segment, the newest trade of each source that precedes it.
 #[derive(Debug, Default)]
 pub struct SegmentStarts(BTreeMap<u64, BTreeMap<Source, TradeMark>>);
 
 impl SegmentStarts {
-    /// A segment begins, or began, behind these.
+    /// Records the trades that precede `segment`, unless it is already indexed.
     pub fn begin(&mut self, segment: u64, before: &BTreeMap<Source, ResumePoint>) {
         let newest = || before.iter().map(|(source, resume)| (source.clone(), resume.last));
         self.0.entry(segment).or_insert_with(|| newest().collect());
     }
 
-    /// The segment to begin with, for trades of a source from an id on. What a segment says of those before it
-    /// can be a batch behind: it begins one earlier.
+    /// Returns the segment from which to read a source's trades from `id` onward. Starts one segment early, because a
+    /// segment's summary can lag by one batch.
     pub fn holding(&self, source: &Source, id: u64) -> u64 {
         let before = |starts: &BTreeMap<Source, TradeMark>| {
             starts.get(source).is_none_or(|newest| newest.id < id)
@@ -27,7 +27,7 @@ impl SegmentStarts {
         after.map_or(0, |(segment, _)| segment.saturating_sub(1))
     }
 
-    /// Returns the segment to begin with for every trade from `at_us` on, if a known one is early enough.
+    /// Returns the segment from which to read all trades from `at_us` onward, if an indexed segment is early enough.
     pub fn before_time(&self, at_us: u64) -> Option<u64> {
         let is_early = |starts: &BTreeMap<Source, TradeMark>| {
             starts.values().all(|newest| newest.at_us < at_us)
@@ -39,8 +39,8 @@ impl SegmentStarts {
             .map(|(segment, _)| segment.saturating_sub(1))
     }
 
-    /// The first segment that stays, of those from `first` on below `done`, which nobody needs any more: they stay
-    /// for as long as `keep` says, and while there are no more than `most` in all.
+    /// Returns the first segment to retain. The segments in `first..done` are fully acknowledged. Each is retained
+    /// until it is `keep` old or more than `most` segments before `end`.
     pub fn first_kept(
         &self,
         first: u64,
@@ -53,7 +53,7 @@ impl SegmentStarts {
         let keep_us = u64::try_from(keep.as_micros()).unwrap_or(u64::MAX);
         let now_us = now.0.saturating_mul(1000);
         let is_old = |segment: u64| {
-            // As old as what came before the next one.
+            // A segment's age is that of the newest trade before the next segment.
             let next = self.0.range(segment + 1..).next();
             let newest = next.and_then(|(_, starts)| starts.values().map(|seen| seen.at_us).max());
             newest.is_none_or(|at_us| now_us.saturating_sub(at_us) >= keep_us)
@@ -77,7 +77,7 @@ mod tests {
         Source { venue: VenueId::Kraken, symbol: symbol(of) }
     }
 
-    /// Each segment has ten trades, one a second.
+    /// Returns an index of ten segments, each with ten trades one second apart.
     fn ten() -> SegmentStarts {
         let mut starts = SegmentStarts::default();
         for segment in 1..=10 {
@@ -98,7 +98,7 @@ mod tests {
             let segment = starts.holding(&source("BTC/USD"), id);
             assert!(segment <= id / 10 && segment + 2 >= id / 10, "{id}: {segment}");
         }
-        assert_eq!(starts.holding(&source("ETH/USD"), 5), 9, "there was none before the last");
+        assert_eq!(starts.holding(&source("ETH/USD"), 5), 9, "no indexed segment has a trade of this source");
     }
 
     #[test]
@@ -109,8 +109,8 @@ mod tests {
         };
         assert_eq!(kept(8, 100, 60), 0);
         assert_eq!(kept(8, 100, 100), 4, "trades to 39 are a minute old");
-        assert_eq!(kept(8, 100, 1000), 8, "what somebody needs stays");
-        assert_eq!(kept(8, 3, 60), 7, "more than that has no room");
+        assert_eq!(kept(8, 100, 1000), 8, "unacknowledged segments are retained");
+        assert_eq!(kept(8, 3, 60), 7, "the size limit applies");
         assert_eq!(kept(2, 3, 60), 2);
     }
 }

@@ -7,16 +7,16 @@ use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
 use cryptorun_platform::segments::{LogOffset, Record};
 use std::collections::BTreeMap;
 
-/// What has to survive the deletion of old segments.
+/// The state that must survive the deletion of old segments.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct LogSummary {
-    /// By consumer: everything before it is done.
+    /// For each consumer, the position before which all events are processed.
     pub acknowledged: BTreeMap<String, LogOffset>,
     pub resume: BTreeMap<Source, ResumePoint>,
 }
 
 impl LogSummary {
-    /// What a stored record says.
+    /// Updates the summary from a stored record.
     pub(super) fn take(&mut self, record: &Record) -> Result<(), CodecError> {
         if let Some(event) = codec::read_event(record.kind, record.version, &record.body)? {
             self.note(&event);
@@ -33,8 +33,8 @@ impl LogSummary {
         Ok(())
     }
 
-    /// What every consumer acknowledged is deleted at once, and the acknowledgements ride with the next
-    /// sync: a crash in between takes them back to where nothing is any more.
+    /// Advances consumers to segment `first`. Segments can be deleted before the acknowledgements that allow it are
+    /// synced, so a crash may leave positions in deleted segments.
     pub(super) fn skip_deleted(&mut self, first: u64) {
         let oldest = LogOffset { segment: first, offset: 0 };
         for at in self.acknowledged.values_mut() {
@@ -42,9 +42,9 @@ impl LogSummary {
         }
     }
 
-    /// Acknowledgements are restated as they stand. What is known of a source may be older in the
-    /// restatement than in the records before it (they are noted after their sync), so the one that
-    /// has seen more counts.
+    /// Merges a stored summary. Its acknowledgements are current and replace the known ones. Its resume points can be
+    /// older than the preceding records, because events are summarized only after their sync, so the higher trade id
+    /// wins.
     fn merge(&mut self, restated: Self) {
         self.acknowledged = restated.acknowledged;
         for (source, resume) in restated.resume {

@@ -1,4 +1,4 @@
-//! How full the event log is and how its disk behaves, for reports, metrics and the log.
+//! The event log's fill level and disk health, for reports, metrics and log messages.
 
 use super::{EventLog, Inner, lock};
 use cryptorun_core::model::report::DiskState;
@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-/// A sync slower than this is a disk in trouble.
+/// A sync that takes longer than this marks the disk as slow.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
-/// How full the queue is, by the bytes that some consumer still needs.
+/// How full the event log is, measured by the slowest consumer's unacknowledged bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FillLevel {
     Ok,
     Above70,
     Above90,
-    /// Appends wait.
+    /// The size limit is reached, so appends wait.
     Full,
 }
 
@@ -50,11 +50,11 @@ pub(super) struct Status {
     pub disk: DiskState,
     pub syncs: u64,
     pub synced_at: Option<BootTime>,
-    /// When the oldest sync that has not come back was asked for.
+    /// When the oldest pending sync was requested.
     pub syncing: Option<BootTime>,
-    /// As last said in the log.
+    /// The level that was last logged.
     pub level: FillLevel,
-    /// By consumer, the bytes that it was moved past without being done with them.
+    /// For each consumer, the bytes that it skipped without processing them.
     pub skipped_bytes: BTreeMap<String, u64>,
 }
 
@@ -62,7 +62,7 @@ impl EventLog {
     pub fn status(&self) -> QueueStatus {
         let (waiting_bytes, end) = self.inner.waiting();
         let status = lock(&self.inner.status).clone();
-        // One that hangs has no end to be timed by.
+        // A hung sync never completes, so measure how long it has been pending.
         let hangs = |since| self.inner.clock.boot() - since > SLOW_SYNC;
         let disk = match status.disk {
             DiskState::Ok if status.syncing.is_some_and(hangs) => DiskState::Slow,
@@ -87,7 +87,7 @@ impl EventLog {
 }
 
 impl Inner {
-    /// A sync is asked for now.
+    /// Records that a sync was requested, and returns the current time.
     pub(super) fn syncing(&self) -> BootTime {
         let now = self.clock.boot();
         lock(&self.status).syncing.get_or_insert(now);
@@ -130,7 +130,7 @@ impl Inner {
             return;
         }
         let bytes_max = self.settings.bytes_max;
-        // Whoever is furthest behind: nothing is deleted before it is done.
+        // Name the slowest consumer, because it blocks deletion.
         let summary = lock(&self.summary);
         let last = summary.acknowledged.iter().min_by_key(|(_, at)| **at);
         let held_by = last.map(|(name, _)| name.as_str());

@@ -1,4 +1,4 @@
-//! Follows the event log's trades without holding back their deletion.
+//! A reader of the event log's trades that does not prevent their deletion.
 
 use super::{EventLog, EventLogError, event_in, lock};
 use crate::ingest::feed::FeedEvent;
@@ -24,7 +24,8 @@ impl EventLog {
         Tail { log: self.clone(), at: self.inner.log().end() }
     }
 
-    /// Returns a reader that continues after the trade at `at`, if the log has one with this time there. Blocks.
+    /// Returns a reader that continues after the trade at `at`, if the record there is a trade with time `at_us`.
+    /// Blocks.
     pub fn tail_after(&self, at: LogOffset, at_us: u64) -> Option<Tail> {
         let record =
             self.inner.log().read(at, 1).ok()?.into_iter().next().filter(|it| it.at == at)?;
@@ -48,10 +49,10 @@ impl Tail {
         self.at
     }
 
-    /// Waits for the next trades, in the order of their arrival.
+    /// Waits for the next trades, in arrival order.
     ///
     /// # Errors
-    /// The log cannot be read, or has deleted what this reader needs next.
+    /// The log is unreadable, or the segment at this reader's position was deleted.
     #[boxed]
     pub async fn next(&mut self) -> Result<Vec<LoggedTrade>, EventLogError> {
         let inner = self.log.inner.clone();
@@ -72,7 +73,7 @@ impl Tail {
                     trades.push(LoggedTrade { trade, at: record.at });
                 }
             }
-            // A replay must not keep the runtime's thread.
+            // Yield, so that a long replay does not monopolize the runtime's thread.
             tokio::task::yield_now().await;
             if !trades.is_empty() {
                 return Ok(trades);

@@ -16,7 +16,7 @@ use crate::ingest::test_util::{source, symbol, trade};
 const ALL: usize = 1 << 30;
 
 fn settings() -> EventLogSettings {
-    // Some thirty trades a segment, and gone when nobody needs them.
+    // About thirty trades per segment, which is deleted as soon as it is fully acknowledged.
     let usual = EventLogSettings::new("queue", Owner::new(1, 2));
     EventLogSettings { segment_bytes: 4096, keep: Duration::ZERO, ..usual }
 }
@@ -45,7 +45,7 @@ fn ids(queued: &[LoggedEvent]) -> Vec<u64> {
 #[tokio::test(start_paused = true)]
 async fn what_was_appended_is_read_in_order_until_it_is_acknowledged() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     queue.append(&trades(0..10)).await.expect("stored");
     let queued = consumer.next(ALL).await.expect("events");
@@ -58,7 +58,7 @@ async fn what_was_appended_is_read_in_order_until_it_is_acknowledged() {
 
 #[tokio::test(start_paused = true)]
 async fn it_is_known_behind_which_trade_nothing_is_deleted() {
-    let queue = open(&SimDisk::new(), settings()).expect("a new queue");
+    let queue = open(&SimDisk::new(), settings()).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     assert!(queue.complete_after().expect("a read").is_empty());
     for first in (0..600).step_by(10) {
@@ -75,7 +75,7 @@ async fn it_is_known_behind_which_trade_nothing_is_deleted() {
 #[tokio::test(start_paused = true)]
 async fn a_waiting_consumer_wakes_when_something_comes() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     let waiting = tokio::spawn(async move { consumer.next(ALL).await });
     tokio::task::yield_now().await;
@@ -86,7 +86,7 @@ async fn a_waiting_consumer_wakes_when_something_comes() {
 #[tokio::test(start_paused = true)]
 async fn a_power_loss_keeps_what_append_answered_for() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     queue.append(&trades(0..200)).await.expect("stored");
     let queued = consumer.poll(ALL).expect("a read");
@@ -102,7 +102,7 @@ async fn a_power_loss_keeps_what_append_answered_for() {
 #[tokio::test(start_paused = true)]
 async fn a_crash_between_deleting_and_the_acknowledgements_sync_leaves_a_queue_that_reads() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     queue.append(&trades(0..200)).await.expect("stored");
     let queued = consumer.poll(ALL).expect("a read");
@@ -120,7 +120,7 @@ async fn a_crash_between_deleting_and_the_acknowledgements_sync_leaves_a_queue_t
 #[tokio::test(start_paused = true)]
 async fn acknowledged_segments_go_once_every_consumer_is_past_them() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let mut fast = queue.consumer("warm/global").expect("a name");
     let mut slow = queue.consumer("warm/eu").expect("a name");
     for first in (0..1_000).step_by(20) {
@@ -139,7 +139,7 @@ async fn acknowledged_segments_go_once_every_consumer_is_past_them() {
     queue.dismiss("warm/eu");
     assert!(queue.status().waiting_bytes < 4096);
 
-    // What a feed needs to go on outlives the segments it was read from.
+    // A feed's resume point survives the deletion of old segments.
     queue.append(&trades(1_000..1_001)).await.expect("stored");
     disk.crash(Keep::Nothing);
     let queue = open(&disk.restarted(), settings()).expect("it recovers");
@@ -149,7 +149,7 @@ async fn acknowledged_segments_go_once_every_consumer_is_past_them() {
 
 #[tokio::test(start_paused = true)]
 async fn whoever_holds_the_queue_is_known_by_name() {
-    let queue = open(&SimDisk::new(), settings()).expect("a new queue");
+    let queue = open(&SimDisk::new(), settings()).expect("a new event log");
     let mut quick = queue.consumer("warm/global").expect("a name");
     let _slow = queue.consumer("warm/vacant").expect("a name");
     queue.append(&trades(0..200)).await.expect("stored");
@@ -165,7 +165,7 @@ async fn whoever_holds_the_queue_is_known_by_name() {
 async fn a_scope_that_nobody_leads_does_not_stop_the_feed_of_the_others() {
     let disk = SimDisk::new();
     let bounded = EventLogSettings { bytes_max: 40_000, ..settings() };
-    let queue = open(&disk, bounded.clone()).expect("a new queue");
+    let queue = open(&disk, bounded.clone()).expect("a new event log");
     let mut quick = queue.consumer("warm/global").expect("a name");
     let mut vacant = queue.consumer("warm/vacant").expect("a name");
     let mut read = Vec::new();
@@ -175,10 +175,10 @@ async fn a_scope_that_nobody_leads_does_not_stop_the_feed_of_the_others() {
         read.extend(ids(&queued));
         quick.acknowledge(queued.last().expect("an event").next);
     }
-    assert_eq!(read, (0..3_000).collect::<Vec<_>>(), "who keeps up misses nothing");
+    assert_eq!(read, (0..3_000).collect::<Vec<_>>(), "a consumer that keeps up misses nothing");
     let left = ids(&vacant.poll(ALL).expect("a read"));
     assert!(left[0] > 1_000, "{}", left[0]);
-    assert_eq!(left, (left[0]..3_000).collect::<Vec<_>>(), "from there on it has all");
+    assert_eq!(left, (left[0]..3_000).collect::<Vec<_>>(), "no event is missing after the skip");
     drop(queue);
     disk.crash(Keep::Nothing);
 
@@ -190,7 +190,7 @@ async fn a_scope_that_nobody_leads_does_not_stop_the_feed_of_the_others() {
 #[tokio::test(start_paused = true)]
 async fn an_open_gap_survives_and_a_closed_one_does_not_come_back() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let gap = |first, last| Gap::Trades(IdRange { first, last });
     let opened = |gap| FeedEvent::GapOpened { source: source(), gap };
     let closed = |gap| FeedEvent::GapClosed { source: source(), gap };
@@ -213,7 +213,7 @@ async fn an_open_gap_survives_and_a_closed_one_does_not_come_back() {
 async fn at_the_bound_append_waits_and_nothing_is_shed() {
     let disk = SimDisk::new();
     let bounded = EventLogSettings { bytes_max: 40_000, ..settings() };
-    let queue = open(&disk, bounded).expect("a new queue");
+    let queue = open(&disk, bounded).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     let appended = Arc::new(AtomicU64::new(0));
     let feeding = {
@@ -228,7 +228,7 @@ async fn at_the_bound_append_waits_and_nothing_is_shed() {
     let mut levels = vec![queue.status().level];
     let full = async {
         while levels.last() != Some(&FillLevel::Full) {
-            tokio::time::sleep(Duration::from_millis(1)).await; // On the paused clock.
+            tokio::time::sleep(Duration::from_millis(1)).await; // The clock is paused.
             if levels.last() != Some(&queue.status().level) {
                 levels.push(queue.status().level);
             }
@@ -248,14 +248,14 @@ async fn at_the_bound_append_waits_and_nothing_is_shed() {
         consumer.acknowledge(queued[queued.len() - 1].next);
     }
     assert_eq!(read, (0..1_000).collect::<Vec<_>>());
-    feeding.await.expect("it went on by itself");
+    feeding.await.expect("appending resumes");
     assert_eq!(queue.status().level, FillLevel::Ok);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_is_said_and_waited_out() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     queue.append(&trades(0..20)).await.expect("stored");
     disk.set_capacity(Some(0));
@@ -267,13 +267,13 @@ async fn a_full_disk_is_said_and_waited_out() {
     assert_eq!(queue.status().disk, DiskState::Full);
     assert!(!feeding.is_finished());
     assert!(queue.prove().await.is_err());
-    let kept = ids(&consumer.poll(ALL).expect("what it has can be read"));
+    let kept = ids(&consumer.poll(ALL).expect("stored events are readable"));
     assert_eq!(kept[..20], (0..20).collect::<Vec<_>>());
 
     disk.set_capacity(None);
-    feeding.await.expect("a task").expect("it recovered alone");
+    feeding.await.expect("a task").expect("appending resumes");
     assert_eq!(queue.status().disk, DiskState::Ok);
-    queue.prove().await.expect("it takes writes");
+    queue.prove().await.expect("the disk accepts writes");
     consumer.rewind();
     let mut all = Vec::new();
     loop {
@@ -284,14 +284,14 @@ async fn a_full_disk_is_said_and_waited_out() {
         all.extend(ids(&queued));
     }
     all.sort_unstable();
-    all.dedup(); // What was under way may be there twice.
+    all.dedup(); // The batch in flight may be stored twice.
     assert_eq!(all, (0..400).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
 async fn any_other_error_of_the_disk_is_final() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     disk.fail_after(0, Fault::Broken);
     assert!(matches!(queue.append(&trades([1])).await, Err(EventLogError::Failed(_))));
     assert_eq!(queue.status().disk, DiskState::Failed);
@@ -300,7 +300,7 @@ async fn any_other_error_of_the_disk_is_final() {
 #[tokio::test(start_paused = true)]
 async fn proofs_count_and_are_not_read() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     for _ in 0..5 {
         queue.prove().await.expect("stored");
@@ -313,14 +313,14 @@ async fn proofs_count_and_are_not_read() {
 #[tokio::test(start_paused = true)]
 async fn a_feed_is_filled_in_until_it_ends() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let (sender, mut events) = mpsc::channel(4);
     let filling = {
         let queue = queue.clone();
         tokio::spawn(async move { fill(&queue, &mut events, |_, _| {}).await })
     };
     for event in trades(0..50) {
-        sender.send(event).await.expect("it is taken");
+        sender.send(event).await.expect("the event is sent");
     }
     drop(sender);
     filling.await.expect("a task").expect("stored");
@@ -328,14 +328,14 @@ async fn a_feed_is_filled_in_until_it_ends() {
     assert_eq!(ids(&consumer.poll(ALL).expect("a read")), (0..50).collect::<Vec<_>>());
 }
 
-/// Set for the child of the test below: the folder to fill until it is killed.
+/// Environment variable with the folder that the child process appends to until it is killed.
 const CHILD: &str = "CRYPTORUN_TEST_QUEUE_CHILD";
 
 fn open_for_real(dir: &std::path::Path) -> EventLog {
     let disk = Arc::new(cryptorun_platform::disk::RealDisk::new(dir));
     let clock = Arc::new(cryptorun_platform::clock::SystemClock);
     let driver: MakeDriver = Arc::new(|| Driver::Thread);
-    EventLog::open(clock, disk, settings(), driver).expect("a queue")
+    EventLog::open(clock, disk, settings(), driver).expect("an event log")
 }
 
 #[test]
@@ -351,7 +351,7 @@ fn a_child_that_appends_until_it_is_killed() {
     });
 }
 
-/// A real process on a real disk, killed in the middle of its work.
+/// Kills a real process while it appends to a real disk.
 #[test]
 fn a_killed_process_loses_nothing_it_was_told_is_stored() {
     use std::io::{BufRead, BufReader};
@@ -395,7 +395,7 @@ fn a_killed_process_loses_nothing_it_was_told_is_stored() {
     assert_eq!(found, (0..found.len() as u64).collect::<Vec<_>>());
 }
 
-/// Bytes that released versions wrote have to be read for ever.
+/// Golden test: records written by released versions must stay readable.
 #[test]
 fn records_are_these_bytes() {
     let shown = |event: &FeedEvent| {
@@ -476,8 +476,7 @@ proptest! {
         let _ = codec::read_acknowledged(&body);
     }
 
-    /// Crashes at any moment, with any part of the unsynced writes kept: what `append` answered for
-    /// is there, in order.
+    /// Every event whose `append` returned survives a crash, in order, whichever unsynced writes are kept.
     #[test]
     fn whatever_a_crash_keeps_answered_events_are_there(
         batches in prop::collection::vec(1u64..60, 1..8),
@@ -491,13 +490,13 @@ proptest! {
             .expect("a runtime");
         runtime.block_on(async {
             let disk = SimDisk::new();
-            let queue = open(&disk, settings()).expect("a new queue");
+            let queue = open(&disk, settings()).expect("a new event log");
             let mut next = 0;
             for count in &batches {
                 queue.append(&trades(next..next + count)).await.expect("stored");
                 next += count;
             }
-            // Under way when the power goes.
+            // This append may be in flight when the power fails.
             let _ = tokio::time::timeout(
                 Duration::from_micros(kept),
                 queue.append(&trades(next..next + lazily)),
@@ -517,10 +516,10 @@ proptest! {
 async fn what_everybody_has_stays_for_a_day_and_is_found_by_its_ids() {
     let disk = SimDisk::new();
     let kept = EventLogSettings { keep: KEEP, ..settings() };
-    let queue = open(&disk, kept.clone()).expect("a new queue");
+    let queue = open(&disk, kept.clone()).expect("a new event log");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     for id in 0..500 {
-        // One that came late.
+        // Trade 150 arrives late, after trade 300.
         let ids = if id == 300 { vec![300, 150] } else { vec![id] };
         queue.append(&trades(ids.into_iter().filter(|_| id != 150))).await.expect("stored");
     }
@@ -544,7 +543,7 @@ async fn what_everybody_has_stays_for_a_day_and_is_found_by_its_ids() {
 #[tokio::test(start_paused = true)]
 async fn how_a_trade_came_is_kept_once_no_older_program_has_to_read_it() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new queue");
+    let queue = open(&disk, settings()).expect("a new event log");
     let ways = [Via::Feed, Via::History, Via::Region("eu-west-1".into()), Via::Log];
     let events = |first: u64| {
         let one = |(id, via): (u64, &Via)| FeedEvent::Trade(trade(id), via.clone());

@@ -7,14 +7,14 @@ use crate::ingest::model::Trade;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::VecDeque;
 
-/// Beyond this, the newest run keeps growing.
+/// At this limit, new events extend the newest run instead of starting another.
 const RUNS_MAX: usize = 10_000;
 
-/// Runs of events, oldest first: where each ends, and its trades that are not stored yet.
+/// Runs of events, oldest first, each with its end offset and the ids of its trades that are not stored yet.
 #[derive(Default)]
 pub struct Unconfirmed {
     runs: VecDeque<(LogOffset, SourceIds)>,
-    /// Whether the newest run still takes events.
+    /// Whether new events are added to the newest run.
     is_open: bool,
 }
 
@@ -45,7 +45,7 @@ impl Unconfirmed {
             .map(|it| it.0)
     }
 
-    /// Drops the oldest runs, and returns where the last of them ends.
+    /// Drops the leading runs that are too old, and returns the end offset of the last one dropped.
     pub fn give_up(&mut self, is_too_old: impl Fn(LogOffset) -> bool) -> Option<LogOffset> {
         std::iter::from_fn(|| self.runs.pop_front_if(|(end, _)| is_too_old(*end)))
             .last()

@@ -1,21 +1,19 @@
-//! A sink: the batch log and store of one scope in one region, behind the fence.
+//! The sink: one scope's batch log and store in one region, protected by a fencing token.
 //!
-//! Whoever writes shows a token. Check and write are one critical section with respect to sealing:
-//! a seal waits for the write in flight, raises the highest token on the disk, and only then says
-//! where the chain ends. So what a seal answered is final.
+//! Every writer presents a token. The token check and the write form one critical section with respect to sealing: a
+//! seal waits for the write in flight, durably raises the highest token, and only then returns the chain's end. That
+//! end is therefore final.
 //!
-//! What always holds:
-//!  1. a token below the highest is turned away, counted and noted; the highest is on the disk
-//!     before the first write under it, and only seals and committed grants raise it;
-//!  2. a record is visible only after its sync, and an own one only if the lease lived then too;
-//!     one that came too late leaves the chain at once and is kept as a fork;
-//!  3. records of an older token beyond the start of a later epoch are never served: they are cut
-//!     before anything else is exchanged;
-//!  4. no caller that gives up leaves a write half done: each act runs to its end by itself.
+//! Invariants:
+//! 1. A write with a token below the highest is rejected, counted and journaled. The highest token is durable before
+//!    the first write under it, and only seals and committed grants raise it.
+//! 2. A record becomes visible only after its sync, and a locally written one only if the lease was still valid then. A
+//!    late record is removed from the chain immediately and kept as a fork.
+//! 3. Records of an older token beyond the start of a later epoch are never served: they are cut before anything else
+//!    is exchanged.
+//! 4. Cancelling a call never leaves a write half done: each operation runs to completion in its own task.
 //!
-//! Deliberately absent: leases (the writer brings the question), the network, what a row means.
-//! Next: `log.rs` for what is on the disk, `fence/copies.rs` for whoever was away for long, `scope.rs` of the
-//! worker for who calls.
+//! The sink has no knowledge of leases (the writer supplies a `LeaseCheck`), the network or the meaning of rows.
 
 mod catch_up;
 mod copies;
@@ -54,27 +52,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::sync::{oneshot, watch};
 
-/// A day of batches; zeroing one takes milliseconds.
+/// Holds a day of batches, and can be zeroed in milliseconds.
 pub const SEGMENT_BYTES: u64 = 8 << 20;
 
-/// What others may know of a sink without waiting for it.
+/// A snapshot of a sink's state that can be read without waiting for its writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SinkView {
     pub end: Position,
     pub last: Option<Header>,
-    /// Those of the last record that the store has taken.
+    /// The proofs of the last record that the store has applied.
     pub proofs: Arc<Proofs>,
     pub rows: u64,
-    /// The last record that another region is known to have.
+    /// The sequence number of the last record that another region is known to have.
     pub replicated: u64,
-    /// The highest token stored.
+    /// The highest token that is durably stored.
     pub highest: Token,
-    /// The last seal's answer, until a grant at or above it is known.
+    /// The result of the last seal, until a grant at or above its token is known.
     pub sealed: Option<Sealed>,
-    /// Writes turned away since the log began.
+    /// The number of rejected writes since the log was created.
     pub fenced: u64,
     pub forks: Vec<Fork>,
-    /// Why the data is not to be trusted, while it is not.
+    /// The reason why the data cannot currently be trusted, if any.
     pub degraded: Option<String>,
     /// The store rejects records for lack of space.
     pub is_store_full: bool,
@@ -121,7 +119,7 @@ impl From<LogError> for SinkError {
 
 pub use cryptorun_client::session::state::LeaseCheck;
 
-/// A cheap handle; clones are the same sink.
+/// A handle to one scope's fenced log and store. Clones are cheap and share the same sink.
 #[derive(Clone)]
 pub struct Sink(Arc<Inner>);
 
@@ -133,31 +131,30 @@ struct Inner {
     log_dir: PathBuf,
     store: Arc<Mutex<dyn Store>>,
     check: RecordValidator,
-    /// The critical section of invariant 1.
+    /// The lock that serializes writes, seals and cuts (invariant 1).
     gate: tokio::sync::Mutex<Guarded>,
     view: watch::Sender<SinkView>,
-    /// Why the store lacks the end of the chain, while it does.
+    /// The error that keeps the store from reaching the end of the chain, if any.
     behind: Mutex<Option<String>>,
-    /// Says where the log starts; held by whoever takes old segments away.
+    /// The path of the `LogStart` file. Locked while old segments are deleted.
     start: tokio::sync::Mutex<PathBuf>,
-    /// No older program will have to open it.
+    /// Whether old segments may be deleted, which requires that no older binary needs to open the log.
     may_shorten: AtomicBool,
     findings: Findings,
     count_fork_rows: OnceLock<RowCounter>,
 }
 
-/// What the gate guards beyond the log.
+/// The state that the gate protects in addition to the log.
 struct Guarded {
     forks: Forks,
-    /// A record that was synced when its lease was over, until it is out of the chain: nothing may
-    /// follow where it stands.
+    /// A record that was synced after its lease ended and has not been cut yet. Nothing may be appended until it is.
     unseen: Option<Entry>,
 }
 
-/// Says whether a record has rows that its tier can read: asked before one of another region is written.
+/// Checks that the tier can decode a record's rows. Called before a record from another region is written.
 pub type RecordValidator = fn(&[u8]) -> Result<(), RecordError>;
 
-/// A store that cannot be read proves nothing.
+/// Returns the proofs of the store's last record, or empty proofs if the store is unreadable.
 fn proofs_in(store: &dyn Store) -> Arc<Proofs> {
     Arc::new(Proofs::stored(store, store.position().seq).unwrap_or_default())
 }
@@ -175,7 +172,7 @@ impl Sink {
         self.0.view.borrow().clone()
     }
 
-    /// Told of every change of the view.
+    /// Subscribes to changes of the view.
     pub fn watch(&self) -> watch::Receiver<SinkView> {
         self.0.view.subscribe()
     }
@@ -184,7 +181,7 @@ impl Sink {
         self.0.log.with_journal(|journal| journal.ranges().to_vec())
     }
 
-    /// First and last visible write under a token, by the wall clock.
+    /// Returns the wall-clock times of the first and last visible write under `token`.
     pub fn visible(
         &self,
         token: Token,
@@ -193,15 +190,15 @@ impl Sink {
         self.0.log.with_journal(|journal| journal.visible(token))
     }
 
-    /// The last moment at which anything written here was visible, whatever its token.
+    /// Returns the time of the last visible local write under any token.
     pub fn last_visible(&self) -> Option<cryptorun_core::types::time::WallTime> {
         self.0.log.with_journal(|journal| journal.last_visible())
     }
 
-    /// Writes a record as holder. `make` gets the position it will follow.
+    /// Writes a record as the holder. `make` receives the position that the record will follow.
     ///
     /// # Errors
-    /// If the store rejects the record, it is part of the chain all the same.
+    /// If only the store rejects the record, it is still part of the chain.
     pub async fn write<R: Into<Record>>(
         &self,
         token: Token,
@@ -211,8 +208,8 @@ impl Sink {
         self.run(|inner| async move { inner.write(token, make, &lives).await }).await
     }
 
-    /// Keeps what a holder had admitted and could not write in time: a fork of the end of its
-    /// chain that was never part of it.
+    /// Saves a record that the holder could not write before its lease ended. It becomes a fork at the chain's end,
+    /// without ever entering the chain.
     pub async fn fork_late_write<R: Into<Record>>(
         &self,
         token: Token,
@@ -225,8 +222,7 @@ impl Sink {
         .await
     }
 
-    /// Keeps a record that was written without any lease (`warm/isolated_writer.rs`). On the disk on return,
-    /// and no part of the chain.
+    /// Durably saves a record that was written without a lease (`warm/isolated_writer.rs`), outside the chain.
     pub async fn write_isolated<R: Into<Record>>(
         &self,
         make: impl FnOnce(Position) -> R + Send + 'static,
@@ -239,13 +235,13 @@ impl Sink {
         .await
     }
 
-    /// Whether an earlier life was writing without a lease, and nobody has ended it.
+    /// Returns whether a period of writing without a lease was started, possibly by an earlier process, and not ended.
     pub async fn is_isolated(&self) -> bool {
         self.0.gate.lock().await.forks.isolated().1
     }
 
-    /// Applies records of another sink that follow the chain, as far as the known epochs allow;
-    /// the newest epoch is the last. Says how many were new.
+    /// Applies another sink's records that extend the chain, as far as `epochs` (oldest first) allow. Returns the
+    /// number of new records.
     #[boxed]
     pub async fn follow(
         &self,
@@ -255,7 +251,7 @@ impl Sink {
         self.run(|inner| async move { inner.follow(records, &epochs).await }).await
     }
 
-    /// Takes records of a sealed sink under the token that was reserved, up to `to`.
+    /// Appends a sealed sink's records up to `to` under the reserved token. Returns the number of new records.
     #[boxed]
     pub async fn adopt(
         &self,
@@ -266,7 +262,7 @@ impl Sink {
         self.run(|inner| async move { inner.adopt(token, to, records).await }).await
     }
 
-    /// Refuses everything below `token` from now on and says where the chain ends.
+    /// Rejects all tokens below `token` from now on, and returns the end of the chain.
     #[boxed]
     pub async fn seal(&self, token: Token) -> Result<Sealed, SinkError> {
         self.run(|inner| async move {
@@ -279,8 +275,8 @@ impl Sink {
         .await
     }
 
-    /// Takes over the epochs as the cluster committed them: raises the highest token to the last
-    /// one's and cuts what lies beyond a later epoch's start. Says whether anything was cut.
+    /// Applies the epochs that the cluster committed: raises the highest token to the last epoch's, and cuts an older
+    /// token's records beyond a later epoch's start. Returns whether any record was cut.
     #[boxed]
     pub async fn acknowledge(&self, epochs: Vec<Epoch>) -> Result<bool, SinkError> {
         let Some(last) = epochs.last().map(|epoch| epoch.token) else { return Ok(false) };
@@ -301,8 +297,8 @@ impl Sink {
         .await
     }
 
-    /// Records behind `after`, at most `bytes_max` of them in bytes but one if there is one. None
-    /// when `after` is ahead of this chain; an error when it is not on it.
+    /// Returns the records that follow `after`, up to `bytes_max` bytes but at least one if any exists. Returns `None`
+    /// if `after` is ahead of this chain, and an error if it is not on this chain.
     #[boxed]
     pub async fn read(
         &self,
@@ -351,20 +347,20 @@ impl Sink {
         Ok(Some(old.into_iter().map(Bytes::from).collect()))
     }
 
-    /// Another region says where its chain ends: what is before that is in both.
+    /// Records another region's chain end. If it is on this chain, all records up to it count as replicated.
     pub fn is_elsewhere(&self, end: Position) {
         if self.0.log.position_at(end.seq) == Some(end) {
             self.0.replicated(end.seq);
         }
     }
 
-    /// Every record that was cut off and is kept.
+    /// Returns the records of all forks.
     #[boxed]
     pub async fn cut_off(&self) -> Vec<Bytes> {
         self.0.gate.lock().await.forks.records()
     }
 
-    /// Has the rows of forks counted as the tier's users count them, in the view and in [`Sink::describe_fork`].
+    /// Sets the tier's function for counting fork rows, for the view and for [`Sink::describe_fork`].
     #[boxed]
     pub async fn count_fork_rows_with(&self, count: RowCounter) {
         if self.0.count_fork_rows.get().is_none() {
@@ -374,18 +370,18 @@ impl Sink {
         }
     }
 
-    /// Returns what a region reports of the records that it cut off under one token.
+    /// Returns the summary that `region` reports for its fork records under `token`.
     pub fn describe_fork(&self, region: &RegionName, token: Token, records: &[Bytes]) -> Fork {
         let fork = fork::summary(&self.0.scope, region, token, records);
         fork::recounted(fork, records, self.0.count_fork_rows.get())
     }
 
-    /// From now on what the store has may leave the log.
+    /// Allows deleting log segments whose records are in the store.
     pub fn may_shorten(&self) {
         self.0.may_shorten.store(true, Ordering::Relaxed);
     }
 
-    /// Marks the data as not to be trusted, or as good again. A store that rejects records stays marked.
+    /// Marks the data as degraded, or clears the mark if given `None`. The mark stays while the store rejects records.
     pub fn set_degraded(&self, why: Option<String>) {
         let why = why.or_else(|| self.0.behind());
         self.0.view.send_if_modified(|view| {
@@ -395,12 +391,12 @@ impl Sink {
         });
     }
 
-    /// Marks the data as good again where `why` is all that was said against it.
+    /// Clears the degraded mark if `why` is its current reason.
     pub fn clear_degraded(&self, why: &str) {
         self.0.view.send_if_modified(|view| view.degraded.take_if(|said| *said == why).is_some());
     }
 
-    /// Returns when the disk has failed the log.
+    /// Waits until a disk error stops the log, and returns the error.
     #[boxed]
     pub async fn failed(&self) -> String {
         self.0.log.failed().await.to_string()
@@ -412,7 +408,7 @@ impl Sink {
         self.0.log.close().await
     }
 
-    /// Runs an act to its end even if the caller stops waiting.
+    /// Runs an operation in its own task, so that it completes even if the caller is cancelled.
     async fn run<T, F, A>(&self, act: A) -> Result<T, SinkError>
     where
         T: Send + 'static,
@@ -464,7 +460,7 @@ impl Inner {
         let draft = Draft { bytes, origin: Origin::Own, shown: token, at };
         let entries = self.log.append(vec![draft]).await?;
         if !lives() {
-            // Synced and seen by nobody: it leaves the chain before anything else gets in.
+            // The record is synced but was never visible. Remove it before anything else is appended.
             gate.unseen = entries.into_iter().next();
             self.withdraw(&mut gate).await?;
             return Err(SinkError::Late { token, synced: true });
@@ -473,15 +469,15 @@ impl Inner {
         entries.into_iter().next().ok_or(SinkError::Stopped)
     }
 
-    /// Through the gate, once what must not be followed is out of the way.
+    /// Locks the gate, and first removes any late record from the log.
     async fn enter(&self) -> Result<tokio::sync::MutexGuard<'_, Guarded>, SinkError> {
         let mut gate = self.gate.lock().await;
         self.withdraw(&mut gate).await?;
         Ok(gate)
     }
 
-    /// Keeps a record that came too late as a fork and cuts it off. Where the disk is full it stays
-    /// where it is, and the gate shut, until it is not.
+    /// Saves a late record as a fork and cuts it from the log. On a full disk the record stays, and
+    /// [`Inner::lock_gate`] fails until there is space.
     async fn withdraw(&self, gate: &mut Guarded) -> Result<(), SinkError> {
         let Guarded { forks, unseen } = gate;
         let Some(entry) = unseen else { return Ok(()) };
@@ -560,7 +556,7 @@ impl Inner {
         Ok(done)
     }
 
-    /// Skips what is there already; appends and publishes the rest as one run.
+    /// Skips the records that are already in the chain, then appends and publishes the rest together.
     async fn append_foreign(
         &self,
         records: Vec<(Bytes, Token)>,
@@ -590,7 +586,7 @@ impl Inner {
             return Err(ChainError::Diverged { seq: to.seq }.into());
         }
         let entries = self.log.append(drafts).await?;
-        // The log has them, which is all that another region relies on. The store is offered them again.
+        // Other regions rely only on the log, so a store error is ignored here. The store is retried later.
         drop(self.publish(&entries).await);
         self.replicated(self.log.end().seq);
         Ok(entries.len())
@@ -604,8 +600,8 @@ impl Inner {
         });
     }
 
-    /// A full disk takes fences, cuts and notes in what is left of the segment, and no records: a
-    /// seal must not wait behind one that finds no room.
+    /// Fails if the log's folder is gone or the disk is full. On a full disk, the rest of the segment is reserved for
+    /// fences, cuts and journal entries, so that a seal never waits behind a record that does not fit.
     fn has_space(&self) -> Result<(), SinkError> {
         // Writes to an open file succeed after the file was deleted.
         if watchdog::is_gone(self.platform.disk.as_ref(), &self.log_dir) {
@@ -630,18 +626,18 @@ impl Inner {
         }
     }
 
-    /// Takes away segments of the log that only repeat what the store has.
+    /// Deletes old log segments whose records are durable in the store.
     async fn shorten(&self) {
         if !self.may_shorten.load(Ordering::Relaxed) || !self.log.is_longer_than_needed() {
             return;
         }
-        // Whoever is at it has seen as much.
+        // A task that already holds the lock does the same work.
         let Ok(path) = self.start.try_lock() else { return };
         let done = async {
             let settle = |store: &mut dyn Store| -> Result<_, StoreError> {
                 Ok(store.settle()?.then(|| store.position().seq))
             };
-            // A reader may hold it up: the next write tries again.
+            // A reader may block the store's sync; the next write retries.
             let Some(settled) = self.with_store(settle).await?? else { return Ok(()) };
             let start = self.log.next_start().await?;
             if settled >= start.base.seq {
@@ -681,13 +677,13 @@ impl Inner {
         }
         self.log.cut(to).await?;
         self.view.send_modify(|view| view.replicated = view.replicated.min(to));
-        // The chain is cut whether or not the store follows at once.
+        // The cut stands even if the store cannot roll back yet.
         drop(self.catch_up().await);
         self.show(Some(forks));
         Ok(())
     }
 
-    /// Counts a write that came too late, and keeps its rows as a fork.
+    /// Journals a late write as rejected, and saves its rows as a fork.
     fn keep_late(&self, forks: &mut Forks, token: Token, late: Record) -> Result<(), SinkError> {
         let (seq, rows) = (late.header.seq(), u64::from(late.header.rows));
         self.turned_away(token, seq, rows, Fate::Fenced);
@@ -697,7 +693,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Keeps a record that is no part of the chain.
+    /// Saves a record that is not part of the chain as a fork.
     fn keep(&self, forks: &mut Forks, token: Token, record: Record) -> Result<(), SinkError> {
         let (seq, rows) = (record.header.seq(), u64::from(record.header.rows));
         let bytes = Bytes::from(record.encode());
@@ -732,7 +728,7 @@ impl Inner {
         }
     }
 
-    /// Watchers learn of them with the position that [`Inner::show`] publishes next.
+    /// Sets the proofs without notifying watchers, which see them with the next [`Inner::update_view`].
     fn set_proofs(&self, proofs: Arc<Proofs>) {
         self.view.send_if_modified(|view| {
             view.proofs = proofs;

@@ -1,12 +1,13 @@
-//! Forks: records of an older token beyond where the next epoch starts. Kept, counted, never served.
+//! Fork storage. A fork holds an older token's records beyond the start of the next epoch; they are kept and counted,
+//! but never served.
 //!
-//! A fork is a file for each token, named for scope, token and region, and goes on in further ones
-//! where it is long: keeping one more record writes the last of them anew, and no other. It is on the
-//! disk before its records leave the chain, so a crash in between leaves both, and cutting again
-//! writes the same file. Records that were written but never became visible go into the same file. What a region wrote
-//! without any lease (`isolated_writer.rs`) is one more, under no token, and a chain of its own.
+//! Each token has one fork file, named after scope, token and region. A long fork continues in further files, and
+//! adding a record rewrites only the last one. The file is durable before its records leave the chain, so a crash in
+//! between leaves both, and repeating the cut produces the same file. Records that were written but never became
+//! visible go into the same fork. Records written without a lease (`warm/isolated_writer.rs`) form a separate chain, in
+//! the fork of `Token::NONE`.
 //!
-//! Next: `reconcile.rs` for taking one back in, which leaves it here.
+//! Merging a fork does not delete it.
 
 use crate::storage::fenced_log::record::{self, FieldReader, Kind, RecordError};
 use crate::storage::findings::{Findings, StoredPart};
@@ -23,36 +24,36 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"crfork 2";
-/// Without a checksum.
+/// Magic bytes of layout 1, which has no checksum.
 const MAGIC_1: &[u8; 8] = b"crfork 1";
 
-/// A file that has this much is done; the next record begins another.
+/// Once a fork file has this many bytes of records, the next record starts a new file.
 const PART_BYTES: usize = 256 << 10;
 
-/// The forks a sink keeps.
+/// A sink's forks, on disk and in memory.
 pub struct Forks {
     dir: PathBuf,
     scope: ScopeId,
     region: RegionName,
     kept: BTreeMap<Token, Kept>,
-    /// The token and the records of each file.
+    /// For each file, its token and the index range of its records within that token's fork.
     files: BTreeMap<PathBuf, (Token, Range<usize>)>,
 }
 
-/// Counts the rows of a record as its tier's users do.
+/// Counts a record's rows in the unit that the tier shows to users.
 pub type RowCounter = fn(&[u8]) -> u64;
 
 struct Kept {
     summary: Fork,
-    /// Each record once, in the order it was cut.
+    /// Distinct records, in the order in which they were added.
     records: Vec<Bytes>,
-    /// Files that are done, and how many of the records are in them.
+    /// The number of completed files, and the number of records in them.
     done: usize,
     in_done: usize,
 }
 
 impl Forks {
-    /// Reads what earlier lives left. A damaged file has no other copy, and is set aside.
+    /// Loads the existing fork files. A damaged file is set aside, because it has no other copy.
     pub fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -90,7 +91,7 @@ impl Forks {
         Ok(forks)
     }
 
-    /// Keeps `records`, all written under `token`. On the disk on return.
+    /// Durably adds `records`, all written under `token`, to that token's fork. Skips records that it already has.
     pub fn keep(&mut self, disk: &dyn Disk, token: Token, records: &[Bytes]) -> io::Result<Fork> {
         let kept = self.kept.get(&token);
         let had = kept.map_or(&[][..], |kept| &kept.records);
@@ -117,7 +118,7 @@ impl Forks {
         Ok(kept.summary.clone())
     }
 
-    /// Writes every file again that no longer has the records in memory.
+    /// Rewrites every file that is missing or differs from the records in memory.
     pub fn scrub(&self, disk: &dyn Disk, findings: &Findings) -> io::Result<()> {
         for (path, (token, range)) in &self.files {
             let records = self.kept.get(token).and_then(|kept| kept.records.get(range.clone()));
@@ -134,13 +135,14 @@ impl Forks {
         Ok(())
     }
 
-    /// Returns [`Forks::list`] with the rows as `count` counts them, if it is given.
+    /// Returns [`ForkStore::list`], with the rows counted by `count` if it is given.
     pub fn counted(&self, count: Option<&RowCounter>) -> Vec<Fork> {
         let counted = |kept: &Kept| recounted(kept.summary.clone(), &kept.records, count);
         self.kept.values().map(counted).collect()
     }
 
-    /// Where the chain that was written in isolation ends, and whether whoever wrote it meant to go on.
+    /// Returns the end of the chain that was written in isolation, and whether it is still open (not ended by a
+    /// barrier).
     pub fn isolated(&self) -> (Position, bool) {
         let last = self.kept.get(&Token::NONE).and_then(|kept| kept.records.last());
         let header = last.and_then(|last| Some((last, record::decode_header(last).ok()?)));
@@ -149,12 +151,12 @@ impl Forks {
         })
     }
 
-    /// What is kept, by token.
+    /// Returns the summary of each fork, ordered by token.
     pub fn list(&self) -> Vec<Fork> {
         self.kept.values().map(|kept| kept.summary.clone()).collect()
     }
 
-    /// Every record that was cut off, by token and in the order in which it was.
+    /// Returns all fork records, ordered by token and then by when they were added.
     pub fn records(&self) -> Vec<Bytes> {
         self.kept.values().flat_map(|kept| kept.records.iter().cloned()).collect()
     }
@@ -165,7 +167,7 @@ impl Forks {
 }
 
 impl Kept {
-    /// Nothing yet, under the name that `of` has.
+    /// Creates an empty fork with the name and token of `of`.
     fn new(of: &Fork) -> Self {
         let summary = Fork { from_seq: 0, to_seq: 0, rows: 0, bytes: 0, ..of.clone() };
         Self { summary, records: Vec::new(), done: 0, in_done: 0 }
@@ -185,7 +187,7 @@ impl Kept {
     }
 }
 
-/// What a region says of records that it keeps, all written under `token`.
+/// Summarizes a region's fork records, all written under `token`.
 pub fn summary(scope: &ScopeId, region: &RegionName, token: Token, records: &[Bytes]) -> Fork {
     let headers = || records.iter().filter_map(|bytes| record::decode_header(bytes).ok());
     let whose = if token == Token::NONE { "apart".to_owned() } else { token.to_string() };
@@ -199,14 +201,14 @@ pub fn summary(scope: &ScopeId, region: &RegionName, token: Token, records: &[By
     }
 }
 
-/// Returns a fork's summary with the rows as `count` counts them, if it is given.
+/// Returns a fork's summary, with the rows counted by `count` if it is given.
 pub fn recounted(fork: Fork, records: &[Bytes], count: Option<&RowCounter>) -> Fork {
     let rows = count.map_or(fork.rows, |count| records.iter().map(|record| count(record)).sum());
     Fork { rows, ..fork }
 }
 
-/// The number behind which a chain must be cut: every record of an older token beyond the start
-/// of a later epoch goes. `tokens` yields (seq, token) of the chain's records, in any order.
+/// Returns the sequence number after which the chain must be cut, so that no record of an older token remains beyond
+/// the start of a later epoch. `tokens` yields each record's `(seq, token)`, in any order.
 pub fn cut_behind(epochs: &[Epoch], tokens: impl Iterator<Item = (u64, Token)>) -> Option<u64> {
     tokens
         .filter_map(|(seq, token)| {
@@ -216,12 +218,12 @@ pub fn cut_behind(epochs: &[Epoch], tokens: impl Iterator<Item = (u64, Token)>) 
         .min()
 }
 
-/// Where the range of `token` ends, if a later epoch has begun: at the lowest start among them.
+/// Returns the last sequence number that is valid for `token`: the lowest start of any later epoch, if there is one.
 pub fn committed_end(epochs: &[Epoch], token: Token) -> Option<u64> {
     epochs.iter().filter(|epoch| epoch.token > token).map(|epoch| epoch.start.seq).min()
 }
 
-/// Layout 2: layout 1 and a checksum of everything before it.
+/// Encodes a fork file in layout 2, which is layout 1 followed by a checksum of all preceding bytes.
 fn write(token: Token, records: &[Bytes]) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     record::put_token(&mut out, token);
@@ -234,7 +236,7 @@ fn write(token: Token, records: &[Bytes]) -> Vec<u8> {
     out
 }
 
-/// Why a file is no fork.
+/// An error in decoding a fork file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ForkError {
     #[error("it has an invalid header")]
@@ -298,7 +300,7 @@ mod tests {
         // Epoch 2's own records end where epoch 3 starts.
         let mixed = (1..=8).map(|s| (s, token(1))).chain((9..=22).map(|s| (s, token(2))));
         assert_eq!(cut_behind(&epochs, mixed), Some(20));
-        // Nothing later than epoch 3 is known: its records stay.
+        // No epoch after 3 is known, so its records stay.
         assert_eq!(cut_behind(&epochs, (21..=30).map(|s| (s, token(3)))), None);
     }
 

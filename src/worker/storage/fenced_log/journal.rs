@@ -1,22 +1,22 @@
-//! The journal of a sink: which writes it took, which it turned away, and when.
+//! A sink's journal: which writes it accepted or rejected, and when.
 //!
-//! Overlap of two holders is computed from journals, never from claims. A note is written behind
-//! the write it tells of, lazily: it rides with the log's next sync. Where a crash took the note
-//! and left the record, opening the log notes it again from the record's own stamps, which were
-//! read before the write; where it left a fork, opening the sink notes that again.
+//! Overlap between two holders is computed from journals, never from the holders' claims. An entry is written after the
+//! write that it describes, and becomes durable with the log's next sync. If a crash loses the entry but not the
+//! record, opening the log restores it from the record's timestamps, which were taken before the write. Opening the
+//! sink does the same for forks.
 //!
-//! Runs of writes with one fate under one token are one range. Deliberately absent: forgetting
-//! while the process lives; [`RANGES_MAX`] bounds what a flapping writer can cost.
+//! Consecutive writes with the same fate and token form one range. Ranges never expire; [`RANGES_MAX`] bounds the
+//! memory that a flapping writer can use.
 
 use crate::storage::fenced_log::record::{self, FieldReader, RecordError};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 
-/// Oldest ranges go beyond this. An epoch is one range, a promotion a handful.
+/// Beyond this limit, the oldest ranges are dropped. An epoch adds one range, and a promotion a few.
 pub const RANGES_MAX: usize = 10_000;
 
-/// When something happened, by both clocks.
+/// A point in time on both the wall clock and the boot clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timestamp {
     pub wall: WallTime,
@@ -24,7 +24,7 @@ pub struct Timestamp {
     pub boot_ns: u64,
 }
 
-/// One write or run of writes.
+/// The outcome of one write, or of consecutive writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalEntry {
     pub token: Token,
@@ -69,7 +69,7 @@ impl Journal {
         });
     }
 
-    /// The whole of it, for a log whose notes go.
+    /// Encodes the whole journal, so that it survives the deletion of the log segments that hold its entries.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend(u32::try_from(self.ranges.len()).unwrap_or(u32::MAX).to_le_bytes());
         for range in &self.ranges {
@@ -101,12 +101,12 @@ impl Journal {
         Ok(Self { ranges })
     }
 
-    /// Ranges, in the order they began.
+    /// Returns the ranges in the order in which they began.
     pub fn ranges(&self) -> &[JournalRange] {
         &self.ranges
     }
 
-    /// Whether a write of this record under this token was noted as taken.
+    /// Returns whether record `seq` is journaled as accepted under `token`.
     pub fn has_accepted(&self, token: Token, seq: u64) -> bool {
         self.ranges.iter().rev().any(|range| {
             range.token == token
@@ -115,7 +115,7 @@ impl Journal {
         })
     }
 
-    /// Whether all of these records were noted as cut into a fork.
+    /// Returns whether one range journals all of `from_seq..=to_seq` as forked.
     pub fn has_forked(&self, token: Token, from_seq: u64, to_seq: u64) -> bool {
         self.ranges.iter().any(|range| {
             range.token == token
@@ -125,14 +125,14 @@ impl Journal {
         })
     }
 
-    /// First and last moment at which something was visible under this token.
+    /// Returns the times of the first and last visible write under `token`.
     pub fn visible(&self, token: Token) -> Option<(WallTime, WallTime)> {
         let mut of = self.ranges.iter().filter(|r| r.token == token && r.fate == Fate::Visible);
         let first = of.next()?;
         Some((first.first, of.next_back().unwrap_or(first).last))
     }
 
-    /// The last moment at which anything written here was visible.
+    /// Returns the time of the last visible local write under any token.
     pub fn last_visible(&self) -> Option<WallTime> {
         self.ranges.iter().filter(|r| r.fate == Fate::Visible).map(|r| r.last).max()
     }

@@ -1,19 +1,18 @@
-//! The log of one scope: a hash-chained run of records, synced before anyone may see them.
+//! One scope's log: a hash chain of records, each synced before it becomes visible.
 //!
-//! Four kinds of entry share one segmented log and thereby one order: a record of the chain, a cut
-//! (the chain ends there again; what followed is a fork), a fence (the highest token this sink
-//! saw), and a note for the journal. Opening the log replays them.
+//! Four kinds of entry share one segmented log, and so one order: a record, a cut (truncates the chain; the removed
+//! records are a fork), a fence (the highest token seen), and a note (a journal entry). Opening the log replays them.
 //!
-//! What always holds:
-//!  1. [`RecordLog::append`] returns after the sync; only [`RecordLog::publish`] shows a record;
-//!  2. numbers are dense, each record names its predecessor, tokens never fall;
-//!  3. a token's first record opens it (`EpochStart`), and behind its barrier comes a `Reopen` of
-//!     the same token, or a higher one, or nothing.
+//! Invariants:
+//! 1. [`RecordLog::append`] returns after the sync, and only [`RecordLog::publish`] makes a record visible.
+//! 2. Sequence numbers are consecutive, each record names its predecessor, and tokens never decrease.
+//! 3. A token's first record is an `EpochStart`. Only a `Reopen` of the same token, or a higher token, may follow its
+//!    barrier.
 //!
-//! Memory and the log's folder hold the end of the chain, as much as a cut may need; what is older is
-//! in the store alone. `start.rs` says where the log begins once its oldest segments are gone.
+//! Memory and the log's folder hold as much of the chain's end as a cut may need; older records exist only in the
+//! store. `start.rs` records where the log begins once its oldest segments are deleted.
 //!
-//! Deliberately absent: leases, tokens' meaning, concurrency of writers; `fence.rs` has them.
+//! Lease checks, token checks and concurrent writers are handled in `fence.rs`.
 
 mod recovery;
 
@@ -37,22 +36,22 @@ const RECORD: u8 = 1;
 const CUT: u8 = 2;
 const FENCE: u8 = 3;
 const NOTE: u8 = 4;
-/// Stands where entries were lost to damage.
+/// The entry kind that replaces entries lost to damage.
 pub(super) const FILLER: u8 = 5;
 
-/// What a cut may still need, whatever it weighs.
+/// The minimum number of records kept in memory regardless of their size, because a cut may need them.
 const MEMORY_RECORDS_MIN: usize = 512;
-/// Read from the disk at once.
+/// Chunk size for reading the log from disk.
 const READ_BYTES: usize = 4 << 20;
 
-/// How a record came here.
+/// How a record reached this sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Written as holder.
+    /// Written by this worker as the holder.
     Own,
-    /// Applied from another sink.
+    /// Replicated from another sink.
     Followed,
-    /// Taken from a sealed sink under a reserved token.
+    /// Fetched from a sealed sink under a reserved token.
     Adopted,
 }
 
@@ -77,22 +76,22 @@ impl Origin {
     }
 }
 
-/// A record of the chain with how it came here.
+/// A record of the chain, with its local metadata.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub position: Position,
     pub header: Header,
-    /// What is hashed.
+    /// The encoded record, exactly as it is hashed.
     pub bytes: Bytes,
     pub origin: Origin,
-    /// The token that was shown when it was written here. An adopted record shows the reserved
-    /// one; the one it was adopted from is its header's.
+    /// The token presented when the record was written to this sink. For an adopted record this is the reserved token,
+    /// while the header has the original one.
     pub shown: Token,
-    /// Read before it was written here.
+    /// The time just before the record was written to this sink.
     pub at: Timestamp,
-    /// Rows in the chain up to and with this record.
+    /// The total number of rows in the chain up to and including this record.
     pub rows: u64,
-    /// Where it is on the disk: here, or not far behind.
+    /// A log offset at or shortly before the record.
     pub behind: segments::LogOffset,
 }
 
@@ -140,28 +139,27 @@ pub struct RecordLog {
 struct Memory {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Kept for those who follow closely; older records come from the store.
+    /// Size limit for `entries`, which serve followers with little lag. Older records are read from the store.
     bytes_max: usize,
-    /// What the disk has before these is no part of it.
+    /// Replay ignores records and cuts before `from`, and journal entries before `journal_from`.
     from: segments::LogOffset,
     noted: segments::LogOffset,
-    /// The record before the first in `entries`.
+    /// The position of the record before the first one in `entries`.
     base: Position,
     base_rows: u64,
     base_last: Option<Header>,
     fence: Token,
     journal: Journal,
-    /// Entries after `from` are lost, so records need not follow each other.
+    /// Set if entries after `from` were lost, so that records may not be consecutive.
     is_incomplete: bool,
-    /// The last change of the chain was a cut, which the store may not have seen.
+    /// Whether the last replayed change to the chain was a cut, which the store may not have applied.
     ends_with_cut: bool,
 }
 
-/// What the disk tells of the chain, in the order in which it happened.
+/// A change to the chain, replayed from the disk in its original order.
 pub enum ReplayedRecord {
-    /// A record, its hash and its header.
     Record(Bytes, Hash, Header),
-    /// The chain ends there again.
+    /// The chain was truncated after this sequence number.
     Cut(u64),
 }
 
@@ -174,8 +172,8 @@ pub struct Draft {
 }
 
 impl RecordLog {
-    /// Opens the log behind `open`, which hands each of its records to the visitor. `bytes_max` of
-    /// its end stay in memory. `start` is `None` if it is unreadable.
+    /// Opens the log through `open`, which passes each stored entry to its visitor. Keeps the last `bytes_max` bytes of
+    /// records in memory. `start` is `None` if the start file is unreadable.
     pub fn open(
         start: Option<LogStart>,
         bytes_max: usize,
@@ -193,7 +191,7 @@ impl RecordLog {
         })?;
         match wrong {
             None => {}
-            // Programs that had the whole log in memory could cut deeper than `bytes_max`.
+            // Older releases kept the whole log in memory, and could cut further back than `bytes_max`.
             Some(LogError::CutTooDeep { .. }) => {
                 memory = new(usize::MAX);
                 read_all(&log, |number, record| memory.replay(number, &record, stored))?;
@@ -224,19 +222,19 @@ impl RecordLog {
         self.log.first_segment() > 0
     }
 
-    /// Whether the disk has whole segments from before what memory has.
+    /// Returns whether the disk has whole segments that precede the oldest record in memory.
     pub fn is_longer_than_needed(&self) -> bool {
         let needed = self.memory().entries.front().map(|first| first.behind.segment);
         needed.is_some_and(|needed| needed > self.log.first_segment())
     }
 
-    /// How the log may start from now on: with the oldest record in memory.
+    /// Returns a new start for the log, at the oldest record in memory.
     pub async fn next_start(&self) -> Result<LogStart, LogError> {
         let (replay, told) = oneshot::channel();
         let start = {
             let memory = self.memory();
             let placed: segments::OnDurableAt = Box::new(move |placed| drop(replay.send(placed)));
-            // Says nothing new: its place parts the notes that `start` has from those to come.
+            // This fence entry is redundant. Its offset separates the journal entries in `start` from later ones.
             self.log.append_placed(FENCE, |out| record::put_token(out, memory.fence), placed);
             memory.start()
         };
@@ -244,7 +242,7 @@ impl RecordLog {
         Ok(LogStart { noted, ..start })
     }
 
-    /// How the log starts that goes on behind `base`, with none of the records before it.
+    /// Returns a start for a log that continues after `base` and has none of the earlier records.
     pub async fn start_behind(
         &self,
         base: Position,
@@ -255,19 +253,19 @@ impl RecordLog {
         Ok(LogStart { from: start.noted, base, last: Some(last), rows, ..start })
     }
 
-    /// Goes on from a start that is on the disk.
+    /// Resets the chain in memory to `start`, which must already be durable.
     pub fn resume_from(&self, start: LogStart) {
         let mut memory = self.memory();
         let journal = std::mem::take(&mut memory.journal);
         *memory = Memory { journal, ..Memory::new(start, memory.bytes_max) };
     }
 
-    /// Deletes the segments that end before `start`, which is on the disk.
+    /// Deletes the segments that end before `start`, which must already be durable.
     pub fn shorten(&self, start: &LogStart) -> io::Result<u64> {
         self.log.remove_segments_below(start.from.segment)
     }
 
-    /// Tells all that the disk has of the chain, for a store that lacks more than memory has. Blocks.
+    /// Replays all records and cuts on the disk, for a store that lacks records which are no longer in memory. Blocks.
     pub fn replay<E: From<LogError>>(
         &self,
         mut replay: impl FnMut(ReplayedRecord) -> Result<(), E>,
@@ -291,8 +289,8 @@ impl RecordLog {
         })
     }
 
-    /// Writes records that follow each other and the chain's end. Synced on return and not yet
-    /// part of the chain: [`RecordLog::publish`] makes them so.
+    /// Appends and syncs consecutive records that follow the chain's end. They are not part of the chain until
+    /// [`RecordLog::publish`] is called.
     pub async fn append(&self, drafts: Vec<Draft>) -> Result<Vec<Entry>, LogError> {
         let (mut end, mut last, mut rows) = {
             let memory = self.memory();
@@ -317,7 +315,7 @@ impl RecordLog {
         Ok(entries)
     }
 
-    /// Makes appended records the chain's end, and notes them.
+    /// Adds appended records to the chain, which makes them visible, and journals them.
     pub fn publish(&self, entries: &[Entry], at: Timestamp) {
         let mut memory = self.memory();
         for entry in entries {
@@ -336,14 +334,14 @@ impl RecordLog {
         memory.trim();
     }
 
-    /// Ends the chain at `to` again, on the disk on return. What followed must be kept already.
+    /// Durably truncates the chain after record `to`. The removed records must already be saved as a fork.
     pub async fn cut(&self, to: u64) -> Result<(), LogError> {
         self.log.append_durable(CUT, &to.to_le_bytes()).await?;
         self.memory().cut(to);
         Ok(())
     }
 
-    /// Stores the highest token seen, on the disk on return. A lower one changes nothing.
+    /// Durably stores `token` as the highest token seen. Does nothing unless it is higher than the current one.
     pub async fn raise_fence(&self, token: Token) -> Result<(), LogError> {
         if token <= self.fence() {
             return Ok(());
@@ -356,7 +354,7 @@ impl RecordLog {
         Ok(())
     }
 
-    /// Notes what is no record of the chain: a write turned away, a fork.
+    /// Journals an event that is not a record of the chain: a rejected write or a fork.
     pub fn note(&self, note: JournalEntry) {
         let mut memory = self.memory();
         self.log.append(NOTE, |out| out.extend(note.encode()), None);
@@ -375,7 +373,7 @@ impl RecordLog {
         self.memory().last()
     }
 
-    /// Rows in the chain.
+    /// Returns the total number of rows in the chain.
     pub fn rows(&self) -> u64 {
         self.memory().rows()
     }
@@ -384,28 +382,28 @@ impl RecordLog {
         read(&self.memory().journal)
     }
 
-    /// Entries behind `after` that are in memory, or none when some of them are not.
+    /// Returns the entries that follow record `after`, or `None` if some of them are no longer in memory.
     pub fn since(&self, after: u64) -> Option<Vec<Entry>> {
         let memory = self.memory();
         (after >= memory.base.seq).then(|| memory.behind(after).cloned().collect())
     }
 
-    /// (number, token) of each record in memory.
+    /// Returns the sequence number and token of each record in memory.
     pub fn tokens(&self) -> Vec<(u64, Token)> {
         self.memory().entries.iter().map(|e| (e.position.seq, e.header.token)).collect()
     }
 
-    /// The position of a record in memory, or of the one before the first.
+    /// Returns the position of record `seq`, if it is in memory or directly precedes the oldest one there.
     pub fn position_at(&self, seq: u64) -> Option<Position> {
         self.memory().position_at(seq)
     }
 
-    /// Why there is no room for the log's next segment, while there is none.
+    /// Returns the error while the disk has no space for the log's next segment.
     pub fn no_space(&self) -> Option<segments::NoSpace> {
         self.log.no_space()
     }
 
-    /// Returns when the disk has failed the log.
+    /// Waits until a disk error stops the log.
     pub async fn failed(&self) -> segments::Failure {
         self.log.failed().await
     }
@@ -442,7 +440,7 @@ impl Memory {
         }
     }
 
-    /// All that the disk need not say any more, once `noted` is known.
+    /// Returns the state that replaces the log's older entries. The caller must update `journal_from`.
     fn start(&self) -> LogStart {
         LogStart {
             from: self.entries.front().map_or(self.from, |first| first.behind),
@@ -518,8 +516,8 @@ impl Memory {
             }
             RECORD => {
                 let (origin, shown, at, bytes) = take_entry(body).map_err(damaged)?;
-                // A record that was appended and never published was cut at once, or the process
-                // ended in between: then it is synced, follows, and nobody saw it. It stays.
+                // A record that was appended but never published is normally followed by a cut. If the process ended
+                // before that, the record is synced, extends the chain and was never visible. It is kept.
                 let (header, position) = follows(self.end(), self.last().as_ref(), &bytes)?;
                 let (rows, behind) = (self.rows() + u64::from(header.rows), record.at);
                 self.push(Entry { position, header, bytes, origin, shown, at, rows, behind });
@@ -543,7 +541,7 @@ impl Memory {
         Ok(())
     }
 
-    /// Notes that a crash took while their records stayed.
+    /// Restores the journal entries that a crash lost although their records survived.
     fn note_again(&mut self) {
         for entry in &self.entries {
             let (token, seq) = (entry.header.token, entry.position.seq);
@@ -563,7 +561,7 @@ impl Memory {
     }
 }
 
-/// Replays entries that nobody wrote. See [`crate::app::decoders`].
+/// Fuzz target: replays arbitrary entries. See [`crate::app::decoders`].
 pub(crate) fn replay_any(entries: &[(u8, Bytes)]) {
     let mut memory = Memory::default();
     for (number, (kind, body)) in (1..).zip(entries) {
@@ -574,7 +572,7 @@ pub(crate) fn replay_any(entries: &[(u8, Bytes)]) {
     memory.note_again();
 }
 
-/// Reads a log from its first record to its last, some of it at a time. Blocks.
+/// Visits every entry of a log in order, reading it in chunks. Blocks.
 fn read_all<E: From<LogError>>(
     log: &Log,
     mut visit: impl FnMut(u64, segments::Record) -> Result<(), E>,
@@ -591,7 +589,7 @@ fn read_all<E: From<LogError>>(
     }
 }
 
-/// Whether `bytes` may come behind `last`, which stands at `end`; where the chain stands then.
+/// Checks that the record `bytes` may follow `last`, which is at `end`. Returns its header and the new end.
 pub fn follows(
     end: Position,
     last: Option<&Header>,

@@ -1,7 +1,7 @@
-//! The part of a record that says up to when each source is proven in the chain that ends with it.
+//! A record's completeness proofs: for each source, the time up to which the chain is proven to have every trade.
 //!
-//! Every record restates all sources, so the last record of a copy tells that copy's age, and a cut takes the proofs
-//! back with the rows. `quality.rs` computes them.
+//! Every record repeats the proofs of all sources, so a copy's last record gives its age, and a cut reverts the proofs
+//! together with the rows. `tiers/quality.rs` computes them.
 
 use super::record::{RecordError, split_proofs};
 use super::store::{Store, StoreError};
@@ -10,14 +10,14 @@ use crate::storage::codec::{decode, encode};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
-/// How far one source is known.
+/// How far one source's trades are proven complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Proof {
-    /// Every id up to this one is held, lost or not issued. `None` before the first trade.
+    /// Every id up to this one is stored, known to be lost, or was never issued. `None` before the first trade.
     pub last_id: Option<u64>,
-    /// No trade before this time has a higher id. It never goes back once there is a `last_id`.
+    /// No trade before this time has an id above `last_id`. Never decreases once `last_id` is set.
     pub proven_to: WallTime,
-    /// The source's own watermark, by which its candles close.
+    /// The source's own watermark, which closes its candles.
     pub watermark: WallTime,
     /// The venue does not trade the pair.
     pub is_halted: bool,
@@ -25,11 +25,11 @@ pub struct Proof {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proofs {
-    /// The sources that the writer followed. `None` in a record below cluster version 5.
+    /// The sources that the writer tracked. `None` for a record written below cluster version 5.
     sources: Option<BTreeMap<Source, Proof>>,
-    /// The latest time of any proof; without proofs, the record's watermark.
+    /// The latest `proven_to` of any source, or the record's watermark if it has no proofs.
     newest: WallTime,
-    /// The scope's retention has been applied to the time before this. Zero if it never was.
+    /// Data before this time has expired under the scope's retention. Zero if retention was never applied.
     expired_before: WallTime,
 }
 
@@ -71,7 +71,7 @@ impl Proofs {
             .with_expired_before(WallTime(expired_before)))
     }
 
-    /// Returns the proofs of a stored record; none if the store lacks it or cannot decode it. Blocks.
+    /// Returns the proofs of a stored record, or empty proofs if it is missing or undecodable. Blocks.
     pub fn stored(store: &dyn Store, seq: u64) -> Result<Self, StoreError> {
         let record = store.records(seq.saturating_sub(1), seq, 1)?.pop();
         Ok(record.and_then(|record| Self::of_record(&record).ok()).unwrap_or_default())
@@ -90,7 +90,8 @@ impl Proofs {
         }
     }
 
-    /// Returns a source's proof, or `None` if the writer did not follow it. An older record has only its watermark.
+    /// Returns a source's proof, or `None` if the writer did not track it. A record without proofs yields its
+    /// watermark.
     pub fn get(&self, source: &Source) -> Option<Proof> {
         match &self.sources {
             Some(sources) => sources.get(source).copied(),

@@ -1,33 +1,31 @@
-//! Records of a fenced log, as they are hashed, stored and sent: a header, and behind it the tier's rows.
+//! The format in which a fenced log's records are hashed, stored and sent: a header followed by the tier's rows.
 //!
-//! The hash of [`Chain::Batch`] runs over exactly these bytes, so every sink of a scope holds the same
-//! bytes at the same number, whichever token its own writer showed when it stored them. What a row is
-//! only its tier knows: candles are in `warm/batch.rs`.
+//! The [`Chain::Batch`] hash covers exactly these bytes, so every sink of a scope has the same bytes at the same
+//! sequence number, whichever token was presented to store them. Each tier defines its own row encoding; see
+//! `warm/batch.rs` for candles.
 
 use cryptorun_core::types::chain::Chain;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 
-/// The layout below. Another layout is another number.
+/// The version number of the basic layout. Any layout change needs a new number.
 const LAYOUT: u8 = 1;
-/// The same with proofs between the header and the rows; from cluster version 5 on.
+/// The layout with proofs between the header and the rows, used from cluster version 5.
 const LAYOUT_WITH_PROOFS: u8 = 2;
-/// Rows in one record: 4 venues × 200 symbols × a burst of revisions is below a tenth of it.
+/// The maximum number of rows per record. 4 venues × 200 symbols × a burst of revisions is below a tenth of this.
 pub const ROWS_MAX: usize = 100_000;
 
-/// What a record is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Rows.
     Data,
-    /// Nothing new, and somebody is there to say so.
+    /// Has no rows, and shows that the holder is alive.
     Heartbeat,
     /// The first record of an epoch.
     EpochStart,
-    /// The last record of a token, with the rows that were left, unless a [`Kind::Reopen`] follows.
+    /// A token's last record, with its remaining rows, unless a [`BatchKind::Reopen`] follows.
     Barrier,
-    /// Behind a barrier whose hand-over never came: the same token goes on.
+    /// Resumes the same token after a barrier whose handover did not happen.
     Reopen,
 }
 
@@ -49,19 +47,18 @@ impl Kind {
     }
 }
 
-/// What every record says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The token it was written under first.
+    /// The token under which the record was originally written.
     pub token: Token,
-    /// The record before it.
+    /// The position of the preceding record.
     pub prev: Position,
     pub kind: Kind,
-    /// When its first row was admitted, by the writer's wall clock.
+    /// When the batch started to collect rows, by the writer's wall clock.
     pub opened_at: WallTime,
-    /// When it was closed, by the writer's wall clock.
+    /// When the batch was closed, by the writer's wall clock.
     pub sealed_at: WallTime,
-    /// Everything at or below it has been taken in.
+    /// All input up to and including this time has been processed.
     pub watermark: WallTime,
     pub rows: u32,
 }
@@ -72,17 +69,17 @@ impl Header {
     }
 }
 
-/// One that is to be written.
+/// A record that has not been encoded yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub header: Header,
     /// Encoded [`super::proofs::Proofs`]; empty for none.
     pub proofs: Vec<u8>,
-    /// As many as the header says, one behind the other.
+    /// The concatenated rows; `header.rows` gives their number.
     pub rows: Vec<u8>,
 }
 
-/// Bytes that are no record.
+/// An error in decoding a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     #[error("a record ends after {len} bytes, in the middle of its {field}")]
@@ -100,7 +97,7 @@ pub enum RecordError {
 }
 
 impl Record {
-    /// The bytes that are hashed.
+    /// Returns the bytes that are hashed.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(96 + self.proofs.len() + self.rows.len());
         let h = &self.header;
@@ -121,7 +118,7 @@ impl Record {
     }
 }
 
-/// The header alone, without looking at the rows.
+/// Decodes a record's header without reading its rows.
 pub fn decode_header(bytes: &[u8]) -> Result<Header, RecordError> {
     take_header(&mut FieldReader { bytes, at: 0 })
 }
@@ -131,7 +128,7 @@ pub fn split_proofs(bytes: &[u8]) -> Result<(Header, &[u8]), RecordError> {
     take_header_and_proofs(&mut FieldReader { bytes, at: 0 })
 }
 
-/// Where the chain stands after these bytes are appended at `end`.
+/// Returns the chain's position after the record `bytes` is appended at `end`.
 pub fn position_after(end: Position, bytes: &[u8]) -> Position {
     Chain::Batch.append(end, bytes)
 }
@@ -146,7 +143,7 @@ fn put_position(out: &mut Vec<u8>, position: Position) {
     out.extend(position.hash.0);
 }
 
-/// Reads up to the first row.
+/// Reads the header and skips the proofs, leaving the reader at the first row.
 pub(crate) fn take_header(take: &mut FieldReader<'_>) -> Result<Header, RecordError> {
     take_header_and_proofs(take).map(|(header, _)| header)
 }
@@ -164,7 +161,7 @@ pub(crate) fn take_header_and_proofs<'a>(
     let token = take.token()?;
     let prev = take.position()?;
     if prev.seq == u64::MAX {
-        return Err(RecordError::NoSuccessor); // Its own number would not fit.
+        return Err(RecordError::NoSuccessor); // This record's sequence number would overflow.
     }
     let mut time = || Ok(WallTime(take.u64("times")?));
     let (opened_at, sealed_at, watermark) = (time()?, time()?, time()?);
@@ -180,7 +177,7 @@ pub(crate) fn take_header_and_proofs<'a>(
     Ok((Header { token, prev, kind, opened_at, sealed_at, watermark, rows }, proofs))
 }
 
-/// Reads fields off the front; every step checks what is left.
+/// A bounds-checked reader of consecutive fields in a byte slice.
 pub(crate) struct FieldReader<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) at: usize,

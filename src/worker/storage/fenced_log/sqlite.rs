@@ -1,14 +1,13 @@
-//! A store in SQLite: the records that are kept, and what a tier makes of their rows in tables of its own.
+//! A SQLite store: holds the retained records, and the tables that a tier builds from their rows.
 //!
-//! A record, the position behind it and its rows commit together; that one transaction is what makes
-//! applying exactly-once.
+//! A record, its rows and the new position commit in one transaction, so each record is applied exactly once.
 //!
-//! What always holds:
-//!  1. the rows are those of the chain up to [`Store::position`], no more and no less;
-//!  2. a record is applied only at `position + 1` and only on the hash it names as its predecessor; the same
-//!     number with another hash is a divergence and changes nothing.
+//! Invariants:
+//! 1. The rows are exactly those of the chain up to [`Store::position`].
+//! 2. A record is applied only at `position + 1`, and only if its predecessor hash matches. The same sequence number
+//!    with a different hash is a divergence and changes nothing.
 //!
-//! Blocking. Next: [`SharedStore`] for those who ask from the runtime, `sqlite/recovery.rs` for damage.
+//! Store calls block. Async code uses [`SharedStore`].
 
 mod checksums;
 mod recovery;
@@ -33,15 +32,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Another process (a backup, a person with `sqlite3`) may hold the file this long.
+/// How long to wait for another process, such as a backup or a `sqlite3` shell, to unlock the file.
 const BUSY_FOR: Duration = Duration::from_secs(5);
-/// Records that can be taken back: a day at one in ten seconds. A fork is cut within minutes of the epoch
-/// that ends it.
+/// The number of records that can be rolled back: one day at one record per ten seconds. A fork is cut within minutes
+/// of the start of the next epoch.
 pub const UNDO_KEPT: u64 = 8_640;
-/// A region that was away for so long catches up record by record. Who was away for longer, or is new, gets
-/// the rows as they stand.
+/// How long records are retained for replication. A region that is new or was offline for longer copies a row snapshot
+/// instead.
 pub const RECORDS_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// Old records are looked for whenever so many new ones came, and at most twice as many go at once.
+/// Old records are pruned once per this many new records, and at most twice this many are deleted at a time.
 const PRUNE_EVERY: u64 = 64;
 
 const IN_MEMORY: &str = ":memory:";
@@ -52,63 +51,64 @@ CREATE TABLE IF NOT EXISTS batch (seq INTEGER PRIMARY KEY, hash BLOB NOT NULL, b
 CREATE TABLE IF NOT EXISTS staged_position (seq INTEGER NOT NULL, hash BLOB NOT NULL);
 ";
 
-/// What a tier makes of the rows of records, as SQL and what fills it.
+/// A tier's SQL schema, and the operations that fill it from records.
 pub trait Table: Send + 'static {
     type Row;
-    /// Who is told of each change, under the store's lock.
+    /// Notified of each change, under the store's lock.
     type Observer: RowObserver<Self::Row>;
 
-    /// Its tables, made if they are missing.
+    /// SQL that creates the tier's tables if they are missing.
     const SCHEMA: &'static str;
-    /// Empty tables beside them, for another region's rows; their end; and how they take the others' place.
+    /// SQL that creates empty staging tables for another region's rows, drops them, and swaps them in for the live
+    /// tables.
     const STAGE: &'static str;
     const DROP_STAGED: &'static str;
     const TAKE_STAGED: &'static str;
     /// The tables whose rows have no verification of their own.
     const CHECKSUMMED: &'static [Checksummed] = &[];
 
-    /// Makes what `SCHEMA` alone cannot: of rows that an earlier program stored.
+    /// Migrates rows stored by an older release, where `SCHEMA` alone is not enough.
     fn set_up(_: &mut Connection) -> rusqlite::Result<()> {
         Ok(())
     }
 
-    /// The rows behind a record's header.
     fn rows(record: &[u8]) -> Result<Vec<Self::Row>, RecordError>;
 
-    /// One that another region's [`Table::page`] gave.
+    /// Decodes a row returned by another region's [`TierTables::page`].
     fn row(bytes: &[u8]) -> Result<Self::Row, RecordError>;
 
-    /// Puts a row of record `seq` in its place, and keeps what it takes to undo that.
+    /// Stores a row of record `seq`, together with the data needed to undo it.
     fn put(tx: &Transaction<'_>, seq: u64, row: &Self::Row) -> rusqlite::Result<()>;
 
     fn put_staged(tx: &Transaction<'_>, row: &Self::Row) -> rusqlite::Result<()>;
 
-    /// Removes the rows that record `seq` declares expired, as undoably as [`Table::put`]. Returns whether there were any.
+    /// Removes the rows that record `seq` declares expired, keeping undo data like [`TierTables::put`]. Returns whether
+    /// there were any.
     fn expire(_: &Transaction<'_>, _seq: u64, _record: &[u8]) -> rusqlite::Result<bool> {
         Ok(false)
     }
 
-    /// Takes back what records behind `to` did.
+    /// Reverts the changes of all records after `to`.
     fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()>;
 
-    /// Nothing up to `seq` will be taken back any more.
+    /// Discards the undo data of records up to `seq`, which will never be rolled back.
     fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()>;
 
-    /// Notes the store's new position, in the same transaction.
+    /// Called with the store's new position, in the transaction that sets it.
     fn positioned(_: &Transaction<'_>, _: Position) -> rusqlite::Result<()> {
         Ok(())
     }
 
-    /// All rows behind a cursor, about `bytes_max` of them.
+    /// Returns about `bytes_max` bytes of rows after a cursor.
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page>;
 
-    /// Returns damage that [`Table::reindex`] repairs and no checksum reveals.
+    /// Checks for damage that no checksum reveals and that [`TierTables::reindex`] repairs.
     fn examine(_: &Connection) -> rusqlite::Result<Option<String>> {
         Ok(None)
     }
 
-    /// Computes the derived tables from the rows; fails with [`corrupt`] if those do not allow it. `damaged` names the
-    /// tables that do not match their checksums.
+    /// Recomputes the derived tables from the rows, or fails with [`corrupt`] if the rows do not allow it. `damaged`
+    /// lists the tables that do not match their checksums.
     fn reindex(_: &Transaction<'_>, _damaged: &[&str]) -> rusqlite::Result<()> {
         Ok(())
     }
@@ -118,8 +118,8 @@ pub trait Table: Send + 'static {
         Ok(())
     }
 
-    /// Passes on the intact rows of a damaged file, and returns the position from which the log's records must be
-    /// applied to them. The log has the records after `base`.
+    /// Passes each intact row of a damaged file to the callback, and returns the position from which the log's records
+    /// must be applied to those rows. The log has the records after `base`.
     fn salvage(
         _: &Connection,
         base: Position,
@@ -129,16 +129,16 @@ pub trait Table: Send + 'static {
     }
 }
 
-/// Keeps something of the rows beside the store. Clones share it.
+/// Maintains state derived from the rows, outside the store. Clones share that state.
 pub trait RowObserver<Row>: Clone + Default + Send + Sync + 'static {
-    /// A record's rows are in their place.
+    /// Called after a record's rows have been committed.
     fn applied(&self, rows: &[Row], at: Position, token: Token);
 
-    /// Any row may be another one now.
+    /// Called when any row may have changed.
     fn replaced(&self);
 }
 
-/// Nobody.
+/// The no-op observer.
 impl<Row> RowObserver<Row> for () {
     fn applied(&self, _: &[Row], _: Position, _: Token) {}
 
@@ -165,7 +165,7 @@ impl<T: Table> SqliteStore<T> {
         }
     }
 
-    /// One that is gone with the value; for tests.
+    /// Creates an in-memory store, for tests.
     pub fn in_memory() -> Result<Self, StoreError> {
         let path = Path::new(IN_MEMORY);
         let opened = connect(path, OpenFlags::default()).and_then(|db| Self::set_up(db, path));
@@ -173,11 +173,11 @@ impl<T: Table> SqliteStore<T> {
     }
 
     fn set_up(mut db: Connection, path: &Path) -> rusqlite::Result<Self> {
-        // Else each new value of a parameter has its statement planned anew: a third of a write's time.
+        // Otherwise SQLite replans a statement for each new parameter value, which costs a third of a write's time.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
-        // NORMAL: a power cut may take the last transactions, never the file's soundness.
+        // With NORMAL, a power loss may lose the last transactions but never corrupts the file.
         db.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;")?;
-        // Else the checksums would miss a row that `INSERT OR REPLACE` deletes.
+        // Otherwise the checksums would miss a row that `INSERT OR REPLACE` deletes.
         db.execute_batch("PRAGMA recursive_triggers = ON")?;
         [SCHEMA, checksums::SCHEMA, T::SCHEMA].iter().try_for_each(|sql| db.execute_batch(sql))?;
         T::set_up(&mut db)?;
@@ -192,7 +192,7 @@ impl<T: Table> SqliteStore<T> {
         Ok(Self { db, path, position, watch, findings, is_withheld: false, replacement: None })
     }
 
-    /// For questions about its tier's own tables.
+    /// Returns the connection, for queries on the tier's own tables.
     pub(crate) fn connection(&self) -> &Connection {
         &self.db
     }
@@ -201,12 +201,12 @@ impl<T: Table> SqliteStore<T> {
         &self.watch
     }
 
-    /// Where to read without waiting for whoever writes; none for a store in memory.
+    /// Returns the database path, for readers that must not wait for the writer. `None` for an in-memory store.
     pub fn file(&self) -> Option<&Path> {
         (self.path != Path::new(IN_MEMORY)).then_some(&self.path)
     }
 
-    /// Describes an error, and has the store repaired if it is damage.
+    /// Converts a SQLite error. If it indicates damage, records a finding so that the store is repaired.
     pub(crate) fn failed(&self, source: rusqlite::Error) -> StoreError {
         let error = at(&self.path, source);
         if error.is_damage() {
@@ -340,7 +340,7 @@ impl<T: Table> Store for SqliteStore<T> {
 
     fn settle(&self) -> Result<bool, StoreError> {
         let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
-        // Waits for nobody, and syncs the file once it has every page.
+        // A passive checkpoint does not wait for readers or writers, and syncs the file once it has copied every page.
         let done: rusqlite::Result<(i64, i64, i64)> =
             self.db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], read);
         let (busy, pages, settled) = done.map_err(|source| self.failed(source))?;
@@ -380,7 +380,7 @@ impl<T: Table> Store for SqliteStore<T> {
     fn staged(&mut self, to: Position) -> Result<(), StoreError> {
         T::verify_staged(&self.db).map_err(|source| at(&self.path, source))?;
         let commit = |db: &Connection| -> rusqlite::Result<()> {
-            // Synced, with all that was staged before: the log forgets what it had on the strength of it.
+            // Sync this position and all staged rows, because the log then discards its records in reliance on them.
             db.execute_batch("PRAGMA synchronous = FULL")?;
             let stands = "INSERT INTO staged_position (seq, hash) VALUES (?1, ?2)";
             let done = db.execute(stands, params![to.seq.cast_signed(), to.hash.0]);
@@ -428,10 +428,10 @@ fn drop_staged<T: Table>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     tx.execute_batch("DELETE FROM staged_position;")
 }
 
-/// Lets records go that nobody asks for any more; `now` is the newest one's time.
+/// Deletes a bounded number of records older than `RECORD_RETENTION`. `now` is the newest record's seal time.
 fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
     let before = now.0.saturating_sub(u64::try_from(RECORDS_KEPT.as_millis()).unwrap_or(u64::MAX));
-    // The header alone: rows may be megabytes.
+    // Read only the header, because the rows may be megabytes.
     let mut query =
         tx.prepare_cached("SELECT seq, substr(bytes, 1, 128) FROM batch ORDER BY seq LIMIT ?1")?;
     let mut found = query.query([(2 * PRUNE_EVERY).cast_signed()])?;
@@ -492,7 +492,7 @@ pub(crate) fn corrupt(cause: String) -> rusqlite::Error {
     rusqlite::Error::SqliteFailure(code, Some(cause))
 }
 
-/// Returns whether an error is the host's, and says nothing about the file's contents.
+/// Returns whether an error comes from the host environment, and so does not indicate a damaged file.
 fn is_environmental(error: &rusqlite::Error) -> bool {
     use ErrorCode::{
         CannotOpen, DatabaseBusy, DatabaseLocked, DiskFull, FileLockingProtocolFailed, OutOfMemory,
@@ -533,7 +533,7 @@ fn diverged(seq: u64, stored: Hash, offered: Hash) -> StoreError {
     StoreError::Diverged { seq, stored: stored.short(), offered: offered.short() }
 }
 
-/// A store of one moment: a transaction that only reads, over a connection of its own.
+/// A consistent snapshot of a store: a read-only transaction on a separate connection.
 pub(crate) struct Snapshot {
     pub db: Connection,
     path: PathBuf,
@@ -544,7 +544,7 @@ impl Snapshot {
     pub fn of(path: &Path) -> rusqlite::Result<Self> {
         let db = connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         db.execute_batch("BEGIN")?;
-        let at = position(&db)?; // The first read is the moment.
+        let at = position(&db)?; // The first read fixes the snapshot.
         Ok(Self { db, path: path.to_owned(), at })
     }
 }
@@ -565,7 +565,7 @@ impl<T: Table> Rows for RowsOf<T> {
     }
 }
 
-/// The same of a store in memory, which nobody else can open.
+/// A row snapshot of an in-memory store, which a second connection cannot open.
 struct Loaded(Position, Vec<Vec<u8>>);
 
 impl Rows for Loaded {
@@ -588,11 +588,8 @@ impl Rows for Loaded {
     }
 }
 
-/// A database in this folder, closed to others before SQLite opens it: what SQLite puts beside it gets the
-/// same mode.
-///
-/// # Errors
-/// The folder cannot be written to.
+/// Prepares a database file in `folder` with private permissions, and returns its path. This must happen before SQLite
+/// opens the file, because its side files get the same mode.
 pub fn prepare(folder: &Path, name: &str) -> io::Result<PathBuf> {
     let database = folder.join(name);
     private::prepare(&database)?;
@@ -602,7 +599,7 @@ pub fn prepare(folder: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(database)
 }
 
-/// A store for everybody on the runtime who reads it. Its sink alone writes it.
+/// A shared store handle for async readers. Only the store's sink writes to it.
 pub struct SharedStore<T: Table> {
     store: Arc<Mutex<SqliteStore<T>>>,
     watch: T::Observer,
@@ -617,7 +614,7 @@ impl<T: Table> Clone for SharedStore<T> {
 }
 
 impl<T: Table> SharedStore<T> {
-    /// That in SQLite's `file`; without one it is gone with the value.
+    /// Opens the store in `file`, or in memory if `file` is `None`.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
         let store: SqliteStore<T> = match file {
             Some(file) => SqliteStore::open(file)?,
@@ -627,17 +624,17 @@ impl<T: Table> SharedStore<T> {
         Ok(Self { store: Arc::new(Mutex::new(store)), watch, spawn: Arc::clone(spawn) })
     }
 
-    /// Who is told of each change; to ask it waits for nobody who writes.
+    /// Returns the row observer, which can be read without waiting for the writer.
     pub fn watch(&self) -> &T::Observer {
         &self.watch
     }
 
-    /// For the sink that writes it.
+    /// Returns the handle through which the sink writes.
     pub fn store(&self) -> Arc<Mutex<dyn Store>> {
         Arc::clone(&self.store) as Arc<Mutex<dyn Store>>
     }
 
-    /// Runs a question on a thread of its own.
+    /// Runs a query on a blocking thread. Fails while the store is withheld.
     pub async fn ask<A: Send + 'static>(
         &self,
         ask: impl FnOnce(&mut SqliteStore<T>) -> Result<A, StoreError> + Send + 'static,
@@ -651,12 +648,12 @@ impl<T: Table> SharedStore<T> {
         self.run(ask).await.unwrap_or(Err(StoreError::Stopped))
     }
 
-    /// Runs a question on this thread, which must be a blocking one.
+    /// Runs a query on the current thread, which must be allowed to block.
     pub fn with<A>(&self, ask: impl FnOnce(&mut SqliteStore<T>) -> A) -> A {
         ask(&mut self.store.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Begins work on a thread of its own, and says what came of it once it is done.
+    /// Starts `work` on a blocking thread, and returns a receiver for its result.
     pub fn begin<A: Send + 'static>(
         &self,
         name: &'static str,
@@ -671,7 +668,7 @@ impl<T: Table> SharedStore<T> {
         answer
     }
 
-    /// Runs work on a thread of its own; none where the worker stops before it ends.
+    /// Runs `work` on a blocking thread. Returns `None` if the worker stops before it finishes.
     pub async fn run<A: Send + 'static>(
         &self,
         work: impl FnOnce() -> A + Send + 'static,

@@ -1,8 +1,7 @@
-//! Where a batch log starts, once its oldest segments are gone.
+//! The start file of a batch log whose oldest segments have been deleted.
 //!
-//! The store has the records that were in them. What else opening the log would have learnt from
-//! them is here, in a file beside the log that is replaced whole before a segment goes: a crash in
-//! between leaves segments that are passed over.
+//! The store has the records of those segments, and this file has all other state that replaying them would produce. It
+//! is replaced atomically before a segment is deleted, so a crash in between only leaves segments that replay skips.
 
 use crate::storage::fenced_log::journal::Journal;
 use crate::storage::fenced_log::record::{self, FieldReader, Header, Record, RecordError};
@@ -15,14 +14,14 @@ use std::path::Path;
 
 const MAGIC: &[u8; 8] = b"crstart1";
 
-/// The default is a log that has all its segments.
+/// The state from which a log is replayed. The default describes a log that has all its segments.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogStart {
-    /// Records and cuts before this place are done with.
+    /// Replay ignores records and cuts before this offset.
     pub from: segments::LogOffset,
-    /// Notes before this place are in `journal`.
+    /// Journal entries before this offset are already in `journal`.
     pub noted: segments::LogOffset,
-    /// The record before the first behind `from`, its header, and the rows up to and with it.
+    /// The last record before `from`: its position, its header, and the chain's total rows up to and including it.
     pub base: Position,
     pub last: Option<Header>,
     pub rows: u64,
@@ -42,7 +41,7 @@ pub enum StartError {
 }
 
 impl LogStart {
-    /// What the file says; the default where there is none.
+    /// Reads the start file. Returns the default if the file does not exist.
     pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         if !disk.exists(path)? {
             return Ok(Self::default());
@@ -53,7 +52,7 @@ impl LogStart {
         })
     }
 
-    /// On the disk on return.
+    /// Replaces the start file atomically and durably.
     pub fn write(&self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         disk::replace(disk, path, &self.encode())
     }

@@ -1,9 +1,9 @@
-//! What a tier keeps of a chain: its rows as they stand at one record, and the records that the log has
-//! let go of, for as long as somebody may ask for them one by one. Who comes later takes the rows as they
-//! stand: a copy is staged beside the own rows and takes their place whole.
+//! The store interface: a tier's rows at one position of the chain, and older records that other regions may still
+//! fetch after the log has deleted them. A region that lags further copies a row snapshot, which is staged next to its
+//! own rows and then replaces them atomically.
 //!
-//! The log is the truth and is synced first: a store that lost its last changes in a power cut takes them
-//! from there. Blocking: callers on the runtime bring a thread.
+//! The log is the source of truth and is synced first, so a store that loses its last changes in a power failure
+//! replays them from the log. Store calls block; async callers must use a blocking thread.
 
 use crate::storage::fenced_log::record::RecordError;
 use crate::storage::findings::Findings;
@@ -57,11 +57,11 @@ impl StoreError {
 /// Damage that an examination has found, with its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreFault {
-    /// The file's pages or schema.
+    /// The file's pages or schema are damaged.
     File(String),
-    /// A kept record does not match the hash chain; those after `to` do.
+    /// Record `to` does not match the hash chain; all later records do.
     Records { to: i64, cause: String },
-    /// The rows of a tier's table.
+    /// The rows of one of the tier's tables are damaged.
     Tables(String),
 }
 
@@ -73,15 +73,15 @@ impl StoreFault {
     }
 }
 
-/// Reads a whole store without its lock. Blocks.
+/// A check of a whole store that runs without the store's lock. Blocks.
 pub type Examination = Box<dyn FnOnce() -> Result<Option<StoreFault>, StoreError> + Send>;
 
-/// Finding and repairing damage to a store.
+/// Detects and repairs damage to a store.
 pub trait Recovery {
-    /// Returns where the store reports damage that a read or a write meets.
+    /// Returns the findings in which the store records damage detected by reads and writes.
     fn findings(&self) -> Findings;
 
-    /// Refuses all reads until the store is replaced: its rows are not those of the chain.
+    /// Rejects all reads until the store is replaced, because its rows do not match the chain.
     fn withhold(&mut self, cause: &str);
 
     /// Fails while the store is withheld.
@@ -92,19 +92,18 @@ pub trait Recovery {
     /// Repairs a fault from the store's own rows, or fails with [`StoreError::is_damage`] and changes nothing.
     fn repair(&mut self, fault: &StoreFault) -> Result<(), StoreError>;
 
-    /// Returns an empty store beside this one, in place of any earlier replacement.
+    /// Creates an empty replacement store next to this one, discarding any earlier replacement.
     fn begin_replacement(&mut self) -> Result<Arc<Mutex<dyn Store>>, StoreError>;
 
     /// Fills the replacement with the rows that can still be read. The log has the records after `base`.
     fn salvage(&mut self, base: Position) -> Result<(), StoreError>;
 
-    /// Continues with the replacement's contents, and keeps the old file as `*.damaged`. Durable on return.
+    /// Swaps in the replacement, and keeps the old file as `*.damaged`. Durable on return.
     fn take_replacement(&mut self) -> Result<(), StoreError>;
 
     fn drop_replacement(&mut self);
 }
 
-/// What became of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
     New,
@@ -112,54 +111,55 @@ pub enum Applied {
 }
 
 pub trait Store: Recovery + Send {
-    /// The record up to which it is applied.
+    /// Returns the position of the last applied record.
     fn position(&self) -> Position;
 
-    /// Applies one record, `bytes` being what `hash` was made of: all of it, or nothing.
+    /// Applies one record atomically. `hash` is the chain hash after `bytes`.
     fn apply(&mut self, bytes: &[u8], hash: Hash) -> Result<Applied, StoreError>;
 
-    /// Back to the state behind record `to`.
+    /// Reverts the store to its state just after record `to`.
     fn roll_back(&mut self, to: u64) -> Result<(), StoreError>;
 
-    /// Of a record that is kept, or of the one before the oldest of them.
+    /// Returns the hash of record `seq`, if it is retained or directly precedes the oldest retained record.
     fn hash_at(&self, seq: u64) -> Result<Option<Hash>, StoreError>;
 
-    /// The oldest record that is kept; the next one to come where none is.
+    /// Returns the sequence number of the oldest retained record, or of the next record if none is retained.
     fn oldest(&self) -> Result<u64, StoreError>;
 
-    /// Records behind `after` up to `to` that are kept, at most `bytes_max` of them in bytes but always one.
-    /// Each is verified against its hash.
+    /// Returns the retained records that follow `after`, through `to`, each verified against its hash. Stops at
+    /// `bytes_max` bytes, but returns at least one record if any exists.
     fn records(&self, after: u64, to: u64, bytes_max: usize) -> Result<Vec<Vec<u8>>, StoreError>;
 
-    /// Puts all that was applied on the disk for good, as far as readers let it; whether all of it is.
+    /// Makes applied records durable, as far as concurrent readers allow. Returns whether all of them are durable.
     fn settle(&self) -> Result<bool, StoreError>;
 
-    /// The rows as they stand now, whatever is written while somebody reads them.
+    /// Returns a snapshot of the current rows that later writes do not affect.
     fn rows(&self) -> Result<Box<dyn Rows>, StoreError>;
 
-    /// Puts rows of another store beside its own; `anew` lets go of those that were there.
+    /// Stages another store's rows next to this store's own. `anew` first discards any staged rows.
     fn stage(&mut self, rows: &[Bytes], anew: bool) -> Result<(), StoreError>;
 
-    /// All of them are staged, as they stand at `at`. On the disk on return.
+    /// Marks the staged rows as the complete snapshot at `at`. Durable on return.
     fn staged(&mut self, at: Position) -> Result<(), StoreError>;
 
-    /// Where the staged rows stand, once they are whole.
+    /// Returns the position of the staged rows, once they are complete.
     fn staged_at(&self) -> Result<Option<Position>, StoreError>;
 
-    /// The staged rows take the place of its own, or are let go of.
+    /// Replaces the store's rows with the staged ones if `install` is set and they are complete. Otherwise discards
+    /// them.
     fn take_staged(&mut self, take: bool) -> Result<(), StoreError>;
 }
 
-/// The rows of one moment, page by page.
+/// A snapshot of a store's rows, read page by page.
 pub trait Rows: Send {
     fn at(&self) -> Position;
 
-    /// Behind an earlier page's cursor, about `bytes_max` of them.
+    /// Returns about `bytes_max` bytes of rows after an earlier page's cursor.
     fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<Page, StoreError>;
 }
 
 pub struct Page {
     pub rows: Vec<Vec<u8>>,
-    /// To go on with; none after the last.
+    /// The cursor of the next page; `None` on the last page.
     pub next: Option<String>,
 }

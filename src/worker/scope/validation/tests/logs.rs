@@ -1,4 +1,4 @@
-//! Damage to the event log, the batch logs and the coverage record.
+//! Tests of damage to the event log, the batch logs and the coverage record.
 
 use super::*;
 use crate::ingest::feed::FeedEvent;

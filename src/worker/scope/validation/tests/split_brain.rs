@@ -1,4 +1,4 @@
-//! Forks of a cold scope, their merge, and the enhanced alerting that follows.
+//! Tests of a cold scope's forks, their merge, and the enhanced alerting that follows.
 
 use super::*;
 use crate::replication::forks;
@@ -13,7 +13,7 @@ async fn report(lab: &Lab, region: &str) -> ScopeReport {
     lab.site(region).reporter.report().await.scopes.remove(&cold()).unwrap()
 }
 
-/// Has the holder do a job, without waiting for a second copy.
+/// Runs an import job on the holder, without waiting for replication.
 async fn work(lab: &Lab, region: &str, work: Work) -> Reply {
     let (answer, reply) = tokio::sync::oneshot::channel();
     lab.site(region).tables().copier.imports.add(work, answer).unwrap();

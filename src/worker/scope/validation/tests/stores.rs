@@ -1,4 +1,4 @@
-//! Damage to the SQLite stores, made through a connection or a file handle of the test's own.
+//! Tests that damage the SQLite stores through a separate connection or file handle.
 
 use super::*;
 use cryptorun_core::model::report::DiskState;
@@ -30,7 +30,7 @@ fn destroy_page(path: &Path, of: Option<&str>) {
     file.write_all_at(&[0x5a; 200], u64::from(page - 1) * PAGE_BYTES).unwrap();
 }
 
-/// Trades ten times a second for 130 s, so that there are more records than the log keeps.
+/// Issues ten trades per second for 130 s, so that the warm log deletes its oldest segments.
 async fn shorten_warm_log(lab: &Lab, region: &str) {
     let trade = async {
         for _ in 0..1290 {
@@ -84,7 +84,7 @@ async fn damage_to_any_table_of_a_running_store_is_repaired() {
         for (region, before) in [EAST, WEST].into_iter().zip(before) {
             let sink = lab.site(region).handle(&scope).sink.clone();
             assert_eq!(sink.examine_store().await.unwrap(), None, "{region}: {sql}");
-            // The cleaner writes the table `region` anew, and the checksum must still show the edit.
+            // The cleaner rewrites the `region` table, and the checksum must still reveal the edit.
             assert!(repairs(&lab, region, &scope, StoredPart::Store) > before, "{region}: {sql}");
         }
     }

@@ -1,4 +1,4 @@
-//! Damage to `_delta_log`.
+//! Tests of damage to a table's `_delta_log`.
 
 use super::*;
 use std::collections::BTreeMap;

@@ -4,10 +4,10 @@ use super::SinkError;
 use crate::storage::fenced_log::log::{RecordLog, ReplayedRecord};
 use crate::storage::fenced_log::store::{Store, StoreError};
 
-/// Brings a store to the end of the log. One that the log cannot lead there is withheld until it is rebuilt.
+/// Brings a store to the end of the log. If the log's records cannot do that, withholds the store until it is rebuilt.
 pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
     use StoreError::{Diverged, Gap, TooFarBack, Unfollowed};
-    // A copy of another region's rows was on its way: the log says whether it goes on behind it.
+    // Complete an interrupted row copy if the log continues from the staged rows' position.
     if store.staged_at()?.is_some_and(|at| log.position_at(at.seq) == Some(at)) {
         store.take_staged(true)?;
     }
@@ -22,7 +22,7 @@ pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), Sin
     })
 }
 
-/// Goes back to where store and log agree, then forward.
+/// Rolls the store back to the last record that it shares with the log, then applies the log's later records.
 fn roll_and_replay(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
     let mut at = store.position().seq.min(log.end().seq);
     while at > 0
@@ -38,7 +38,8 @@ fn roll_and_replay(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkErr
         }
         return Ok(());
     }
-    // More than memory has: as it happened, from the first record that follows what is stored.
+    // The store lacks records that are no longer in memory. Replay the disk in order, from the first record that
+    // follows the store's position.
     let mut follows = false;
     log.replay(|past| -> Result<(), SinkError> {
         match past {

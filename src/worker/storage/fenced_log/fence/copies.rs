@@ -1,5 +1,4 @@
-//! Rows as they stand at one record: given to another region that is further behind than records are
-//! kept, and taken from one.
+//! Exports and installs row snapshots, for a region that lags by more records than are retained.
 
 use super::{Inner, Sink, SinkError};
 use crate::storage::fenced_log::fork;
@@ -13,18 +12,18 @@ use cryptorun_core::types::token::Token;
 use cryptorun_platform::boxed;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The rows of a sink at one record, for another that is further behind than records are kept.
+/// A snapshot of a sink's rows at one position, for another region to copy.
 #[derive(Clone)]
 pub struct RowsCopy {
     pub at: Position,
     pub last: Header,
-    /// In the chain up to there.
+    /// The total number of rows in the chain up to `at`.
     pub count: u64,
     rows: Arc<Mutex<Box<dyn Rows>>>,
 }
 
 impl Sink {
-    /// The rows as they stand now, to be read while the chain goes on.
+    /// Takes a snapshot of the rows, which can be read while writes continue.
     #[boxed]
     pub async fn copy_rows(&self) -> Result<RowsCopy, SinkError> {
         self.run(|inner| async move {
@@ -39,7 +38,7 @@ impl Sink {
         .await
     }
 
-    /// Rows of a copy behind a cursor, about `bytes_max` of them.
+    /// Returns about `bytes_max` bytes of a snapshot's rows after a cursor.
     #[boxed]
     pub async fn page(
         &self,
@@ -55,13 +54,14 @@ impl Sink {
         Ok(self.0.blocking(read).await??)
     }
 
-    /// Keeps rows of another region's copy beside the own ones; `anew` begins another copy.
+    /// Stages rows from another region's snapshot next to the local rows. `anew` first discards any staged rows.
     #[boxed]
     pub async fn stage(&self, rows: Vec<Bytes>, anew: bool) -> Result<(), SinkError> {
         Ok(self.0.with_store(move |store| store.stage(&rows, anew)).await??)
     }
 
-    /// Goes on behind `at` with the rows that were staged, all of those that stood there.
+    /// Replaces the local rows with the staged ones, which must be the complete snapshot at `at`, and continues the
+    /// chain from there.
     #[boxed]
     pub async fn take_staged(
         &self,
@@ -79,7 +79,8 @@ impl Sink {
 }
 
 impl Inner {
-    /// A crash on the way leaves the old chain with the old rows, or what [`catch_up`] brings to an end.
+    /// Installs the staged rows. A crash leaves either the old chain with the old rows, or a state that [`catch_up`]
+    /// completes.
     async fn take_staged(
         &self,
         at: Position,

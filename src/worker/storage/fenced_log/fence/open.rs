@@ -22,7 +22,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::watch;
 
-/// An error while opening a sink.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("cannot open the log of {scope}: {source}")]
@@ -37,7 +36,7 @@ pub enum OpenError {
 pub struct SinkLocation<'a> {
     /// Relative to the platform's disk.
     pub dir: &'a Path,
-    /// Gets every record, in order.
+    /// Receives every record, in order.
     pub store: Arc<Mutex<dyn Store>>,
     pub check: RecordValidator,
     pub owner: Owner,
@@ -53,7 +52,7 @@ fn note_forks_again(log: &RecordLog, forks: &Forks, at: Timestamp) {
     }
 }
 
-/// Opens the log, mending its damaged segments and taking the records that they had from the store.
+/// Opens the log, repairing damaged segments and restoring their records from the store.
 fn open_log(
     disk: &Arc<dyn Disk>,
     place: &SinkLocation<'_>,
@@ -111,7 +110,7 @@ impl Sink {
         let SinkLocation { store, check, .. } = place;
         let stored = {
             let mut store = lock(&store);
-            // The log does not continue a copy of another region's rows that is still staged.
+            // Discard any rows that are still staged after catching up: the log does not continue from them.
             catch_up(&mut *store, &log).and_then(|()| Ok(store.take_staged(false)?))
         };
         if stored.is_ok() && was_set_aside {

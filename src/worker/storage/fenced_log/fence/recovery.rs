@@ -1,4 +1,5 @@
-//! What a sink does about a store that rejects records, and about damage to its files. `scope/scrubber.rs` decides when.
+//! A sink's recovery operations, for a store that rejects records and for damaged files. `scope/scrubber.rs` schedules
+//! them.
 
 use super::catch_up::catch_up;
 use super::{Inner, Sink, SinkError, proofs_in};
@@ -29,10 +30,10 @@ impl Sink {
         self.0.behind()
     }
 
-    /// Offers the store the records that it has rejected.
+    /// Retries the records that the store has rejected.
     ///
     /// # Errors
-    /// It still lacks them, so nothing may be derived from its rows.
+    /// The store still lacks records, so nothing may be derived from its rows.
     #[boxed]
     pub async fn ensure_stored(&self) -> Result<(), SinkError> {
         if self.0.behind().is_none() {
@@ -45,7 +46,7 @@ impl Sink {
         .await
     }
 
-    /// Reads the whole store, without holding up writes.
+    /// Checks the whole store for damage, without blocking writes.
     #[boxed]
     pub async fn examine_store(&self) -> Result<Option<StoreFault>, SinkError> {
         let examination = self.0.with_store(|store| store.examination()).await?;
@@ -59,27 +60,27 @@ impl Sink {
             StoreFault::Records { .. } => "discarded old records, whose rows are kept",
             _ => "computed the derived tables again",
         };
-        // Under the store's lock, so that no read of the damaged rows reports them afterwards.
+        // Record the repair under the store's lock, so that no read of the damaged rows reports them afterwards.
         let repair = move |store: &mut dyn Store| {
             store.repair(&fault).map(|()| store.findings().repaired(StoredPart::Store, how))
         };
         Ok(self.0.with_store(repair).await??)
     }
 
-    /// Begins an empty replacement for the store.
+    /// Creates an empty replacement for the store.
     #[boxed]
     pub async fn replace_store(&self) -> Result<Replacement, SinkError> {
         let store = self.0.with_store(|store| store.begin_replacement()).await??;
         Ok(Replacement { sink: self.clone(), store })
     }
 
-    /// Gives back the room of a replacement that was not finished.
+    /// Deletes an unfinished replacement to free its space.
     #[boxed]
     pub async fn drop_replacement(&self) {
         drop(self.0.with_store(|store| store.drop_replacement()).await);
     }
 
-    /// Verifies the log's segments and start and the forks, and writes damaged ones again from memory.
+    /// Verifies the log's segments, its start file and the forks, and rewrites damaged ones from memory.
     #[boxed]
     pub async fn scrub_log(&self) -> Result<(), SinkError> {
         let log = Arc::clone(&self.0.log);
@@ -99,7 +100,7 @@ impl Sink {
             if inner.findings.damage(StoredPart::BatchLog).is_none() {
                 return Ok(());
             }
-            // The store must have the records that the log begins after. A reader may hold that up.
+            // The records before the log's new start must be durable in the store. A reader may block that sync.
             let settle = |store: &mut dyn Store| {
                 Ok::<_, StoreError>(store.ensure_readable().is_err() || store.settle()?)
             };
@@ -125,7 +126,7 @@ impl Replacement {
         Ok(self.sink.0.blocking(move || lock(&store).stage(&rows, is_first)).await??)
     }
 
-    /// Takes the staged rows, which are all that stood at `at`.
+    /// Installs the staged rows, which must be the complete snapshot at `at`.
     #[boxed]
     pub async fn take_staged(&self, at: Position) -> Result<(), SinkError> {
         let store = Arc::clone(&self.store);
@@ -136,17 +137,17 @@ impl Replacement {
         Ok(self.sink.0.blocking(take).await??)
     }
 
-    /// Takes the rows that can still be read from the old store.
+    /// Copies the rows that are still readable from the old store.
     #[boxed]
     pub async fn salvage(&self) -> Result<(), SinkError> {
         let base = self.sink.0.log.base();
         Ok(self.sink.0.with_store(move |store| store.salvage(base)).await??)
     }
 
-    /// Applies the log's records that it lacks, and puts it in the old store's place.
+    /// Applies the log records that the replacement lacks, then swaps it in for the old store.
     ///
     /// # Errors
-    /// Its rows are not those of a record that the log continues.
+    /// The log does not continue from the replacement's position.
     #[boxed]
     pub async fn finish(self, how: String) -> Result<(), SinkError> {
         let Self { sink, store: new } = self;
@@ -171,7 +172,7 @@ impl Inner {
         self.change_store(move |store| catch_up(store, &log)).await
     }
 
-    /// Runs a change that should leave the store at the end of the chain, and shows the result.
+    /// Runs a change that should leave the store at the end of the chain, and updates the view.
     pub(super) async fn change_store(
         &self,
         change: impl FnOnce(&mut dyn Store) -> Result<(), SinkError> + Send + 'static,
@@ -183,7 +184,7 @@ impl Inner {
         result
     }
 
-    /// Records whether the store has the end of the chain, and passes the result on.
+    /// Records whether the store has reached the end of the chain, and returns `result` unchanged.
     pub(super) fn note_stored(&self, result: Result<(), SinkError>) -> Result<(), SinkError> {
         let now = result.as_ref().err().map(ToString::to_string);
         let is_full = matches!(result, Err(SinkError::Store(StoreError::Full { .. })));

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// A sink of candles, and these.
+/// A sink together with its candle store.
 #[derive(Clone)]
 pub(crate) struct Kept {
     pub(crate) sink: Sink,
@@ -32,13 +32,13 @@ impl std::ops::Deref for Kept {
     }
 }
 
-/// One region's disk and clock; sinks on it come and go.
+/// One region's disk and clock, which outlive the sinks opened on them.
 pub(crate) struct Host {
     pub(crate) disk: SimDisk,
     pub(crate) clock: Arc<ManualClock>,
     region: RegionName,
     sync_takes: Duration,
-    /// Where SQLite keeps the store, for tests that need it to outlive a sink.
+    /// The SQLite file, for tests in which the store must outlive a sink.
     pub(crate) store: Option<PathBuf>,
 }
 
@@ -80,7 +80,7 @@ impl Host {
         Ok(Kept { sink, candles })
     }
 
-    /// The process dies; what was not synced is treated as `keep` says.
+    /// Simulates a crash. `keep` selects which unsynced writes survive.
     pub(crate) fn crash(&mut self, keep: Keep) {
         self.disk.crash(keep);
         self.disk = self.disk.restarted();
@@ -105,7 +105,7 @@ fn always() -> LeaseCheck {
     Arc::new(|| true)
 }
 
-/// True so many times, then false.
+/// Returns a lease check that succeeds `checks` times and then fails.
 fn lives_for(checks: u32) -> LeaseCheck {
     let left = AtomicU32::new(checks);
     Arc::new(move || {
@@ -131,7 +131,7 @@ async fn write_while(
     sink.write(token(epoch), move |prev| batch(token(epoch), prev, kind, rows), lives).await
 }
 
-/// Begins an epoch where the sink stands.
+/// Begins an epoch at the end of the sink's chain.
 pub(crate) async fn begin(sink: &Sink, epoch: u64, region: &str) -> Epoch {
     let begun = epoch_of(epoch, region, sink.view().end);
     sink.acknowledge(vec![begun.clone()]).await.unwrap();
@@ -165,11 +165,11 @@ async fn a_lower_token_is_turned_away_counted_and_kept_as_a_fork() {
     assert!(matches!(refused, Err(SinkError::Fenced { presented, current })
         if presented == token(1) && current == token(2)));
     assert_eq!(sink.view().fenced, 1);
-    assert_eq!(sink.view().end, sealed.end, "what a seal answered is final");
+    assert_eq!(sink.view().end, sealed.end, "the end that a seal returned is final");
     assert_eq!(fates(&sink, Fate::Fenced), [(token(1), 3, 3, 1)]);
     let fork = &sink.view().forks[0];
     assert_eq!((fork.name.as_str(), fork.rows), ("warm-global-0.1-us-east-1", 1));
-    // The reserved token itself writes nothing before it is granted.
+    // The reserved token cannot write either until it is granted.
     assert!(matches!(write(&sink, 2, Kind::EpochStart, 0).await, Err(SinkError::Sealed { .. })));
     assert!(matches!(
         write(&sink, 9, Kind::EpochStart, 0).await,
@@ -192,7 +192,7 @@ async fn the_note_of_a_fork_that_a_crash_took_is_made_again_once() {
         let sink = host.open().unwrap();
         assert_eq!(sink.view().forks.len(), 1);
         assert_eq!(fates(&sink, Fate::Forked), [(token(1), 3, 3, 1)]);
-        // With a sync behind it, the second time it is read.
+        // The seal syncs the restored entry, so the second iteration reads it from the disk.
         sink.seal(token(3)).await.unwrap();
     }
 }
@@ -261,7 +261,7 @@ async fn a_full_disk_between_the_sync_and_the_fork_keeps_the_gate_shut_until_it_
     let sink = host.open().unwrap();
     let first = begin(&sink, 1, "us-east-1").await;
     let end = write(&sink, 1, Kind::Data, 1).await.unwrap().position;
-    host.disk.set_capacity(Some(0)); // The log's segment has its room already.
+    host.disk.set_capacity(Some(0)); // The log's current segment is already allocated.
     let late = write_while(&sink, 1, Kind::Data, 2, lives_for(1)).await;
     assert!(matches!(late, Err(SinkError::Fork(_))), "{late:?}");
     assert!(matches!(write(&sink, 1, Kind::Data, 3).await, Err(SinkError::Fork(_))));
@@ -293,7 +293,7 @@ async fn behind_a_barrier_comes_a_reopening_or_a_higher_token() {
     begin(&sink, 2, "us-east-1").await;
 }
 
-/// Two regions, the second behind by two records, when the first is lost and the second promoted.
+/// Two regions after a failover in which the promoted west lacked the east's last two records.
 struct Split {
     east: Kept,
     west: Kept,
@@ -323,7 +323,7 @@ async fn split(east: &Host, west: &Host) -> Split {
 async fn a_former_holder_cuts_its_fork_and_ends_up_equal() {
     let (host, other) = (Host::new("us-east-1"), Host::new("us-west-2"));
     let Split { east, west, epochs } = split(&host, &other).await;
-    // Before it knows: its late records reach nobody.
+    // The west rejects the east's late records, even before the east learns of the new epoch.
     let late = records(&east, west.view().last.map(|_| epochs[1].start).unwrap()).await;
     let refused = west.follow(late, epochs.clone()).await;
     assert!(matches!(refused, Err(SinkError::Fenced { presented, .. }) if presented == token(1)));
@@ -372,7 +372,7 @@ async fn the_tail_of_a_sealed_sink_is_taken_over_as_it_is() {
     let to = east.seal(token(2)).await.unwrap().end;
     assert_eq!(west.seal(token(2)).await.unwrap().end.seq, 0);
     let tail = records(&east, Position::START).await;
-    // Sealed, it follows nobody; under the reserved token it takes the tail.
+    // A sealed sink rejects replication, but adopts the tail under the reserved token.
     let followed = west.follow(tail.clone(), vec![first.clone()]).await;
     assert!(matches!(followed, Err(SinkError::Sealed { .. })));
     let early = west.adopt(token(1), to, tail.clone()).await;
@@ -417,7 +417,7 @@ async fn whatever_was_acknowledged_is_there_after_a_crash_at_any_disk_change() {
             assert!(view.highest >= fenced);
             assert_eq!(digest(&sink).await.position, view.end, "the store is at the chain's end");
             let noted = fates(&sink, Fate::Visible).last().map_or(0, |range| range.2);
-            assert_eq!(noted, view.end.seq, "the journal tells of each record");
+            assert_eq!(noted, view.end.seq, "the journal covers every record");
         }
     }
     assert!(reached_the_end, "no run got through: raise the number of changes");
@@ -446,7 +446,7 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// At one sink, whatever writers, seals and grants do.
+    /// Holds on a single sink for any sequence of writes, seals, grants and restarts.
     #[test]
     fn visible_ranges_of_two_tokens_never_overlap(acts in acts()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -493,7 +493,7 @@ proptest! {
     }
 }
 
-/// Writes until the disk has no room for another segment; says how many more there were.
+/// Writes until the disk has no space for another segment. Returns the number of successful writes and the error.
 async fn fill(sink: &Sink, epoch: u64) -> (u64, SinkError) {
     for minute in 1.. {
         match write(sink, epoch, Kind::Data, minute).await {
@@ -518,7 +518,7 @@ async fn a_full_disk_takes_no_records_and_still_a_seal_and_is_recovered_from_alo
     let followed = sink.follow(records(&sink, Position::START).await, vec![]).await;
     assert!(matches!(followed, Ok(0) | Err(_)));
     let sealed = tokio::time::timeout(Duration::from_secs(5), sink.seal(token(2))).await;
-    assert_eq!(sealed.expect("in the reserve").unwrap().end, end);
+    assert_eq!(sealed.expect("a seal fits in the reserved space").unwrap().end, end);
 
     host.disk.set_capacity(None);
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -531,7 +531,7 @@ async fn a_full_disk_takes_no_records_and_still_a_seal_and_is_recovered_from_alo
     assert_eq!(digest(&host.open().unwrap()).await, before);
 }
 
-/// What SQLite did not take is in the chain; the store takes it with the next record.
+/// A record that SQLite rejected stays in the chain, and the store applies it with the next record.
 #[tokio::test(start_paused = true)]
 async fn a_store_that_fails_is_said_and_catches_up_with_the_next_record() {
     let host = Host::new("us-east-1");
@@ -559,7 +559,7 @@ async fn a_store_that_fails_is_said_and_catches_up_with_the_next_record() {
     assert_eq!((position, rows), (sink.view().end, 3));
 }
 
-/// Segments that opening the log would read.
+/// Returns the number of segments that opening the log would read.
 fn segments(host: &Host) -> usize {
     let names = host.disk.list(Path::new("warm-global/log")).unwrap();
     names.iter().filter(|name| name.ends_with(".seg")).count()
@@ -580,7 +580,7 @@ async fn opening_reads_no_more_of_a_log_that_is_three_times_as_long_and_everythi
             read.push(segments(&host));
         }
         if minute == 1_400 {
-            // Until then a program that knows of no shortened log may have to open it.
+            // Until now, an older binary that cannot open a shortened log might have needed it.
             sink.may_shorten();
         }
     }
@@ -615,7 +615,7 @@ async fn a_store_that_lost_everything_is_made_anew_from_more_than_memory_keeps()
     let mut host = Host::new("us-east-1");
     let sink = host.open().unwrap();
     begin(&sink, 1, "us-east-1").await;
-    // Synced, and cut off again: it must not come back with the others.
+    // This record is synced and then cut. The replay must not restore it.
     write_while(&sink, 1, Kind::Data, 9_000, lives_for(1)).await.unwrap_err();
     for minute in 1..=700 {
         write(&sink, 1, Kind::Data, minute).await.unwrap();
@@ -626,7 +626,7 @@ async fn a_store_that_lost_everything_is_made_anew_from_more_than_memory_keeps()
     assert_eq!(digest(&host.open().unwrap()).await, stands);
 }
 
-/// A sink that has written a batch an hour, so that records of its first days are gone.
+/// Returns a sink that has written one batch per hour, so that its oldest records have been pruned.
 pub(crate) async fn with_a_past(host: &Host, region: &str, hours: u64) -> (Kept, Epoch) {
     let sink = host.open().unwrap();
     let epoch = begin(&sink, 1, region).await;
@@ -664,7 +664,7 @@ async fn a_crash_while_copied_rows_take_their_place_leaves_the_old_chain_or_the_
                 break;
             }
         }
-        // As `take_staged` does it, up to the crash.
+        // Perform the steps of `install_staged` up to the crash.
         let RowsCopy { at, last, count, .. } = copy;
         let inner = &sink.sink.0;
         inner.with_store(move |store| store.staged(at)).await.unwrap().unwrap();

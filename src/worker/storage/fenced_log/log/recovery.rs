@@ -1,7 +1,8 @@
-//! Opens a log that has lost entries to damage, and writes it anew from memory.
+//! Recovers a log that has lost entries to damage, and rewrites it from memory.
 //!
-//! Lost records come from the store, which verifies them against the hash chain. A sink that loses more is no worse
-//! off than one that lost its disk: it follows the others, and the cluster's directives restore its fence and cuts.
+//! Lost records are restored from the store, which verifies them against the hash chain. A sink that loses more is no
+//! worse off than one that lost its disk: it replicates from other regions, and the cluster's directives restore its
+//! fence and cuts.
 
 use super::{Entry, FILLER, LogError, Memory, Origin, RECORD, RecordLog, put_entry};
 use crate::storage::fenced_log::journal::Timestamp;
@@ -10,7 +11,7 @@ use crate::storage::fenced_log::start::LogStart;
 use bytes::Bytes;
 use cryptorun_platform::segments::{LogOffset, ReadError};
 
-/// Returns some of the store's intact records after a number, oldest first.
+/// Returns some of the store's intact records after a sequence number, oldest first.
 pub type StoredRecords<'a> = &'a dyn Fn(u64) -> Vec<Vec<u8>>;
 
 impl RecordLog {
@@ -19,13 +20,13 @@ impl RecordLog {
         self.memory().is_incomplete
     }
 
-    /// Verifies every segment and mends the damaged ones. Returns the first damage. Blocks.
+    /// Verifies every segment and repairs the damaged ones. Returns the first damage found. Blocks.
     pub fn scrub(&self) -> Result<Option<String>, LogError> {
         let mut damage = None;
         for number in self.log.first_segment()..=self.log.current_segment() {
             match self.log.verify(number) {
                 Err(error @ ReadError::Corrupt { segment, .. }) => {
-                    // It may have been deleted meanwhile.
+                    // The segment may have been deleted in the meantime.
                     if segment >= self.log.first_segment() {
                         damage.get_or_insert(error.to_string());
                         self.log.mend(segment, FILLER)?;
@@ -37,10 +38,10 @@ impl RecordLog {
         Ok(damage)
     }
 
-    /// Appends all that memory has once more, and returns the start from which the log is whole. No other record may
+    /// Appends all records in memory again, and returns the start from which the log is complete. No other record may
     /// be appended meanwhile.
     pub async fn rewrite(&self) -> Result<LogStart, LogError> {
-        // After a crash before the start is written, this lets the replay skip the repeated records.
+        // If a crash occurs before the new start is written, this filler lets the replay skip the repeated records.
         self.log.append(FILLER, |_| {}, None);
         let start = self.next_start().await?;
         let entries = self.memory().entries.clone();
@@ -52,7 +53,7 @@ impl RecordLog {
         Ok(LogStart { from: start.noted, ..start })
     }
 
-    /// Takes note that the start which [`RecordLog::rewrite`] returned is on the disk.
+    /// Switches to the start returned by [`RecordLog::rewrite`], which must already be durable.
     pub fn rewritten(&self, start: &LogStart) {
         let mut memory = self.memory();
         (memory.from, memory.noted, memory.is_incomplete) = (start.from, start.noted, false);
@@ -61,7 +62,7 @@ impl RecordLog {
 }
 
 impl Memory {
-    /// Takes a record although entries before it may be lost or repeated.
+    /// Adds a record to the chain, tolerating lost or repeated entries before it.
     pub(super) fn join(&mut self, mut entry: Entry) {
         let Entry { position, header, .. } = entry;
         if position.seq <= self.base.seq || self.position_at(position.seq) == Some(position) {
@@ -80,7 +81,7 @@ impl Memory {
         }
     }
 
-    /// Takes the store's records that come after the end, up to number `to`. Returns whether there were any.
+    /// Extends the chain with the store's records, up to sequence number `to`. Returns whether any were added.
     pub(super) fn fill(&mut self, stored: StoredRecords<'_>, to: u64, behind: LogOffset) -> bool {
         let before = self.end();
         while self.end().seq < to {

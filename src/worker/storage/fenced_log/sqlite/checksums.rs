@@ -1,7 +1,8 @@
-//! Running checksums of whole tables, which reveal a changed, missing or extra row without recomputing the table.
+//! Running checksums of whole tables, which reveal a changed, missing or extra row without rebuilding the table.
 //!
-//! The table `checksum` has the sum of the rows' CRCs for each table and partition. Temporary triggers keep it current,
-//! so only this connection's changes count. Rewriting a damaged row does not hide the damage: the difference stays.
+//! The `checksum` table holds the sum of the row CRCs for each table and partition. Temporary triggers keep it current,
+//! so only this connection's changes count. Rewriting a damaged row does not hide the damage, because the sum stays
+//! wrong.
 
 use super::corrupt;
 use cryptorun_core::types::position::Position;
@@ -17,7 +18,7 @@ pub(super) const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS checksum (
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checksummed {
     pub table: &'static str,
-    /// The column whose values are verified separately.
+    /// The column that partitions the table. Each of its values has a separate checksum.
     pub partition: Option<&'static str>,
 }
 
@@ -55,7 +56,7 @@ impl Checksummed {
         Ok((part, format!("checksum({})", columns.join(", "))))
     }
 
-    /// Takes the rows as they are now as intact.
+    /// Recomputes the checksums, treating the current rows as intact.
     pub(super) fn reset(self, db: &Connection) -> rusqlite::Result<()> {
         db.execute("DELETE FROM checksum WHERE of = ?1", [self.table])?;
         for (part, sum) in self.compute(db, None)? {
@@ -65,7 +66,7 @@ impl Checksummed {
         Ok(())
     }
 
-    /// Has this connection's changes update the checksums.
+    /// Installs the triggers that update the checksums for this connection's changes.
     pub fn track(self, db: &Connection) -> rusqlite::Result<()> {
         let table = self.table;
         let add = |row: &str, sign: char| -> rusqlite::Result<String> {
@@ -107,20 +108,20 @@ pub(super) fn define(db: &Connection) -> rusqlite::Result<()> {
     })
 }
 
-/// Records that the checksums are those of position `at`.
+/// Records that the checksums are valid for position `at`.
 pub(super) fn set_position(db: &Connection, at: Position) -> rusqlite::Result<()> {
     let put =
         "INSERT OR REPLACE INTO checksum (of, part, sum) VALUES ('position', '', checksum(?1))";
     db.prepare_cached(put)?.execute([at.hash.0]).map(drop)
 }
 
-/// Returns false if an earlier program, which keeps no checksums, has written since they were updated.
+/// Returns false if an older release, which maintains no checksums, has written since they were last updated.
 pub(super) fn are_current(db: &Connection, at: Position) -> rusqlite::Result<bool> {
     let same = "SELECT sum IS checksum(?1) FROM checksum WHERE of = 'position'";
     Ok(db.query_row(same, [at.hash.0], |row| row.get(0)).optional()?.unwrap_or(false))
 }
 
-/// By partition; empty ones are left out.
+/// Checksums by partition. Empty partitions are omitted.
 type Sums = BTreeMap<Vec<u8>, i64>;
 
 fn sums(db: &Connection, query: &str, with: impl rusqlite::Params) -> rusqlite::Result<Sums> {

@@ -1,4 +1,4 @@
-//! Examines a store's file, repairs what its own rows allow, and exchanges the file for a rebuilt one.
+//! Checks a store's file for damage, repairs it from its own rows where possible, and swaps in a rebuilt file.
 
 use super::{
     Snapshot, SqliteStore, Table, at, connect, corrupt, is_environmental, position, verified_record,
@@ -88,7 +88,7 @@ impl<T: Table> Recovery for SqliteStore<T> {
 
     fn salvage(&mut self, base: Position) -> Result<(), StoreError> {
         let mut new = lock(self.replacement.as_ref().ok_or(StoreError::Stopped)?);
-        // A file that did not open has been set aside already.
+        // If the file failed to open, it has already been set aside, so read that copy.
         let aside = self.file().map(|path| with_suffix(path, DAMAGED));
         let aside = aside.filter(|path| self.position == Position::START && path.exists());
         let aside = aside.and_then(|path| connect(&path, Default::default()).ok());
@@ -116,7 +116,7 @@ impl<T: Table> Recovery for SqliteStore<T> {
                 drop(new);
                 self.is_withheld = true;
                 self.db = Self::in_memory()?.db;
-                // An empty file only stood in for the damaged one, which is kept.
+                // An empty file was only a placeholder. Delete it, so that the damaged file set aside earlier is kept.
                 let aside = match self.position == Position::START {
                     true => remove(&path),
                     false => set_aside(&path),
@@ -136,7 +136,7 @@ impl<T: Table> Recovery for SqliteStore<T> {
 
     fn drop_replacement(&mut self) {
         self.replacement = None;
-        // A leftover only takes room, and the next replacement removes it.
+        // A leftover file only wastes space, and the next replacement removes it.
         drop(self.file().map(|path| remove(&with_suffix(path, REBUILT))));
     }
 }
@@ -162,7 +162,7 @@ impl<T: Table> SqliteStore<T> {
     }
 }
 
-/// Computes the derived tables again, and takes all tables as intact from now on.
+/// Recomputes the derived tables and resets all checksums to the current rows.
 pub(super) fn reindex<T: Table>(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
     T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(tx))?;
     T::reindex(tx, damaged)?;
@@ -174,7 +174,7 @@ pub(super) fn reset_checksums<T: Table>(tx: &Transaction<'_>) -> rusqlite::Resul
     super::checksums::set_position(tx, position(tx)?)
 }
 
-/// Reads every page, record and row.
+/// Verifies every page, record and row.
 fn examine<T: Table>(db: &Connection, path: &Path) -> rusqlite::Result<Option<StoreFault>> {
     let verdict: String = db.query_row("PRAGMA main.integrity_check(1)", [], |row| row.get(0))?;
     if verdict != "ok" {
@@ -192,7 +192,7 @@ fn examine<T: Table>(db: &Connection, path: &Path) -> rusqlite::Result<Option<St
     Ok(cause.map(|cause| StoreFault::Tables(format!("{path}: {cause}"))))
 }
 
-/// Follows the hash chain back from the store's position.
+/// Walks the hash chain back from the store's position, and returns the newest record that does not match.
 fn last_damaged_record(db: &Connection) -> rusqlite::Result<Option<i64>> {
     let mut expected = position(db)?;
     let mut query = db.prepare("SELECT seq, hash, bytes FROM batch ORDER BY seq DESC")?;
@@ -221,7 +221,7 @@ fn remove(path: &Path) -> io::Result<()> {
     ["-wal", "-shm", ""].into_iter().try_for_each(remove)
 }
 
-/// The WAL goes first: beside another database it would corrupt that one.
+/// Renames a database to `*.damaged`. The WAL moves first, because it would corrupt another database at the same path.
 fn set_aside(path: &Path) -> io::Result<()> {
     let aside = with_suffix(path, DAMAGED);
     remove(&aside)?;
