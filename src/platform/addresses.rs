@@ -1,4 +1,5 @@
-//! A name with several addresses: each is tried, and a dead one does not use up the others' time.
+//! Staggered connection attempts to a host with several addresses, so that a dead address does not use up the whole
+//! timeout.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,15 +7,15 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
-/// How long an address is alone before the next is tried beside it: three round trips across an ocean,
-/// for a connection and its handshake.
+/// Delay before the next address is tried in parallel. Allows three transoceanic round trips for the connection and its
+/// handshake.
 pub const HEAD_START: Duration = Duration::from_secs(1);
 
-/// The first attempt that succeeds. The next address begins when one failed or had its head start; who
-/// is slow goes on beside it.
+/// Returns the result of the first attempt that succeeds. The next address is tried when an attempt fails or `stagger`
+/// elapses; slow attempts keep running.
 ///
 /// # Errors
-/// How each address failed, in that order; none where there is no address.
+/// Returns every attempt's error in the order of failure, or an empty list if there are no addresses.
 pub async fn first_to_answer<T, E, F: Future<Output = Result<T, E>>>(
     addresses: impl IntoIterator<Item = SocketAddr>,
     head_start: Duration,

@@ -1,12 +1,12 @@
-//! How long to wait before trying again: doubling, bounded, and never in step with others.
+//! Bounded exponential backoff with jitter.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::random::Random;
 
-/// Waits grow from `first` to `most`; each is drawn from its upper half, so that many who failed
-/// together do not come back together.
+/// Retry delay that doubles from `first` up to `max`. Each wait is drawn at random from the upper half of the current
+/// delay, so that clients that failed together do not retry together.
 pub struct Backoff {
     first: Duration,
     most: Duration,
@@ -19,7 +19,7 @@ impl Backoff {
         Self { first, most, next: first, random }
     }
 
-    /// The wait before the next try.
+    /// Returns how long to wait before the next attempt.
     pub fn next_wait(&mut self) -> Duration {
         let whole = self.next;
         self.next = (whole * 2).min(self.most);
@@ -28,7 +28,7 @@ impl Backoff {
         half + Duration::from_micros(self.random.below(spread.saturating_add(1)))
     }
 
-    /// After a success: the next failure starts over.
+    /// Restores the initial delay. Call this after a success.
     pub fn reset(&mut self) {
         self.next = self.first;
     }

@@ -1,8 +1,8 @@
-//! The only way this program learns the time.
+//! Clock abstraction: the program's only source of time.
 //!
-//! Three clocks for three uses: `boot` measures (leases count by it, so time asleep must count),
-//! `wall` stamps and shows, `raw` is the oscillator as it is, and serves to find out how far the
-//! first is being steered. None of them is compared with another machine's without a bound.
+//! `boot` measures durations; leases use it, so it must count time spent suspended. `wall` is for timestamps and
+//! display. `raw` is the uncorrected oscillator, used to measure how much `boot` is being slewed. No clock is compared
+//! with another host's without an error bound.
 
 use std::ops::{Add, Sub};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,13 +11,12 @@ use std::time::Duration;
 use cryptorun_core::types::time::{Millis, WallTime};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds since this machine booted, sleep included. Means nothing on another machine or
-/// after a reboot.
+/// Nanoseconds since this host booted, including time suspended. Meaningless on another host or after a reboot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(pub u64);
 
 impl BootTime {
-    /// The same in whole milliseconds, for what `core` counts with.
+    /// Converts to whole milliseconds, the unit that `core` uses.
     pub fn millis(self) -> Millis {
         Millis(self.0 / 1_000_000)
     }
@@ -30,7 +29,7 @@ impl Add<Duration> for BootTime {
     }
 }
 
-/// How long from the right one to the left one; zero when the right one is later.
+/// Returns the time elapsed since `earlier`, saturating at zero.
 impl Sub for BootTime {
     type Output = Duration;
     fn sub(self, earlier: Self) -> Duration {
@@ -39,15 +38,14 @@ impl Sub for BootTime {
 }
 
 pub trait Clock: Send + Sync + 'static {
-    /// For measuring: never goes back, counts time asleep (`CLOCK_BOOTTIME`).
+    /// Returns monotonic time that includes suspension (`CLOCK_BOOTTIME`). Use it to measure durations.
     fn boot(&self) -> BootTime;
-    /// The oscillator without anybody's correction (`CLOCK_MONOTONIC_RAW`). Stands still asleep.
+    /// Returns uncorrected oscillator time (`CLOCK_MONOTONIC_RAW`), which stops while the host is suspended.
     fn raw(&self) -> Duration;
-    /// For stamping and showing: may jump either way.
+    /// Returns wall-clock time for timestamps and display. It may jump in either direction.
     fn wall(&self) -> WallTime;
 }
 
-/// This machine's clocks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -65,7 +63,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that moves when told to. Clones of the `Arc` around it share the hands.
+/// A test clock that advances only when the test moves it.
 #[derive(Debug)]
 pub struct ManualClock(Mutex<Hands>);
 
@@ -74,12 +72,13 @@ struct Hands {
     boot: BootTime,
     raw: Duration,
     wall_ms: u64,
-    /// What is left of `advance`d time below a millisecond of wall time, in nanoseconds.
+    /// Sub-millisecond remainder of the wall time, in nanoseconds.
     wall_rest: u64,
 }
 
 impl ManualClock {
-    /// Boot and raw start at one second: a zero would hide a deadline computed by subtraction.
+    /// Creates a clock whose boot and raw times start at one second. Starting at zero would hide errors in deadlines
+    /// computed by subtraction.
     pub fn new(wall: WallTime) -> Self {
         let second = Duration::from_secs(1);
         Self(Mutex::new(Hands {
@@ -90,26 +89,26 @@ impl ManualClock {
         }))
     }
 
-    /// Moves all three by the same time.
+    /// Advances boot, raw and wall time by the same amount.
     pub fn advance(&self, by: Duration) {
         let mut hands = self.hands();
         hands.move_boot_and_wall(by);
         hands.raw += by;
     }
 
-    /// The machine sleeps: boot and wall time go on, the raw oscillator stands.
+    /// Simulates a host suspend: boot and wall time advance, and raw time does not.
     pub fn sleep(&self, by: Duration) {
         self.hands().move_boot_and_wall(by);
     }
 
-    /// Jumps the wall clock, as a person or a time server may.
+    /// Steps the wall clock, as an operator or a time server might.
     pub fn set_wall(&self, wall: WallTime) {
         let mut hands = self.hands();
         hands.wall_ms = wall.0;
         hands.wall_rest = 0;
     }
 
-    /// Puts the boot clock to a moment, forward or back: what a restored machine image does.
+    /// Sets the boot clock forward or backward, as restoring a VM image does.
     pub fn set_boot(&self, boot: BootTime) {
         self.hands().boot = boot;
     }
@@ -142,7 +141,7 @@ impl Clock for ManualClock {
     }
 }
 
-/// Tokio's time as all three clocks: where a test pauses it, they stand and go with the timers.
+/// A clock that derives boot, raw and wall time from Tokio's time, so that it follows the timers of a paused test.
 #[derive(Debug)]
 pub struct TokioClock {
     since: tokio::time::Instant,
@@ -150,7 +149,7 @@ pub struct TokioClock {
 }
 
 impl TokioClock {
-    /// Boot and raw start at one second, as with `ManualClock`.
+    /// Creates a clock whose boot and raw times start at one second, as in `ManualClock`.
     pub fn new(wall: WallTime) -> Self {
         Self { since: tokio::time::Instant::now(), wall }
     }
@@ -170,28 +169,30 @@ impl Clock for TokioClock {
     }
 }
 
-/// How fast this machine's `CLOCK_BOOTTIME` runs against its own oscillator.
+/// Measures the rate of `CLOCK_BOOTTIME` relative to the host's raw oscillator.
 ///
-/// A time daemon slews the first and not the second, at up to 500 parts per million by the
-/// kernel's rule and more where it was told to hurry. The lease bound allows a fixed rate error,
-/// so a node that finds itself outside says so. The oscillator's own error is not seen here.
+/// A time daemon slews the boot clock but not the oscillator, normally by at most the kernel's limit of 500 ppm, and by
+/// more if configured to correct quickly. Lease safety assumes a fixed maximum rate error, so a node reports a rate
+/// outside that bound. The oscillator's own error cannot be measured here.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RateMeter {
     from: Option<(BootTime, Duration)>,
-    /// Becomes `from` when the window is over, so that the answer covers half to one window.
+    /// Reading that replaces `from` when the window ends, so that the result covers between half a window and a full
+    /// window.
     middle: Option<(BootTime, Duration)>,
     last: Option<(BootTime, Duration)>,
 }
 
 impl RateMeter {
-    /// Reading two clocks in a row costs up to some microseconds: over 10 s, below 1 ppm.
+    /// Minimum measurement period. Reading two clocks in a row takes a few microseconds at most, which is below 1 ppm
+    /// of 10 s.
     pub const SHORTEST: Duration = Duration::from_secs(10);
     pub const WINDOW: Duration = Duration::from_secs(300);
-    /// Boot time this far ahead of raw time between two readings was sleep, not slewing.
+    /// If boot time gains more than this on raw time between two readings, the host was suspended rather than slewed.
     const SLEPT: Duration = Duration::from_millis(500);
 
-    /// Takes a reading. Parts per million by which boot time runs fast (slow: negative), once
-    /// there is enough to say it.
+    /// Takes a reading and returns how fast boot time runs, in ppm (negative if slow). Returns `None` until the
+    /// readings span [`Self::SHORTEST`].
     pub fn observe(&mut self, clock: &dyn Clock) -> Option<i64> {
         let now = (clock.boot(), clock.raw());
         if let Some((boot, raw)) = self.last.replace(now)
@@ -216,11 +217,11 @@ impl RateMeter {
 
 fn read(id: ClockId) -> Duration {
     let t = clock_gettime(id);
-    // Only the wall clock can be negative, before 1970: zero then.
+    // Only the wall clock can be negative (before 1970); clamp it to zero.
     Duration::new(u64::try_from(t.tv_sec).unwrap_or(0), u32::try_from(t.tv_nsec).unwrap_or(0))
 }
 
-/// 584 years fit.
+/// Converts to nanoseconds, saturating at about 584 years.
 fn nanos(d: Duration) -> u64 {
     u64::try_from(d.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -255,7 +256,7 @@ mod tests {
         assert!(clock.wall() > WallTime(1_600_000_000_000));
     }
 
-    /// Boot time runs fast by `ppm`.
+    /// A test clock whose boot time runs fast by the `ppm` passed to `run`.
     struct Steered(ManualClock);
     impl Steered {
         fn run(&self, meter: &mut RateMeter, seconds: u64, ppm: u64) -> Option<i64> {

@@ -1,7 +1,7 @@
-//! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
+//! Fuzz targets for every decoder in this crate, listed by name for `chaos/fuzz`.
 //!
-//! Each takes any bytes and ends without a panic; where what was read can be written, it must read
-//! back the same. A checksum would turn arbitrary bytes away at once, so some make theirs right.
+//! Each decoder must accept arbitrary bytes without panicking, and values that can be encoded again must round-trip.
+//! Some targets compute valid checksums first, because random input would otherwise be rejected immediately.
 
 use crate::framed::wire::FrameReader;
 use crate::identity::SpiffeId;
@@ -9,7 +9,7 @@ use crate::segments::decoders::{segment, segment_batches};
 use crate::settings::{Reader, parse_address, parse_duration, parse_listen, parse_size};
 use futures_util::FutureExt as _;
 
-/// Takes any bytes; panics where the decoder is wrong.
+/// A fuzz target. It accepts any bytes and panics only if the decoder has a bug.
 pub type Decoder = fn(&[u8]);
 
 pub const ALL: &[(&str, Decoder)] = &[
@@ -22,7 +22,7 @@ pub const ALL: &[(&str, Decoder)] = &[
 
 fn framed(bytes: &[u8]) {
     let mut reader = FrameReader::new(bytes);
-    // Bytes in memory are always ready.
+    // Reads from memory are always ready, so `now_or_never` suffices.
     while let Some(Ok(Some(_))) = reader.next().now_or_never() {}
 }
 

@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use self::paced::Paced;
 use crate::addresses::{HEAD_START, first_to_answer};
 
-/// Sent to venues and webhooks.
+/// `User-Agent` header sent to venues and webhooks.
 pub const USER_AGENT: &str = concat!("cryptorun/", env!("CARGO_PKG_VERSION"));
 
 /// A two-way byte stream.
@@ -35,7 +35,6 @@ pub trait Dial: Send + Sync + 'static {
     async fn dial(&self, to: &Endpoint) -> io::Result<Box<dyn Wire>>;
 }
 
-/// Where a URL leads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     pub host: String,
@@ -75,7 +74,7 @@ impl Endpoint {
         self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 
-    /// For the `Host` header.
+    /// Returns `host[:port]` for the `Host` header, omitting the default port.
     pub fn authority(&self) -> String {
         let host =
             if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
@@ -102,11 +101,11 @@ pub(crate) fn public_tls() -> io::Result<rustls::ClientConfig> {
     Ok(config.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// The real network.
+/// Dials over the real network.
 pub struct TcpDial {
     tls: TlsConnector,
     proxies: Matcher,
-    /// How often its streams are looked at, if they do not wake whoever waits.
+    /// If set, streams are polled at this interval instead of waking on socket readiness.
     every: Option<Duration>,
 }
 
@@ -117,7 +116,7 @@ impl TcpDial {
         Ok(Self { tls, proxies: Matcher::from_env(), every: None })
     }
 
-    /// Its streams are looked at this often: cheaper where much comes in small pieces.
+    /// Polls streams at the given interval, which is cheaper when many small messages arrive.
     pub fn every(self, every: Duration) -> Self {
         Self { every: Some(every), ..self }
     }

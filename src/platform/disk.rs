@@ -1,15 +1,13 @@
-//! Files, relative to one root: only what crash-safe code needs, with its promises spelled out.
+//! File system abstraction for crash-safe code. All paths are relative to one root.
 //!
-//! What always holds, on the real disk and on the simulated one (one test runs on both):
-//!  1. a write is on the medium once [`DiskFile::sync_data`] has returned, and not surely before;
-//!  2. a created, renamed or removed name is on the medium once [`Disk::sync_dir`] of its
-//!     directory has returned; directories themselves are on return;
-//!  3. an error says what failed; which file is added by the caller through [`Disk::show`].
+//! Guarantees of both the real and the simulated disk (one contract test covers both):
+//! 1. A write is durable only once [`DiskFile::sync_data`] has returned.
+//! 2. A file creation, rename or removal is durable once [`Disk::sync_dir`] has returned for its directory. New
+//!    directories are durable on return.
+//! 3. Errors do not name the file; the caller adds the path with [`Disk::display_path`].
 //!
-//! Everything blocks. Callers on an async runtime keep it short or bring a thread.
-//! Deliberately absent: appending handles, permissions, links, memory maps.
-//! Next: `disk/sim.rs` for what a crash may do to unsynced writes, `disk/private.rs` for files that are
-//! written past all this.
+//! All operations block, so async callers must keep them short or use a separate thread. Append mode, permissions,
+//! links and memory maps are deliberately unsupported.
 
 pub mod private;
 mod real;
@@ -27,29 +25,29 @@ pub use sim::{Fault, Keep, SimDisk};
 pub use space_watch::SpaceWatch;
 pub use stream::FileStream;
 
-/// How what was written reaches the medium.
+/// How writes are made durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncMode {
-    /// Through the page cache, then `fdatasync`.
+    /// Write through the page cache, then call `fdatasync`.
     #[default]
     FdataSync,
-    /// Past the page cache, each write on the medium when it returns (`O_DIRECT | O_DSYNC`).
-    /// Offsets and lengths are multiples of [`BLOCK`].
+    /// Bypass the page cache (`O_DIRECT | O_DSYNC`), so that each write is durable when it returns. Offsets and lengths
+    /// must be multiples of [`BLOCK`].
     Direct,
 }
 
-/// What a direct write is aligned to, and what pads it. No common device has larger sectors.
+/// Alignment and padding unit of direct writes, in bytes. No common device has larger sectors.
 pub const BLOCK: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Open {
-    /// Reading only; the file must exist.
+    /// Opens an existing file read-only.
     Read,
-    /// Reading and writing; the file must exist.
+    /// Opens an existing file for reading and writing.
     Write,
-    /// Reading and writing a file that must not exist yet. Readable by the owner only.
+    /// Creates a file for reading and writing, accessible only to its owner. Fails if the file exists.
     Create,
-    /// As `Write`, in `Direct` mode where the file system can ([`DiskFile::mode`] says).
+    /// Like `Write`, but uses direct I/O if the file system supports it. [`DiskFile::mode`] returns the mode in effect.
     Direct,
 }
 
@@ -61,9 +59,9 @@ pub struct FileInfo {
 }
 
 pub trait Disk: Send + Sync + 'static {
-    /// Makes a directory and those above it, for the owner alone. They are on the medium on return.
+    /// Creates a directory and its parents, accessible only to the owner. They are durable on return.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Names of the files in a directory, sorted; directories are left out.
+    /// Returns the sorted names of the files in a directory, excluding subdirectories.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Returns the names of the directories in a directory, sorted.
     fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>>;
@@ -74,30 +72,29 @@ pub trait Disk: Send + Sync + 'static {
     fn sync_files(&self, paths: &[&Path]) -> io::Result<()>;
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>>;
-    /// Replaces `to` in one step.
+    /// Renames a file, atomically replacing `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Takes a file as a lock, made if missing, until the answer is dropped or the process ends.
-    /// `WouldBlock` when somebody has it.
+    /// Locks a file, creating it if missing, until the guard is dropped or the process exits. Fails with `WouldBlock`
+    /// if the file is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
-    /// Bytes that may still be written where `path` is.
+    /// Returns the bytes available on the file system that contains `path`.
     fn free(&self, path: &Path) -> io::Result<u64>;
-    /// The path as a person would type it: for messages.
+    /// Returns `path` joined to the root, for use in messages.
     fn show(&self, path: &Path) -> PathBuf;
 }
 
-/// Held until dropped.
 pub trait DiskLock: Send + Sync {}
 
 pub trait DiskFile: Send {
-    /// Fills the buffer, or as much of it as there is before the end; says how much.
+    /// Reads until the buffer is full or the file ends, and returns the number of bytes read.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Writes all of it. After an error any part may have been written.
+    /// Writes all of `bytes`. After an error, any part may have been written.
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Puts all that was written, and the length, on the medium. After an error nothing is known
-    /// about any write since the last success: do not try again, stop.
+    /// Makes all writes and the file length durable. After an error, the state of every write since the last successful
+    /// sync is unknown, so the caller must stop rather than retry.
     fn sync_data(&mut self) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
     fn is_empty(&self) -> io::Result<bool> {
@@ -106,8 +103,8 @@ pub trait DiskFile: Send {
     fn mode(&self) -> SyncMode;
 }
 
-/// Writes a whole file so that a crash leaves the old one or the new one: a temporary file beside
-/// it, sync, rename, sync of the directory.
+/// Replaces a file atomically, so that a crash leaves either the old or the new contents. Writes and syncs a temporary
+/// file, renames it, and syncs the directory.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let mut temporary = name.to_os_string();
@@ -119,7 +116,7 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = disk.open(&temporary, Open::Create)?;
     let written = file.write_at(bytes, 0).and_then(|()| file.sync_data());
     if let Err(error) = written.and_then(|()| disk.rename(&temporary, path)) {
-        let _ = disk.remove(&temporary); // Gives the space back; the next call would too.
+        let _ = disk.remove(&temporary); // Frees the space early.
         return Err(error);
     }
     disk.sync_dir(path.parent().unwrap_or(Path::new("")))
@@ -136,7 +133,7 @@ pub fn overwrite(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn DiskFile>> 
     }
 }
 
-/// Whether an error says that there is no room: something that passes, unlike the others.
+/// Returns whether the error means that the disk or quota is full. Unlike other disk errors, this one is transient.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

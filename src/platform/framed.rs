@@ -1,23 +1,19 @@
-//! Pipelined calls and ordered streams over mutually authenticated TLS: what Raft peers and bulk
-//! data between workers speak.
+//! Pipelined calls and ordered streams over mutual TLS, used between Raft peers and for bulk data between workers.
 //!
-//! One connection a peer carries everything: calls are numbered and answered in any order, streams
-//! keep their order, and whatever waits to be sent leaves in one write. [`FramedPeers`] keeps the
-//! connections and is a [`Peers`]; [`serve_framed`] hands what arrives to a [`Service`].
+//! One connection per peer carries all traffic. Calls have ids and complete in any order, streams keep their order, and
+//! queued frames are batched into one write. [`FramedPeers`] maintains the connections and implements [`Peers`];
+//! [`serve_framed`] dispatches incoming calls and streams to a [`Service`].
 //!
-//! What always holds:
-//!  1. a peer is used only after its server said hello, so a certificate it refuses shows as
-//!     unreachable, never as a call without an answer;
-//!  2. a slow reader of one stream holds up that stream only: data is sent within a window that
-//!     its reader opens, and the task that reads the connection never waits;
-//!  3. payloads are copied out of the receive buffer, so keeping one keeps nothing else alive;
-//!  4. a connection that is silent although it is pinged, or on which call after call goes
-//!     unanswered, is dropped and made anew;
-//!  5. queues, windows, calls under way and streams are bounded.
+//! Invariants:
+//! 1. A connection is used only after the server's hello, so a rejected certificate appears as an unreachable peer,
+//!    never as an unanswered call.
+//! 2. A slow reader blocks only its own stream: each stream has a flow-control window, and the task that reads the
+//!    connection never waits.
+//! 3. Payloads are copied out of the receive buffer, so holding a payload does not keep the buffer alive.
+//! 4. A connection is replaced if it stays silent despite pings, or if consecutive calls time out.
+//! 5. Queues, windows, in-flight calls and streams are bounded.
 //!
-//! Deliberately absent: checksums (TLS authenticates every record), compression, retries.
-//!
-//! Next: `framed/wire.rs` for the bytes, `framed/mux.rs` for one connection.
+//! There are deliberately no checksums (TLS authenticates every record), compression or retries.
 
 use std::time::Duration;
 
@@ -35,20 +31,20 @@ mod streams;
 mod tests;
 pub(crate) mod wire;
 
-/// The largest message; a snapshot travels in pieces of a stream.
+/// Maximum message size. Snapshots are sent in chunks over a stream.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// When a quiet connection is given up.
+/// Timeouts and intervals of a framed connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// TCP, TLS and hello together.
+    /// Timeout for the TCP connect, TLS handshake and hello combined.
     pub dial: Duration,
-    /// The client pings this often, which also measures the round trip.
+    /// Interval between client pings, which also measure the round-trip time.
     pub ping: Duration,
-    /// A client that heard nothing for this long drops the connection; a server waits three
-    /// times as long, because only the client can make a new one.
+    /// A client drops the connection after receiving nothing for this long. A server waits three times as long, because
+    /// only the client can reconnect.
     pub silent: Duration,
-    /// First and longest wait between attempts to connect.
+    /// Initial and maximum reconnect backoff.
     pub retry: (Duration, Duration),
 }
 
@@ -58,7 +54,7 @@ impl Default for Timing {
             dial: Duration::from_secs(3),
             ping: Duration::from_secs(1),
             silent: Duration::from_secs(5),
-            // A peer that restarts is back within one heartbeat of the profile `wan`.
+            // Reconnects to a restarted peer within one heartbeat of the `wan` profile.
             retry: (Duration::from_millis(50), Duration::from_millis(1000)),
         }
     }

@@ -1,15 +1,13 @@
-//! The HTTPS client: HTTP/1.1 over mutual TLS, with kept-alive connections.
+//! HTTP/1.1 client over mutual TLS, with connection pooling.
 //!
-//! What always holds:
-//!  1. `HttpError::NotSent` means that the server cannot have acted on the request: it is safe to
-//!     try again, here or elsewhere. Anything doubtful is `NoAnswer`;
-//!  2. a request is sent twice by us only if the first time nothing left the process;
-//!  3. time, body size and idle connections are bounded.
+//! Invariants:
+//! 1. `HttpError::NotSent` means that the server cannot have acted on the request, so it is safe to retry on any
+//!    endpoint. Any uncertain outcome is `NoAnswer`.
+//! 2. The client resends a request only if no part of it left the process.
+//! 3. Request time, body size and idle connections are bounded.
 //!
-//! Deliberately absent: redirects, cookies, retries and choosing among endpoints. Those need to
-//! know what a request means.
-//!
-//! Next: `https/sse.rs` for event streams.
+//! Redirects, cookies, retries and endpoint selection are left to callers, because they depend on the meaning of the
+//! request.
 
 use crate::boxed;
 use std::collections::BTreeMap;
@@ -35,19 +33,20 @@ mod sse;
 #[cfg(test)]
 mod tests;
 
-/// A dead machine is told from a slow one by this; three round trips across an ocean fit twice.
+/// Connect timeout, which distinguishes a dead host from a slow one. It allows twice the time of three transoceanic
+/// round trips.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// The largest answer there is: a page of audit entries or a state dump.
+/// Maximum response body size. The largest responses are audit log pages and state dumps.
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// Idle connections kept, all endpoints together.
+/// Maximum idle connections across all endpoints.
 const IDLE_MAX: usize = 64;
-/// Middleboxes forget quiet connections after minutes; we forget them first.
+/// Idle connections are discarded after this long, before middleboxes drop them (typically after minutes).
 const IDLE_FOR_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub struct Request {
     pub method: Method,
-    /// With query: `/v1/status?consistency=stale`.
+    /// Path and query, such as `/v1/status?consistency=stale`.
     pub path: String,
     pub headers: Vec<(String, String)>,
     pub body: Bytes,
@@ -58,7 +57,6 @@ impl Request {
         Self { method: Method::GET, path: path.into(), headers: Vec::new(), body: Bytes::new() }
     }
 
-    /// A request with a JSON body.
     pub fn json(method: Method, path: impl Into<String>, body: impl Into<Bytes>) -> Self {
         let headers = vec![(CONTENT_TYPE.to_string(), "application/json".to_owned())];
         Self { method, path: path.into(), headers, body: body.into() }
@@ -82,10 +80,10 @@ pub enum HttpError {
     /// The server has not seen the request: safe to retry.
     #[error("request to {endpoint} not sent: {cause}")]
     NotSent { endpoint: String, cause: Cause },
-    /// The request left and no whole answer came: what it asked for may have happened.
+    /// The request was sent but no complete response arrived. It may have taken effect.
     #[error("no response from {endpoint}: {cause}")]
     NoAnswer { endpoint: String, cause: Cause },
-    /// An event stream was asked for and something else came.
+    /// An event stream was requested, but the server sent another kind of response.
     #[error("{endpoint} answered {} instead of events", response.status)]
     NotEvents { endpoint: String, response: Box<Response> },
 }
@@ -94,7 +92,7 @@ pub enum HttpError {
 pub enum Cause {
     #[error("{}", error_chain(&**_0))]
     Dial(Box<DialError>),
-    /// The server turned our certificate away.
+    /// The server rejected the client certificate.
     #[error("{0}")]
     Refused(String),
     #[error("timed out after {} ms", _0.as_millis())]
@@ -128,7 +126,7 @@ impl HttpError {
 type Sender = SendRequest<Full<Bytes>>;
 type Outgoing = hyper::Request<Full<Bytes>>;
 
-/// Cheap to clone; clones share their connections.
+/// Pooling HTTPS client. Clones are cheap and share the connection pool.
 #[derive(Clone)]
 pub struct HttpsClient {
     inner: Arc<Inner>,
@@ -141,18 +139,18 @@ struct Inner {
 
 struct Idle {
     sender: Sender,
-    /// What ended the connection, once it has.
+    /// Resolves when the connection ends, with its error if it failed.
     ended: oneshot::Receiver<Option<hyper::Error>>,
     since: Instant,
-    /// The credentials it was opened with.
+    /// Generation of the TLS credentials that opened the connection.
     generation: u64,
 }
 
-/// What became of one try on one connection.
+/// Outcome of sending a request on one connection.
 enum Tried {
     /// The response, and the connection unless it has already ended.
     Answered(hyper::Response<Incoming>, Option<Idle>),
-    /// Nothing left the process; here is the request again.
+    /// The request never left the process, and is returned for another attempt.
     Unsent(Outgoing, Cause),
     Failed(HttpError),
 }
@@ -163,7 +161,7 @@ impl HttpsClient {
         Self { inner: Arc::new(Inner { tls, idle: Mutex::default() }) }
     }
 
-    /// Sends `request` to `host:port` and waits for the whole answer, `timeout` at most.
+    /// Sends `request` to `endpoint` (`host:port`) and waits up to `timeout` for the complete response.
     #[boxed]
     pub async fn send(
         &self,
@@ -178,8 +176,8 @@ impl HttpsClient {
         Ok(response)
     }
 
-    /// Opens an event stream at `path`, resuming after `last_event_id`. The stream fails when
-    /// nothing, not even a comment, comes for `idle`.
+    /// Opens an event stream at `path`, resuming after `last_event_id`. The stream fails if no bytes, including
+    /// keep-alive comments, arrive for `idle`.
     #[boxed]
     pub async fn events(
         &self,
@@ -207,8 +205,8 @@ impl HttpsClient {
         Err(HttpError::NotEvents { endpoint: endpoint.to_owned(), response: Box::new(response) })
     }
 
-    /// Gets a body of any length as a stream, which fails after `idle` without bytes. Any other status than 200
-    /// gives the whole response instead.
+    /// Streams a response body of any length. The stream fails if no bytes arrive for `idle`. If the status is not 200,
+    /// returns the complete response instead.
     pub async fn download(
         &self,
         endpoint: &str,
@@ -220,7 +218,7 @@ impl HttpsClient {
         if answer.status() != StatusCode::OK {
             return Ok(Err(read_whole(endpoint, answer, deadline).await?));
         }
-        // The connection closes when it is dropped.
+        // The stream owns the connection, because dropping the connection would close it.
         let state = (http_body_util::BodyDataStream::new(answer.into_body()), connection);
         let chunks =
             futures_util::stream::try_unfold(state, move |(mut body, connection)| async move {
@@ -240,7 +238,7 @@ impl HttpsClient {
     ) -> Result<(hyper::Response<Incoming>, Option<Idle>), HttpError> {
         let mut outgoing = outgoing(endpoint, request)?;
         while let Some(mut kept) = self.kept(endpoint) {
-            // It may have been closed since: then nothing was sent and another will do.
+            // A pooled connection may have closed while idle. Nothing was sent on it, so try the next one.
             match timeout_at(deadline.at, kept.sender.ready()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => continue,
@@ -262,7 +260,7 @@ impl HttpsClient {
 
     async fn connect(&self, endpoint: &str, deadline: Deadline) -> Result<Idle, HttpError> {
         let tls = &self.inner.tls;
-        // Read first: a reload while we connect only makes us drop the connection early.
+        // Read the generation before dialing, so that a concurrent reload at worst discards the connection early.
         let generation = *tls.store().changes().borrow();
         let within = CONNECT_WITHIN.min(deadline.at.saturating_duration_since(Instant::now()));
         let stream = tls
@@ -274,13 +272,13 @@ impl HttpsClient {
             .map_err(|error| not_sent(endpoint, Cause::Http(error)))?;
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
-            // Nobody may be left to be told.
+            // The receiver may already have been dropped.
             let _ = end.send(connection.await.err());
         });
         Ok(Idle { sender, ended, since: Instant::now(), generation })
     }
 
-    /// A kept connection that looks usable.
+    /// Takes the most recently used idle connection to `endpoint`, discarding closed and stale ones.
     fn kept(&self, endpoint: &str) -> Option<Idle> {
         let generation = *self.inner.tls.store().changes().borrow();
         let mut idle = self.idle();
@@ -315,7 +313,7 @@ impl HttpsClient {
 #[derive(Clone, Copy)]
 struct Deadline {
     at: Instant,
-    /// As it was given, for messages.
+    /// The original timeout, for error messages.
     of: Duration,
 }
 
@@ -389,7 +387,7 @@ async fn exchange(
     let error = end.filter(|_| unsent.is_some()).unwrap_or_else(|| failed.into_error());
     match (unsent, cause_of(error)) {
         (Some(request), cause) => Tried::Unsent(request, cause),
-        // The server ends a handshake with such an alert before it reads any request.
+        // The server sends this TLS alert during the handshake, before it reads any request.
         (None, cause @ Cause::Refused(_)) => Tried::Failed(not_sent(endpoint, cause)),
         (None, cause) => Tried::Failed(no_answer(endpoint, cause)),
     }

@@ -1,31 +1,29 @@
-//! Who a process or person is: `spiffe://<trust domain>/cryptorun/<cluster>/<class>/<region>/<id>`.
+//! SPIFFE identities of processes and users: `spiffe://<trust domain>/cryptorun/<cluster>/<class>/<region>/<id>`.
 //!
-//! The certificate carries this as its URI name; it proves *who*, never *what may be done*. The
-//! cluster is part of it, so that staging's people are nobody in production, and so is the class,
-//! so that a worker's certificate cannot speak Raft.
+//! A certificate carries the identity as its URI name. It authenticates the subject but grants no permissions. It
+//! includes the cluster, so that staging users are not recognized in production, and the class, so that a worker's
+//! certificate cannot be used for Raft.
 //!
-//! Open fields: plain data. Text from outside becomes an id only through `FromStr`, which checks;
-//! `pki` checks again before it signs.
+//! The fields are public. External text becomes an identity only through `FromStr`, which validates it, and `pki`
+//! validates again before signing.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// The path's first segment; other products may share the trust domain.
+/// First path segment of an identity. Other products may share the trust domain.
 const PRODUCT: &str = "cryptorun";
-/// SPIFFE's own limit on a whole id.
+/// Maximum length of a whole id, from the SPIFFE specification.
 const ID_BYTES_MAX: usize = 2048;
-/// Each part is a name that people read and files are called by.
+/// Maximum length of one part of an id. Parts are shown to users and used in file names.
 const PART_BYTES_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// A control-plane node.
     Node,
-    /// A data-plane worker.
     Worker,
-    /// A human at the CLI.
+    /// A human user of the CLI.
     Person,
-    /// A program that is neither: a scraper, a pipeline.
+    /// Any other program, such as a metrics scraper or a pipeline.
     Service,
 }
 
@@ -99,7 +97,7 @@ impl SpiffeId {
         Ok(made)
     }
 
-    /// Whether this could have come from `FromStr`; the fields are open.
+    /// Validates the fields as `FromStr` does. They are public, so they may have been set directly.
     pub fn check(&self) -> Result<(), IdentityError> {
         let lower = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
         if !is_name(&self.trust_domain, lower) {
@@ -125,7 +123,7 @@ impl SpiffeId {
 }
 
 fn is_name(text: &str, allowed: impl Fn(u8) -> bool) -> bool {
-    // `.` and `..` would climb in a path.
+    // Reject `.` and `..` to prevent path traversal.
     !matches!(text, "" | "." | "..") && text.len() <= PART_BYTES_MAX && text.bytes().all(allowed)
 }
 

@@ -30,9 +30,8 @@ pub mod web;
 #[cfg(test)]
 mod testkit;
 
-/// On async functions that other crates call. What is awaited is compiled in the crate that awaits it,
-/// with all that it awaits in turn: without a box at the border each program compiled the whole product
-/// anew.
+/// Boxes the future of an async function that other crates call. An unboxed future, and every future that it awaits, is
+/// compiled again in each calling crate, so each binary would recompile the whole product.
 pub use async_recursion::async_recursion as boxed;
 
 use std::path::PathBuf;
@@ -43,7 +42,7 @@ use disk::{Disk, RealDisk};
 use random::{OsRandom, Random};
 use spawn::{Spawn, TokioSpawn};
 
-/// The four that nearly everything needs, handed on together. Plain data.
+/// The injected clock, random source, task spawner and disk that most components need.
 #[derive(Clone)]
 pub struct Platform {
     pub clock: Arc<dyn Clock>,
@@ -53,7 +52,7 @@ pub struct Platform {
 }
 
 impl Platform {
-    /// This machine, with every path taken relative to `root`.
+    /// Returns the production implementations, with disk paths relative to `root`.
     pub fn real(root: PathBuf) -> Self {
         Self {
             clock: Arc::new(SystemClock),

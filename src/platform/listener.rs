@@ -1,15 +1,12 @@
-//! Listening: a mutual-TLS port whose connections come with who they are, and a plain one for
-//! load balancers and Prometheus. Both plug into `axum::serve`.
+//! TCP listeners: a mutual TLS listener that identifies each peer, and a plaintext one for load balancers and
+//! Prometheus. Both work with `axum::serve`.
 //!
-//! What always holds:
-//!  1. each handshake runs in its own task with a deadline, so that a slow client delays nobody;
-//!  2. connections and handshakes are bounded; beyond the bound clients wait in the backlog;
-//!  3. a connection whose peer would no longer be let in (its certificate ended or was revoked,
-//!     the roots changed) is cut without waiting for it to close; one that shook hands while files
-//!     were reloaded is looked at again;
-//!  4. one identity holds a part of the connections and never all.
-//!
-//! Next: `tls.rs` for whom a port lets in, `listener/holder.rs` for naming who holds a port.
+//! Invariants:
+//! 1. Each handshake runs in its own task with a deadline, so a slow client does not delay others.
+//! 2. Connections and handshakes are bounded. Excess clients wait in the backlog.
+//! 3. A connection is closed when its peer is no longer trusted (its certificate expired or was revoked, or the roots
+//!    changed). A peer whose handshake overlapped a reload is verified again.
+//! 4. One identity can hold only a share of the connections.
 
 use crate::boxed;
 use std::collections::BTreeMap;
@@ -49,15 +46,15 @@ mod tests;
 
 /// The number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1024;
-/// After `accept` fails (out of file descriptors, most likely): time for some to close.
+/// Delay after `accept` fails, usually for lack of file descriptors, to let some connections close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
-/// How often connections are checked for certificates that have ended.
+/// Interval between checks of open connections for expired certificates.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub connections: usize,
-    /// Of the connections, those of one identity; more are refused.
+    /// Maximum connections per identity. Further connections are rejected.
     pub of_one_identity: usize,
     pub handshakes: usize,
     pub handshake: Duration,
@@ -65,9 +62,9 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        // A connection costs some 100 KiB of buffers; a handshake about a millisecond of CPU and
-        // two round trips, so even across an ocean 5 s is generous.
-        // Our own clients keep a few dozen connections: a quarter is a fault or worse.
+        // A connection needs about 100 KiB of buffers. A handshake takes about 1 ms of CPU and two round trips, so 5 s
+        // is generous even across an ocean. Our clients keep a few dozen connections, so an identity that uses a
+        // quarter of the limit is faulty or malicious.
         Self {
             connections: 1024,
             of_one_identity: 256,
@@ -119,7 +116,7 @@ async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), ListenError
     Ok((listener, bound))
 }
 
-/// Accepts peers that show a certificate this port expects.
+/// Accepts connections from peers whose certificate meets this port's requirements.
 pub struct MtlsListener {
     incoming: mpsc::Receiver<(MtlsIo, Peer)>,
     own: Peer,
@@ -148,17 +145,17 @@ impl MtlsListener {
         Ok(Self { incoming, own, accepting: tokio::spawn(acceptor.run()) })
     }
 
-    /// The address that was bound, with the port the system chose if 0 was asked for.
+    /// Returns the bound address, including the assigned port if port 0 was requested.
     pub fn addr(&self) -> SocketAddr {
         self.own.addr
     }
 
-    /// The next peer that was let in.
+    /// Waits for the next authenticated connection.
     #[boxed]
     pub async fn next(&mut self) -> (MtlsIo, Peer) {
         match self.incoming.recv().await {
             Some(accepted) => accepted,
-            // The accepting task ends only with the runtime.
+            // The accept task ends only when the runtime shuts down.
             None => std::future::pending().await,
         }
     }
@@ -166,7 +163,7 @@ impl MtlsListener {
 
 impl Drop for MtlsListener {
     fn drop(&mut self) {
-        // Frees the port at once; connections already handed on live by themselves.
+        // Release the port. Connections that were already returned stay open.
         self.accepting.abort();
     }
 }
@@ -191,7 +188,7 @@ impl Connected<IncomingStream<'_, MtlsListener>> for Peer {
     }
 }
 
-/// Connections that were let in, by arrival.
+/// Open connections, keyed by order of arrival.
 #[derive(Default)]
 struct Live {
     next: u64,
@@ -205,7 +202,7 @@ struct Known {
     cut: Arc<Cut>,
 }
 
-/// Tells a connection that its peer is not welcome any more: asked with every read and write.
+/// Signals that a connection's peer is no longer trusted. Every read and write checks it.
 #[derive(Default)]
 struct Cut {
     is_cut: AtomicBool,
@@ -227,7 +224,7 @@ fn lock(live: &Mutex<Live>) -> MutexGuard<'_, Live> {
     live.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What the accepting task works with.
+/// State of the task that accepts connections.
 struct Acceptor {
     listener: TcpListener,
     tls: Arc<ServerTls>,
@@ -288,14 +285,14 @@ impl Acceptor {
                 tls.refuse_one_more(&accepted.peer, limits.of_one_identity);
                 return;
             };
-            // Asked once it is on the list: a reload from here on finds it there.
+            // Check after registering the connection, so that any later reload finds it in the registry.
             if tls.predates_reload(&accepted)
                 && !tls.is_still_trusted(&accepted.peer, &accepted.chain)
             {
                 return;
             }
             let io = MtlsIo { stream: accepted.stream, cut, _entry: entry, _slot: slot };
-            // The listener may have been dropped meanwhile: then nobody wants the connection.
+            // If the listener was dropped in the meantime, the connection is dropped too.
             let _ = ready.send((io, accepted.peer)).await;
         }
     }
@@ -321,7 +318,7 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
-            // The client gave up while it waited.
+            // The client disconnected while it was in the backlog.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 warn!(%error, "cannot accept connections");
@@ -331,14 +328,14 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-/// Takes its connection off the list when it goes.
+/// Guard that removes a connection from the registry when dropped.
 struct Entry {
     live: Arc<Mutex<Live>>,
     number: u64,
 }
 
 impl Entry {
-    /// `None` where the peer has `most` connections already.
+    /// Registers a connection. Returns `None` if its peer already has `max` connections.
     fn new(live: Arc<Mutex<Live>>, known: Known, most: usize) -> Option<Self> {
         let mut list = lock(&live);
         let same = list.connections.values().filter(|other| other.peer.id == known.peer.id);
@@ -359,7 +356,7 @@ impl Drop for Entry {
     }
 }
 
-/// A connection of a [`MtlsListener`]; fails once its peer is no longer welcome.
+/// A connection accepted by an [`MtlsListener`]. Reads and writes fail once its peer is no longer trusted.
 pub struct MtlsIo {
     stream: ServerStream,
     cut: Arc<Cut>,
@@ -368,7 +365,7 @@ pub struct MtlsIo {
 }
 
 impl MtlsIo {
-    /// What both sides agreed to speak, if the client said anything.
+    /// Returns the protocol negotiated through ALPN, if any.
     pub fn protocol(&self) -> Option<&[u8]> {
         self.stream.get_ref().1.alpn_protocol()
     }
@@ -387,7 +384,7 @@ impl AsyncRead for MtlsIo {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Registered before it is looked at: a cut in between wakes us.
+        // Register the waker before the check, so that a concurrent abort is not missed.
         self.cut.reader.register(cx.waker());
         self.cut.check()?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
@@ -427,7 +424,7 @@ impl AsyncWrite for MtlsIo {
     }
 }
 
-/// Accepts anybody who can reach it: for health and metrics, on loopback by default.
+/// Accepts plaintext connections without authentication. Used for health and metrics endpoints, on loopback by default.
 pub struct PlainListener {
     listener: TcpListener,
     slots: Arc<Semaphore>,
@@ -460,7 +457,6 @@ impl axum::serve::Listener for PlainListener {
     }
 }
 
-/// A connection of a [`PlainListener`].
 pub struct PlainIo {
     stream: TcpStream,
     _slot: OwnedSemaphorePermit,

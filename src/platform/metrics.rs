@@ -1,17 +1,15 @@
-//! Metrics: every name the program reports, declared once, and the page Prometheus reads.
+//! Declarations of all metrics, and their rendering for Prometheus. `docs/metrics.md` describes them for operators.
 //!
-//! The page is the classic text format (`text/plain; version=0.0.4`), written here: the client
-//! library speaks OpenMetrics, which calls a counter's family by another name than its samples,
-//! leaves families without samples out, and orders series by hash.
+//! This module writes the classic text format (`text/plain; version=0.0.4`) itself. The client library emits
+//! OpenMetrics, which names a counter's family differently from its samples, omits empty families, and orders series by
+//! hash.
 //!
-//! What always holds:
-//!  1. each family appears on the page with its help and type from the first moment on, and a
-//!     counter without labels with its 0: growth is seen from a value that was there before;
-//!  2. two renderings of the same values are the same bytes;
-//!  3. a family holds at most `SERIES_MAX` series: label values come from enums and configured
-//!     names, never from the wire, and a mistake about that costs a counter, not the memory.
-//!
-//! Next: `docs/metrics.md` for what each name means to an operator.
+//! Invariants:
+//! 1. Every family is rendered with its help and type from startup. A counter without labels starts at 0, so that its
+//!    first increase is visible.
+//! 2. The same values always render to the same bytes.
+//! 3. A family holds at most `SERIES_MAX` series. Label values must come from enums and configured names, never from
+//!    the network; a mistake drops samples instead of exhausting memory.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,12 +19,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Content type of [`Metrics::render`]'s text.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Three tiers × three regions × a few sources is dozens; a thousand is a label gone wrong.
+/// Maximum series per family. Normal use needs dozens (tiers × regions × sources), so reaching this indicates a bad
+/// label.
 const SERIES_MAX: usize = 1000;
 
 macro_rules! families {
     ($($(#[doc = $help:literal])+ $kind:ident $field:ident = $name:literal [$($label:literal),*];)*) => {
-        /// All families. Cheap to clone; clones share the values.
+        /// All metric families. Clones are cheap and share their values.
         #[derive(Clone)]
         pub struct Metrics {
             $($(#[doc = $help])+ pub $field: $kind<{ arity(&[$($label),*]) }>,)*
@@ -34,7 +33,7 @@ macro_rules! families {
             dropped: Arc<AtomicU64>,
         }
 
-        /// Every family's name, kind and labels, in the order of the page.
+        /// The name, kind and labels of every family, in rendering order.
         pub const DECLARED: &[(&str, &str, &[&str])] =
             &[$(($name, stringify!($kind), &[$($label),*])),*];
 
@@ -60,33 +59,33 @@ macro_rules! families {
 families! {
     /// Age of the newest data applied in a region, by the source it came from.
     Gauge replication_lag_seconds = "cryptorun_replication_lag_seconds" ["tier", "region", "source"];
-    /// Part of a tier's data that a region should have and lacks: of its trades, of its files.
+    /// Fraction of the expected trades or files of a tier that a region is missing.
     Gauge missing_ratio = "cryptorun_missing_ratio" ["tier", "region"];
     /// 1 while a venue reports maintenance to a region's worker.
     Gauge venue_maintenance = "cryptorun_venue_maintenance" ["region", "venue"];
-    /// Time left of a pause of REST requests that a venue asked for.
+    /// Time remaining in a pause of REST requests that a venue asked for.
     Gauge venue_rest_paused_seconds = "cryptorun_venue_rest_paused_seconds" ["region", "venue"];
-    /// Pairs that a venue does not stream now: unlisted, delisted, suspended, refused, or book.
+    /// Pairs that a venue does not currently stream, by cause: unlisted, delisted, suspended, refused or book.
     Gauge pairs_set_aside = "cryptorun_pairs_set_aside" ["region", "venue", "cause"];
     /// Missing trades that the venue's history could not supply.
     Counter trades_lost_total = "cryptorun_trades_lost_total" ["region", "venue"];
-    /// Questions of readers, answered from memory or not.
+    /// Cache reads, by outcome: hit or miss.
     Counter cache_reads_total = "cryptorun_cache_reads_total" ["tier", "region", "outcome"];
-    /// Bytes of events that a region's log took in.
+    /// Bytes appended to a region's event log.
     Counter event_bytes_total = "cryptorun_event_bytes_total" ["region"];
-    /// Bytes that a region sent to another one so that it has every event.
+    /// Bytes that a region sent to another region to fill gaps in its events.
     Counter hot_sent_bytes_total = "cryptorun_hot_sent_bytes_total" ["region", "to"];
-    /// Part of the event log's size limit that some consumer still needs.
+    /// Fraction of the event log's size limit that is retained for consumers.
     Gauge event_log_fill_ratio = "cryptorun_event_log_fill_ratio" ["region"];
     /// Bytes of the event log that a scope or broker has not acknowledged.
     Gauge event_log_backlog_bytes = "cryptorun_event_log_backlog_bytes" ["region", "consumer"];
     /// Bytes of the event log that a scope or broker skipped because it was too far behind.
     Counter event_log_skipped_bytes_total = "cryptorun_event_log_skipped_bytes_total" ["region", "consumer"];
-    /// Time for which the oldest trade that a broker has not accepted has waited.
+    /// Age of the oldest trade that a broker has not yet accepted.
     Gauge fanout_lag_seconds = "cryptorun_fanout_lag_seconds" ["region", "broker"];
     /// 1 while a validation check of a region's copy fails.
     Gauge check_failing = "cryptorun_check_failing" ["tier", "group", "region", "check"];
-    /// History files found damaged or gone, and those of them that were repaired.
+    /// History files found damaged or missing, and those repaired, by outcome.
     Counter history_files_total = "cryptorun_history_files_total" ["group", "region", "outcome"];
     /// Repairs of stored data, by the part that was damaged.
     Counter repairs_total = "cryptorun_repairs_total" ["region", "scope", "part"];
@@ -98,37 +97,37 @@ families! {
     Gauge slo_breach_seconds = "cryptorun_slo_breach_seconds" ["objective", "region"];
     /// Duration of a service level's last finished breach.
     Gauge slo_recovery_seconds = "cryptorun_slo_recovery_seconds" ["objective", "region"];
-    /// Steps of promotions carried out.
+    /// Promotion steps executed.
     Counter replication_plan_steps_total = "cryptorun_replication_plan_steps_total" ["tier", "from", "to"];
-    /// Steps of promotions that failed.
+    /// Promotion steps that failed.
     Counter replication_step_failures_total = "cryptorun_replication_step_failures_total" ["tier", "from", "to", "reason"];
     /// Consistency checks that found a difference.
     Counter data_consistency_errors_total = "cryptorun_data_consistency_errors_total" ["check"];
-    /// Records set aside and kept out of readers' way.
+    /// Records quarantined and hidden from readers.
     Counter quarantine_total = "cryptorun_quarantine_total" ["tier", "region", "kind"];
     /// Health of a region from 0 to 1: the minimum of its inputs.
     Gauge region_health_score = "cryptorun_region_health_score" ["region"];
-    /// Round trip between two regions over an open connection.
+    /// Round-trip time between two regions over an open connection.
     Gauge cross_region_rtt_seconds = "cryptorun_cross_region_rtt_seconds" ["from", "to"];
-    /// How far a region's clock is off, as all its neighbours agree at least.
+    /// Smallest offset of a region's clock that all other regions measure.
     Gauge clock_offset_seconds = "cryptorun_clock_offset_seconds" ["region"];
-    /// Confirmed diagnoses: how many of a class there are, by how serious it is.
+    /// Number of confirmed diagnoses, by class and severity.
     Gauge diagnoses = "cryptorun_diagnoses" ["class", "severity"];
-    /// Writes turned away because their token was no longer the highest.
+    /// Writes rejected because their fencing token was stale.
     Counter fenced_writes_total = "cryptorun_fenced_writes_total" ["tier", "region"];
-    /// Epoch of the token that holds a scope.
+    /// Epoch of a scope's current fencing token.
     Gauge authority_epoch = "cryptorun_authority_epoch" ["tier", "group"];
-    /// Time until a scope's lease runs out if nobody renews it.
+    /// Time until a scope's lease expires unless it is renewed.
     Gauge lease_remaining_seconds = "cryptorun_lease_remaining_seconds" ["tier", "group"];
-    /// Data the primary is known to have had and a region lacks.
+    /// Time span of data that the primary is known to have had and a region is missing.
     Gauge behind_seconds = "cryptorun_behind_seconds" ["tier", "group", "region"];
-    /// Age of the oldest thing that only people can settle, by scope; 0 where nothing waits.
+    /// Age of a scope's oldest open review; 0 if there is none.
     Gauge review_age_seconds = "cryptorun_review_age_seconds" ["tier", "group"];
-    /// People still needed before an open request may go on.
+    /// Approvals that an open request still needs.
     Gauge people_missing = "cryptorun_people_missing" ["tier", "group"];
-    /// Calls to people that were tried and that nobody has taken yet, by driver.
+    /// Notifications whose delivery is failing, by driver.
     Gauge calls_failing = "cryptorun_calls_failing" ["driver"];
-    /// 1 while a region is drained: what is wrong there wakes nobody.
+    /// 1 while a region is drained, which suppresses its alerts.
     Gauge region_drained = "cryptorun_region_drained" ["region"];
     /// 1 while a region has no quorum and queues its changes.
     Gauge partition_mode = "cryptorun_partition_mode" ["region"];
@@ -140,19 +139,19 @@ families! {
     Gauge disk_free_bytes = "cryptorun_disk_free_bytes" [];
     /// Size of the volume of this process's data folder.
     Gauge disk_size_bytes = "cryptorun_disk_size_bytes" [];
-    /// Unix time at which this process's certificate ends, by the class of its identity.
+    /// Unix time at which this process's certificate expires, by identity class.
     Gauge certificate_expiry_seconds = "cryptorun_certificate_expiry_seconds" ["class"];
     /// Unix time at which this process's certificate, first CA or first revocation list expires.
     Gauge credential_expiry_seconds = "cryptorun_credential_expiry_seconds" ["kind"];
-    /// 1 from 30 days before that expiry, or for the last third of a shorter lifetime.
+    /// 1 during the last 30 days before a credential expires, or the last third of a shorter lifetime.
     Gauge credential_renewal_due = "cryptorun_credential_renewal_due" ["kind"];
     /// Connections refused before their first request.
     Counter tls_refused_total = "cryptorun_tls_refused_total" ["reason"];
-    /// Renewals of a worker's session: answered at the first attempt, at a later one, or lost.
+    /// Worker session renewals, by outcome: answered at the first attempt, retried, or lost.
     Counter renewals_total = "cryptorun_renewals_total" ["outcome"];
-    /// Commands that another node forwarded and the leader turned away.
+    /// Forwarded commands that the leader rejected.
     Counter forwards_refused_total = "cryptorun_forwards_refused_total" ["reason"];
-    /// Answers of the admin API, by status class.
+    /// Admin API responses, by status class.
     Counter api_answers_total = "cryptorun_api_answers_total" ["class"];
     /// Times that a node's state differed from the leader's.
     Counter state_divergence_total = "cryptorun_state_divergence_total" [];
@@ -173,7 +172,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Has `collect` run before each rendering: for values that somebody else already counts.
+    /// Registers a callback that runs before each rendering, to export values that are tracked elsewhere.
     pub fn on_render(&self, collect: impl Fn(&Metrics) + Send + Sync + 'static) {
         lock(&self.collectors).push(Box::new(collect));
     }
@@ -195,7 +194,7 @@ impl Metrics {
         drop(collectors);
     }
 
-    /// Returns the metrics page.
+    /// Runs the collectors and renders all metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         for collect in lock(&self.collectors).iter() {
             collect(self);
@@ -207,11 +206,11 @@ impl Metrics {
     }
 }
 
-/// A value that goes up and down.
+/// A metric that can increase or decrease, with `N` labels.
 #[derive(Clone)]
 pub struct Gauge<const N: usize>(Arc<Family<N>>);
 
-/// A value that only grows while the process lives.
+/// A metric that only increases during the process's lifetime, with `N` labels.
 #[derive(Clone)]
 pub struct Counter<const N: usize>(Arc<Family<N>>);
 
@@ -228,12 +227,12 @@ impl<const N: usize> Gauge<N> {
         self.0.with(labels, |cell| cell.store(value.to_bits(), Ordering::Relaxed));
     }
 
-    /// Takes a series off the page: its subject is gone (a released lease, a removed region).
+    /// Removes a series whose subject no longer exists, such as a released lease or a removed region.
     pub fn remove(&self, labels: [&str; N]) {
         lock(&self.0.series).remove(&labels.map(str::to_owned));
     }
 
-    /// Takes all series off the page, so that what follows is the whole truth.
+    /// Removes all series, so that the caller can set the complete current set.
     pub fn clear(&self) {
         lock(&self.0.series).clear();
     }
@@ -271,9 +270,9 @@ struct Family<const N: usize> {
     help: &'static str,
     kind: &'static str,
     labels: [&'static str; N],
-    /// Gauges keep the bits of an `f64`, counters the number itself.
+    /// Values by label set. A gauge stores the bits of an `f64`, and a counter stores its count.
     series: Mutex<BTreeMap<[String; N], AtomicU64>>,
-    /// Of all families together.
+    /// Samples dropped at the series limit, shared by all families.
     dropped: Arc<AtomicU64>,
 }
 
@@ -362,7 +361,7 @@ impl std::fmt::Display for Number {
     }
 }
 
-/// A panic while counting leaves numbers, not broken promises: go on with them.
+/// Locks a mutex, ignoring poisoning: a panic cannot leave metric values inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,14 +1,13 @@
-//! Talking to peers, as the rest of the program sees it: calls, ordered streams, and the service
-//! that answers them. `framed` is the real thing; the simulator has its own `Peers` that hands
-//! each call to the target's `Service` after a delay it chooses.
+//! Transport-independent interfaces for calls and ordered streams between peers. `framed` is the production
+//! implementation; the simulator's `Peers` delivers each call to the target's `Service` after a simulated delay.
 //!
-//! What always holds:
-//!  1. `CallError::Unreachable` means that nothing was sent: trying again is harmless;
-//!  2. `CallError::TimedOut` means that no answer came: the call may have been carried out;
-//!  3. a stream delivers in order, each way, and ends (`None`) when the other side is gone.
+//! Invariants:
+//! 1. `CallError::Unreachable` means that nothing was sent, so retrying is safe.
+//! 2. `CallError::TimedOut` means that no response arrived, so the call may have been executed.
+//! 3. A stream delivers messages in order in each direction, and yields `None` once the other side has closed.
 //!
-//! Deliberately absent: retries (the caller knows whether a call may be repeated) and meaning
-//! (`kind` and `body` belong to the two ends).
+//! This layer does not retry, because only the caller knows whether a call is idempotent. It does not interpret `kind`
+//! or `body`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,25 +19,24 @@ use tokio::sync::mpsc;
 
 use crate::identity::SpiffeId;
 
-/// Who is at the other end, as its certificate says.
-///
-/// Cheap to clone: each request of a connection carries one.
+/// The address and certified identity of a connection's remote end. Cheap to clone, because every request carries a
+/// copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub addr: SocketAddr,
     pub id: Arc<SpiffeId>,
-    /// The certificate's serial number in hex, for the audit; none where there is no certificate.
+    /// The certificate's serial number in hex, for the audit log. `None` if there is no certificate.
     pub serial: Option<Arc<str>>,
 }
 
 impl Peer {
-    /// Somebody without a certificate: in tests and simulations.
+    /// Creates a peer without a certificate, for tests and simulations.
     pub fn named(addr: SocketAddr, id: SpiffeId) -> Self {
         Self { addr, id: Arc::new(id), serial: None }
     }
 }
 
-/// Both ends of an ordered stream of messages. Dropping `tx` ends our direction only.
+/// One side of a bidirectional, ordered message stream. Dropping `tx` ends only the outgoing direction.
 #[derive(Debug)]
 pub struct Duplex {
     pub tx: mpsc::Sender<Bytes>,
@@ -46,7 +44,7 @@ pub struct Duplex {
 }
 
 impl Duplex {
-    /// Two connected ends holding at most `bound` messages a direction: for tests and simulations.
+    /// Returns two connected ends that buffer up to `bound` messages per direction, for tests and simulations.
     pub fn pair(bound: usize) -> (Duplex, Duplex) {
         let (left_tx, right_rx) = mpsc::channel(bound);
         let (right_tx, left_rx) = mpsc::channel(bound);
@@ -56,18 +54,18 @@ impl Duplex {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Nothing was sent.
+    /// The call was not sent, so it is safe to retry.
     #[error("peer is unreachable")]
     Unreachable,
-    /// Sent, and no answer came within the time given or before the connection was lost.
+    /// The call was sent, but no response arrived before the timeout or the loss of the connection.
     #[error("no answer from peer: the call may have been carried out")]
     TimedOut,
-    /// The peer's service said no.
+    /// The peer's service returned an error.
     #[error("refused by peer: {0}")]
     Refused(String),
 }
 
-/// A service's no. The text travels to the caller as [`CallError::Refused`].
+/// An error returned by a [`Service`]. The caller receives its text as [`CallError::Refused`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ServiceError(pub String);
@@ -84,18 +82,18 @@ impl From<&str> for ServiceError {
     }
 }
 
-/// The peers this process may call, by number.
+/// Client interface to this process's peers, which are addressed by numeric id.
 #[async_trait]
 pub trait Peers: Send + Sync {
-    /// Sends `body` and waits at most `ttl` for the answer. Calls may overtake each other.
+    /// Sends `body` and waits up to `ttl` for the response. Concurrent calls may be reordered.
     async fn call(&self, to: u64, kind: u8, body: Bytes, ttl: Duration)
     -> Result<Bytes, CallError>;
 
-    /// Opens a stream. Succeeds once the peer can be sent to; the peer may still end it at once.
+    /// Opens a stream. Success means only that the peer is connected; it may still end the stream immediately.
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError>;
 }
 
-/// There are no peers, or none that answers.
+/// A [`Peers`] implementation for which every peer is unreachable.
 pub struct NoPeers;
 
 #[async_trait]
@@ -109,11 +107,11 @@ impl Peers for NoPeers {
     }
 }
 
-/// What this process answers to its peers.
+/// Handles calls and streams from peers.
 #[async_trait]
 pub trait Service: Send + Sync {
     async fn call(&self, from: &Peer, kind: u8, body: Bytes) -> Result<Bytes, ServiceError>;
 
-    /// Serves one stream until it returns. A kind it does not know it ends by returning.
+    /// Serves one stream, which ends when this method returns. For an unknown `kind`, return immediately.
     async fn stream(&self, from: &Peer, kind: u8, duplex: Duplex);
 }

@@ -1,9 +1,8 @@
-//! PEM files as people and programs save them: every block is read, or the file is refused.
+//! Tolerant PEM parser that either reads every block in a file or rejects the file.
 //!
-//! A block may begin anywhere in a line, because files are joined without a newline between them and
-//! begin with a byte-order mark; text stands before and between blocks; lines end as on Windows, whose
-//! shells write UTF-16 or append it to what was ASCII. What looks like a block and cannot be read is
-//! never passed over: whom an unread revocation list names would get in.
+//! It accepts blocks that start mid-line (after concatenation without a newline, or after a byte-order mark), text
+//! around blocks, Windows line endings, and UTF-16, even when appended to ASCII. A malformed block is never skipped,
+//! because ignoring a revocation list would admit revoked certificates.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use rustls::pki_types::{
 };
 
 const BEGIN: &str = "-----BEGIN ";
-/// What is recognised where its dashes were lost.
+/// Labels used to detect a BEGIN or END line whose dashes are damaged.
 const LABELS: [&str; 4] = ["CERTIFICATE", "CRL", "PRIVATE KEY", "REQUEST"];
 
 #[derive(Debug, thiserror::Error)]
@@ -27,12 +26,12 @@ pub enum PemError {
     Damaged { path: PathBuf, why: String },
 }
 
-/// What a file held, each kind in the file's order.
+/// The blocks of a PEM file, grouped by kind in file order.
 #[derive(Debug, Default)]
 pub struct Blocks {
     pub certificates: Vec<CertificateDer<'static>>,
     pub keys: Vec<PrivateKeyDer<'static>>,
-    /// There is a key that only a password opens.
+    /// Whether the file contains a password-protected key.
     pub has_encrypted_key: bool,
     pub lists: Vec<CertificateRevocationListDer<'static>>,
     pub requests: Vec<CertificateSigningRequestDer<'static>>,
@@ -46,7 +45,7 @@ impl Blocks {
     }
 
     /// # Errors
-    /// Says what is wrong with the file, as the end of a sentence that names it.
+    /// Describes the defect, in words that follow the file's name in a message.
     pub fn parse(file: &[u8]) -> Result<Self, String> {
         let text = text(file);
         let mut blocks = Self::default();
@@ -69,7 +68,7 @@ impl Blocks {
         }
         nothing_lost_in(rest)?;
         match file {
-            // How every certificate, list and PKCS#12 file in binary form begins.
+            // Every DER certificate, revocation list and PKCS#12 file starts with these bytes.
             [0x30, 0x80..=0xff, ..] if rest.len() == text.len() => Err(
                 "it is binary, not PEM text: convert it with `openssl x509` (or `crl`, `pkey`) \
                  `-inform DER -in FILE`, a .pfx with `openssl pkcs12 -nodes -in FILE`"
@@ -84,7 +83,7 @@ impl Blocks {
         let kind = match label {
             "X509 CERTIFICATE" => "CERTIFICATE",
             "NEW CERTIFICATE REQUEST" => "CERTIFICATE REQUEST",
-            // What openssl writes before a key of its own making; the key says it again.
+            // OpenSSL writes parameters before a generated key. The key repeats them, so they can be ignored.
             "EC PARAMETERS" | "DH PARAMETERS" => return Ok(()),
             "ENCRYPTED PRIVATE KEY" => {
                 self.has_encrypted_key = true;
@@ -92,7 +91,7 @@ impl Blocks {
             }
             other => other,
         };
-        // As in JSON, copied out with its quotes' escapes.
+        // Accept escaped line breaks, as in text copied from a JSON string.
         let body = body.replace("\\r", "").replace("\\n", "\n");
         let (headers, data): (Vec<&str>, Vec<&str>) =
             body.split(['\n', '\r']).partition(|line| line.contains(':'));
@@ -129,13 +128,14 @@ fn unknown(label: &str) -> String {
     format!("it holds a block {label}, which is not understood{instead}")
 }
 
-/// Zeros are what UTF-16 puts between the letters of ASCII, whole or appended to a file that was not.
+/// Decodes a file as text, dropping byte-order marks and zero bytes. This also handles ASCII encoded as UTF-16, even in
+/// only part of the file.
 pub fn text(file: &[u8]) -> String {
     let letters: Vec<u8> = file.iter().copied().filter(|byte| *byte != 0).collect();
     String::from_utf8_lossy(&letters).replace('\u{feff}', "")
 }
 
-/// Outside of blocks anything may stand but the remains of one.
+/// Fails if text outside a block contains a damaged BEGIN or END line. Any other text is allowed.
 fn nothing_lost_in(text: &str) -> Result<(), String> {
     let remains = |line: &&str| {
         let (line, dashes) = (line.trim().to_uppercase(), ['-', '–', '—', '−']);

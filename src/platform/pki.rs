@@ -25,13 +25,13 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 use crate::identity::{IdentityError, SpiffeId};
 use crate::pem::{Blocks, PemError};
 
-/// Certificates begin a little in the past: the reader's clock may trail ours.
+/// Certificates are backdated by this much, because the verifier's clock may be behind ours.
 const BACKDATED: Duration = Duration::from_secs(300);
 /// The default lifetime of a CA.
 pub const CA_LIFETIME: Duration = Duration::from_secs(3_650 * 86_400);
 /// The default time until a revocation list's next update. cryptorun warns about an older list but still uses it.
 pub const CRL_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
-/// RFC 5280 allows 20 octets; 16 random ones never meet twice.
+/// Length of a serial number. RFC 5280 allows 20 octets, and 16 random ones make collisions negligible.
 const SERIAL_BYTES: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -62,17 +62,17 @@ pub enum PkiError {
     File { path: PathBuf, source: io::Error },
 }
 
-/// The last second that a certificate can name: the year has four digits.
+/// The latest Unix time that a certificate can represent (the end of the year 9999).
 const UNIX_S_MAX: u64 = 253_402_300_799;
 
-/// rcgen takes dates of a library that it does not hand on; the type has no name here.
+/// Converts Unix seconds to rcgen's date type. This is a macro because rcgen does not re-export that type.
 macro_rules! date {
     ($unix_s:expr) => {
         date_time_ymd(1970, 1, 1) + Duration::from_secs($unix_s.min(UNIX_S_MAX))
     };
 }
 
-/// From when to when, in Unix seconds.
+/// A validity period in Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     pub from_unix_s: u64,
@@ -80,7 +80,7 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Beginning now, give or take a wrong clock.
+    /// Returns a period that ends `lifetime` from now. Its start is backdated to allow for clock skew.
     pub fn lasting(life: Duration) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
@@ -96,14 +96,14 @@ pub struct Leaf {
     pub id: SpiffeId,
     pub cert_pem: String,
     pub key_pem: String,
-    /// What a revocation list names it by.
+    /// The serial number, which identifies the certificate in revocation lists.
     pub serial: Vec<u8>,
 }
 
 impl Leaf {
-    /// Writes `cert.pem`, `key.pem` and the authority's `ca.pem` into `folder`, made if missing, unless
-    /// one is there: what `TlsFiles::in_folder` reads. The authority's list of what it took back is the caller's to
-    /// bring: it changes when this certificate does not.
+    /// Writes `cert.pem`, `key.pem` and the CA's `ca.pem` to `folder`, in the layout that `TlsFiles::in_folder` reads.
+    /// Creates the folder if needed, and fails if any file exists. The caller must copy the revocation list, which
+    /// changes independently of the certificate.
     pub fn write(&self, authority: &Authority, folder: &Path) -> Result<(), PkiError> {
         let key = ("key.pem", self.key_pem.as_str(), 0o600);
         let cert = ("cert.pem", self.cert_pem.as_str(), 0o644);
@@ -111,7 +111,7 @@ impl Leaf {
     }
 }
 
-/// Signs for one cluster of one trust domain.
+/// A certificate authority for one cluster in one trust domain.
 pub struct Authority {
     name: String,
     trust_domain: String,
@@ -143,7 +143,7 @@ impl Authority {
         Ok(Self::with_key(&name, trust_domain, cluster, cert_pem, key))
     }
 
-    /// Reads an authority that [`Authority::write`] wrote.
+    /// Loads a CA saved by [`Authority::write`].
     pub fn load(folder: &Path) -> Result<Self, PkiError> {
         let path = folder.join("ca.pem");
         let broken = |reason| PkiError::NotAuthority { path: path.clone(), reason };
@@ -202,8 +202,8 @@ impl Authority {
         &self.cert_pem
     }
 
-    /// Writes `ca.pem`, `ca.key` and a list `crl.pem` that takes back nothing into `folder`, made if
-    /// missing, unless one is there.
+    /// Writes `ca.pem`, `ca.key` and an empty `crl.pem` to `folder`. Creates the folder if needed, and fails if any
+    /// file exists.
     pub fn write(&self, folder: &Path) -> Result<(), PkiError> {
         let nothing = self.revoke(&[], Validity::lasting(CRL_LIFETIME))?;
         let key = ("ca.key", self.key_pem.as_str(), 0o600);
@@ -259,8 +259,8 @@ impl Authority {
         self.issue_for(id, &[], validity)
     }
 
-    /// The same with host names and addresses beside the identity, for clients that check those:
-    /// browsers, curl, Prometheus.
+    /// Issues a certificate that also lists host names and IP addresses, for clients that verify them, such as
+    /// browsers, curl and Prometheus.
     pub fn issue_for(
         &self,
         id: &SpiffeId,
@@ -274,8 +274,8 @@ impl Authority {
         Ok(Leaf { id: id.clone(), cert_pem, key_pem: key.serialize_pem(), serial })
     }
 
-    /// Signs a request that [`request`] or any other tool made, if it asks for exactly `id`: who
-    /// signs says who it is for. Returns the certificate in PEM.
+    /// Signs a certificate request from [`request`] or another tool, and returns the certificate in PEM. The request
+    /// must name exactly `id`, so that the signer decides which identity is certified.
     pub fn sign(
         &self,
         csr_pem: impl AsRef<[u8]>,
@@ -302,7 +302,7 @@ impl Authority {
         if found != [id.to_string()] {
             return Err(PkiError::OtherRequest { expected: id.to_string(), found });
         }
-        // Only the key and the names are taken; what the certificate may do is ours to say.
+        // Take only the key and names from the request; the CA sets the key usages.
         asked.params = leaf_params(id, hosts)?;
         self.fill(&mut asked.params, validity)?;
         Ok(asked.signed_by(&self.issuer)?.pem())
@@ -320,7 +320,7 @@ impl Authority {
         Ok(serial)
     }
 
-    /// A revocation list of these serials, in PEM.
+    /// Returns a signed revocation list of these serial numbers, in PEM.
     pub fn revoke(&self, serials: &[Vec<u8>], validity: Validity) -> Result<String, PkiError> {
         let at = date!(validity.from_unix_s);
         let revoked_certs = serials
@@ -335,7 +335,7 @@ impl Authority {
         let list = CertificateRevocationListParams {
             this_update: at,
             next_update: date!(validity.to_unix_s),
-            // Grows with time, which is all that is asked of it.
+            // A CRL number only has to increase, so use the issue time.
             crl_number: SerialNumber::from(validity.from_unix_s),
             issuing_distribution_point: None,
             revoked_certs,
@@ -345,13 +345,13 @@ impl Authority {
     }
 }
 
-/// A key and a request to have it certified, so that the key never leaves its machine.
+/// A private key and its certificate signing request, so that the key need not leave its host.
 pub struct CertificateRequest {
     pub csr_pem: String,
     pub key_pem: String,
 }
 
-/// Asks for a certificate for `id`; any authority may answer it.
+/// Generates a key and a signing request for `id`, which any CA can sign.
 pub fn request(id: &SpiffeId, hosts: &[&str]) -> Result<CertificateRequest, PkiError> {
     let key = KeyPair::generate()?;
     let csr_pem = leaf_params(id, names(hosts)?)?.serialize_request(&key)?.pem()?;
@@ -359,7 +359,7 @@ pub fn request(id: &SpiffeId, hosts: &[&str]) -> Result<CertificateRequest, PkiE
 }
 
 impl CertificateRequest {
-    /// Writes `key.pem` and `request.pem` into `folder`, made if missing, unless one is there.
+    /// Writes `key.pem` and `request.pem` to `folder`. Creates the folder if needed, and fails if either file exists.
     pub fn write(&self, folder: &Path) -> Result<(), PkiError> {
         let key = ("key.pem", self.key_pem.as_str(), 0o600);
         write_new(folder, &[key, ("request.pem", &self.csr_pem, 0o644)])
@@ -382,18 +382,19 @@ fn leaf_params(id: &SpiffeId, hosts: Vec<SanType>) -> Result<CertificateParams, 
     params.subject_alt_names = vec![SanType::URI(id.to_string().try_into()?)];
     params.subject_alt_names.extend(hosts);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    // Nodes and workers are called and call.
+    // Nodes and workers act as both clients and servers.
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
     Ok(params)
 }
 
-/// Each authority has a name of its own: lists of two that share one cannot be told apart.
+/// Returns the certificate parameters of a CA. `name` must be unique, because revocation lists are matched to CAs by
+/// name.
 fn authority_params(name: &str, trust_domain: &str, cluster: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    // Where `load` finds them again.
+    // `Authority::load` reads the trust domain and cluster from these fields.
     params.distinguished_name.push(DnType::OrganizationName, trust_domain);
     params.distinguished_name.push(DnType::OrganizationalUnitName, cluster);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -406,16 +407,16 @@ fn set_validity(params: &mut CertificateParams, validity: Validity) {
     params.not_after = date!(validity.to_unix_s);
 }
 
-/// A positive number that is new, as bytes and as rcgen wants it.
+/// Generates a random positive serial number, both as bytes and in rcgen's type.
 fn serial() -> Result<(Vec<u8>, SerialNumber), PkiError> {
     let mut bytes = [0; SERIAL_BYTES];
     getrandom::fill(&mut bytes).map_err(PkiError::Random)?;
-    // Positive, and without a leading zero that DER would drop.
+    // Make the number positive, and avoid a leading zero that DER would strip.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     Ok((bytes.to_vec(), SerialNumber::from_slice(&bytes)))
 }
 
-/// The serial numbers of those certificates in a file that this key signed, authorities left out.
+/// Returns the serial numbers of the non-CA certificates in a file that the key `own` signed.
 fn serials_in(path: &Path, own: &SubjectPublicKeyInfo<'_>) -> Result<Vec<Vec<u8>>, PkiError> {
     let held = Blocks::read(path)?.certificates;
     let serials: Vec<_> = held
@@ -427,7 +428,7 @@ fn serials_in(path: &Path, own: &SubjectPublicKeyInfo<'_>) -> Result<Vec<Vec<u8>
     if serials.is_empty() { Err(PkiError::NotOurs { path: path.to_owned() }) } else { Ok(serials) }
 }
 
-/// The serial numbers that were taken back; none where there is no list yet.
+/// Returns the revoked serial numbers in a CRL file, or an empty list if the file does not exist.
 fn listed(path: &Path, own: &SubjectPublicKeyInfo<'_>) -> Result<Vec<Vec<u8>>, PkiError> {
     let lists = match Blocks::read(path) {
         Err(PemError::Unreadable { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -452,9 +453,8 @@ fn read(path: &Path) -> Result<String, PkiError> {
     std::fs::read_to_string(path).map_err(|source| PkiError::File { path: path.to_owned(), source })
 }
 
-/// Writes files that must not be there yet: all of them, or none. Each name is taken before any is
-/// filled, so that of two who come at once one is refused. Never a moment at which others may read a
-/// key.
+/// Creates all of the files or none, failing if any exists. All files are created before any is written, so one of two
+/// concurrent callers fails. Each file has its mode from creation, so a key is never exposed.
 pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Result<(), PkiError> {
     std::fs::create_dir_all(folder)
         .map_err(|source| PkiError::File { path: folder.to_owned(), source })?;
@@ -480,7 +480,7 @@ pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Resu
     };
     write(&mut made).inspect_err(|_| {
         for (path, _) in &made {
-            let _ = std::fs::remove_file(path); // What cannot be removed is told by the next attempt.
+            let _ = std::fs::remove_file(path); // The next attempt reports any file left behind.
         }
     })
 }
@@ -489,7 +489,7 @@ pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Resu
 pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), PkiError> {
     let beside = path.with_extension("new");
     let write = || {
-        drop(std::fs::remove_file(&beside)); // A leftover would keep its own mode.
+        drop(std::fs::remove_file(&beside)); // A leftover file would keep its old mode.
         let mut file =
             std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
         file.write_all(text.as_bytes())?;

@@ -1,30 +1,29 @@
-//! Where randomness comes from: identifiers, jitter, tie-breaks. Never a secret key.
+//! Injectable randomness for identifiers, jitter and tie-breaking. Must not be used for secret keys.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub trait Random: Send + Sync + 'static {
     fn next_u64(&self) -> u64;
 
-    /// Even over `0..bound`; 0 for a bound of 0.
+    /// Returns a uniformly distributed number in `0..bound`, or 0 if `bound` is 0.
     fn below(&self, bound: u64) -> u64 {
-        // The high half of a 128-bit product: biased by less than bound / 2^64.
+        // Use the high half of a 128-bit product. The bias is less than bound / 2^64.
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(0)
     }
 }
 
-/// The operating system's generator.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsRandom;
 
 impl Random for OsRandom {
     fn next_u64(&self) -> u64 {
-        // A Linux that cannot give random bytes after boot is broken beyond what we could do.
+        // There is no way to recover if Linux cannot supply random bytes after boot.
         getrandom::u64().unwrap_or_else(|error| panic!("no random bytes from the system: {error}"))
     }
 }
 
-/// The same numbers for the same seed, in the order they are asked for (SplitMix64).
+/// Deterministic generator (SplitMix64) that yields the same sequence for the same seed.
 #[derive(Debug)]
 pub struct SeededRandom(AtomicU64);
 

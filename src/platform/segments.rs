@@ -1,46 +1,45 @@
-//! A segmented, checksummed, group-committed append-only log: under the Raft WAL, the worker's
-//! queue, origin and batch logs, and the audit's bodies. Crash-tested here, in one place.
+//! Segmented, checksummed, append-only log with group commit. It backs the Raft WAL, the worker's event, origin and
+//! batch logs, and the audit bodies.
 //!
-//! Appenders put records into a queue. One writer takes all that is there, writes it as one
-//! *batch*, syncs once, and only then calls back, in order. Batches are numbered without a gap and
-//! the next one is written only after the sync of the one before has returned: that is what lets
-//! recovery tell a torn tail from damage.
+//! Appends are queued. A single writer writes the queued records as one *batch*, syncs once, and then runs the
+//! callbacks in order. Batches are numbered consecutively, and each is written only after the previous one is synced,
+//! which lets recovery distinguish a torn tail from corruption.
 //!
 //! ```text
-//! segment = header (64 bytes) | zeros up to `start` | batch* | zeros      zeroed when made
+//! segment = header (64 bytes) | zeros up to `start` | batch* | zeros      zeroed on creation
 //! batch   = BEGIN{number, bytes, padded} | record* | END | zeros up to 4 KiB if padded
 //! record  = len u32 | crc32c u32 | kind u8 | version u8 | body            len counts kind..body
 //! ```
 //!
-//! The checksum also covers the owner's tag, the segment's number and the record's offset, so bytes
-//! of another log, of another segment or from another place in the file never count as a record.
+//! The checksum also covers the owner tag, the segment number and the record's offset, so bytes from another log,
+//! segment or offset never pass as a record.
 //!
-//! What always holds:
-//!  1. a record whose callback said `Ok` is there after any crash, and records come back in order
-//!     without a hole: a batch is there whole or not at all;
-//!  2. what recovery hands out is on the medium: it rewrites and syncs the last batch first, since a
-//!     process that died before its sync (or on a failed one) left it in the page cache only;
-//!  3. after an I/O error nothing is written any more: its batch and all later appends fail. Want
-//!     of room is none: the batch waits until there is some, or until the log is closed;
-//!  4. a segment file bears its final name only once it is zeroed, has its header and is synced, so
-//!     a half-made one is recognised by its name (`*.new`) and removed;
-//!  5. segments go from the oldest up, one directory sync each, so a hole is never a crash's work.
+//! Invariants:
+//! 1. A record whose callback received `Ok` survives any crash. Records are recovered in order without gaps, and
+//!    batches are atomic.
+//! 2. Recovered records are durable. Recovery rewrites and syncs the last batch, which may exist only in the page cache
+//!    if the process died before or during its sync.
+//! 3. After an I/O error nothing more is written: that batch and all later appends fail. A full disk is the exception:
+//!    the batch waits until there is space or the log is closed.
+//! 4. A segment gets its final name only after it is zeroed, has its header and is synced. Incomplete segments are
+//!    named `*.new`, and recovery removes them.
+//! 5. Segments are deleted oldest first, with a directory sync after each, so a crash cannot leave a gap.
 //!
-//! Torn or damaged? Let the first unreadable batch be number *n*. If a valid BEGIN above *n* follows
-//! anywhere, *n* had been synced: damage, refuse. In any segment but the last: damage, refuse, for
-//! the same reason. Else *n* was the batch in flight, if it looks like one: a write that did not
-//! finish leaves old content behind, and old content is zeros. BEGIN starts and END ends with a
-//! byte that is never zero, so a prefix shows a zero there, and a device that reorders sectors
-//! leaves one of the batch's sectors all zero. A batch unreadable without such a trace is damage.
-//! A torn one is cut: zeroed to the end of the file and synced, so that its number and place can be
-//! used again. What stays undecidable: the very last batch, synced, then damaged by zeros. `close`
-//! writes an empty batch behind it, so this needs a crash first.
+//! # Torn writes and corruption
 //!
-//! The log never drops a record by itself. An owner that can restore records from elsewhere has damage replaced
-//! with filler (`segments/mend.rs`); Raft and the audit never do.
+//! Let *n* be the first unreadable batch. If it is not in the last segment, or a valid BEGIN with a higher number
+//! follows it, then *n* had been synced: the log is corrupt and does not open. Otherwise *n* is torn only if it shows
+//! traces of an unfinished write, which leaves the original zeros in place. BEGIN starts and END ends with a nonzero
+//! byte, so a partial write leaves a zero there, and a device that reorders sectors leaves a whole sector zero. Without
+//! such a trace, the batch is corrupt.
 //!
-//! Deliberately absent: truncation (Raft writes it as a record), deletion inside a segment, reuse of old files.
-//! Next: `segments/recover.rs` for the rules above as code, `segments/driver.rs` for who writes when.
+//! Recovery zeroes a torn batch to the end of the file and syncs, so that its number and offset can be reused. One case
+//! is ambiguous: the last batch was synced and later overwritten with zeros. `close` appends an empty batch, so this
+//! can only happen after a crash.
+//!
+//! The log never drops a record on its own. An owner that can restore records from elsewhere may replace corrupt
+//! batches with filler ([`SegmentedLog::repair`]); Raft and the audit log never do. Truncation (Raft records it as an
+//! entry), deletion within a segment and file reuse are deliberately unsupported.
 
 pub(crate) mod decoders;
 mod driver;
@@ -70,62 +69,62 @@ pub use format::{MAX_KIND, Owner};
 pub use mend::{Mended, mend_closed};
 pub use writer::Batch;
 
-/// A place in the log. Later is greater. The default is before everything.
+/// A position in the log, in append order. The default precedes every record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogOffset {
     pub segment: u64,
     pub offset: u64,
 }
 
-/// One record as it stands on disk.
+/// A record read from the log, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub at: LogOffset,
-    /// Where to go on reading.
+    /// The position from which to read the following records.
     pub next: LogOffset,
     pub kind: u8,
     pub version: u8,
     pub body: Bytes,
 }
 
-/// Called once the record is on the medium, or surely not acknowledged.
+/// Callback that runs once the record is durable, or with an error if the append failed.
 pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
-/// As [`OnDurable`], with the place where the record can be read.
+/// Like [`OnDurable`], but also receives the record's position.
 pub type OnDurableAt = Box<dyn FnOnce(io::Result<LogOffset>) + Send>;
-/// Restates the owner's small state at the start of a segment. See [`Settings::at_segment_start`].
+/// Hook that writes the owner's current state at the start of a segment. See [`Settings::at_segment_start`].
 pub type Restate = Arc<dyn Fn(&mut Batch) + Send + Sync>;
 
-/// What is read of a log when it is opened.
+/// How much of the log is read when it is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replay {
-    /// All of it: every record is handed over, and damage anywhere shows at once.
+    /// Replays every record, which detects corruption anywhere in the log.
     All,
-    /// The two newest segments, and of each other one its first batch: it takes as long after years as
-    /// after a day. Damage in the rest shows when that is read.
+    /// Replays the two newest segments and only the first batch of each older one, so that a long log opens quickly.
+    /// Other corruption is detected when that part is read.
     Newest,
 }
 
-/// How long a simulated sync takes, asked for each.
+/// Returns the duration of each simulated sync.
 pub type SyncDelay = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// A record may be this large. The frame of a peer is smaller.
+/// Maximum size of a record body in bytes. It exceeds the maximum size of a peer frame.
 pub const MAX_RECORD: usize = 64 << 20;
-/// More than this waiting means that the disk has hung for long: the log fails rather than eat the
-/// memory. Callers that can wait ask [`Log::wait_for_capacity`] and never get here.
+/// Limit on queued bytes. Exceeding it means that the disk has stalled, so the log fails rather than exhaust memory.
+/// Callers avoid this with [`SegmentedLog::wait_for_capacity`].
 pub const MAX_QUEUED: usize = 256 << 20;
 
 #[derive(Clone)]
 pub struct Settings {
     pub owner: Owner,
-    /// Of a segment file; a larger batch gets a larger file. Rounded up to 4 KiB.
+    /// Size of a segment file, rounded up to 4 KiB. An oversized batch gets a larger file.
     pub segment_bytes: u64,
     pub sync: SyncMode,
-    /// Written with each record, for the owner's codec.
+    /// Version of the owner's codec, stored with each record.
     pub record_version: u8,
-    /// Called by the writer for each new segment except a log's very first. What it pushes comes
-    /// before the batch that opened the segment, so once [`Log::current_segment`] names the new one
-    /// the owner may drop older ones. It runs when the batch is written: what it restates may be
-    /// newer than the records that follow it, never older than those before it.
+    /// Called by the writer for every segment except the log's first. The records that it pushes precede the segment's
+    /// first appended records, so the owner may delete older segments once [`SegmentedLog::current_segment`] returns
+    /// the new one. The hook runs at write time, so its state may be newer than the records after it, but is never
+    /// older than those before it.
     pub at_segment_start: Option<Restate>,
     pub replay: Replay,
 }
@@ -134,7 +133,7 @@ impl Settings {
     pub fn new(owner: Owner) -> Self {
         Self {
             owner,
-            // Half a day of decisions, or minutes of full load; zeroing takes 0.1 s.
+            // Holds half a day of control-plane decisions, or minutes at full load, and takes 0.1 s to zero.
             segment_bytes: 64 << 20,
             sync: SyncMode::default(),
             record_version: 1,
@@ -144,23 +143,23 @@ impl Settings {
     }
 }
 
-/// Who runs the writer.
+/// Selects whether the log's writer runs on threads or as a task.
 #[derive(Clone)]
 pub enum Driver {
-    /// A thread for writing and one that zeroes the next segment ahead of time.
+    /// One thread writes, and another preallocates the next segment.
     Thread,
-    /// One task that blocks for each write, takes `sync_delay` between write and sync, and zeroes
-    /// the next segment when it has nothing else to do: for the simulator.
+    /// For the simulator: a single task that blocks on each write, waits `sync_delay` before each sync, and
+    /// preallocates the next segment when idle.
     Task { spawn: Arc<dyn Spawn>, sync_delay: SyncDelay },
 }
 
-/// A handle; clones share the log. When the last one goes, the writer finishes what is queued.
+/// Handle to an open log, shared by clones. When the last clone is dropped, the writer flushes the queue and exits.
 #[derive(Clone)]
 pub struct Log {
     handle: Arc<Handle>,
 }
 
-/// Closes the log when the last clone of [`Log`] is dropped.
+/// Closes the log when the last clone of [`SegmentedLog`] is dropped.
 struct Handle(Arc<Shared>);
 
 impl Drop for Handle {
@@ -170,7 +169,7 @@ impl Drop for Handle {
 }
 
 impl Log {
-    /// Opens or founds the log in `dir` and answers with its records, as [`Settings::replay`] says.
+    /// Opens or creates the log in `dir`, and returns the records selected by [`Settings::replay`].
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
@@ -182,8 +181,8 @@ impl Log {
         Ok((log, records))
     }
 
-    /// As [`Log::open`], handing over one record at a time: for logs larger than memory. Records
-    /// already handed over stay true if the opening fails later on.
+    /// Like [`SegmentedLog::open`], but passes records to `visit` one at a time, for logs larger than memory. Records
+    /// already visited remain valid if opening then fails.
     pub fn open_with(
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
@@ -196,18 +195,18 @@ impl Log {
         Ok(Self { handle: Arc::new(Handle(shared)) })
     }
 
-    /// Queues a record; `fill` writes its body. Without `done` the record is lazy: it rides with
-    /// the next sync somebody asks for. `kind` is at most [`MAX_KIND`].
+    /// Queues a record whose body `fill` writes. Without `done`, the record is lazy: it does not trigger a sync and is
+    /// written with the next batch. `kind` must not exceed [`MAX_KIND`].
     pub fn append(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), done: Option<OnDurable>) {
         self.shared().append(kind, fill, done.map(Completion::Done));
     }
 
-    /// As [`Log::append`] for those who will want to read the record again.
+    /// Like [`SegmentedLog::append`], but the callback receives the record's position.
     pub fn append_placed(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), placed: OnDurableAt) {
         self.shared().append(kind, fill, Some(Completion::Placed(placed)));
     }
 
-    /// Appends and waits until it is on the medium. Cancelling the wait does not take it back.
+    /// Appends a record and waits until it is durable. Cancelling the wait does not cancel the append.
     #[boxed]
     pub async fn append_durable(&self, kind: u8, body: &[u8]) -> io::Result<LogOffset> {
         let (tell, told) = tokio::sync::oneshot::channel();
@@ -216,7 +215,7 @@ impl Log {
         told.await.unwrap_or_else(|_| Err(self.shared().stopped()))
     }
 
-    /// Waits until everything appended so far, lazy records too, is on the medium.
+    /// Waits until all records appended so far, including lazy ones, are durable.
     #[boxed]
     pub async fn flush(&self) -> io::Result<()> {
         let (tell, told) = tokio::sync::oneshot::channel();
@@ -224,39 +223,39 @@ impl Log {
         told.await.unwrap_or_else(|_| Err(self.shared().stopped()))
     }
 
-    /// Waits while the queue holds more than the writer takes at once.
+    /// Waits until the write queue is below its backpressure threshold.
     #[boxed]
     pub async fn wait_for_capacity(&self) {
         self.shared().wait_for_capacity().await;
     }
 
-    /// Writes what is queued, seals the last batch and lets go of the directory. Later appends
-    /// fail. Call it last: other clones of the handle see a closed log.
+    /// Writes the queued records, seals the last batch and releases the directory lock. Later appends fail on every
+    /// clone of the handle.
     #[boxed]
     pub async fn close(&self) -> io::Result<()> {
         self.shared().start_closing();
         self.shared().closed().await
     }
 
-    /// Returns when an I/O error has stopped the log, and never otherwise.
+    /// Resolves only if an I/O error stops the log.
     #[boxed]
     pub async fn failed(&self) -> Failure {
         self.shared().failed().await
     }
 
-    /// Why there is no room for the next segment, while there is none. What is left of the current
-    /// one is still written to: for what must not wait, callers keep the rest back.
+    /// Returns the current lack of space for the next segment, if any. The rest of the current segment is still
+    /// writable, so callers should reserve it for urgent records.
     pub fn no_space(&self) -> Option<NoSpace> {
         self.space().borrow().clone()
     }
 
-    /// As [`Log::no_space`], for waiting on.
+    /// Returns a receiver that tracks [`SegmentedLog::no_space`].
     pub fn space(&self) -> watch::Receiver<Option<NoSpace>> {
         self.shared().space.watch()
     }
 
-    /// Records from `from` on that are on the medium, about `max_bytes` of bodies and at least one
-    /// if there is one. `from` is [`LogOffset::default`], a record's `at` or its `next`. Blocks.
+    /// Reads durable records starting at `from`, up to about `max_bytes` of bodies but at least one if available.
+    /// `from` must be [`LogOffset::default`], or a record's `at` or `next`. Blocks.
     pub fn read(&self, from: LogOffset, max_bytes: usize) -> Result<Vec<Record>, ReadError> {
         read::read(self.shared(), from, max_bytes)
     }
@@ -266,18 +265,19 @@ impl Log {
         read::verify(self.shared(), segment)
     }
 
-    /// Replaces a segment's damaged batches with a record of kind `filler`; other records keep their offsets.
-    /// Returns `None` if nothing was changed. Stops the log if the file that it appends to is gone. Blocks.
+    /// Replaces a segment's corrupt batches with a record of kind `filler`; other records keep their offsets. Returns
+    /// `None` if nothing changed. Stops the log if the active segment's file was deleted or replaced. Blocks.
     pub fn mend(&self, segment: u64, filler: u8) -> io::Result<Option<Mended>> {
         self.shared().mend(segment, filler)
     }
 
-    /// Deletes whole segments below `segment`, never the current one; says how many. Blocks.
+    /// Deletes the segments numbered below `segment`, except the current one, and returns how many were deleted.
+    /// Blocks.
     pub fn remove_segments_below(&self, segment: u64) -> io::Result<u64> {
         self.shared().remove_segments_below(segment)
     }
 
-    /// The segment of the last record on the medium.
+    /// Returns the number of the segment that contains the last durable record.
     pub fn current_segment(&self) -> u64 {
         self.shared().view().end.segment
     }
@@ -286,7 +286,7 @@ impl Log {
         self.shared().view().first()
     }
 
-    /// Where the next record on the medium will come after: reading from here gives what is new.
+    /// Returns the end of the durable records. Reading from this position yields only later records.
     pub fn end(&self) -> LogOffset {
         self.shared().view().end
     }
@@ -296,7 +296,7 @@ impl Log {
         self.shared().view().next_batch
     }
 
-    /// What the segments take on disk, without the one made ahead.
+    /// Returns the total size of the segment files, excluding the preallocated one.
     pub fn disk_bytes(&self) -> u64 {
         self.shared().view().segments.values().map(|segment| segment.size).sum()
     }

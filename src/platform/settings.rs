@@ -1,9 +1,9 @@
-//! Settings: a YAML file as somebody wrote it, read into checked values.
+//! Reads YAML settings files into validated values.
 //!
-//! A [`Reader`] stands at one mapping of the file. Each setting is asked for by key and kind;
-//! whatever is wrong is noted, and reading goes on, so that one run names *every* problem with its
-//! key, its value, the reason and an example. [`Reader::build`] hands the result over only if
-//! there was none, and refuses keys that nobody asked for: a misspelt key is never a default.
+//! A [`Reader`] represents one mapping in the file. Callers request each setting by key and type. Problems are
+//! collected rather than returned early, so that one run reports every problem with its key, value, reason and an
+//! example. [`Reader::build`] succeeds only if there are none. It also rejects keys that were never requested, so a
+//! misspelled key cannot silently select a default.
 //!
 //! ```ignore
 //! Reader::parse("node.yaml", text)?.build(|r| {
@@ -13,8 +13,8 @@
 //!     Some(Settings { region: region?, api })
 //! })
 //! ```
-//! Ask for everything first and put it together with `?` last, as here: what was never asked for
-//! would be reported as unknown.
+//! Request every key before using `?`, as above. After an early return, the remaining keys would be reported as
+//! unknown.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -43,17 +43,15 @@ mod market;
 mod units;
 mod unknown;
 
-/// A value is shown to whoever made the mistake, not archived.
+/// Maximum characters of a value that are quoted in an error message.
 const SHOWN_CHARS_MAX: usize = 60;
-/// In a path's place, as elsewhere.
 const STANDARD_INPUT: &str = "-";
 
-/// One thing that is wrong with a settings file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Where: `listen.api`, `regions[2].name`.
+    /// Path of the setting, such as `listen.api` or `regions[2].name`.
     pub key: String,
-    /// What stands there; empty when nothing does.
+    /// The offending value, or empty if there is none.
     pub value: String,
     pub reason: String,
     pub example: String,
@@ -73,7 +71,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Everything that is wrong with one file.
+/// All validation errors in one settings file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problems {
     pub file: String,
@@ -81,7 +79,7 @@ pub struct Problems {
 }
 
 impl Problems {
-    /// One that no key stands for.
+    /// Creates a single problem that concerns the whole file rather than one key.
     pub fn of_all(file: &str, reason: String) -> Self {
         let (key, value, example) = ("(the whole file)".into(), String::new(), String::new());
         Self { file: file.to_owned(), list: vec![Problem { key, value, reason, example }] }
@@ -116,11 +114,11 @@ impl From<Problems> for SettingsError {
     }
 }
 
-/// The one line of a file that holds what is told to nobody: a token, or a URL that is one. More is refused:
-/// a key that a driver was pointed at by mistake or otherwise goes nowhere.
+/// Reads a secret, such as a token or a secret URL, from a one-line file. Longer files are rejected, so that a driver
+/// pointed at a private key, by mistake or on purpose, cannot leak it.
 ///
 /// # Errors
-/// Why it cannot be used, with its path.
+/// The file is unreadable, empty or longer than one line. The message includes its path.
 pub fn secret(path: &str) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"))?;
     match text.trim() {
@@ -129,24 +127,25 @@ pub fn secret(path: &str) -> Result<String, String> {
     }
 }
 
-/// What the readers of one file share.
+/// State shared by all readers of one file.
 struct Notes {
     file: String,
     problems: Vec<Problem>,
-    /// Each key somebody asked for; `true` where its inside was asked for key by key.
+    /// Every requested key path. The value is `true` if its children are read individually and must be checked for
+    /// unknown keys.
     asked: BTreeMap<String, bool>,
 }
 
-/// One mapping of a settings file.
+/// Reads the settings in one mapping of a YAML file.
 pub struct Reader {
-    /// `None` where the file has no such mapping: every required key in it is then missing.
+    /// `None` if the file lacks this mapping, in which case each required key is reported as missing.
     value: Option<Value>,
     path: String,
     notes: Rc<RefCell<Notes>>,
 }
 
 impl Reader {
-    /// A file, or standard input for `-`.
+    /// Reads a settings file, or standard input if `path` is `-`.
     pub fn open(path: &Path) -> Result<Reader, SettingsError> {
         let read = match path == Path::new(STANDARD_INPUT) {
             true => {
@@ -160,13 +159,13 @@ impl Reader {
         Ok(Self::decode(&path.display().to_string(), &bytes)?)
     }
 
-    /// A file's content, in whichever Unicode encoding it was saved.
+    /// Parses the contents of a file encoded in UTF-8 or UTF-16.
     pub fn decode(file: &str, bytes: &[u8]) -> Result<Reader, Problems> {
         let text = document::decode(bytes).map_err(|reason| Problems::of_all(file, reason))?;
         Self::parse(file, &text)
     }
 
-    /// `file` is what problems name it by.
+    /// Parses YAML text. `file` is the name used in error messages.
     pub fn parse(file: &str, text: &str) -> Result<Reader, Problems> {
         let broken = |reason: String| Problems::of_all(file, reason);
         match document::parse(text).map_err(broken)? {
@@ -181,7 +180,7 @@ impl Reader {
         Reader { value: Some(value), path: String::new(), notes: Rc::new(RefCell::new(notes)) }
     }
 
-    /// The checked result, or every problem noted on the way and every key nobody asked for.
+    /// Runs `read` and returns its result, or all problems found, including unknown keys.
     pub fn build<T>(self, read: impl FnOnce(&Reader) -> Option<T>) -> Result<T, Problems> {
         let made = read(&self);
         let mut unknown = Vec::new();
@@ -199,14 +198,14 @@ impl Reader {
         }
     }
 
-    /// Whether something stands there; a key with nothing behind it counts as absent, and is known.
+    /// Returns whether `key` has a non-null value, and marks the key as known.
     pub fn has(&self, key: &str) -> bool {
         self.ask(&self.join(key), false);
         self.peek(key).is_some()
     }
 
-    /// Refuses a key with nothing behind it where the absent one protects less than whoever wrote the line
-    /// had in mind; `lost` says what would follow.
+    /// Rejects `key` if it is present but empty. Use this where treating it as absent would drop a protection that the
+    /// author intended; `consequence` describes the effect.
     pub fn never_empty(&self, key: &str, lost: &str) {
         let value = self.value.as_ref().and_then(|value| value.get(key));
         if value.is_some_and(Value::is_null) {
@@ -224,12 +223,11 @@ impl Reader {
         self.string(key).map(fields::path)
     }
 
-    /// `host:port` where others reach a process, in the one form that is dialled.
+    /// Reads the `host:port` address at which other hosts reach a process, and normalizes it.
     pub fn address(&self, key: &str) -> Field<'_, String> {
         self.string(key).map(|text| parse_address(&text))
     }
 
-    /// An address of this machine to listen on.
     pub fn listen(&self, key: &str) -> Field<'_, SocketAddr> {
         self.string(key).map(|text| parse_listen(&text))
     }
@@ -276,7 +274,7 @@ impl Reader {
         self.field(key, fields::parse_integer)
     }
 
-    /// A whole number of four bytes.
+    /// Reads an integer that fits in a `u32`.
     pub fn count(&self, key: &str) -> Field<'_, u32> {
         self.integer(key).map(|number| {
             u32::try_from(number).map_err(|_| format!("must be at most {}", u32::MAX))
@@ -287,17 +285,17 @@ impl Reader {
         self.field(key, fields::number)
     }
 
-    /// `60s`, `500ms`, `30m`, `24h`, `7d`.
+    /// Reads a duration, such as `500ms`, `60s`, `30m`, `24h` or `7d`.
     pub fn duration(&self, key: &str) -> Field<'_, Duration> {
         self.field(key, fields::duration).example("60s")
     }
 
-    /// `64MiB`, `8GiB`, `512B`: bytes.
+    /// Reads a size in bytes, such as `512B`, `64MiB` or `8GiB`.
     pub fn size(&self, key: &str) -> Field<'_, u64> {
         self.field(key, fields::size).example("64MiB")
     }
 
-    /// Anything that reads itself from text: addresses, regions, enums.
+    /// Reads any value that implements `FromStr`, such as an address, a region or an enum.
     pub fn parsed<T>(&self, key: &str) -> Field<'_, T>
     where
         T: FromStr + 'static,
@@ -306,7 +304,7 @@ impl Reader {
         self.field(key, fields::scalar::<T>)
     }
 
-    /// A list of values that read themselves from text; absent is the same as empty.
+    /// Reads a list of `FromStr` values. An absent key yields an empty list.
     pub fn parsed_list<T>(&self, key: &str) -> Vec<T>
     where
         T: FromStr + 'static,
@@ -328,7 +326,7 @@ impl Reader {
         self.parsed_list(key)
     }
 
-    /// The mapping under `key`. Absent: a reader in which every key is absent.
+    /// Returns a reader for the mapping under `key`. If the mapping is absent, so are all of its keys.
     pub fn map(&self, key: &str) -> Reader {
         let path = self.join(key);
         self.ask(&path, true);
@@ -343,17 +341,17 @@ impl Reader {
         Reader { value, path, notes: Rc::clone(&self.notes) }
     }
 
-    /// Like [`Reader::map`], or `None` when the file does not have it.
+    /// Like [`Reader::map`], but returns `None` if the key is absent.
     pub fn optional_map(&self, key: &str) -> Option<Reader> {
         self.has(key).then(|| self.map(key))
     }
 
-    /// A list of mappings; absent is the same as empty.
+    /// Returns a reader for each mapping in a list. An absent key yields an empty list.
     pub fn maps(&self, key: &str) -> Vec<Reader> {
         self.items(key).into_iter().map(|(path, value)| self.inside(path, value)).collect()
     }
 
-    /// Returns the sections of a mapping whose keys the user chose, in the order of the file.
+    /// Returns the name and a reader for each entry of a mapping with user-chosen keys, in file order.
     pub fn entries(&self, key: &str) -> Vec<(String, Reader)> {
         let map = self.map(key);
         let section = |(name, value): (&str, &Value)| {
@@ -379,18 +377,18 @@ impl Reader {
         })
     }
 
-    /// All that stands here, for what is known by its whole shape.
+    /// Returns the raw YAML value, for callers that inspect its overall structure.
     pub fn raw(&self) -> Option<&Value> {
         self.value.as_ref()
     }
 
-    /// Notes a problem that only shows when several settings are seen together.
+    /// Reports a problem with `key` that involves several settings.
     pub fn problem(&self, key: &str, reason: impl Into<String>, example: &str) {
         let value = self.peek(key).map(shown).unwrap_or_default();
         self.note(self.join(key), value, reason, example);
     }
 
-    /// The file's name in problems.
+    /// Returns the file name used in error messages.
     pub fn file(&self) -> String {
         self.notes.borrow().file.clone()
     }
@@ -445,7 +443,7 @@ impl Reader {
         }
     }
 
-    /// A key written with nothing behind it counts as absent.
+    /// Returns the value of `key` without marking it as known. A null value counts as absent.
     fn peek(&self, key: &str) -> Option<&Value> {
         self.value.as_ref()?.get(key).filter(|value| !value.is_null())
     }
@@ -470,8 +468,8 @@ impl Reader {
 
 type Parse<T> = Box<dyn Fn(&Value) -> Result<T, String>>;
 
-/// One setting, not yet read. Ends with [`required`](Field::required),
-/// [`optional`](Field::optional) or [`default`](Field::default).
+/// Builder for reading one setting. Finish it with [`required`](Field::required), [`optional`](Field::optional) or
+/// [`default`](Field::default).
 #[must_use = "a setting is read by `required`, `optional` or `default`"]
 pub struct Field<'r, T> {
     reader: &'r Reader,
@@ -483,19 +481,19 @@ pub struct Field<'r, T> {
 }
 
 impl<T: 'static> Field<'_, T> {
-    /// Shown with each problem of this setting.
+    /// Sets the example value shown in this setting's error messages.
     pub fn example(mut self, example: &str) -> Self {
         self.example = example.to_owned();
         self
     }
 
-    /// Keeps the value out of messages.
+    /// Hides the value in error messages.
     pub fn secret(mut self) -> Self {
         self.secret = true;
         self
     }
 
-    /// Refuses values for which `refuse` gives a reason.
+    /// Rejects values for which `refuse` returns a reason.
     pub fn check(self, refuse: impl Fn(&T) -> Option<String> + 'static) -> Self {
         self.map(move |value| match refuse(&value) {
             Some(reason) => Err(reason),
@@ -505,7 +503,7 @@ impl<T: 'static> Field<'_, T> {
 }
 
 impl<'r, T: 'static> Field<'r, T> {
-    /// Turns the value into what the program works with.
+    /// Converts the parsed value with a fallible function.
     pub fn map<U>(self, turn: impl Fn(T) -> Result<U, String> + 'static) -> Field<'r, U> {
         let Field { reader, path, value, example, secret, parse } = self;
         Field {
@@ -518,7 +516,7 @@ impl<'r, T: 'static> Field<'r, T> {
         }
     }
 
-    /// The value; `None` means that a problem was noted.
+    /// Returns the value, or records a problem and returns `None` if it is missing or invalid.
     pub fn required(self) -> Option<T> {
         if self.value.is_none() {
             self.reader.note(self.path, String::new(), "is missing", &self.example);
@@ -527,7 +525,7 @@ impl<'r, T: 'static> Field<'r, T> {
         self.optional()
     }
 
-    /// The value where there is a good one.
+    /// Returns the value if it is present and valid. An invalid value is recorded as a problem.
     pub fn optional(self) -> Option<T> {
         let value = self.value.as_ref()?;
         match (self.parse)(value) {
@@ -540,7 +538,7 @@ impl<'r, T: 'static> Field<'r, T> {
         }
     }
 
-    /// The value, or `default` when there is none. A wrong value is noted all the same.
+    /// Returns the value, or `default` if it is absent or invalid. An invalid value is still recorded as a problem.
     pub fn default(self, default: T) -> T {
         self.optional().unwrap_or(default)
     }

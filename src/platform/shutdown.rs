@@ -1,7 +1,7 @@
-//! Stopping: the first signal asks to drain, the second to stop now.
+//! Two-stage shutdown: the first signal starts draining, and the second stops the process immediately.
 //!
-//! What to do while draining (hand over leadership, seal and release, finish answers) is each
-//! service's own; this only says when.
+//! This module only signals the stages. Each service decides how to drain, for example by transferring leadership,
+//! releasing leases or finishing requests.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// Cheap to clone; clones share the state.
+/// Handle for requesting and awaiting shutdown. Clones are cheap and share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
     drain: CancellationToken,
@@ -17,7 +17,8 @@ pub struct Shutdown {
 }
 
 impl Shutdown {
-    /// Drains at the first SIGTERM or SIGINT, stops at the second.
+    /// Installs signal handlers: the first SIGTERM or SIGINT starts draining, and the second requests an immediate
+    /// stop.
     pub fn on_signals() -> io::Result<Self> {
         let mut term = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
@@ -34,12 +35,12 @@ impl Shutdown {
         Ok(shutdown)
     }
 
-    /// Asks everybody to finish what they have and stop.
+    /// Requests a graceful shutdown, in which services finish their current work.
     pub fn drain(&self) {
         self.drain.cancel();
     }
 
-    /// Asks everybody to drop what they have.
+    /// Requests an immediate shutdown, in which services abandon their current work.
     pub fn stop_now(&self) {
         self.drain.cancel();
         self.now.cancel();
@@ -57,7 +58,7 @@ impl Shutdown {
         self.now.cancelled().await;
     }
 
-    /// For what takes a token: cancelled once draining begins.
+    /// Returns a token that is cancelled when draining begins.
     pub fn token(&self) -> CancellationToken {
         self.drain.clone()
     }

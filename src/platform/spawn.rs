@@ -1,21 +1,21 @@
-//! How tasks are started: by tokio in production, by the simulator inside its seeded scope.
+//! Injectable task spawning: Tokio in production, and a deterministic scope in the simulator.
 
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 pub trait Spawn: Send + Sync + 'static {
-    /// `name` is for whoever looks at a stuck process; it is not an identity.
+    /// Spawns a task. `name` is a debugging label and need not be unique.
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Task;
 
-    /// Runs work that waits for a disk or a lock where it holds nobody up: on a thread of its own.
-    /// The simulator does it in place, since threads end in no order. False when it did not end.
+    /// Runs blocking work, such as disk I/O, on a separate thread. The simulator runs it inline, because thread
+    /// scheduling is nondeterministic. Resolves to `false` if the work did not complete.
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, bool> {
         let running = tokio::task::spawn_blocking(work);
         Box::pin(async move { running.await.is_ok() })
     }
 }
 
-/// A running task. Dropping it lets the task run on.
+/// Handle to a spawned task. Dropping it detaches the task.
 #[derive(Debug)]
 pub struct Task(JoinHandle<()>);
 
@@ -28,7 +28,7 @@ impl Task {
         self.0.is_finished()
     }
 
-    /// Waits for the end, however it comes. True when it came by itself: not aborted, no panic.
+    /// Waits for the task to end. Returns `false` if it was aborted or panicked.
     pub async fn join(self) -> bool {
         self.0.await.is_ok()
     }
@@ -40,7 +40,7 @@ impl From<JoinHandle<()>> for Task {
     }
 }
 
-/// On the tokio runtime of whoever calls.
+/// Spawns tasks on the caller's Tokio runtime.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokioSpawn;
 

@@ -3,11 +3,11 @@
 use sd_notify::NotifyState;
 use std::time::Duration;
 
-/// The watchdog's interval while a process opens its stores again, as long as the units' `TimeoutStartSec`.
+/// Watchdog interval while a process reopens its stores. Matches the units' `TimeoutStartSec`.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const PINGS_PER_INTERVAL: u32 = 4;
 
-/// Reports that the process listens, and feeds the watchdog for as long as the calling runtime runs its tasks.
+/// Reports readiness to systemd, and pings the watchdog for as long as the calling runtime runs its tasks.
 pub fn ready() {
     notify(NotifyState::Ready);
     let Some(interval) = sd_notify::watchdog_enabled() else { return };

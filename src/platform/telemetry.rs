@@ -1,7 +1,7 @@
-//! Logs: set up once, on stderr, as lines for people or as JSON for collectors.
+//! Logging setup. Logs go to stderr, as text for humans or as JSON for collectors.
 //!
-//! The filter is a list of targets and levels (`info,cryptorun_raft=debug`), matched by prefix.
-//! Spans and regular expressions are deliberately absent: neither has been worth its cost.
+//! The filter is a list of targets and levels (`info,cryptorun_raft=debug`), matched by prefix. Span and regex filters
+//! are deliberately unsupported, because they are not worth their cost.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::OnceLock;
@@ -21,12 +21,13 @@ mod json;
 mod output;
 mod repeats;
 
-/// A process that exits waits this long for a reader of its last lines.
+/// How long an exiting process waits for its queued log lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 static OUTPUT: OnceLock<Output> = OnceLock::new();
 
-/// The crates that log. A filter that misspells one would silently match nothing.
+/// Crates that emit logs. Filters are checked against this list, because a misspelled target would silently match
+/// nothing.
 const CRATES: [&str; 9] =
     ["archive", "cli", "control", "fanout", "ingest", "lab", "platform", "raft", "worker"];
 
@@ -93,10 +94,10 @@ pub fn flush() {
     OUTPUT.get().inspect(|output| output.flush(FLUSH_TIMEOUT));
 }
 
-/// What a filter asks for, with levels by the names that other tools have for them.
+/// Parses a log filter, accepting the level names of other logging tools.
 ///
 /// # Errors
-/// It names no level, or one that nobody knows: nothing would be logged, or everything.
+/// The filter is empty, or names an unknown level or crate. Such a filter would log either nothing or everything.
 pub fn targets(filter: &str) -> Result<Targets, TelemetryError> {
     let mut plain = Vec::new();
     for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -109,7 +110,7 @@ pub fn targets(filter: &str) -> Result<Targets, TelemetryError> {
         plain.push(match (level(word.trim()), target.trim()) {
             (Some(level), "") => level.to_owned(),
             (Some(level), target) => format!("{target}={level}"),
-            // One of our crates by itself: all that it says.
+            // A bare crate name enables all of that crate's logs.
             (None, "") if word.starts_with("cryptorun") => word.to_owned(),
             (None, _) => return Err(unknown()),
         });
@@ -131,7 +132,7 @@ fn check_crate(target: &str) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// Of syslog, Python, Java, .NET and Go, in any letter case.
+/// Maps a level name from syslog, Python, Java, .NET or Go to a `tracing` level, ignoring case.
 fn level(word: &str) -> Option<&'static str> {
     Some(match word.to_ascii_lowercase().as_str() {
         "error" | "err" | "fatal" | "critical" | "crit" | "alert" | "emerg" | "panic"

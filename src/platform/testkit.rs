@@ -1,4 +1,4 @@
-//! What the crate's own tests share: a throw-away authority and identities of its making.
+//! Shared test helpers: a temporary CA and the credentials that it issues.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::tls::{TlsFiles, TlsStore};
 pub const CLUSTER: &str = "trial";
 pub const DOMAIN: &str = "test.example";
 
-/// For waits that only end late when something is broken.
+/// Timeout that only detects hangs. Passing tests do not wait this long.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 pub fn id(class: Class, id: &str) -> SpiffeId {
@@ -39,12 +39,12 @@ impl World {
         self.authority.issue_for(id, &["localhost"], an_hour()).unwrap()
     }
 
-    /// Writes the leaf's files where `name` keeps its credentials.
+    /// Writes the leaf's credential files to the folder `name`, and returns its path.
     pub fn write(&self, name: &str, leaf: &Leaf) -> PathBuf {
         self.write_of(&self.authority, name, leaf)
     }
 
-    /// The same with another authority's leaf. What was there makes room.
+    /// Like `write`, for a leaf issued by `authority`. Replaces existing files.
     pub fn write_of(&self, authority: &Authority, name: &str, leaf: &Leaf) -> PathBuf {
         let folder = self.dir.path().join(name);
         for file in ["cert.pem", "key.pem", "ca.pem"] {
@@ -63,7 +63,7 @@ impl World {
     }
 }
 
-/// Yields until `holds`; panics when it never does.
+/// Yields until `condition` is true, and panics after `HANG_TIMEOUT`.
 pub async fn until(what: &str, holds: impl Fn() -> bool) {
     let wait = async {
         while !holds() {

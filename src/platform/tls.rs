@@ -1,22 +1,18 @@
-//! TLS between processes: 1.3 only, certificates on both sides, identities instead of host names.
+//! Mutual TLS 1.3 between processes, authenticated by SPIFFE identity instead of host name.
 //!
-//! A [`TlsStore`] holds this process's certificate, key, roots and revocation list, and takes new
-//! ones from the same files without a restart. From it come a [`ServerTls`] for each port and a
-//! [`ClientTls`] for each kind of peer, both knowing whom they [`Expect`].
+//! A [`TlsStore`] holds this process's certificate, key, roots and revocation lists, and reloads them without a
+//! restart. It creates a [`ServerTls`] for each port and a [`ClientTls`] for each kind of peer, each with the
+//! identities that it accepts ([`Expect`]).
 //!
-//! What always holds:
-//!  1. a connection is handed on only after the peer's chain, dates, revocation, cluster, class,
-//!     and where given region and id, were checked;
-//!  2. material that cannot be used never replaces material that can: a failed reload keeps the
-//!     old and says so;
-//!  3. a process keeps the identity it started with;
-//!  4. each refusal is counted under one [`Reason`].
+//! Invariants:
+//! 1. A connection is used only after the peer's chain, validity period, revocation status, cluster and class, and any
+//!    required region and id, have been verified.
+//! 2. A failed reload is logged and keeps the previous credentials.
+//! 3. A process keeps the identity that it started with.
+//! 4. Each rejection is counted under exactly one [`Reason`].
 //!
-//! Deliberately absent: session resumption (a resumed session skips the checks of rule 1), DNS
-//! names (machines move, identities do not), and the process-wide crypto provider.
-//!
-//! Next: `tls/material.rs` for what the files must hold, `tls/verify.rs` for the checks, `tls/checkpoint.rs`
-//! for what is signed beyond a handshake.
+//! Deliberately unused: session resumption (it would skip the checks of invariant 1), DNS names (hosts move, but
+//! identities do not), and the process-wide crypto provider.
 
 use crate::boxed;
 use std::path::{Path, PathBuf};
@@ -54,25 +50,25 @@ mod tests;
 mod unusable;
 mod verify;
 
-/// How often the files are looked at. A new certificate is issued hours before the old one ends.
+/// Interval between checks for changed credential files. Certificates are renewed hours before they expire.
 const WATCH_EVERY: Duration = Duration::from_secs(10);
-/// Between two log warnings about the same expiry.
+/// Interval between repeated warnings about the same upcoming expiry.
 const WARN_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// Where this process's credentials are.
+/// Paths of this process's credential files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Our chain, leaf first.
+    /// This process's certificate chain, leaf first.
     pub cert: PathBuf,
-    /// The leaf's key; nobody but its owner may read it.
+    /// The leaf's private key. It must be readable only by its owner.
     pub key: PathBuf,
-    /// Roots that peers must chain to; several while a root is being replaced.
+    /// Trusted root CAs. Contains several during a CA rotation.
     pub ca: PathBuf,
     pub crl: Option<PathBuf>,
 }
 
 impl TlsFiles {
-    /// `cert.pem`, `key.pem` and `ca.pem` in one folder, as `pki` writes them; `crl.pem` if there.
+    /// Uses `cert.pem`, `key.pem` and `ca.pem` in `folder`, as `pki` writes them, and `crl.pem` if it exists.
     pub fn in_folder(folder: &Path) -> Self {
         let crl = folder.join("crl.pem");
         Self {
@@ -84,13 +80,13 @@ impl TlsFiles {
     }
 }
 
-/// What the two ends of a connection speak; agreed during the handshake (ALPN), so that a client
-/// of one port that lands on another is told at once.
+/// Application protocol of a connection. It is negotiated through ALPN, so a client that dials the wrong port fails
+/// during the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// HTTP/1.1; a server that speaks it takes HTTP/2 too.
+    /// HTTP/1.1. A server with this protocol also accepts HTTP/2.
     Http,
-    /// HTTP/2 and nothing else.
+    /// HTTP/2 only.
     Http2,
     Framed,
 }
@@ -104,7 +100,7 @@ impl Protocol {
         }
     }
 
-    /// What a server agrees to, the best first.
+    /// Returns the ALPN protocols that a server accepts, in order of preference.
     fn accepted(self) -> Vec<Vec<u8>> {
         match self {
             Protocol::Http => vec![Protocol::Http2.alpn(), Protocol::Http.alpn()],
@@ -113,7 +109,7 @@ impl Protocol {
     }
 }
 
-/// This process's credentials, exchangeable while it runs.
+/// This process's TLS credentials, which can be reloaded at runtime.
 pub struct TlsStore {
     files: TlsFiles,
     current: ArcSwap<Material>,
@@ -123,10 +119,10 @@ pub struct TlsStore {
     peers: credentials::PeerCertificates,
 }
 
-/// The last time the files were read.
+/// Outcome of the last attempt to load the credential files.
 struct Attempt {
     seen: Fingerprint,
-    /// What was wrong then: said once, not at every look.
+    /// The attempt's error, kept so that the same error is logged only once.
     failed: Option<String>,
 }
 
@@ -144,12 +140,11 @@ impl TlsStore {
         }))
     }
 
-    /// Who this process is.
     pub fn id(&self) -> SpiffeId {
         self.current.load().id.clone()
     }
 
-    /// The Unix second at which our certificate ends.
+    /// Returns the expiry time of this process's certificate, in Unix seconds.
     pub fn not_after(&self) -> u64 {
         self.current.load().not_after_unix_s
     }
@@ -158,12 +153,12 @@ impl TlsStore {
         &self.refusals
     }
 
-    /// Counts reloads; whoever keeps a connection re-checks it when this moves.
+    /// Returns a receiver of the reload count. Owners of open connections verify them again when it changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.generation.subscribe()
     }
 
-    /// Has refusals and the end of our certificate on the metrics page.
+    /// Exports credential expiry times and rejection counts as metrics.
     pub fn export(self: &Arc<Self>, metrics: &Metrics) {
         let store = Arc::clone(self);
         metrics.on_render(move |m| {
@@ -181,20 +176,20 @@ impl TlsStore {
         });
     }
 
-    /// Takes what the files hold now. On an error the old material stays in use.
+    /// Reloads the credential files. On error, the previous credentials stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         let mut attempt = self.attempt();
-        // Taken before reading: a write during the read shows as a change next time.
+        // Fingerprint the files first, so that a write during the read is detected next time.
         attempt.seen = Fingerprint::of(&self.files);
         self.take(&mut attempt)
     }
 
-    /// The same, unless no file changed since a good look; says whether anything was taken.
+    /// Reloads if a file has changed or the last attempt failed. Returns whether it reloaded.
     pub fn reload_if_changed(&self) -> Result<bool, TlsError> {
         let mut attempt = self.attempt();
         let now = Fingerprint::of(&self.files);
-        // After a failure it looks again each time: a key often lands a moment after its
-        // certificate, and neither write need change the other's date.
+        // Always retry after a failure: a key is often written just after its certificate, and the fingerprint may not
+        // show the change.
         if now == attempt.seen && attempt.failed.is_none() {
             return Ok(false);
         }
@@ -225,7 +220,8 @@ impl TlsStore {
         }
     }
 
-    /// Looks at the files every ten seconds and at each SIGHUP, until `stop`.
+    /// Reloads changed files every ten seconds and reloads on SIGHUP, until `stop` is cancelled. Also warns about
+    /// upcoming expiries.
     #[boxed]
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
         use tokio::signal::unix::{SignalKind, signal};
@@ -251,7 +247,7 @@ impl TlsStore {
                     None => std::future::pending().await,
                 }
             };
-            // Failures were logged where they were found.
+            // Reload errors have already been logged.
             tokio::select! {
                 () = stop.cancelled() => return,
                 _ = asked => drop(self.reload()),
@@ -260,17 +256,17 @@ impl TlsStore {
         }
     }
 
-    /// What a port needs to accept connections from those it expects.
+    /// Returns the server-side TLS configuration for a port that accepts peers matching `expect`.
     pub fn server(self: &Arc<Self>, expect: Expect, protocol: Protocol) -> ServerTls {
         ServerTls { store: Arc::clone(self), expect, protocol, cached: ArcSwapOption::empty() }
     }
 
-    /// What a client needs to connect to those it expects.
+    /// Returns the client-side TLS configuration for connecting to servers matching `expect`.
     pub fn client(self: &Arc<Self>, expect: Expect, protocol: Protocol) -> ClientTls {
         ClientTls { store: Arc::clone(self), expect, protocol, cached: ArcSwapOption::empty() }
     }
 
-    /// Whether nothing was reloaded since somebody was judged by this.
+    /// Returns whether the material that verified a peer is still the current material.
     fn is_current(&self, judged_by: &Arc<Material>) -> bool {
         Arc::ptr_eq(judged_by, &self.current.load())
     }
@@ -280,7 +276,7 @@ impl TlsStore {
     }
 }
 
-/// One port's side of TLS. Always uses the store's newest material.
+/// Server-side TLS for one port. Always uses the store's latest credentials.
 pub struct ServerTls {
     store: Arc<TlsStore>,
     expect: Expect,
@@ -288,7 +284,7 @@ pub struct ServerTls {
     cached: ArcSwapOption<Built<ServerConfig>>,
 }
 
-/// One client's side of TLS. Always uses the store's newest material.
+/// Client-side TLS for one kind of server. Always uses the store's latest credentials.
 pub struct ClientTls {
     store: Arc<TlsStore>,
     expect: Expect,
@@ -296,7 +292,7 @@ pub struct ClientTls {
     cached: ArcSwapOption<Built<ClientConfig>>,
 }
 
-/// A configuration and the material that it was built from.
+/// A cached rustls configuration and the material from which it was built.
 struct Built<C> {
     from: Arc<Material>,
     config: Arc<C>,
@@ -347,7 +343,7 @@ fn built<C>(
     Ok(built)
 }
 
-/// An error and what caused it, on one line.
+/// Formats an error and its chain of sources on one line.
 pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

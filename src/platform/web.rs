@@ -13,17 +13,17 @@ use hyper::{Request, Response};
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Load balancers drop idle connections after about a minute; the pool drops them first.
+/// Idle timeout of pooled connections. It is shorter than the minute or so after which load balancers drop them.
 const POOL_IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// Sends one request. The caller sets the timeout.
+/// Sends HTTP requests. The caller is responsible for timeouts.
 #[async_trait]
 pub trait Web: Send + Sync + 'static {
     /// Returns the response, whatever its status, with a body of at most `body_max` bytes.
     async fn send(&self, request: Request<Bytes>, body_max: usize) -> io::Result<Response<Bytes>>;
 }
 
-/// The real network.
+/// [`Web`] implementation that uses the real network.
 pub struct WebClient {
     proxied: reqwest::Client,
     loopback: reqwest::Client,

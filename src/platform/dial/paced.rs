@@ -1,7 +1,7 @@
-//! A TCP stream that is looked at every so often, and wakes nobody in between.
+//! A TCP stream that is polled at a fixed interval instead of waking its task on readiness.
 //!
-//! A venue sends hundreds of small messages a second. Waking for each costs more than reading them does; what
-//! has come is read together instead.
+//! A venue sends hundreds of small messages per second. Waking for each one costs more than reading it, so they are
+//! read in batches.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -20,7 +20,8 @@ pub struct Paced {
     writes: Pace,
 }
 
-/// Until when there is no use in trying again.
+/// Retry timer for one direction of the socket. After `WouldBlock`, it delays the next attempt until the next poll
+/// tick.
 struct Pace {
     every: Duration,
     pause: Pin<Box<Sleep>>,
@@ -29,14 +30,15 @@ struct Pace {
 
 impl Paced {
     /// # Errors
-    /// The runtime cannot let go of the socket.
+    /// The socket cannot be deregistered from the runtime.
     pub fn new(socket: tokio::net::TcpStream, every: Duration) -> io::Result<Self> {
-        // It stays as it is: a read that finds nothing returns at once.
+        // The socket stays non-blocking, so a read with no data returns immediately.
         Ok(Self { socket: socket.into_std()?, reads: Pace::new(every), writes: Pace::new(every) })
     }
 }
 
-/// All look at the same moments: a process that has many sockets wakes once for them.
+/// Returns the time until the next poll tick. Ticks are aligned across the process, so that it wakes once for all
+/// sockets.
 fn until_next(every: Duration) -> Duration {
     static FIRST: LazyLock<time::Instant> = LazyLock::new(time::Instant::now);
     let since = FIRST.elapsed().as_nanos() % every.as_nanos().max(1);
@@ -53,7 +55,7 @@ impl Pace {
         cx: &mut Context<'_>,
         mut act: impl FnMut() -> io::Result<T>,
     ) -> Poll<io::Result<T>> {
-        // Whoever never stops sending does not keep others from the thread.
+        // Use Tokio's cooperative budget, so that a peer that sends constantly cannot starve other tasks.
         let turn = ready!(poll_proceed(cx));
         loop {
             if self.pauses {
@@ -126,7 +128,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 
-    /// More than a socket takes at once, there and back; then the end of it.
+    /// Echoes more data than the socket buffers hold, then checks that shutdown ends the stream.
     #[tokio::test]
     async fn what_is_written_comes_back_whole_and_ends() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -148,7 +150,7 @@ mod tests {
         let mut back = Vec::new();
         let (_, read) = tokio::join!(write, from.read_to_end(&mut back));
         assert_eq!(read.unwrap(), sent.len());
-        assert!(back == sent, "what came back differs");
+        assert!(back == sent, "the echoed bytes differ");
         assert_eq!(echo.await.unwrap(), sent.len() as u64);
     }
 }

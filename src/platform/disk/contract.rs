@@ -1,4 +1,4 @@
-//! One test for both disks, so that what the simulator proves holds on the real one.
+//! Contract tests that run on both the real and the simulated disk, so that simulation results apply to the real one.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};

@@ -1,29 +1,29 @@
-//! Files and folders that their owner alone reads: from the moment they exist, whatever the umask.
+//! Files and directories that only their owner can read, from creation onwards and regardless of the umask.
 //!
-//! For what is written past [`super::Disk`]: databases of others, and what people carry away.
+//! Used for files that bypass [`super::Disk`], such as third-party databases and files exported for users.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Bits by which a group or everybody gets at something.
+/// Permission bits for the group and other users.
 const OTHERS: u32 = 0o077;
 
-/// An empty file to write to. One that is there is emptied, and closed to others before it is written.
+/// Creates or truncates a file for writing. Group and other permissions are removed before any data is written.
 pub fn create(path: &Path) -> io::Result<File> {
     let file = options().truncate(true).open(path)?;
     narrow_file(&file)?;
     Ok(file)
 }
 
-/// Writes a whole file.
+/// Writes a whole file with owner-only permissions.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     create(path)?.write_all(bytes)
 }
 
-/// Syncs files that were written together, in little more time than one takes: the disk begins with the others
-/// before the first is waited for.
+/// Syncs several files in little more time than one takes, by starting writeback of the others before waiting for the
+/// first.
 pub fn sync<'a>(files: impl Iterator<Item = &'a Path> + Clone) -> io::Result<()> {
     let open = |path| OpenOptions::new().write(true).open(path);
     #[cfg(target_os = "linux")]
@@ -36,19 +36,20 @@ pub fn sync<'a>(files: impl Iterator<Item = &'a Path> + Clone) -> io::Result<()>
     Ok(())
 }
 
-/// Makes the file if it is missing, for a library that opens it by its name; what is in it stays.
+/// Ensures that a file exists with owner-only permissions, keeping its contents. For libraries that open the file by
+/// path.
 pub fn prepare(path: &Path) -> io::Result<()> {
     narrow_file(&options().truncate(false).open(path)?)
 }
 
-/// Makes a folder and those above it.
+/// Creates a directory and its parents with owner-only permissions.
 pub fn create_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     narrow(path);
     Ok(())
 }
 
-/// Closes to others what a program before this one, or a restored copy, left open to them.
+/// Removes group and other permissions that an earlier version or a restored backup may have left on `path`.
 pub fn narrow(path: &Path) {
     let Ok(found) = path.symlink_metadata() else { return };
     let mode = found.permissions().mode();
@@ -69,7 +70,7 @@ fn options() -> OpenOptions {
 fn narrow_file(file: &File) -> io::Result<()> {
     let found = file.metadata()?;
     let mode = found.permissions().mode();
-    // A terminal or a pipe is not ours to change.
+    // Do not change the permissions of a terminal or a pipe.
     match found.is_file() && mode & OTHERS != 0 {
         true => file.set_permissions(Permissions::from_mode(mode & !OTHERS)),
         false => Ok(()),
@@ -122,6 +123,6 @@ mod tests {
         disk.create_dir_all(Path::new("b")).unwrap();
         disk.create_dir_all(Path::new("")).unwrap();
         assert_eq!([mode(&dir.path().join("a")), mode(&dir.path().join("b"))], [0o700; 2]);
-        assert_eq!(mode(dir.path()), 0o755, "the data folder is whoever's made it");
+        assert_eq!(mode(dir.path()), 0o755, "the root folder keeps its permissions");
     }
 }

@@ -1,4 +1,4 @@
-//! The disk of this machine.
+//! [`Disk`] implementation backed by the host's file system.
 
 use std::fs::{File, FileType, OpenOptions, TryLockError};
 use std::io;
@@ -11,7 +11,7 @@ use rustix::fs::OFlags;
 
 use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode, private};
 
-/// Files under a root that need not exist yet.
+/// Accesses files under a root directory, which need not exist yet.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     root: PathBuf,
@@ -43,7 +43,7 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        // The root may hold what others put there, for others to read.
+        // Keep an existing root's permissions: it may contain files that other users need to read.
         let is_ours = !dir.as_os_str().is_empty();
         let dir = self.at(dir);
         let missing: Vec<&Path> =
@@ -144,7 +144,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// Past the page cache, or through it where the file system refuses (EINVAL).
+/// Opens a file for direct I/O, falling back to buffered I/O if the file system rejects that with `EINVAL`.
 fn open_direct(path: &Path) -> io::Result<(File, SyncMode)> {
     let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
     match OpenOptions::new().read(true).write(true).custom_flags(flags).open(path) {
@@ -165,11 +165,11 @@ impl DiskLock for RealLock {}
 struct RealFile {
     file: File,
     mode: SyncMode,
-    /// Where direct writes are copied to, since the kernel wants them aligned in memory too.
+    /// Staging buffer for direct writes, which the kernel requires to be aligned in memory too.
     aligned: Vec<u8>,
 }
 
-/// What a direct writer keeps between writes; a larger write gives its buffer back.
+/// Largest staging buffer that is kept between direct writes. A larger one is freed after the write.
 const ALIGNED_KEPT: usize = 8 << 20;
 
 impl DiskFile for RealFile {
@@ -211,7 +211,7 @@ impl DiskFile for RealFile {
     fn sync_data(&mut self) -> io::Result<()> {
         match self.mode {
             SyncMode::FdataSync => self.file.sync_data(),
-            SyncMode::Direct => Ok(()), // Each write was.
+            SyncMode::Direct => Ok(()), // Direct writes are already durable.
         }
     }
 

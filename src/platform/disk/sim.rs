@@ -1,9 +1,8 @@
-//! A disk in memory that keeps its promises and not a bit more.
+//! In-memory simulated disk that provides only the durability that [`Disk`] guarantees.
 //!
-//! Every write and every name change is seen by readers at once and is *pending* until the sync
-//! that covers it. A crash drops pending ones as [`Keep`] says, then old handles answer only
-//! errors: tasks of the crashed process may still run, but can no longer reach the medium.
-//! Take the handle of the next process from [`SimDisk::restarted`].
+//! Writes and name changes are visible to readers immediately, but stay *pending* until a sync covers them. A crash
+//! discards pending changes as specified by [`Keep`]. After that, old handles return only errors, so surviving tasks of
+//! the crashed process cannot touch the disk. [`SimDisk::restarted`] returns a handle for the next process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,34 +16,34 @@ use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode};
 use crate::clock::Clock;
 use crate::random::{Random, SeededRandom};
 
-/// What a crash keeps of what was not synced.
+/// Selects which unsynced changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// Nothing: the power went.
+    /// No unsynced change survives, as in a power failure.
     Nothing,
-    /// All of it: only the process died.
+    /// Every unsynced change survives, as when only the process dies.
     Everything,
-    /// All but the last write, and that many bytes of it.
+    /// Every change survives except the last write, which is truncated to `bytes`.
     Torn { bytes: usize },
-    /// A seeded choice, each 512-byte sector of each write and each name change by itself.
+    /// Each 512-byte sector of each write, and each name change, survives independently at random.
     Sectors { seed: u64 },
 }
 
-/// What goes wrong on command.
+/// An I/O error that a test can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// `ENOSPC`.
     Full,
     /// `EIO`.
     Broken,
-    /// `EIO`, and a sync that fails with it forgets what it was to write: readers still see it, a
-    /// later sync succeeds, and the medium never gets it unless it is written again. Linux does so.
+    /// `EIO`, where a failed sync also discards its pending writes, as on Linux. Readers still see the data and a later
+    /// sync succeeds, but the data is not durable unless it is written again.
     BrokenSync,
     /// `EACCES`.
     Denied,
 }
 
-/// A handle to a simulated disk, as one process holds it. Clones are the same process.
+/// One process's handle to a simulated disk. Clones belong to the same process.
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -91,24 +90,24 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)), generation: 0 }
     }
 
-    /// Dates writes by this clock. Without one, files are dated at the Unix epoch.
+    /// Sets the clock for modification times. Without a clock, they are the Unix epoch.
     pub fn set_clock(&self, clock: Arc<dyn Clock>) {
         self.state().clock = Some(clock);
     }
 
-    /// Ends every process on this disk; `keep` says what is left of pending changes.
+    /// Crashes every process that uses this disk. `keep` selects the pending changes that survive.
     pub fn crash(&self, keep: Keep) {
         self.state().crash(keep);
     }
 
-    /// The handle for a process started now.
+    /// Returns a handle for a newly started process.
     pub fn restarted(&self) -> Self {
         let generation = self.state().generation;
         Self { state: self.state.clone(), generation }
     }
 
-    /// Another disk with the same files, pending changes and all, and no faults: for trying many
-    /// endings of one story.
+    /// Returns an independent disk with the same files and pending changes, but no faults. Lets a test try several
+    /// crash outcomes from one state.
     pub fn copy(&self) -> Self {
         let state = self.state().copy();
         Self { generation: state.generation, state: Arc::new(Mutex::new(state)) }
@@ -123,35 +122,34 @@ impl SimDisk {
         self.state().fault = None;
     }
 
-    /// The process that held this disk was killed, and the machine goes on: what was written is
-    /// still seen, and still pending.
+    /// Simulates killing the process while the host stays up. Unsynced writes remain visible and pending.
     pub fn kill(&self) {
         let mut state = self.state();
         state.locks.clear();
         state.generation += 1;
     }
 
-    /// Room for file contents in total; writes that would need more fail with `ENOSPC`.
+    /// Limits the total size of all files. Writes beyond the limit fail with `ENOSPC`.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state().capacity = bytes;
     }
 
-    /// Changes made or tried so far: writes, syncs, name changes.
+    /// Returns the number of writes, syncs and name changes attempted so far.
     pub fn changes(&self) -> u64 {
         self.state().changes
     }
 
-    /// How many changes a crash could lose now: for aiming crashes.
+    /// Returns the number of unsynced changes that a crash could lose. Tests use it to time crashes.
     pub fn pending(&self) -> usize {
         self.state().pending.len()
     }
 
-    /// How long the write is that [`Keep::Torn`] would tear.
+    /// Returns the length of the write that [`Keep::Torn`] would tear.
     pub fn last_pending_write(&self) -> usize {
         self.last_pending().map_or(0, |(_, bytes)| bytes.len())
     }
 
-    /// The file and the bytes of that write.
+    /// Returns the path and bytes of the last unsynced write.
     pub fn last_pending(&self) -> Option<(PathBuf, Vec<u8>)> {
         let state = self.state();
         let write = |p: &Pending| match p {
@@ -163,12 +161,11 @@ impl SimDisk {
         Some((named.map(|(path, _)| path.clone()).unwrap_or_default(), bytes))
     }
 
-    /// Every file by its path, sorted.
     pub fn files(&self) -> Vec<PathBuf> {
         self.state().names.keys().cloned().collect()
     }
 
-    /// Changes bytes behind everybody's back, on the medium too: a rotten sector.
+    /// Modifies both the visible and the durable contents of a file, to simulate media corruption.
     pub fn corrupt(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         let mut state = self.state();
         let inode = state.find(path)?;
@@ -178,7 +175,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// The state on behalf of this handle's process, unless that has crashed.
+    /// Locks the state, or fails if this handle's process has crashed.
     fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state();
         if state.generation == self.generation {
@@ -188,7 +185,7 @@ impl SimDisk {
         }
     }
 
-    /// As `alive`, for something that changes the disk and may be told to fail.
+    /// Like `live_state`, but also counts a change and applies any injected fault.
     fn changing(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.alive()?;
         state.changes += 1;
@@ -255,7 +252,7 @@ impl State {
         Ok(())
     }
 
-    /// Takes a file's pending writes out of the queue, for the medium or for nothing.
+    /// Removes a file's pending writes, applying them to its durable contents if `persist` is set.
     fn settle(&mut self, inode: u64, reach_the_medium: bool) {
         for change in std::mem::take(&mut self.pending) {
             match change {
@@ -361,7 +358,7 @@ impl State {
     }
 }
 
-/// The bytes of a write, cut where the medium's sectors end.
+/// Splits a write at sector boundaries.
 fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     const SECTOR: usize = 512;
     let mut at = 0;
@@ -398,7 +395,7 @@ fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new(""))
 }
 
-/// Returns the names directly in `dir`, of sorted paths that start at `dir`.
+/// Returns the names of the direct children of `dir`. `paths` must be sorted and start at `dir`.
 fn children<'a>(dir: &Path, paths: impl Iterator<Item = &'a PathBuf>) -> Vec<String> {
     let below = paths.take_while(|path| path.starts_with(dir));
     let direct = below.filter(|path| parent(path) == dir);
@@ -553,8 +550,8 @@ impl DiskFile for SimFile {
         self.disk.changing()?.write(self.inode, offset, bytes)
     }
 
-    /// In direct mode too, where the real one has nothing left to do: a write can be caught
-    /// half-way between the two calls in both.
+    /// Writes stay pending until this call even in direct mode, where the real sync is a no-op. A crash can therefore
+    /// tear a write in either mode.
     fn sync_data(&mut self) -> io::Result<()> {
         let result = self.disk.changing().map(|mut state| state.settle(self.inode, true));
         if result.is_err()

@@ -1,4 +1,4 @@
-//! A disk that remembers when it last had no room, whichever component met the error.
+//! Disk wrapper that records when any component last hit a "no space" error.
 
 use super::{Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode, is_full};
 use crate::clock::{BootTime, Clock};
@@ -19,7 +19,7 @@ impl SpaceWatch {
         Self { clock, last_full: Arc::default() }
     }
 
-    /// Returns the same disk, with its errors recorded here.
+    /// Wraps `disk` so that its "no space" errors are recorded.
     pub fn watch(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         Arc::new(Watched { inner: disk, watch: self.clone() })
     }

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 
 use super::DiskFile;
 
-/// An unbuffered position in a file. Flushing does not sync.
+/// An unbuffered cursor over a file. Flushing does not sync.
 pub struct FileStream {
     file: Box<dyn DiskFile>,
     position: u64,

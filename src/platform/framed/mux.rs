@@ -1,4 +1,5 @@
-//! One connection, from either side: a task that writes, a task that reads, and what they share.
+//! Multiplexer for one framed connection, on the client or server side: the read and write tasks and their shared
+//! state.
 
 use crate::boxed;
 use std::collections::BTreeMap;
@@ -21,18 +22,18 @@ use super::streams::Streams;
 use super::wire::{Frame, FrameReader, Type, broken};
 use super::{FRAME_BYTES_MAX, Timing};
 
-/// Frames and bytes that wait to be written. Whatever is new waits behind them, so the bytes are
-/// few: 2 MiB take 0.2 s at 10 MB/s.
+/// Limits on the frames and bytes queued for writing. New frames wait behind the queue, so the byte limit is small: 2
+/// MiB takes 0.2 s at 10 MB/s.
 const WRITE_FRAMES_MAX: usize = 1024;
 const WRITE_BYTES_MAX: usize = 2 << 20;
-/// Enough for one write to fill many TLS records.
+/// Write batch size, large enough to fill many TLS records.
 const FLUSH_BYTES: usize = 256 << 10;
-/// Calls under way on one connection.
+/// Maximum in-flight calls per connection.
 pub const CALLS_MAX: usize = 1024;
-/// So many calls in a row went unanswered while nothing else was heard either.
+/// Consecutive call timeouts after which the connection is closed, if it is also silent.
 const TIMEOUTS_IN_A_ROW: u32 = 3;
 
-/// Where frames are put to be written.
+/// Handle to a connection's bounded write queue.
 #[derive(Clone)]
 pub struct Writer {
     queue: mpsc::Sender<Queued>,
@@ -41,11 +42,10 @@ pub struct Writer {
 
 enum Queued {
     Frame(Frame, OwnedSemaphorePermit),
-    /// Told once everything before it was written.
+    /// Signalled once all earlier frames have been written.
     Flush(oneshot::Sender<()>),
 }
 
-/// The connection is gone.
 #[derive(Debug)]
 pub struct ConnectionClosed;
 
@@ -67,7 +67,8 @@ impl Writer {
         written.await.map_err(|_| ConnectionClosed)
     }
 
-    /// For the reading task, which never waits. A full queue drops the frame.
+    /// Queues a frame without blocking, and drops it if the queue is full. Used by the read task, which must never
+    /// wait.
     fn try_send(&self, frame: Frame) {
         if let Ok(room) = Arc::clone(&self.bytes).try_acquire_many_owned(Self::cost(&frame)) {
             let _ = self.queue.try_send(Queued::Frame(frame, room));
@@ -75,7 +76,6 @@ impl Writer {
     }
 }
 
-/// What a connection is for.
 pub enum Role {
     Client,
     Server { peer: Peer, service: Arc<dyn Service>, running: TaskTracker },
@@ -93,21 +93,20 @@ pub struct Mux {
     spawn: Arc<dyn Spawn>,
     timing: Timing,
     started: Instant,
-    /// When the last frame came, in ms since `started`.
+    /// Arrival time of the last frame, in ms since `started`.
     heard_ms: AtomicU64,
-    /// The ping that is out, and when it left.
+    /// Id and send time of the outstanding ping.
     ping: Mutex<Option<(u64, Instant)>>,
-    /// 0 before the first.
+    /// Latest round-trip time in microseconds, or 0 before the first pong.
     rtt_us: AtomicU64,
-    /// Nothing can be sent or received any more.
     pub closed: CancellationToken,
-    /// The server asked that nothing new be sent here.
+    /// Cancelled when the server asks the client to send no new calls on this connection.
     pub retired: CancellationToken,
     why: Mutex<Option<String>>,
 }
 
 impl Mux {
-    /// Takes over a connection and serves it in tasks of its own until it closes.
+    /// Spawns the tasks that drive a connection until it closes.
     pub fn start<R, W>(
         reader: FrameReader<R>,
         write: W,
@@ -186,26 +185,25 @@ impl Mux {
         }
     }
 
-    /// Why the connection was closed.
     pub fn why(&self) -> String {
         lock(&self.why).clone().unwrap_or_default()
     }
 
-    /// The first reason given is the one that is kept.
+    /// Closes the connection. Only the first close reason is kept.
     pub fn close(&self, why: String) {
         lock(&self.why).get_or_insert(why);
         self.closed.cancel();
         self.writer.bytes.close();
         self.free_calls.close();
         self.streams.close();
-        // Dropping the senders tells those who wait.
+        // Dropping the senders wakes the waiting callers.
         lock(&self.calls).clear();
     }
 
-    /// Closes once no call of ours is under way, after `within` at the latest.
+    /// Closes the connection once all in-flight calls have finished, or after `within` at the latest.
     pub async fn finish(&self, within: Duration) {
         let all = u32::try_from(CALLS_MAX).unwrap_or(u32::MAX);
-        // Taking every permit means that nobody else holds one.
+        // Acquiring every permit means that no call is in flight.
         let _ = tokio::time::timeout(within, self.free_calls.acquire_many(all)).await;
         self.close("replaced".to_owned());
     }
@@ -216,7 +214,7 @@ impl Mux {
             return Err(CallError::Refused(format!("{} bytes are too large", body.len())));
         }
         let free = timeout_at(deadline, Arc::clone(&self.free_calls).acquire_owned()).await;
-        // Nothing was sent: either there was no room in time, or the connection closed.
+        // Nothing was sent: no call slot became free in time, or the connection closed.
         let Ok(Ok(_under_way)) = free else { return Err(CallError::Unreachable) };
 
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -246,13 +244,14 @@ impl Mux {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let duplex = self.streams.start(id, &self.writer, &self.spawn);
         let duplex = duplex.ok_or(CallError::Unreachable)?;
-        // The pumps may not overtake this: nothing of theirs exists before we return.
+        // Data frames cannot overtake `Open`, because the caller cannot send any until this function returns.
         let open = Frame::new(Type::Open, kind, id, Bytes::new());
         self.writer.send(open).await.map_err(|ConnectionClosed| CallError::Unreachable)?;
         Ok(duplex)
     }
 
-    /// A slow service still answers pings; a path that leads nowhere does not.
+    /// Counts a call timeout, and closes the connection after several if pings also go unanswered. A slow service still
+    /// responds to pings, but a dead network path does not.
     fn missed_an_answer(&self) {
         let missed = self.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1;
         if missed >= TIMEOUTS_IN_A_ROW && self.silence() > self.timing.ping * 2 {
@@ -282,7 +281,7 @@ impl Mux {
         self.heard_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// One frame that came. Never waits.
+    /// Handles one received frame without blocking.
     fn take(&self, frame: Frame, role: &Role) -> io::Result<()> {
         let Frame { typ, kind, id, mut body } = frame;
         match (typ, role) {
@@ -301,7 +300,7 @@ impl Mux {
             }
             (Type::Answer | Type::Refusal, Role::Client) => {
                 self.timeouts_in_a_row.store(0, Ordering::Relaxed);
-                // Nobody waits for an answer that comes too late.
+                // Drop a late response whose caller has stopped waiting.
                 if let Some(waiting) = lock(&self.calls).remove(&id) {
                     let _ = waiting.send(match typ {
                         Type::Answer => Ok(body),
@@ -349,7 +348,7 @@ impl Mux {
                 Ok(body) => Frame::new(Type::Answer, kind, id, body),
                 Err(error) => Frame::new(Type::Refusal, kind, id, error.0.into()),
             };
-            // Whoever asked is gone when this fails.
+            // A failed send means that the caller's connection has closed.
             let _ = writer.send(frame).await;
             drop(under_way);
         };
@@ -364,7 +363,7 @@ impl Mux {
         }
     }
 
-    /// Pings (clients) and gives up on silence (both).
+    /// Closes the connection when it has been silent for too long. A client also sends pings.
     async fn keep_alive(&self, is_client: bool) {
         let silent = if is_client { self.timing.silent } else { self.timing.silent * 3 };
         let mut tick = tokio::time::interval(self.timing.ping);
@@ -374,7 +373,7 @@ impl Mux {
                 return self.close(format!("silent for {} ms", silent.as_millis()));
             }
             if is_client {
-                // Stamped when it is queued: what waits before it is part of the round trip.
+                // Timestamp the ping when it is queued, so that the round-trip time includes queueing delay.
                 *lock(&self.ping) = Some((number, Instant::now()));
                 self.writer.try_send(Frame::bare(Type::Ping, number));
             }
@@ -382,7 +381,7 @@ impl Mux {
     }
 }
 
-/// A call that nobody waits for any more leaves nothing behind.
+/// Guard that removes a call from the pending map when its caller stops waiting.
 struct Forget<'a> {
     mux: &'a Mux,
     id: u64,
@@ -398,7 +397,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes what is queued, all that is there in one go.
+/// Writes queued frames to the connection in batches.
 async fn write_all<W: AsyncWrite + Unpin>(
     mut io: W,
     mut queued: mpsc::Receiver<Queued>,
@@ -417,12 +416,12 @@ async fn write_all<W: AsyncWrite + Unpin>(
         io.write_all(&buffer).await?;
         io.flush().await?;
         for done in flushed.drain(..) {
-            // Whoever asked may have stopped waiting.
+            // The task that requested the flush may have stopped waiting.
             let _ = done.send(());
         }
         buffer.clear();
         if buffer.capacity() > 4 * FLUSH_BYTES {
-            // One large message must not keep its size for good.
+            // Release the memory that a large message added to the buffer.
             buffer = BytesMut::with_capacity(FLUSH_BYTES);
         }
     }

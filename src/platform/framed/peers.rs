@@ -1,4 +1,4 @@
-//! The calling side: a connection to each peer, made again whenever it is lost.
+//! Client side of the framed protocol: keeps one connection to each peer and reconnects when it is lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,35 +21,35 @@ use super::Timing;
 use super::mux::{Mux, Role};
 use super::wire::{FrameReader, Type};
 
-/// Calls under way on a connection that is being replaced get this long.
+/// How long in-flight calls may take to finish on a connection that is being replaced.
 const RETIRE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Where a peer is, and which identity must answer there.
+/// A peer's addresses and the identity that it must present.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// `host:port`, each tried in turn: a peer may be reached another way than it is known by.
+    /// `host:port` addresses, tried in turn. A peer may be reachable at an address other than its advertised one.
     pub addrs: Vec<String>,
     pub region: Option<String>,
     pub id: Option<String>,
 }
 
 impl Target {
-    /// Whoever fits the expectation that all peers share.
+    /// Targets any peer at `addr` that meets the identity requirements common to all peers.
     pub fn at(addr: impl Into<String>) -> Self {
         Self { addrs: vec![addr.into()], region: None, id: None }
     }
 
-    /// Exactly this one.
+    /// Targets the peer with exactly this region and id.
     pub fn named(addr: impl Into<String>, region: &str, id: &str) -> Self {
         Self { region: Some(region.into()), id: Some(id.into()), ..Self::at(addr) }
     }
 
-    /// Whoever fits in that region.
+    /// Targets any acceptable peer in `region`.
     pub fn in_region(addr: impl Into<String>, region: &str) -> Self {
         Self { region: Some(region.into()), ..Self::at(addr) }
     }
 
-    /// Also there, where it is somewhere else.
+    /// Adds a fallback address, unless it is already listed.
     pub fn or_at(mut self, addr: impl Into<String>) -> Self {
         let addr = addr.into();
         if !self.addrs.contains(&addr) {
@@ -59,18 +59,16 @@ impl Target {
     }
 }
 
-/// How a peer's connection is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     pub addr: String,
     pub connected: bool,
-    /// The last ping's; `None` while not connected.
+    /// Round-trip time of the last ping, or `None` while disconnected.
     pub rtt: Option<Duration>,
-    /// Why there is no connection.
     pub cause: Option<String>,
 }
 
-/// The peers we call. Dropping it closes the connections.
+/// Outgoing connections to a set of peers. Dropping this value closes them.
 pub struct FramedPeers {
     tls: Arc<TlsStore>,
     expect: Expect,
@@ -94,10 +92,10 @@ impl Drop for Slot {
 
 #[derive(Clone)]
 enum State {
-    /// For the first time, or after losing a connection that was good: worth waiting for.
+    /// Connecting for the first time or after losing an established connection. Calls wait for the outcome.
     Connecting,
     Connected(Arc<Mux>),
-    /// The last attempt failed; the next is being made or waited for. Calls fail at once.
+    /// The last connection attempt failed. Calls fail immediately until a retry succeeds.
     Down(String),
 }
 
@@ -124,8 +122,7 @@ impl FramedPeers {
         made
     }
 
-    /// Adds, moves or (with `None`) forgets a peer. A peer that stays where it was keeps its
-    /// connection.
+    /// Adds, updates or (with `None`) removes a peer. A peer whose target is unchanged keeps its connection.
     pub fn set_peer(&self, number: u64, target: Option<Target>) {
         let mut slots = self.slots();
         let Some(target) = target else {
@@ -184,7 +181,7 @@ impl FramedPeers {
                 State::Connected(mux) => Ok(Arc::clone(mux)),
                 State::Connecting | State::Down(_) => Err(CallError::Unreachable),
             },
-            // Not in time, or the peer was forgotten meanwhile.
+            // The deadline passed, or the peer was removed while we waited.
             Ok(Err(_)) | Err(_) => Err(CallError::Unreachable),
         }
     }
@@ -202,7 +199,7 @@ impl Peers for FramedPeers {
         let deadline = Instant::now() + ttl;
         let mux = self.connected(to, deadline).await?;
         match mux.call(kind, body.clone(), deadline).await {
-            // The connection was replaced just as we took it; nothing was sent.
+            // The connection closed before the call was sent, so retrying on its replacement is safe.
             Err(CallError::Unreachable) if mux.closed.is_cancelled() => {
                 self.connected(to, deadline).await?.call(kind, body, deadline).await
             }
@@ -216,7 +213,7 @@ impl Peers for FramedPeers {
     }
 }
 
-/// Keeps one peer connected.
+/// Background task that keeps one peer connected.
 struct Connector {
     number: u64,
     addrs: Vec<String>,
@@ -256,16 +253,16 @@ impl Connector {
                             warn!(peer = number, addr, why = mux.why(), "peer lost");
                             self.state.send_replace(State::Connecting);
                         }
-                        // What is under way there is still answered.
+                        // The server still responds to in-flight calls on the old connection.
                         () = mux.retired.cancelled() => {
                             info!(peer = number, addr, "peer drains");
                             self.state.send_replace(State::Connecting);
                         }
-                        // Shows our new certificate, and checks theirs by the new roots. The old
-                        // connection serves until there is another.
+                        // Reconnect to present the new certificate and verify the peer against the new roots. The old
+                        // connection stays in use until then.
                         Ok(()) = reloads.changed() => continue,
                     }
-                    // One that dies young is no success: do not spin.
+                    // Do not reset the backoff after a short-lived connection, or reconnects would spin.
                     if since.elapsed() > self.timing.retry.1 {
                         backoff.reset();
                     } else {

@@ -1,4 +1,4 @@
-//! The answering side: accepts connections and hands what comes to a service.
+//! Server side of the framed protocol: accepts connections and dispatches calls and streams to a service.
 
 use crate::boxed;
 use std::sync::Arc;
@@ -17,10 +17,11 @@ use super::Timing;
 use super::mux::{Mux, Role};
 use super::wire::{Frame, FrameReader, Type};
 
-/// When draining, answers under way get this long.
+/// How long in-flight calls may take to finish during shutdown.
 const DRAIN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Serves until `shutdown`, then asks clients to go, answers what is under way and closes.
+/// Serves until `shutdown` is cancelled, then sends `Bye` to clients, finishes in-flight calls and closes the
+/// connections.
 #[boxed]
 pub async fn serve_framed(
     mut listener: MtlsListener,
@@ -36,7 +37,7 @@ pub async fn serve_framed(
         let serve = serve_one(io, peer, Arc::clone(&service), shutdown.clone());
         connections.spawn(serve);
     }
-    // Frees the port for a successor while the last answers leave.
+    // Release the port for the next process while the last responses are sent.
     drop(listener);
     connections.close();
     connections.wait().await;
@@ -50,7 +51,7 @@ async fn serve_one(io: MtlsIo, peer: Peer, service: Arc<dyn Service>, shutdown: 
     let spawn: Arc<dyn Spawn> = Arc::new(TokioSpawn);
     let mux = Mux::start(FrameReader::new(read), write, role, Timing::default(), &spawn);
     let hello = Frame::new(Type::Hello, 0, 0, Bytes::new());
-    // A connection that fails here shows as closed below.
+    // If this send fails, `mux.closed` fires below.
     let _ = mux.writer().send(hello).await;
     tokio::select! {
         () = mux.closed.cancelled() => {}
@@ -66,7 +67,7 @@ async fn drain(mux: &Mux, running: &TaskTracker) {
         running.wait().await;
         let _ = mux.writer().flushed().await;
     };
-    // A stream has no end of its own; it is cut when the time is over.
+    // Streams may never end, so they are closed when the timeout expires.
     let _ = tokio::time::timeout(DRAIN_WITHIN, finish).await;
     mux.close("draining".to_owned());
 }

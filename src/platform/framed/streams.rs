@@ -1,8 +1,8 @@
-//! The streams of one connection: who may send how much, and when both directions are over.
+//! Flow control and lifecycle of the streams on one connection.
 //!
-//! A sender starts with a window and spends it; the receiver gives back what its reader has taken.
-//! So the task that reads the connection can always put data down without waiting, and memory
-//! stays within a window a stream.
+//! A sender starts with a window of credit, and the receiver returns credit as its reader consumes messages. The task
+//! that reads the connection can therefore always queue data without waiting, and each stream buffers at most one
+//! window.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,19 +18,19 @@ use crate::spawn::Spawn;
 use super::mux::Writer;
 use super::wire::{Frame, Type, broken};
 
-/// At a round trip of 140 ms this still carries 57 MB/s.
+/// Flow-control window in bytes. Sustains 57 MB/s at a round-trip time of 140 ms.
 const WINDOW: usize = 8 << 20;
-/// A message is charged for its place in the queue too, so that empty ones are bounded.
+/// Extra bytes charged per message, so that the window also bounds the number of empty messages.
 const OVERHEAD: usize = 64;
-/// Given back in larger steps than messages; a quarter keeps the sender going meanwhile.
+/// Credit is returned in batches of this size. A quarter of the window keeps the sender from stalling.
 const CREDIT_STEP: usize = WINDOW / 4;
-/// Messages that wait between a service and its stream, each way.
+/// Capacity, in messages, of the channel in each direction between a service and its stream.
 const QUEUE: usize = 64;
-/// A node has a few per peer; beyond this somebody forgets to end them.
+/// Maximum streams per connection. A node needs only a few per peer, so reaching this limit indicates a leak.
 const STREAMS_MAX: usize = 256;
 
-/// What a message costs of the window. At most half, so that a sender that has got back all but
-/// one step can always afford it.
+/// Returns the credit that a message consumes. It is capped at half the window, so that a sender can always afford a
+/// message while one credit batch is outstanding.
 fn cost(body: &Bytes) -> usize {
     (body.len() + OVERHEAD).min(WINDOW / 2)
 }
@@ -41,14 +41,13 @@ pub struct Streams {
 }
 
 struct Entry {
-    /// Where arriving data goes; gone once the peer has ended its direction. The window bounds
-    /// what waits in it.
+    /// Queue for received data, bounded by the window. `None` once the peer has ended its direction.
     inbound: Option<mpsc::UnboundedSender<Bytes>>,
-    /// Received and not yet given back.
+    /// Bytes received for which credit has not yet been returned.
     unread: usize,
-    /// What we may still send.
+    /// Remaining send credit, in bytes.
     credit: Arc<Semaphore>,
-    /// The peer reads no more.
+    /// Cancelled when the peer stops reading the stream.
     reset: CancellationToken,
     outbound_over: bool,
 }
@@ -58,7 +57,8 @@ impl Streams {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a stream's two pumps; `None` when there are too many already.
+    /// Registers a stream and spawns its inbound and outbound tasks. Returns `None` if the id is in use or there are
+    /// too many streams.
     pub fn start(
         self: &Arc<Self>,
         id: u64,
@@ -91,20 +91,20 @@ impl Streams {
 
     pub fn data(&self, id: u64, body: Bytes) -> io::Result<()> {
         let mut entries = self.lock();
-        // A stream that is over here may still have data under way from there.
+        // Data may still be in flight for a stream that has already ended locally.
         let Some(entry) = entries.get_mut(&id) else { return Ok(()) };
         entry.unread += cost(&body);
         if entry.unread > WINDOW {
             return Err(broken(format!("stream {id} was sent more than its window")));
         }
         if let Some(inbound) = &entry.inbound {
-            // The reader is gone: it has said so, or is about to.
+            // If the reader was dropped, a `Reset` has been or will be sent.
             let _ = inbound.send(body);
         }
         Ok(())
     }
 
-    /// The peer's direction is over.
+    /// Records that the peer has finished sending on a stream.
     pub fn end(&self, id: u64) {
         let mut entries = self.lock();
         if let Some(entry) = entries.get_mut(&id) {
@@ -131,7 +131,7 @@ impl Streams {
         Ok(())
     }
 
-    /// The connection is gone: readers see the end, senders fail.
+    /// Ends all streams after the connection has closed. Readers see the end of the stream, and sends fail.
     pub fn close(&self) {
         for entry in std::mem::take(&mut *self.lock()).into_values() {
             entry.reset.cancel();
@@ -163,7 +163,7 @@ struct Pump {
 }
 
 impl Pump {
-    /// From the connection to the service.
+    /// Forwards messages from the connection to the service, and returns credit to the peer.
     async fn inbound(
         self,
         mut arrived: mpsc::UnboundedReceiver<Bytes>,
@@ -173,7 +173,7 @@ impl Pump {
         loop {
             let body = tokio::select! {
                 body = arrived.recv() => body,
-                // Noticed even while nothing arrives.
+                // Detect a dropped reader even while no data arrives.
                 () = reader.closed() => break,
             };
             let Some(body) = body else { return };
@@ -193,11 +193,11 @@ impl Pump {
                 taken = 0;
             }
         }
-        // What still arrives is dropped; the peer's sender stops at the next message.
+        // Further data is dropped, and `Reset` stops the peer's sender at its next message.
         let _ = self.writer.send(Frame::bare(Type::Reset, self.id)).await;
     }
 
-    /// From the service to the connection.
+    /// Forwards messages from the service to the connection as credit allows.
     async fn outbound(
         self,
         mut queue: mpsc::Receiver<Bytes>,
@@ -221,7 +221,7 @@ impl Pump {
             () = send_all => {}
             () = reset.cancelled() => {}
         }
-        // From here the service's next send fails.
+        // Make the service's next send fail.
         drop(queue);
         let _ = self.writer.send(Frame::bare(Type::End, self.id)).await;
         self.streams.outbound_over(self.id);

@@ -1,4 +1,4 @@
-//! Real sockets on loopback, except where time must be held still.
+//! Tests of the framed protocol. They use loopback sockets, or in-memory pipes where time must be paused.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -164,7 +164,7 @@ async fn a_stream_keeps_its_order_whatever_the_sizes() {
         for n in 0..MESSAGES {
             tx.send(body(n)).await.unwrap();
         }
-        // Dropped here: our direction is over, and the echo ends in turn.
+        // Dropping `tx` ends our direction, which makes the echo service end its own.
     };
     let receive = async {
         for n in 0..MESSAGES {
@@ -179,7 +179,7 @@ async fn a_stream_keeps_its_order_whatever_the_sizes() {
 async fn a_stream_nobody_reads_is_bounded_and_holds_up_nobody_else() {
     let (_world, server, peers) = one_pair().await;
     let idle = peers.stream(2, POUR).await.unwrap();
-    // The window and the queues at both ends, in messages of a megabyte.
+    // Upper bound in 1 MiB messages: the window plus the queues at both ends.
     let most = (8 << 20) / LARGE + 64 + 64 + 2;
     let poured = || server.desk.poured.load(Ordering::SeqCst);
     let mut before = usize::MAX;
@@ -214,7 +214,7 @@ async fn a_peer_that_restarts_is_called_again() {
     })
     .await;
     let down = peers.call(2, ECHO, Bytes::new(), PATIENCE).await;
-    assert_eq!(down, Err(CallError::Unreachable), "at once, not after the time given");
+    assert_eq!(down, Err(CallError::Unreachable), "fails immediately, not at the timeout");
 
     let _again = Server::start(&world.store(Class::Node, "n2"), addr).await;
     until("connected again", || peers.status()[&2].connected).await;
@@ -258,7 +258,7 @@ async fn a_call_under_way_is_answered_while_the_server_drains() {
     let stop = async {
         until("the call has arrived", || desk.waiting.load(Ordering::SeqCst) == 1).await;
         let stopping = tokio::spawn(server.stop());
-        until("the client was told", || !peers.status()[&2].connected).await;
+        until("the client received Bye", || !peers.status()[&2].connected).await;
         desk.go.notify_one();
         stopping.await.unwrap();
     };
@@ -272,10 +272,10 @@ async fn what_was_sent_and_not_answered_is_told_from_what_was_never_sent() {
     let nobody = peers.call(9, ECHO, Bytes::new(), PATIENCE).await;
     assert_eq!(nobody, Err(CallError::Unreachable));
 
-    // Its time runs out there.
+    // The call is sent but times out.
     let late = peers.call(2, WAIT, Bytes::new(), Duration::from_millis(50)).await;
     assert_eq!(late, Err(CallError::TimedOut));
-    // The connection is lost under it.
+    // The connection closes while the call is in flight.
     let lost = peers.call(2, WAIT, Bytes::new(), PATIENCE);
     let cut = async {
         until("the call has arrived", || server.desk.waiting.load(Ordering::SeqCst) == 2).await;
@@ -284,7 +284,7 @@ async fn what_was_sent_and_not_answered_is_told_from_what_was_never_sent() {
     let (lost, ()) = tokio::join!(lost, cut);
     assert_eq!(lost, Err(CallError::TimedOut));
 
-    // A worker may not speak here: that it was refused is known before anything is sent.
+    // The server does not accept workers. The client learns of the rejection before it sends the call.
     let target = Target::at(server.addr.to_string());
     let stranger = super::tests::peers(&world.store(Class::Worker, "w1"), &[(2, target)]);
     let refused = stranger.call(2, ECHO, Bytes::new(), PATIENCE).await;
@@ -292,7 +292,7 @@ async fn what_was_sent_and_not_answered_is_told_from_what_was_never_sent() {
     let cause = stranger.status()[&2].cause.clone().unwrap_or_default();
     assert!(cause.contains("the peer refused us"), "{cause}");
 
-    // And a node that is not the one we want to talk to.
+    // The client rejects a server with the wrong node id.
     let other = Target::named(server.addr.to_string(), "us-east-1", "n3");
     let wrong = super::tests::peers(&world.store(Class::Node, "n1"), &[(3, other)]);
     assert_eq!(wrong.call(3, ECHO, Bytes::new(), PATIENCE).await, Err(CallError::Unreachable));
@@ -327,7 +327,7 @@ async fn calls_that_go_unanswered_in_a_row_give_up_a_dead_path_sooner() {
     while !mux.closed.is_cancelled() {
         let call = mux.call(ECHO, Bytes::new(), Instant::now() + Duration::from_millis(500)).await;
         assert_eq!(call, Err(CallError::TimedOut));
-        assert!(started.elapsed() < Duration::from_secs(10), "never given up");
+        assert!(started.elapsed() < Duration::from_secs(10), "the connection was never closed");
     }
     assert!(mux.why().contains("went unanswered"), "{}", mux.why());
 }
@@ -353,7 +353,7 @@ async fn frames_that_have_no_place_end_the_connection() {
     }
 }
 
-/// Counts writes and keeps what was written.
+/// A writer that counts write calls and bytes.
 #[derive(Clone, Default)]
 struct Counted {
     writes: Arc<AtomicUsize>,
@@ -393,7 +393,7 @@ async fn what_waits_leaves_in_few_writes() {
     let timing = Timing { ping: Duration::from_secs(3600), ..Timing::default() };
     let mux =
         Mux::start(FrameReader::new(quiet), counted.clone(), Role::Client, timing, &spawner());
-    // The first ping is out of the way.
+    // Flush the initial ping so that it is not counted.
     mux.writer().flushed().await.unwrap();
     let before = counted.writes.load(Ordering::SeqCst);
     let sends = (0..200).map(|n| mux.writer().send(Frame::bare(Type::Pong, n)));
@@ -402,7 +402,7 @@ async fn what_waits_leaves_in_few_writes() {
     }
     mux.writer().flushed().await.unwrap();
     let writes = counted.writes.load(Ordering::SeqCst) - before;
-    // tokio makes a busy sender yield every 128 steps, and then the writer has its turn.
+    // Tokio makes a busy sender yield every 128 operations, which lets the write task run.
     assert!(writes <= 8, "200 frames took {writes} writes");
     assert!(counted.bytes.load(Ordering::SeqCst) >= 200 * super::wire::HEADER_BYTES);
 }

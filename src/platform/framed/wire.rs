@@ -1,4 +1,4 @@
-//! Frames as bytes: `body length u32 | type u8 | kind u8 | id u64 | body`, little-endian.
+//! Wire format of frames: `body length u32 | type u8 | kind u8 | id u64 | body`, little-endian.
 
 use std::io;
 
@@ -8,28 +8,28 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use super::FRAME_BYTES_MAX;
 
 pub const HEADER_BYTES: usize = 14;
-/// Holds some hundred small frames, or the largest record TLS gives us four times over.
+/// Fits several hundred small frames, or four TLS records of the maximum size.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Type {
-    /// Server, once: the connection was accepted.
+    /// Sent once by the server to confirm that it accepted the connection.
     Hello = 0,
     Call = 1,
     Answer = 2,
-    /// The body is the reason.
+    /// Error response to a call. The body contains the reason.
     Refusal = 3,
     Open = 4,
     Data = 5,
-    /// Nothing more comes in this direction of the stream.
+    /// The sender has finished sending on this stream.
     End = 6,
-    /// Whoever sent it reads no more of this stream.
+    /// The sender has stopped reading this stream.
     Reset = 7,
-    /// The body says how much more may be sent on the stream, as `u32`.
+    /// Grants more send credit on a stream. The body is the number of bytes, as a `u32`.
     Credit = 8,
     Ping = 9,
     Pong = 10,
-    /// Server: no new calls here, please; those under way are still answered.
+    /// Sent by the server to stop new calls on this connection. In-flight calls still complete.
     Bye = 11,
 }
 
@@ -53,7 +53,7 @@ impl Type {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     pub typ: Type,
-    /// Of a call or a stream; what it means is the two services' business.
+    /// Application-defined type of the call or stream.
     pub kind: u8,
     pub id: u64,
     pub body: Bytes,
@@ -69,7 +69,7 @@ impl Frame {
     }
 
     pub fn put(&self, buffer: &mut BytesMut) {
-        // Callers bound bodies by `FRAME_BYTES_MAX`, which fits.
+        // Callers limit bodies to `FRAME_BYTES_MAX`, which fits in a `u32`.
         buffer.put_u32_le(u32::try_from(self.body.len()).unwrap_or(u32::MAX));
         buffer.put_u8(self.typ as u8);
         buffer.put_u8(self.kind);
@@ -88,7 +88,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { io, buffer: BytesMut::with_capacity(READ_BUFFER_BYTES) }
     }
 
-    /// The next frame; `None` when the peer has closed between frames.
+    /// Reads the next frame. Returns `None` if the peer closed the connection at a frame boundary.
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         while self.buffer.len() < HEADER_BYTES {
             if self.fill().await? == 0 {
@@ -117,7 +117,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     return Err(cut_short());
                 }
             }
-            // Copied: a slice would keep the whole receive buffer alive.
+            // Copy the body, because a slice would keep the whole receive buffer alive.
             let body = Bytes::copy_from_slice(&self.buffer[..length]);
             self.buffer.advance(length);
             return Ok(body);

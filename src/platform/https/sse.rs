@@ -1,4 +1,4 @@
-//! Server-sent events: the stream as a client reads it.
+//! Client-side parsing of server-sent events.
 
 use crate::boxed;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use tokio::time::timeout;
 
 use super::{Cause, HttpError, cause_of, no_answer};
 
-/// The largest event there is: a full state after a gap.
+/// Maximum event size. The largest event is the full state that follows a gap.
 const EVENT_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The last id seen so far: what to resume after. Empty before the first.
+    /// The most recent event id on the stream, used to resume it. Empty until the server sends an id.
     pub id: String,
-    /// `message` where the server gave none.
+    /// The event type, or `message` if the server sent none.
     pub name: String,
     pub data: String,
 }
@@ -30,7 +30,7 @@ pub struct Events {
     body: Incoming,
     parser: Parser,
     idle: Duration,
-    /// Dropping it would let the connection close while we still read.
+    /// Keeps the connection open while the body is being read.
     _connection: Option<SendRequest<Full<Bytes>>>,
 }
 
@@ -50,7 +50,7 @@ impl Events {
         }
     }
 
-    /// The next event; `None` once the server has ended the stream.
+    /// Returns the next event, or `None` once the server has ended the stream.
     #[boxed]
     pub async fn next(&mut self) -> Option<Result<Event, HttpError>> {
         loop {
@@ -73,7 +73,7 @@ impl Events {
         }
     }
 
-    /// The same as a stream that ends after its first error.
+    /// Converts into a `Stream` that ends after its first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Event, HttpError>> + Send {
         futures_util::stream::unfold(Some(self), |state| async move {
             let mut events = state?;
@@ -84,12 +84,13 @@ impl Events {
     }
 }
 
-/// Bytes in, events out; <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
+/// Incremental event parser; see <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
 #[derive(Default)]
 struct Parser {
     ready: std::collections::VecDeque<Event>,
     line: Vec<u8>,
-    /// The last line ended with a carriage return: a newline right after belongs to it.
+    /// Whether the previous byte was a carriage return, in which case a following newline is part of the same line
+    /// ending.
     after_return: bool,
     id: String,
     name: String,

@@ -1,4 +1,4 @@
-//! Real sockets on loopback: an axum service and servers that misbehave on purpose.
+//! Tests of the HTTPS client over loopback, against an axum service and deliberately faulty servers.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +18,6 @@ use crate::listener::{Limits, MtlsIo, MtlsListener, PlainListener, serve_drainin
 use crate::net::Peer;
 use crate::testkit::{CLUSTER, PATIENCE, World, until};
 
-/// How long a stopping server waits for requests that never end.
 const BRIEF: Duration = Duration::from_millis(200);
 
 async fn listen(store: &Arc<TlsStore>, addr: SocketAddr) -> MtlsListener {
@@ -75,7 +74,7 @@ async fn events(headers: HeaderMap) -> ([(&'static str, &'static str); 1], Body)
     let chunks = futures_util::stream::iter([std::io::Result::Ok(Bytes::from(text))]);
     let body = match after.as_str() {
         "0" => Body::from_stream(chunks),
-        // Goes on for ever, saying nothing.
+        // Keep the stream open forever without sending more data.
         _ => Body::from_stream(chunks.chain(futures_util::stream::pending())),
     };
     ([("content-type", "text/event-stream")], body)
@@ -125,7 +124,7 @@ async fn a_server_that_restarted_is_asked_again_over_a_new_connection() {
     ana.send(&endpoint, Request::get("/whoami"), PATIENCE).await.unwrap();
 }
 
-/// Accepts one connection, reads one request, and does what `then` does.
+/// Accepts one connection, reads a request head, and passes the connection to `then`.
 async fn one_request<F>(mut listener: MtlsListener, then: impl FnOnce(MtlsIo) -> F)
 where
     F: Future<Output = ()>,
@@ -144,7 +143,7 @@ async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
     let store = world.store(Class::Node, "n1");
     let ana = client(&world, Class::Person, "ana");
 
-    // Closed after reading the request.
+    // The server closes the connection after reading the request.
     let listener = listen(&store, any_port()).await;
     let endpoint = listener.addr().to_string();
     let close = one_request(listener, |io| async move { drop(io) });
@@ -153,7 +152,7 @@ async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
     assert!(matches!(error, HttpError::NoAnswer { cause: Cause::Http(_), .. }), "{error}");
     assert!(!error.is_safe_to_retry());
 
-    // Closed in the middle of the answer.
+    // The server closes the connection partway through the response.
     let listener = listen(&store, any_port()).await;
     let endpoint = listener.addr().to_string();
     let half = one_request(listener, |mut io| async move {
@@ -163,7 +162,7 @@ async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
     let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), PATIENCE), half);
     assert!(matches!(answer, Err(HttpError::NoAnswer { .. })), "{answer:?}");
 
-    // Never answered: the clock jumps to the deadline once the server has the request.
+    // The server never responds. The clock jumps to the deadline once the server has the request.
     let listener = listen(&store, any_port()).await;
     let endpoint = listener.addr().to_string();
     let silent = one_request(listener, |io| async move {
@@ -177,7 +176,7 @@ async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::Timeout(_), .. }), "{answer}");
 
     let served = Served::start(&store, any_port()).await;
-    // Larger than we read.
+    // The response exceeds the body size limit.
     let answer = ana.send(&served.endpoint, Request::get("/huge"), PATIENCE).await.unwrap_err();
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::TooLarge, .. }), "{answer}");
 }
@@ -187,10 +186,10 @@ async fn what_never_left_says_why() {
     let world = World::new();
     let served = Served::start(&world.store(Class::Node, "n1"), any_port()).await;
 
-    // The server turns a worker away here; a TLS 1.3 client only learns it after it has sent.
+    // The server rejects worker certificates. A TLS 1.3 client learns this only after it has started sending.
     let worker = client(&world, Class::Worker, "w1");
     for _ in 0..100 {
-        // Large enough that much of it is under way when the server refuses.
+        // The body is large enough to be still in flight when the server rejects the client.
         let request = Request::json(Method::POST, "/echo", vec![b'x'; 4 << 20]);
         let sent = worker.send(&served.endpoint, request, PATIENCE).await;
         let error = sent.unwrap_err();
@@ -198,14 +197,14 @@ async fn what_never_left_says_why() {
     }
     assert_eq!(served.connections.load(Ordering::SeqCst), 0);
 
-    // We turn the server away.
+    // The client rejects the server's certificate.
     let ana = world.store(Class::Person, "ana");
     let picky = HttpsClient::new(&ana, Expect::workers(CLUSTER));
     let error = picky.send(&served.endpoint, Request::get("/whoami"), PATIENCE).await.unwrap_err();
     assert!(matches!(error, HttpError::NotSent { cause: Cause::Dial(_), .. }), "{error}");
     assert!(error.to_string().contains("wrong_class"), "{error}");
 
-    // A listener that is not TLS at all.
+    // The listener does not use TLS.
     let plain = PlainListener::bind(any_port(), Limits::default()).await.unwrap();
     let endpoint = plain.addr().to_string();
     let health = Router::new().route("/live", get(|| async { "ok" }));
@@ -214,7 +213,7 @@ async fn what_never_left_says_why() {
     let error = ana.send(&endpoint, Request::get("/live"), PATIENCE).await.unwrap_err();
     assert!(matches!(error, HttpError::NotSent { cause: Cause::Dial(_), .. }), "{error}");
 
-    // No such host, and a request that is none.
+    // An unresolvable host, then a malformed request.
     let error = ana.send("nowhere.invalid:1", Request::get("/"), PATIENCE).await.unwrap_err();
     assert!(error.is_safe_to_retry(), "{error}");
     let bad = Request::get("/").header("bad\nname", "x");
@@ -253,7 +252,7 @@ async fn a_server_that_stops_answers_what_is_under_way_and_cuts_what_never_ends(
     let world = World::new();
     let served = Served::start(&world.store(Class::Node, "n1"), any_port()).await;
     let ana = client(&world, Class::Person, "ana");
-    // Sent in full, answered once the server is told to stop.
+    // This handler triggers the shutdown and responds after it has begun.
     let stop = served.stop.clone();
     let slow = Router::new().route(
         "/slow",
@@ -266,7 +265,7 @@ async fn a_server_that_stops_answers_what_is_under_way_and_cuts_what_never_ends(
     let listener = listen(&world.store(Class::Node, "n2"), any_port()).await;
     let endpoint = listener.addr().to_string();
     let serving = tokio::spawn(serve_http(listener, slow, served.stop.clone()));
-    // Never ends by itself.
+    // This event stream never ends on its own.
     let mut events = ana.events(&served.endpoint, "/events", Some("7"), PATIENCE).await.unwrap();
     events.next().await.unwrap().unwrap();
 
@@ -276,7 +275,7 @@ async fn a_server_that_stops_answers_what_is_under_way_and_cuts_what_never_ends(
     let drained = tokio::time::timeout(PATIENCE, served.task).await;
     drained.expect("the endless stream is cut").unwrap();
     let rest: Vec<_> = events.into_stream().collect().await;
-    assert!(rest.last().unwrap().is_err(), "a cut is not an end");
+    assert!(rest.last().unwrap().is_err(), "an aborted stream ends with an error");
 }
 
 #[tokio::test]
@@ -292,7 +291,7 @@ async fn one_http2_connection_carries_many_requests_at_once() {
         let request = hyper::Request::get(format!("https://localhost{path}"));
         sender.clone().send_request(request.body(Full::<Bytes>::default()).unwrap())
     };
-    // Held up by nobody, and holding up nobody.
+    // A request that never completes must not block the others.
     let never = tokio::spawn(ask("/never"));
     let answers = (0..300).map(|_| async {
         let answer = ask("/whoami").await.unwrap();
@@ -307,7 +306,7 @@ async fn one_http2_connection_carries_many_requests_at_once() {
 
     drop(sender);
     served.stop().await;
-    assert!(never.await.unwrap().is_err(), "what never ends is cut");
+    assert!(never.await.unwrap().is_err(), "the pending request is aborted");
     drop(connected.await.unwrap());
 }
 

@@ -1,4 +1,4 @@
-//! Who is counted at the port, how many of one get in, and who was on the way in during a reload.
+//! Tests of rejection counting, the per-identity connection limit, and handshakes that overlap a reload.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -21,7 +21,7 @@ async fn dial(client: &Arc<TlsStore>, to: SocketAddr) -> TlsIo {
 async fn a_load_balancer_that_connects_and_leaves_is_no_stranger() {
     let world = World::new();
     let store = world.store(Class::Node, "n1");
-    // One handshake at a time: who came later is counted later.
+    // Allow one handshake at a time, so that connections are counted in order of arrival.
     let listener = listen(&store, Limits { handshakes: 1, ..Limits::default() }).await;
     for reset in [false, true, false] {
         let check = TcpStream::connect(listener.addr()).await.unwrap();
@@ -31,7 +31,7 @@ async fn a_load_balancer_that_connects_and_leaves_is_no_stranger() {
     }
     let mut stranger = TcpStream::connect(listener.addr()).await.unwrap();
     stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    until("the stranger counted", || store.refusals().count(Reason::Other) > 0).await;
+    until("the plaintext client is counted", || store.refusals().count(Reason::Other) > 0).await;
     let counts = Reason::ALL.map(|reason| store.refusals().count(reason));
     assert_eq!(counts.iter().sum::<u64>(), 1, "{counts:?}");
 }
@@ -67,7 +67,7 @@ async fn whoever_shook_hands_while_its_certificate_was_revoked_is_looked_at_agai
     let connected = world.store_of("n2", &before);
     let (_end, (mut served, _)) = tokio::join!(dial(&connected, listener.addr()), listener.next());
 
-    // The server's answer to its greeting is held back until the list is there.
+    // A relay delays the server's reply to the ClientHello until the revocation list has been reloaded.
     let between = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (client, at) = (world.store_of("n3", &slow), between.local_addr().unwrap());
     let dialing = tokio::spawn(async move { dial(&client, at).await });
@@ -80,7 +80,7 @@ async fn whoever_shook_hands_while_its_certificate_was_revoked_is_looked_at_agai
 
     std::fs::write(folder.join("crl.pem"), list(&[before.serial, slow.serial])).unwrap();
     store.reload().unwrap();
-    // Whoever was connected is cut: the list of connections was gone through.
+    // The existing connection is closed, which shows that the listener has rechecked its open connections.
     let cut = tokio::time::timeout(PATIENCE, served.read_u8()).await.expect("it is cut");
     assert_eq!(cut.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
 

@@ -1,7 +1,7 @@
-//! The body of a request, which is read to its end even where the answer did not need it.
+//! Request body that is drained even if the handler does not read it.
 //!
-//! HTTP/1.1 has the next request behind this one's body. hyper closes a connection with a body that was
-//! left unread, after it has told the client to keep it: its next request would meet a closed connection.
+//! In HTTP/1.1, the next request follows the current body. If a body is left unread, hyper closes the connection after
+//! it has already advertised keep-alive, so the client's next request would fail.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,12 +13,11 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::{Request, header};
 use tokio::sync::oneshot;
 
-/// What an answer left over is read up to here, and no longer than this. Beyond, the client is told that
-/// the connection ends.
+/// Size and time limits for draining an unread body. If either is exceeded, the response includes `Connection: close`.
 const REST_BYTES_MAX: usize = 1 << 20;
 const REST_WITHIN: Duration = Duration::from_secs(1);
 
-/// What a request brings. Dropped before its end, it hands the rest to its [`UnreadBody`].
+/// A request body. If dropped before its end, it passes the remainder to its [`UnreadBody`].
 #[derive(Debug)]
 pub struct RequestBody {
     body: Option<Incoming>,
@@ -26,7 +25,7 @@ pub struct RequestBody {
 }
 
 impl RequestBody {
-    /// Nobody needs what is left of it: HTTP/2 gives each request a stream of its own.
+    /// Wraps a body that need not be drained, because HTTP/2 gives each request its own stream.
     pub(super) fn alone(request: Request<Incoming>) -> Request<Self> {
         request.map(|body| Self { body: Some(body), unread: None })
     }
@@ -39,18 +38,18 @@ impl RequestBody {
     }
 }
 
-/// What an answer left of its request's body.
+/// The part of a request body that the handler did not read.
 pub(super) struct UnreadBody {
     rest: oneshot::Receiver<Incoming>,
-    /// The client sends its body once it is told to, and reading would tell it.
+    /// Whether the request has an `Expect` header. Reading the body would then prompt the client to send it.
     awaits_leave: bool,
 }
 
 impl UnreadBody {
-    /// Whether the connection can go on behind this request.
+    /// Drains the unread body, and returns whether the connection can be reused.
     pub(super) async fn read_to_end(mut self) -> bool {
         let Ok(rest) = self.rest.try_recv() else {
-            // Its reader goes on with it while the answer streams.
+            // The handler still holds the body, and reads it while the response streams.
             return true;
         };
         if rest.is_end_stream() || self.awaits_leave {
@@ -114,7 +113,7 @@ mod tests {
     use tokio::sync::Notify;
     use tokio_util::sync::CancellationToken;
 
-    /// Refuses without a look at the body, and says when it has.
+    /// Handler that rejects each request without reading its body, then notifies the test.
     #[derive(Clone, Default)]
     struct Refuses(Arc<Notify>);
 
@@ -142,7 +141,7 @@ mod tests {
             Self { stream, refused }
         }
 
-        /// Sends the body once its request was refused; what came back.
+        /// Sends a request head, waits for its rejection, sends the body, and returns the response head.
         async fn ask(&mut self, headers: &str, body: &[u8]) -> String {
             let head = format!("POST / HTTP/1.1\r\nhost: here\r\n{headers}\r\n\r\n");
             self.stream.write_all(head.as_bytes()).await.unwrap();
@@ -151,7 +150,7 @@ mod tests {
             let mut answer = Vec::new();
             while !answer.ends_with(b"\r\n\r\n") {
                 let byte = tokio::time::timeout(PATIENCE, self.stream.read_u8()).await;
-                answer.push(byte.expect("the server says something").unwrap());
+                answer.push(byte.expect("the server responds").unwrap());
             }
             String::from_utf8(answer).unwrap()
         }

@@ -1,4 +1,4 @@
-//! Which process listens on a port of this machine, as far as `/proc` tells.
+//! Uses `/proc` to find the local process that listens on a port.
 
 use std::fs;
 use std::path::Path;
@@ -6,8 +6,8 @@ use std::path::Path;
 /// The state column of `/proc/net/tcp` for a listening socket.
 const LISTENING: &str = "0A";
 
-/// `pid 4711 (cryptorun node --config n1.yaml)`; `None` where the system does not say, or the
-/// process belongs to somebody else.
+/// Describes the process that listens on `port`, such as `pid 4711 (cryptorun node --config n1.yaml)`. Returns `None`
+/// if `/proc` does not show it, for example because another user owns it.
 pub fn of_port(port: u16) -> Option<String> {
     let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
         .into_iter()
@@ -25,7 +25,7 @@ pub fn of_port(port: u16) -> Option<String> {
         .map(|pid| format!("pid {pid} ({})", command(pid)))
 }
 
-/// Inodes of the sockets that listen on `port`, out of one of the kernel's tables.
+/// Returns the inodes of the sockets that listen on `port` in a `/proc/net/tcp` table.
 fn listening(table: &str, port: u16) -> Vec<String> {
     let port = format!("{port:04X}");
     table
@@ -52,7 +52,7 @@ fn command(pid: u32) -> String {
     let text = String::from_utf8_lossy(&words).replace('\0', " ");
     match text.trim() {
         "" => "its command line cannot be read".to_owned(),
-        // One line of a message, whatever somebody called their program.
+        // Strip control characters and truncate, so that any command line fits on one line of a message.
         shown => shown.chars().filter(|c| !c.is_control()).take(120).collect(),
     }
 }

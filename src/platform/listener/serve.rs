@@ -1,11 +1,10 @@
-//! HTTP/1.1 and HTTP/2 over one of our listeners, bounded, and ended in good order.
+//! HTTP/1.1 and HTTP/2 server with resource limits and graceful shutdown.
 //!
-//! Which of the two a connection speaks was agreed in its handshake; without one it is HTTP/1.1.
-//! `axum::serve` waits for ever, for a request head as well as for the last event stream to end;
-//! this does not.
+//! ALPN selects the protocol, and the default is HTTP/1.1. Unlike `axum::serve`, this server does not wait indefinitely
+//! for a request head or for event streams to end.
 //!
-//! What always holds: a connection that asks nothing for [`HEAD_WITHIN`] is closed, whatever it
-//! speaks and whether or not it ever said a word of it.
+//! Invariant: a connection that sends no request for [`REQUEST_HEAD_TIMEOUT`] is closed, with either protocol and even
+//! if it never sent any data.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -31,29 +30,30 @@ use tracing::debug;
 use super::body::RequestBody;
 use super::{MtlsIo, PlainIo};
 
-/// How long the next request's head may take. hyper counts the quiet before it too, so this is
-/// twice what our client keeps an idle connection for: a request must not meet a closing connection.
+/// Timeout for receiving the next request head. hyper includes the preceding idle time, so this is twice our client's
+/// idle timeout, to keep requests from racing with the close.
 const HEAD_WITHIN: Duration = Duration::from_secs(120);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 64;
-/// What is under way when we stop gets this long; event streams are then cut.
+/// How long in-flight requests may take to finish during shutdown. Remaining event streams are then aborted.
 const DRAIN_WITHIN: Duration = Duration::from_secs(5);
-/// Requests under way on one HTTP/2 connection: as many as a busy relay has, and no more than a
-/// quarter of the proposals that a node takes in.
+/// Maximum concurrent requests per HTTP/2 connection. This is enough for a busy relay, and at most a quarter of the
+/// proposals that a node accepts.
 const STREAMS_MAX: u32 = 256;
-/// Bytes that one request, and all of a connection, may send before they are read: no body of ours
-/// is larger than the second.
+/// HTTP/2 flow-control windows per stream and per connection, in bytes. None of our request bodies exceeds the
+/// connection window.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 1 << 20;
-/// Bytes of answers that wait for a slow reader, on each stream.
+/// Maximum response bytes buffered per stream for a slow reader.
 const SEND_BYTES_MAX: usize = 256 << 10;
-/// A client that asks and takes back in one breath costs us the work: so many at once.
+/// Limit on reset streams per connection. A client that opens and immediately resets streams still costs the server
+/// work.
 const RESETS_MAX: usize = 32;
-/// A peer that is gone without a word is found out by this: asked, and not answered.
+/// Interval and timeout of the HTTP/2 pings that detect dead peers.
 const PING_EVERY: Duration = Duration::from_secs(20);
 const PONG_WITHIN: Duration = Duration::from_secs(10);
 
-/// Answers requests that came over a connection from `A`.
+/// Handles HTTP requests. `A` is the type of the client's address.
 pub trait Handler<A>: Clone + Send + Sync + 'static {
     fn answer(
         self,
@@ -74,7 +74,7 @@ impl<A: Clone + Send + Sync + 'static> Handler<A> for Router {
     }
 }
 
-/// What the two ends of a connection have agreed on.
+/// Reports the HTTP version that a connection negotiated.
 pub trait HttpVersion {
     fn is_http2(&self) -> bool;
 }
@@ -91,8 +91,8 @@ impl HttpVersion for PlainIo {
     }
 }
 
-/// Serves until `stop`, then finishes what is under way. A router's handlers may take `ConnectInfo` of
-/// the listener's address: [`crate::net::Peer`] on a mutual-TLS port.
+/// Serves until `stop` is cancelled, then drains in-flight requests. A router's handlers may extract `ConnectInfo` of
+/// the listener's address type, which is [`crate::net::Peer`] on a mutual TLS port.
 pub async fn serve_http<L>(listener: L, by: impl Handler<L::Addr>, stop: CancellationToken)
 where
     L: Listener<Io: HttpVersion>,
@@ -101,7 +101,7 @@ where
     serve_draining(listener, by, stop, DRAIN_WITHIN).await;
 }
 
-/// The same with another time for what is under way when it stops.
+/// Like [`serve_http`], with a custom drain timeout.
 pub async fn serve_draining<L>(
     mut listener: L,
     by: impl Handler<L::Addr>,
@@ -131,12 +131,12 @@ pub async fn serve_draining<L>(
                 () = cut.cancelled() => Ok(()),
             };
             if let Err(error) = ended {
-                // A connection that breaks is its client's affair.
+                // A broken client connection is not a server fault, so log it at debug level.
                 debug!(%error, "connection failed");
             }
         });
     }
-    // Frees the port for a successor while the last answers leave.
+    // Release the port for the next process while the last responses are sent.
     drop(listener);
     connections.close();
     if tokio::time::timeout(drain_within, connections.wait()).await.is_err() {
@@ -172,7 +172,7 @@ where
         .header_read_timeout(HEAD_WITHIN)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
-        // With it, hyper would buffer all of a streamed response for a client that does not read.
+        // If enabled, hyper would buffer a whole streamed response for a client that does not read.
         .pipeline_flush(false)
         .serve_connection(TokioIo::new(io), service);
     let mut connection = std::pin::pin!(connection);
@@ -224,14 +224,14 @@ where
         () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
         () = asked.nothing_for(HEAD_WITHIN) => {
             connection.as_mut().graceful_shutdown();
-            // One that has not even begun to speak has nothing to finish.
+            // Bound the wait, because a client that never sent the HTTP/2 preface has nothing to finish.
             return tokio::time::timeout(DRAIN_WITHIN, connection).await.unwrap_or(Ok(()));
         }
     }
     connection.await
 }
 
-/// What one HTTP/2 connection has asked.
+/// Request counters of one HTTP/2 connection, used to detect idleness.
 #[derive(Default)]
 struct Asked {
     ever: AtomicUsize,
@@ -239,7 +239,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// Returns once a whole `span` passed in which nothing was asked and nothing was under way.
+    /// Returns once a whole `span` has passed without a new request and no request is in flight.
     async fn nothing_for(&self, span: Duration) {
         loop {
             let before = self.ever.load(Ordering::Relaxed);
@@ -252,7 +252,7 @@ impl Asked {
     }
 }
 
-/// A request between its head and its answer's head.
+/// Guard that counts a request as in flight until its response head is ready.
 struct UnderWay(Arc<Asked>);
 
 impl UnderWay {
@@ -285,6 +285,6 @@ mod tests {
             drop(long);
         };
         tokio::join!(asked.nothing_for(span), ask);
-        assert_eq!(began.elapsed(), Duration::from_secs(480), "not while one was under way");
+        assert_eq!(began.elapsed(), Duration::from_secs(480), "not idle while a request is in flight");
     }
 }

@@ -1,4 +1,4 @@
-//! Real sockets on loopback: who gets in, who does not, and why.
+//! Tests of mutual TLS admission, credential reloads and the built-in CA, over loopback sockets.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -26,7 +26,7 @@ async fn listen_within(store: &Arc<TlsStore>, expect: Expect, handshake: Duratio
     MtlsListener::bind(ANY_PORT.parse().unwrap(), tls, limits).await.unwrap()
 }
 
-/// A client that says whatever it is told, as none of ours would.
+/// Builds a TLS client that presents any given certificate, or none, without the validation that our clients apply.
 fn rude_client(world: &World, leaf: Option<&Leaf>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     let root = CertificateDer::from_pem_slice(world.authority.cert_pem().as_bytes()).unwrap();
@@ -48,7 +48,7 @@ fn rude_client(world: &World, leaf: Option<&Leaf>) -> TlsConnector {
     TlsConnector::from(Arc::new(config))
 }
 
-/// Connects, sends a little, and returns what reading then fails with.
+/// Connects, sends a few bytes, and returns the error with which the server rejects the connection.
 async fn turned_away(connector: TlsConnector, addr: SocketAddr) -> String {
     let tcp = TcpStream::connect(addr).await.unwrap();
     let name = ServerName::try_from("localhost").unwrap();
@@ -58,8 +58,8 @@ async fn turned_away(connector: TlsConnector, addr: SocketAddr) -> String {
         stream.flush().await?;
         stream.read_u8().await
     };
-    let answer = tokio::time::timeout(PATIENCE, talk).await.expect("the server says something");
-    answer.expect_err("the server turns it away").to_string()
+    let answer = tokio::time::timeout(PATIENCE, talk).await.expect("the server responds");
+    answer.expect_err("the server rejects the client").to_string()
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
     let mut counted = [0; Reason::ALL.len()];
     for (reason, leaf, alert) in cases {
         let said = turned_away(rude_client(&world, leaf.as_ref()), listener.addr()).await;
-        assert!(said.contains(alert), "{reason:?}: the client was told {said:?}");
+        assert!(said.contains(alert), "{reason:?}: the client received {said:?}");
         counted[reason as usize] += 1;
         for other in Reason::ALL {
             until(&format!("{other:?} counted"), || {
@@ -104,7 +104,7 @@ async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
             })
             .await;
         }
-        // Who showed a certificate is handed on; who showed none has no name.
+        // Only clients that presented a certificate are reported as denied logins.
         match (leaf, logins.try_recv()) {
             (None, Err(_)) => {}
             (Some(leaf), Ok(login)) => {
@@ -117,7 +117,7 @@ async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
             (_, told) => panic!("{reason:?}: {told:?}"),
         }
     }
-    // And one that is good, to know that the port works.
+    // A valid certificate is accepted, which shows that the port works.
     let good = world.leaf(&n2);
     let mut listener = listener;
     let addr = listener.addr().to_string();
@@ -130,8 +130,7 @@ async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
     assert_eq!(peer_id(dialed.unwrap().get_ref().1), Some(id(Class::Node, "n1")));
 }
 
-/// Type, version, random, no session, one cipher suite, no compression, no extensions: a client
-/// of TLS 1.2 at its shortest.
+/// Returns a minimal TLS 1.2 ClientHello: no session, one cipher suite, no compression and no extensions.
 fn tls12_hello() -> Vec<u8> {
     let mut body = vec![3, 3];
     body.extend([7; 32]);
@@ -157,7 +156,7 @@ async fn an_old_tls_a_silent_client_and_plain_text_are_refused_and_counted() {
         let mut tcp = TcpStream::connect(listener.addr()).await.unwrap();
         tcp.write_all(&said).await.unwrap();
         let mut answer = Vec::new();
-        // The server closes by itself.
+        // The server must close the connection first.
         let read = tcp.read_to_end(&mut answer);
         let _ = tokio::time::timeout(PATIENCE, read).await.expect("the server hangs up");
         until(&format!("{reason:?} counted"), || store.refusals().count(reason) == 1).await;
@@ -187,7 +186,7 @@ async fn a_client_refuses_a_server_that_is_not_whom_it_expects() {
         }
     }
 
-    // The same server once its certificate is revoked, and by a client of other roots.
+    // The same server is rejected once its certificate is revoked, and by a client that trusts another CA.
     let folder = world.write("n2", &world.leaf(&id(Class::Node, "n2")));
     let list = world.authority.revoke(&[server.serial], an_hour()).unwrap();
     std::fs::write(folder.join("crl.pem"), list).unwrap();
@@ -215,7 +214,6 @@ async fn a_client_of_another_protocol_is_told_at_once() {
     assert!(error.to_string().contains("another protocol"), "{error}");
 }
 
-/// A client and the server's end of its connection.
 async fn connected(
     listener: &mut MtlsListener,
     client: &Arc<TlsStore>,
@@ -266,17 +264,17 @@ async fn files_that_cannot_be_used_leave_the_old_material_in_use() {
     let (before, _served) = connected(&mut listener, &client).await;
     let good_key = std::fs::read(folder.join("key.pem")).unwrap();
 
-    // A certificate that landed before its key.
+    // The new certificate is written before its key.
     let next = world.leaf(&n1);
     std::fs::write(folder.join("cert.pem"), &next.cert_pem).unwrap();
     assert!(matches!(store.reload_if_changed(), Err(TlsError::Key { .. })));
-    // Another process's credentials, whole.
+    // The credentials are valid but belong to another identity.
     world.write("n1", &world.leaf(&id(Class::Node, "n9")));
     assert!(matches!(store.reload_if_changed(), Err(TlsError::OtherIdentity { .. })));
-    // Not PEM at all.
+    // The CA file is not PEM.
     std::fs::write(folder.join("ca.pem"), "nothing").unwrap();
     assert!(matches!(store.reload_if_changed(), Err(TlsError::File(PemError::Empty { .. }))));
-    // Ended long ago.
+    // The certificate has expired.
     let past = Validity { from_unix_s: 1_000_000_000, to_unix_s: 1_000_003_600 };
     world.write("n1", &world.authority.issue(&n1, past).unwrap());
     assert!(matches!(store.reload_if_changed(), Err(TlsError::NotValid { .. })));
@@ -284,7 +282,7 @@ async fn files_that_cannot_be_used_leave_the_old_material_in_use() {
     let (after, _served) = connected(&mut listener, &client).await;
     assert_eq!(shown_cert(&before), shown_cert(&after), "the old certificate is still shown");
 
-    // And back: the files are good again.
+    // Valid files are loaded again after the failures.
     world.write("n1", &world.leaf(&n1));
     assert!(store.reload_if_changed().unwrap());
     assert_ne!(std::fs::read(folder.join("key.pem")).unwrap(), good_key);
@@ -306,7 +304,7 @@ async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
 
     let stop = CancellationToken::new();
     let watching = tokio::spawn(Arc::clone(&store).watch(stop.clone()));
-    // Once it has begun to listen for the signal.
+    // Let the watch task install its signal handler.
     tokio::task::yield_now().await;
     let mut changes = store.changes();
     world.write("n1", &world.leaf(&n1));
@@ -338,7 +336,7 @@ async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
     let list = world.authority.revoke(&[bad.serial], an_hour()).unwrap();
     std::fs::write(folder.join("crl.pem"), list).unwrap();
     store.reload().unwrap();
-    // Reading was already waiting when the reload came.
+    // The reload aborts the revoked peer's connection.
     let cut = tokio::time::timeout(PATIENCE, bad_served.read_u8()).await.expect("is cut off");
     assert_eq!(cut.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
     assert!(bad_served.write_all(b"x").await.is_err());
@@ -389,7 +387,7 @@ async fn connections_beyond_the_bound_wait_until_one_closes() {
     let client = store.client(Expect::nodes(CLUSTER), Protocol::Framed);
     let addr = listener.addr().to_string();
     let mut second = std::pin::pin!(client.dial(&addr, PATIENCE));
-    // The kernel takes the connection, and there nobody shakes its hand.
+    // The kernel accepts the TCP connection, but the listener does not start a handshake.
     let early = async { tokio::join!(second.as_mut(), listener.next()) };
     let waited = tokio::time::timeout(Duration::from_millis(200), early).await;
     assert!(waited.is_err(), "a second connection was let in");
@@ -405,7 +403,7 @@ fn an_authority_reads_back_and_goes_on_signing() {
     world.authority.write(&folder).unwrap();
     let again = Authority::load(&folder).unwrap();
     assert_eq!((again.trust_domain(), again.cluster()), (DOMAIN, CLUSTER));
-    // Signed by the one that was read, trusted through the one that was written.
+    // A certificate signed by the loaded CA verifies against the original CA's certificate.
     let leaf = again.issue(&id(Class::Node, "n1"), an_hour()).unwrap();
     let store = world.store_of("n1", &leaf);
     assert_eq!(store.id(), leaf.id);
@@ -458,7 +456,7 @@ fn a_request_is_signed_for_the_identity_it_names_and_no_other() {
     assert_eq!(TlsStore::load(TlsFiles::in_folder(&folder)).unwrap().id(), n1);
 }
 
-/// An identity's folder with a leaf of `signer`, which trusts these and knows their lists.
+/// Writes credentials with a leaf issued by `signer`, plus the `trusted` CAs and their revocation lists.
 fn trusting(world: &World, signer: &Authority, trusted: &[(&Authority, &str)]) -> TlsFiles {
     let leaf = signer.issue(&id(Class::Node, "n1"), an_hour()).unwrap();
     let folder = world.write_of(signer, "n1", &leaf);
@@ -485,7 +483,7 @@ fn while_an_authority_is_replaced_both_are_trusted_each_with_its_list() {
         let of = both.iter().position(|authority| authority.cert_pem() == signer.cert_pem());
         assert_eq!(seen.presents.authority, seen.trusts[of.unwrap()].authority);
     }
-    // Without the new one's root its certificate is not taken, and what is in use stays.
+    // A certificate from the new CA is rejected until that CA is trusted, and the current credentials stay in use.
     let store = TlsStore::load(trusting(&world, old, &[(old, &lists.0)])).unwrap();
     trusting(&world, new, &[(old, &lists.0)]);
     assert!(matches!(store.reload(), Err(TlsError::NotValid { .. })));

@@ -20,7 +20,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The parts of a certificate that a renewal needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IssuedCertificate {
-    /// Absent for a CA.
+    /// The certificate's SPIFFE identity. `None` for a CA certificate.
     pub id: Option<SpiffeId>,
     pub hosts: Vec<String>,
     pub serial: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Recovery for whoever feeds it arbitrary bytes. See [`crate::decoders`].
+//! Fuzz targets for log recovery. See [`crate::decoders`].
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use crate::disk::{BLOCK, Disk, Open, SimDisk};
 
 const OWNER: Owner = Owner([7; 16]);
 
-/// A whole segment file.
+/// Runs recovery on `bytes` as a whole segment file.
 pub fn segment(bytes: &[u8]) {
     open(bytes);
 }
 
-/// As [`segment`], with a true header, and with true checksums around what stands where records do.
+/// Like [`segment`], but builds a valid header and valid record checksums around the input.
 pub fn segment_batches(bytes: &[u8]) {
     open(&with_checksums(bytes));
 }
@@ -28,7 +28,7 @@ fn open(file: &[u8]) {
     });
     assert!(made.is_ok(), "a simulated disk fails nothing by itself");
     if let Ok(first) = records(&disk) {
-        // What recovery mended it hands out again.
+        // A second recovery must return the same records as the first.
         assert_eq!(records(&disk).ok(), Some(first));
     }
 }
@@ -41,7 +41,8 @@ fn records(disk: &SimDisk) -> Result<Vec<Record>, OpenError> {
     Ok(records)
 }
 
-/// Reads bytes as orders: begin a batch, end one, put a record, leave a hole.
+/// Builds a segment by interpreting `bytes` as instructions: begin a batch, end a batch, add a record, or insert raw
+/// bytes.
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     let size = (bytes.len() as u64 * 4 + 256).next_multiple_of(BLOCK);
     let (format, start, segment) = (FORMAT, HEADER as u32, 0);

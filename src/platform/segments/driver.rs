@@ -1,4 +1,4 @@
-//! Who writes when: the queue, the one who empties it, and what everybody may know meanwhile.
+//! The log's write queue, the writer loop that drains it, and the state that they share with readers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -22,21 +22,21 @@ use super::{
 };
 use crate::disk::{BLOCK, Disk};
 
-/// Lazy records beyond this are written without being asked for.
+/// Queued bytes above which lazy records are written without waiting for a sync request.
 const MAX_LAZY: usize = 1 << 20;
-/// Above this, [`Shared::wait_for_capacity`] waits: two batches, so that the writer never runs dry.
+/// Queued bytes at which [`SharedLogState::wait_for_capacity`] blocks. Two full batches keep the writer busy.
 const ROOM: usize = 8 << 20;
 
-/// What handles and the writer have in common.
+/// State shared by the log's handles and its writer.
 pub struct Shared {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
     pub owner: Owner,
     layout: Layout,
     queue: Mutex<Queue>,
-    /// For a writer that is a thread.
+    /// Wakes the writer when it runs on a thread.
     work: Condvar,
-    /// For a writer that is a task.
+    /// Wakes the writer when it runs as a task.
     work_for_task: Notify,
     drained: Notify,
     view: Mutex<View>,
@@ -45,10 +45,10 @@ pub struct Shared {
     removing: Mutex<()>,
 }
 
-/// What is on the medium.
+/// The durable part of the log, which readers may access.
 pub struct View {
     pub segments: BTreeMap<u64, Segment>,
-    /// Where the last batch on it ends.
+    /// End of the last durable batch.
     pub end: LogOffset,
     /// The number of the batch that follows `end`.
     pub(super) next_batch: u64,
@@ -63,7 +63,7 @@ impl View {
 #[derive(Clone, Default)]
 struct State {
     failure: Option<Failure>,
-    /// The writer has ended and let go of the directory.
+    /// Whether the writer has exited and released the directory lock.
     gone: bool,
 }
 
@@ -71,20 +71,20 @@ struct State {
 struct Queue {
     items: VecDeque<Item>,
     bytes: usize,
-    /// Somebody waits for a sync.
+    /// Whether the writer should write and sync the queued items.
     wanted: bool,
     closing: bool,
-    /// No item gets in any more.
+    /// Whether the queue rejects new items.
     stopped: bool,
 }
 
 struct Item {
-    /// None for a mere wait.
+    /// The record's kind and body, or `None` for a flush request.
     record: Option<(u8, Vec<u8>)>,
     then: Option<Completion>,
 }
 
-/// Whom to tell.
+/// Callback to run when an item becomes durable or fails.
 pub enum Completion {
     Done(OnDurable),
     Placed(OnDurableAt),
@@ -99,7 +99,6 @@ impl Completion {
     }
 }
 
-/// What the writer does next.
 enum Next {
     Write(Vec<Item>),
     Wait,
@@ -161,13 +160,14 @@ pub fn start(
     Ok(shared)
 }
 
-/// A writer at work. Dropped in this order, from wherever: a task may never be polled.
+/// A running writer. Field order ensures that the writer is dropped before its exit is reported, even if its task is
+/// never polled.
 struct Running {
     writer: Writer,
     shared: Gone,
 }
 
-/// Says that the writer has ended, however it did.
+/// Reports the writer's exit when dropped, and fails the log if the exit was unexpected.
 struct Gone(Arc<Shared>);
 
 impl Drop for Gone {
@@ -234,7 +234,7 @@ async fn run_task(mut running: Running, sync_delay: SyncDelay) {
     shared.end(writer);
 }
 
-/// Lets others run between write and sync, so that a crash can come there.
+/// Yields between the write and the sync, so that a simulated crash can occur there.
 async fn pause(delay: Duration) {
     if delay.is_zero() {
         tokio::task::yield_now().await;
@@ -323,7 +323,7 @@ impl Shared {
         }
     }
 
-    /// The error for whoever comes too late.
+    /// Returns the error for operations on a log that has failed or closed.
     pub fn stopped(&self) -> io::Error {
         match &self.state.borrow().failure {
             Some(failure) => failure.to_io(),
@@ -347,7 +347,7 @@ impl Shared {
                 return Ok(removed);
             }
             match self.disk.remove(&self.dir.join(file_name(first))) {
-                // Removed before, when the sync of the directory failed.
+                // An earlier call removed the file but failed to sync the directory.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other?,
             }
@@ -374,7 +374,7 @@ impl Shared {
         let mender =
             Mender { disk: self.disk.as_ref(), dir: &self.dir, layout: self.layout, filler };
         if mender.is_detached(last, end, size)? {
-            // Further appends would be acknowledged and lost. The next start mends the log.
+            // Further appends would be acknowledged and then lost, so stop the log. The next start repairs it.
             let gone = || io::Error::other("the file was deleted or replaced");
             if self.disk.exists(&self.dir.join("LOCK"))? {
                 let path = self.disk.show(&self.dir.join(file_name(last)));
@@ -394,7 +394,7 @@ impl Shared {
     fn once(&self, what: impl Fn(&State) -> bool) -> impl Future<Output = State> {
         let mut states = self.state.subscribe();
         async move {
-            // The sender is `self`, whom the caller holds: the error cannot be.
+            // `wait_for` cannot fail, because `self` owns the sender and outlives the future.
             states.wait_for(what).await.map(|state| state.clone()).unwrap_or_default()
         }
     }
@@ -421,7 +421,7 @@ impl Shared {
         }
     }
 
-    /// False when the log is to end and not to wait.
+    /// Waits one retry interval for disk space. Returns `false` if the log is closing or stopped.
     fn wait_for_space(&self) -> bool {
         let queue = lock(&self.queue);
         let waited = self.work.wait_timeout_while(queue, RETRY, |queue| !queue.is_ending());
@@ -442,7 +442,7 @@ impl Shared {
         tokio::time::timeout(RETRY, ended).await.is_err()
     }
 
-    /// Tells everybody how their batch went, in order.
+    /// Publishes the result of a batch and runs its callbacks in order.
     fn settle(&self, items: Vec<Item>, result: Result<Option<Written>, FileFailure>) {
         let places = match result {
             Ok(Some(written)) => {
@@ -472,7 +472,7 @@ impl Shared {
         self.fail_with(failed, Vec::new());
     }
 
-    /// Stops the log for good; `items` were being written.
+    /// Stops the log permanently, failing the in-flight `items` and all queued items.
     fn fail_with(&self, failed: FileFailure, items: Vec<Item>) {
         let failure = Failure::from(failed);
         let first = self.state.send_if_modified(|state| {
@@ -492,7 +492,7 @@ impl Shared {
         }
     }
 
-    /// The writer has nothing more to do.
+    /// Seals the log unless it has failed, and stops the queue.
     fn end(&self, writer: &mut Writer) {
         let failed = self.state.borrow().failure.is_some();
         if !failed && let Err(failed) = writer.seal() {

@@ -1,4 +1,4 @@
-//! What can be wrong with a log, by what the reader of the message can do about it.
+//! Errors of the segmented log, classified by what the operator can do about them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, is_full};
 
-/// Why a log cannot be opened. Nothing has been changed when it is one of the first five.
+/// Failure to open a log. The first five variants leave the existing segments unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(
@@ -30,7 +30,7 @@ pub enum OpenError {
     Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
-/// Why records cannot be read back. Appending is not affected.
+/// Failure to read records. It does not affect appends.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("segment {segment} was removed, the oldest is {oldest}")]
@@ -42,7 +42,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Describes a failure to read a segment that the log has. A missing file is damage.
+    /// Converts an I/O error on a known segment. A missing file counts as corruption.
     pub(super) fn of(path: PathBuf, segment: u64, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::NotFound => {
@@ -53,7 +53,7 @@ impl ReadError {
     }
 }
 
-/// The I/O error that stopped a log, for everybody who asks.
+/// The I/O error that stopped a log. It can be cloned for every waiting caller.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("log stopped: cannot {action} {path}")]
 pub struct Failure {
@@ -63,31 +63,31 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// As an `io::Error` of the same kind, with this as its inside.
+    /// Wraps this failure in an `io::Error` of the same kind.
     pub fn to_io(&self) -> io::Error {
         io::Error::new(self.source.kind(), self.clone())
     }
 }
 
-/// There is no room for a log's next segment. It keeps what it has, goes on in what is left of the
-/// current one, then waits; it goes on by itself once there is room.
+/// The disk has no space for the log's next segment. The log fills its current segment, then waits, and resumes
+/// automatically once space is available.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no space for the next {needed} bytes in {path}{}", free.map(|free| format!(" ({free} are free)")).unwrap_or_default())]
 pub struct NoSpace {
     pub path: PathBuf,
     pub needed: u64,
-    /// Bytes, where the disk could say.
+    /// Free bytes on the disk, if known.
     pub free: Option<u64>,
 }
 
 impl NoSpace {
-    /// As an `io::Error` of its kind.
+    /// Wraps this value in an `io::Error` of kind `StorageFull`.
     pub fn to_io(&self) -> io::Error {
         io::Error::new(io::ErrorKind::StorageFull, self.clone())
     }
 }
 
-/// An error of the disk together with what was tried, on which file.
+/// A disk error with the operation and file that caused it.
 #[derive(Debug)]
 pub(super) struct FileFailure {
     pub action: &'static str,
@@ -96,17 +96,17 @@ pub(super) struct FileFailure {
 }
 
 impl FileFailure {
-    /// Whether what was tried may be tried again once there is room. Not a sync: after its error
-    /// nothing is known about what was written before.
+    /// Returns whether the operation can be retried once the disk has space. A sync cannot, because its failure leaves
+    /// earlier writes in an unknown state.
     pub fn can_wait(&self) -> bool {
         is_full(&self.source) && self.action != SYNC
     }
 }
 
-/// What a failed sync is told from the others by.
+/// The `action` that identifies a failed sync.
 pub(super) const SYNC: &str = "sync";
 
-/// `disk.remove(path).doing(disk, "remove", path)?`
+/// Adds the operation and path to an I/O error: `disk.remove(path).file_context(disk, "remove", path)?`.
 pub(super) trait IoContext<T> {
     fn doing(self, disk: &dyn Disk, action: &'static str, path: &Path) -> Result<T, FileFailure>;
 }

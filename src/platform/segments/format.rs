@@ -1,34 +1,34 @@
-//! The bytes of a segment. See the parent module for the shape and its reasons.
+//! On-disk encoding of segments. The parent module describes the layout and its rationale.
 //!
-//! The first 64 bytes keep their shape in every format to come, so that an old version can say that
-//! a file is newer instead of calling it damaged.
+//! The layout of the first 64 bytes must never change, so that an old version can report a newer file as such rather
+//! than as corrupt.
 
 use std::fmt;
 
 pub const FORMAT: u32 = 1;
 pub const HEADER: usize = 64;
-/// `len | crc`, which the length does not count.
+/// Size of a record's `len | crc` prefix, which `len` does not include.
 const FRAME: usize = 8;
-/// Bytes around a body: the frame, kind and version.
+/// Bytes that a record adds to its body: length, checksum, kind and version.
 pub const AROUND: usize = FRAME + 2;
 pub const BEGIN_SIZE: usize = AROUND + BEGIN_BODY;
 pub const END_SIZE: usize = AROUND + 1;
-/// Bytes around a batch.
+/// Bytes that the BEGIN and END records add to a batch.
 pub const AROUND_BATCH: usize = BEGIN_SIZE + END_SIZE;
 
-/// The highest kind an owner may use; those above are the log's own.
+/// The highest record kind available to owners. Higher kinds are reserved for the log.
 pub const MAX_KIND: u8 = 0xEF;
 pub const BEGIN: u8 = 0xFE;
 pub const END: u8 = 0xFF;
-/// Ends BEGIN and END. Not zero: a zero in its place says that the write did not get so far.
+/// Last byte of BEGIN and END. It is nonzero, so a zero in its place indicates an incomplete write.
 pub const MARK: u8 = 0xA5;
 
 const MAGIC: [u8; 8] = *b"crseg\r\n\x1a";
-/// number u64, bytes u32, padded u16, mark. With that its first byte is 17: two bits, so that no
-/// single flipped one makes it look unwritten.
+/// Size of BEGIN's body: `number u64 | bytes u32 | padded u16 | mark`. This makes the record's first byte 17, which has
+/// two bits set, so a single bit flip cannot make it look unwritten.
 const BEGIN_BODY: usize = 15;
 
-/// Whose log this is: two halves, such as a cluster's and a node's id.
+/// Tag that identifies a log's owner. It consists of two 64-bit values, such as a cluster id and a node id.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Owner(pub [u8; 16]);
 
@@ -60,21 +60,20 @@ pub fn file_name(segment: u64) -> String {
     format!("{segment:020}.seg")
 }
 
-/// The number in a segment's file name; none for other files.
+/// Parses the segment number from a file name. Returns `None` for other files.
 pub fn segment_of(name: &str) -> Option<u64> {
     let segment = name.strip_suffix(".seg")?.parse().ok()?;
     (file_name(segment) == name).then_some(segment)
 }
 
-/// What a segment says about itself. Plain data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub format: u32,
-    /// Where the first batch begins.
+    /// Offset of the first batch.
     pub start: u32,
     pub owner: Owner,
     pub segment: u64,
-    /// How long the file was made.
+    /// Allocated size of the file in bytes.
     pub size: u64,
     pub first_batch: u64,
 }
@@ -94,7 +93,7 @@ impl Header {
         bytes
     }
 
-    /// None when these are not the first bytes of any segment, of whatever format.
+    /// Returns `None` unless `bytes` starts with a valid header of any format version.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..HEADER)?;
         if bytes[..8] != MAGIC || crc32c::crc32c(&bytes[..60]) != u32_at(bytes, 60)? {
@@ -110,7 +109,7 @@ impl Header {
         })
     }
 
-    /// Why [`Header::decode`] has none.
+    /// Explains why [`SegmentHeader::decode`] returned `None`.
     pub fn missing(bytes: &[u8]) -> &'static str {
         match bytes.get(..HEADER) {
             None => "it is shorter than a segment header",
@@ -124,7 +123,7 @@ impl Header {
     }
 }
 
-/// What every checksum of one segment begins with.
+/// Seed of every checksum in a segment, derived from the owner and the segment number.
 #[derive(Clone, Copy)]
 pub struct Salt(u32);
 
@@ -138,15 +137,15 @@ impl Salt {
         crc32c::crc32c_append(crc32c::crc32c_append(placed, &len), content)
     }
 
-    /// Completes a record that [`push_record`] left open, now that its place is known.
+    /// Fills in the checksum of a record from [`push_record`], once its offset is known.
     pub fn close(self, record: &mut [u8], offset: u64) {
         let (frame, content) = record.split_at_mut(FRAME);
         let len = [frame[0], frame[1], frame[2], frame[3]];
         frame[4..].copy_from_slice(&self.crc(offset, len, content).to_le_bytes());
     }
 
-    /// The record that begins `bytes`, which stand at `offset`; none when its checksum is wrong or
-    /// it does not end within.
+    /// Decodes the record at the start of `bytes`, which is at `offset` in the segment. Returns `None` if it is
+    /// truncated or its checksum is wrong.
     pub fn frame(self, bytes: &[u8], offset: u64) -> Option<Frame<'_>> {
         let len: [u8; 4] = bytes.get(..4)?.try_into().ok()?;
         let size = FRAME.checked_add(usize::try_from(u32::from_le_bytes(len)).ok()?)?;
@@ -160,29 +159,29 @@ impl Salt {
         })
     }
 
-    /// The BEGIN at `at`, if there is one.
+    /// Decodes the BEGIN record at offset `at`, if there is one.
     pub fn begin(self, segment: &[u8], at: usize) -> Option<Begin> {
         let frame = self.frame(segment.get(at..)?, at as u64)?;
         (frame.kind == BEGIN).then(|| frame.begin())?
     }
 }
 
-/// A record whose checksum is right.
+/// A record whose checksum has been verified.
 pub struct Frame<'a> {
     pub kind: u8,
     pub version: u8,
     pub body: &'a [u8],
-    /// All of it.
+    /// Encoded size, including the record overhead.
     pub size: usize,
 }
 
-/// What BEGIN says about its batch.
+/// Contents of a batch's BEGIN record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Begin {
     pub number: u64,
-    /// From the first byte of BEGIN to the last of END.
+    /// Length of the batch, from the first byte of BEGIN to the last byte of END.
     pub bytes: u32,
-    /// Whether zeros fill the rest of END's block.
+    /// Whether the batch is padded with zeros to the next block boundary.
     pub padded: bool,
 }
 
@@ -207,9 +206,9 @@ impl Begin {
     }
 }
 
-/// Adds a record without its checksum.
+/// Appends a record to `buf`, leaving its checksum zero.
 pub fn push_record(buf: &mut Vec<u8>, kind: u8, version: u8, body: &[u8]) {
-    // Callers keep bodies below `MAX_RECORD`.
+    // Callers limit bodies to `MAX_RECORD_BYTES`.
     let len = u32::try_from(body.len() + 2).unwrap_or(u32::MAX);
     buf.extend_from_slice(&len.to_le_bytes());
     buf.extend_from_slice(&[0; 4]);
@@ -217,21 +216,21 @@ pub fn push_record(buf: &mut Vec<u8>, kind: u8, version: u8, body: &[u8]) {
     buf.extend_from_slice(body);
 }
 
-/// The size of the record that begins `bytes`, as it says itself; 0 for padding, none when too
-/// little is there to tell.
+/// Returns the size that the record at the start of `bytes` declares, without verifying it. Returns 0 for padding, and
+/// `None` if the length field is truncated.
 pub fn size_claimed(bytes: &[u8]) -> Option<u64> {
     let len = u32_at(bytes, 0)?;
     Some(if len == 0 { 0 } else { FRAME as u64 + u64::from(len) })
 }
 
-/// The first place from `from` on where a valid BEGIN above `number` stands.
+/// Returns the offset of the first valid BEGIN at or after `from` whose batch number exceeds `number`.
 pub fn find_begin_above(segment: &[u8], salt: Salt, from: usize, number: u64) -> Option<usize> {
     let next = |(at, _): &(usize, Begin)| find_begin(segment, salt, at + 1);
     let mut all = std::iter::successors(find_begin(segment, salt, from), next);
     all.find(|(_, begin)| begin.number > number).map(|(at, _)| at)
 }
 
-/// Returns the first valid BEGIN from `from` on, with its offset.
+/// Returns the first valid BEGIN at or after `from`, with its offset.
 pub fn find_begin(segment: &[u8], salt: Salt, from: usize) -> Option<(usize, Begin)> {
     let len = (BEGIN_SIZE - FRAME) as u8;
     let mut at = from;
@@ -297,7 +296,7 @@ mod tests {
         }
     }
 
-    /// Its checksum says who wrote it, not that it has the length of a BEGIN.
+    /// A valid checksum does not imply that the record has the length of a BEGIN.
     #[test]
     fn a_begin_of_another_length_is_none() {
         let salt = Salt::new(OWNER, 5);
@@ -311,7 +310,7 @@ mod tests {
         }
     }
 
-    /// Disks in the field are read by these bytes: when this fails, raise `FORMAT`.
+    /// Existing disks depend on this encoding. If this test fails, increment `FORMAT`.
     #[test]
     fn format_1_keeps_its_bytes() {
         let header =

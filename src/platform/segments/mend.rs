@@ -1,7 +1,7 @@
-//! Makes a damaged segment readable again, for owners that can restore its records from elsewhere.
+//! Repair of corrupt segments, for owners that can restore the lost records from elsewhere.
 //!
-//! Intact batches keep their offsets and numbers. Each damaged stretch becomes as many batches as it had, which hold
-//! one filler record of a kind that the owner names. The damaged file is kept as `*.seg.damaged`.
+//! Intact batches keep their offsets and numbers. Each corrupt range is replaced with the same number of batches, which
+//! together hold one filler record of a kind that the owner chooses. The original file is kept as `*.seg.damaged`.
 
 use std::io;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::writer::start_of;
 use super::{OpenError, Settings};
 use crate::disk::{self, BLOCK, Disk, Open};
 
-/// A segment that was damaged and is readable again.
+/// Describes a segment that was corrupt and has been repaired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path} was damaged at offset {offset}")]
 pub struct Mended {
@@ -26,10 +26,10 @@ pub struct Mended {
     pub offset: u64,
 }
 
-/// Mends the segments for which a log did not open. The caller then opens it again.
+/// Repairs the segments that prevented a log from opening. The caller should then open the log again.
 ///
 /// # Errors
-/// `error` itself, if it is not about damage or the damage cannot be mended.
+/// Returns `error` unchanged if it does not report corruption or a missing segment, or if repair is impossible.
 pub fn mend_closed(
     disk: &dyn Disk,
     dir: &Path,
@@ -46,7 +46,7 @@ pub fn mend_closed(
     let numbers = || names.iter().filter_map(|name| super::format::segment_of(name));
     let (first, last) = (numbers().min().unwrap_or(0), numbers().max().unwrap_or(0));
     let mut mended = Vec::new();
-    // Batches that are missing at the end of a segment show when the next one is read.
+    // Include the previous segment: batches missing from its end are detected only when the next segment is read.
     for number in segment.saturating_sub(1).max(first)..=segment {
         let tail = if number == last { Tail::Last } else { Tail::Followed };
         let done = mender.mend(number, tail).doing(disk, "mend", &dir.join(file_name(number)))?;
@@ -55,12 +55,12 @@ pub fn mend_closed(
     if mended.is_empty() { Err(error) } else { Ok(mended) }
 }
 
-/// Returns the name under which a damaged segment is kept.
+/// Returns the file name for the backup copy of a corrupt segment.
 pub(super) fn kept_name(segment: u64) -> String {
     format!("{}.damaged", file_name(segment))
 }
 
-/// The settings that decide a segment's bytes.
+/// The settings that determine a segment's encoding.
 #[derive(Clone, Copy)]
 pub(super) struct Layout {
     owner: Owner,
@@ -80,14 +80,14 @@ impl Layout {
     }
 }
 
-/// A segment's place in the log, which decides where its last batch must end.
+/// A segment's position in the log, which determines where its last batch must end.
 #[derive(Clone, Copy)]
 pub(super) enum Tail {
-    /// Another segment follows it.
+    /// A later segment exists.
     Followed,
-    /// It is the last segment of a closed log.
+    /// The last segment of a closed log.
     Last,
-    /// It is being written, and the writer continues at `end` with batch `next_batch`.
+    /// The active segment. The writer continues at `end` with batch `next_batch`.
     Written { end: u64, size: u64, next_batch: u64 },
 }
 
@@ -106,7 +106,8 @@ struct Remains {
 }
 
 impl Mender<'_> {
-    /// Returns `None`, and changes nothing, if the segment is intact or its batches contradict its neighbours'.
+    /// Repairs one segment. Returns `None`, and changes nothing, if the segment is intact or its batches are
+    /// inconsistent with the adjacent segments.
     pub fn mend(&self, number: u64, tail: Tail) -> io::Result<Option<(Mended, Segment)>> {
         let limit = match tail {
             Tail::Written { end, .. } => end as usize,
@@ -118,7 +119,7 @@ impl Mender<'_> {
         let differs = (0..known).find(|at| old.bytes.get(*at) != new.get(*at));
         let resized = (old.bytes.len() != new.len()).then(|| old.bytes.len().min(new.len()));
         let Some(offset) = differs.or(resized) else { return Ok(None) };
-        // A disk without room for the evidence must not prevent the repair.
+        // Saving the corrupt copy is best effort, so that a full disk does not prevent the repair.
         drop(disk::replace(self.disk, &self.dir.join(kept_name(number)), &old.bytes));
         if let Tail::Written { .. } = tail {
             let mut file = self.disk.open(&path, Open::Write)?;
@@ -135,7 +136,8 @@ impl Mender<'_> {
         Ok(Some((mended, Segment { size, end, is_checked: true, has_records: true })))
     }
 
-    /// Returns whether the writer's batches no longer reach the file of that name.
+    /// Returns whether the active segment's file was deleted or replaced, so that the writer's batches no longer reach
+    /// it.
     pub fn is_detached(&self, number: u64, end: u64, size: u64) -> io::Result<bool> {
         let path = self.dir.join(file_name(number));
         if !self.disk.exists(&path)? {
@@ -166,7 +168,7 @@ impl Mender<'_> {
         Ok(Remains { bytes, header, batches })
     }
 
-    /// Returns the segment as it should be and the end of its last batch.
+    /// Returns the repaired contents of the segment and the end offset of its last batch.
     fn rebuild(
         &self,
         number: u64,
@@ -215,7 +217,7 @@ impl Mender<'_> {
             (end, number) = (range.end, begin.number + 1);
             next = if begin.padded { end.next_multiple_of(BLOCK as usize) } else { end };
         }
-        // Where the number of lost batches is unknown, one filler tells the owner that records may be gone.
+        // If the number of lost batches is unknown, add one filler to signal that records may be missing.
         let is_clean = old.bytes.len() == new.len() && all_zero(&old.bytes[end..]);
         let has_room = next + AROUND_BATCH <= new.len();
         let unknown = number + u64::from(!is_clean && has_room);
@@ -231,7 +233,7 @@ impl Mender<'_> {
         Some((new, until))
     }
 
-    /// Covers `span` exactly with batches of these numbers, if they fit.
+    /// Fills `span` exactly with filler batches numbered `numbers`. Returns `None` if they do not fit.
     fn fill(
         &self,
         segment: &mut [u8],

@@ -1,4 +1,4 @@
-//! Reading records back while the log is being written: never past what is on the medium.
+//! Reads durable records from a log while it is being written.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use super::recover::{Segment, check, record};
 use super::{LogOffset, ReadError, Record};
 use crate::disk::{BLOCK, DiskFile, Open};
 
-/// What is read from the disk at once.
+/// Number of bytes read from the disk at a time.
 const WINDOW: usize = 256 << 10;
 
 pub fn read(shared: &Shared, from: LogOffset, max: usize) -> Result<Vec<Record>, ReadError> {
@@ -48,7 +48,7 @@ pub fn read(shared: &Shared, from: LogOffset, max: usize) -> Result<Vec<Record>,
     Ok(records)
 }
 
-/// Reads all that a segment has on the medium, whether or not it was read before.
+/// Verifies all durable records of a segment, even if it was verified before.
 pub fn verify(shared: &Shared, number: u64) -> Result<(), ReadError> {
     let (segment, last) = {
         let view = shared.view();
@@ -75,15 +75,15 @@ struct Reader {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     header: Header,
-    /// Where its last batch on the medium ends.
+    /// End of the segment's last durable batch.
     end: u64,
     at: u64,
-    /// The bytes from `at` on, as far as they were read.
+    /// Read-ahead buffer. `window[used..]` holds the bytes starting at `at`.
     window: Vec<u8>,
     used: usize,
-    /// The batch we are in, once a BEGIN has been seen.
+    /// Number of the current batch, once a BEGIN has been read.
     batch: Option<u64>,
-    /// Whether a BEGIN must come next; unknown at first.
+    /// Whether the next record must be a BEGIN. `None` until the first record is read.
     between: Option<bool>,
 }
 
@@ -113,7 +113,7 @@ impl Reader {
         })
     }
 
-    /// The next record; none at the end of the segment.
+    /// Returns the next record, or `None` at the end of the segment.
     fn next(&mut self) -> Result<Option<Record>, ReadError> {
         while self.at < self.end {
             let Some((found, batch)) = self.record()? else {
@@ -129,7 +129,7 @@ impl Reader {
         Ok(None)
     }
 
-    /// The record at `at` if there is a good one, with the number of the batch that it begins.
+    /// Decodes the record at `at` if it is valid. For a BEGIN, also returns the batch number.
     fn record(&mut self) -> Result<Option<(Record, Option<u64>)>, ReadError> {
         self.fill(4)?;
         match size_claimed(self.rest()) {
@@ -140,7 +140,7 @@ impl Reader {
         Ok(frame.map(|f| (record(self.header.segment, self.at, &f), begin_number(&f))))
     }
 
-    /// Behind a batch, zeros may lead to the next block; a segment's end is known without them.
+    /// Skips the zero padding between the end of a batch and the next block boundary.
     fn skip_padding(&mut self) -> Result<(), ReadError> {
         let left = self.at.next_multiple_of(BLOCK) - self.at;
         self.fill(left as usize)?;
@@ -153,7 +153,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Follows batches: none may be missing between two records.
+    /// Tracks batch boundaries, and fails if a batch or its BEGIN is missing.
     fn step(&mut self, kind: u8, number: Option<u64>) -> Result<(), ReadError> {
         match (kind, number) {
             (BEGIN, Some(number)) => {
@@ -181,7 +181,7 @@ impl Reader {
         self.used = self.window.len().min(self.used + bytes as usize);
     }
 
-    /// Makes `need` bytes from `at` on available, or all up to the end.
+    /// Buffers at least `need` bytes starting at `at`, or all that remain in the segment.
     fn fill(&mut self, need: usize) -> Result<(), ReadError> {
         if self.rest().len() >= need {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Opening a log: what is good, what is torn, what is damaged. The parent module has the reasons.
+//! Log recovery: classifies batches as valid, torn or corrupt when a log is opened. The parent module explains the
+//! rules.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,40 +17,39 @@ use super::format::{
 use super::{LogOffset, OpenError, Owner, ReadError, Record, Replay, Settings};
 use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, Open};
 
-/// Read of a segment that is not read whole: most first batches are smaller.
+/// Bytes read initially from a segment that is not fully replayed. Most first batches fit.
 const BEGINNING: usize = 64 << 10;
 
-/// A directory whose log is whole, and held.
+/// A recovered log, with its directory locked.
 pub struct Recovered {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
     pub lock: Box<dyn DiskLock>,
     pub segments: BTreeMap<u64, Segment>,
-    /// The last segment, open for writing; none in a new log.
+    /// The last segment, open for writing. `None` for a new log.
     pub last: Option<LastSegment>,
-    /// The number of the next batch.
     pub next_batch: u64,
 }
 
-/// One segment file. Plain data.
+/// In-memory metadata of one segment file.
 #[derive(Clone, Copy, Debug)]
 pub struct Segment {
     pub size: u64,
-    /// Where its last batch ends, padding left out; where the file does while that is not known.
+    /// End of the last batch, excluding padding. Equals the file size until the segment has been verified.
     pub end: u64,
-    /// Whether all of it was read once, and is good.
+    /// Whether the whole segment has been read and verified.
     pub is_checked: bool,
-    /// Whether there is any: not when a crash came right after it got its name.
+    /// Whether the segment contains records. It may be empty after a crash right after its creation.
     pub has_records: bool,
 }
 
 pub struct LastSegment {
     pub header: Header,
     pub file: Box<dyn DiskFile>,
-    /// Where the next batch goes.
+    /// Offset at which the next batch is written.
     pub next: u64,
     pub has_records: bool,
-    /// The last batch is an empty one.
+    /// Whether the last batch is empty, so that no seal needs to be written.
     pub sealed: bool,
 }
 
@@ -98,12 +98,12 @@ pub fn recover(
         }
     }
 
-    // Made by a process that stopped before giving it its number, or left from replacing a file.
+    // Remove temporary files left by an unfinished segment creation or file replacement.
     for name in names.iter().filter(|name| name.ends_with(".new")) {
         let path = dir.join(name);
         d.remove(&path).doing(d, "remove", &path)?;
     }
-    // A rename may have been seen and not synced.
+    // A rename by the previous process may be visible but not yet durable.
     d.sync_dir(&dir).doing(d, "sync", &dir)?;
     let next_batch = next_batch.unwrap_or(0);
     Ok(Recovered { disk, dir, lock, segments, last, next_batch })
@@ -118,7 +118,7 @@ pub fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, Open
     }
 }
 
-/// Hands out the records of a segment's first batch; says how large the file is.
+/// Passes the records of a segment's first batch to `visit`, and returns the file size.
 fn look_into(
     disk: &dyn Disk,
     path: &Path,
@@ -137,7 +137,7 @@ fn look_into(
     let mut bytes = read(BEGINNING)?;
     let header = Scan { disk, path, bytes: &bytes, size, number }.header(owner, None)?;
     let (start, salt) = (header.start as usize, header.salt());
-    // BEGIN alone: it says how long its batch is.
+    // Decode only the BEGIN, to learn whether the batch needs a larger read.
     if let Some(begin) = salt.begin(&bytes, start)
         && start + begin.bytes as usize > bytes.len()
     {
@@ -151,7 +151,7 @@ fn look_into(
     Ok(size)
 }
 
-/// Reads a segment whole that was not when the log was opened: one that others follow.
+/// Fully verifies a segment that was skipped when the log was opened. It must not be the last segment.
 pub fn check(disk: &dyn Disk, dir: &Path, number: u64, owner: Owner) -> Result<Segment, ReadError> {
     let (path, following) = (dir.join(file_name(number)), dir.join(file_name(number + 1)));
     let failed = |path: &Path, source| ReadError::Io { path: disk.show(path), source };
@@ -181,34 +181,33 @@ pub fn check(disk: &dyn Disk, dir: &Path, number: u64, owner: Owner) -> Result<S
     Ok(Segment { size: header.size, end, is_checked: true, has_records })
 }
 
-/// One segment, as read.
+/// Parser for the bytes of one segment.
 struct Scan<'a> {
     disk: &'a dyn Disk,
     path: &'a Path,
-    /// All of it, or its beginning.
+    /// The whole file, or a prefix of it.
     bytes: &'a [u8],
-    /// Of the file.
+    /// Size of the whole file.
     size: u64,
     number: u64,
 }
 
 struct Found {
     next_batch: u64,
-    /// Where the last good batch ends.
+    /// End offset of the last valid batch.
     end: usize,
-    /// Where the next one goes.
+    /// Offset at which the next batch is written.
     next: usize,
-    /// The last good batch.
+    /// Byte range of the last valid batch.
     last: Option<Range<usize>>,
     has_records: bool,
 }
 
-/// Why a batch does not read.
 struct Bad {
-    /// The first unreadable record.
+    /// Offset of the first unreadable record.
     offset: usize,
     why: &'static str,
-    /// Whether it looks like a write that did not finish.
+    /// Whether the batch looks like an incomplete write rather than corruption.
     unfinished: bool,
 }
 
@@ -252,7 +251,7 @@ impl<'a> Scan<'a> {
         Ok(header)
     }
 
-    /// Hands out the records of all good batches and decides about what follows them.
+    /// Passes the records of all valid batches to `visit`. Fails unless the remainder is zeros or a torn tail.
     fn batches(
         &self,
         header: &Header,
@@ -277,8 +276,8 @@ impl<'a> Scan<'a> {
             }
             let number = found.next_batch;
             if let Some(i) = self.bytes[found.end..found.next].iter().position(|b| *b != 0) {
-                // Padding is written with its batch, which was good: only a batch behind it
-                // proves that this is not from the writing of the next one.
+                // Data in the padding may come from an interrupted write of the next batch. It is corruption only if a
+                // later batch or segment exists.
                 let offset = found.end + i;
                 let above = number.saturating_sub(1);
                 if !is_last || find_begin_above(self.bytes, salt, offset, above).is_some() {
@@ -309,7 +308,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// The batch `number` at `at`, if every byte of it is right.
+    /// Decodes and verifies the batch at offset `at`, which must have the given `number`.
     fn batch(
         &self,
         salt: Salt,
@@ -348,8 +347,8 @@ impl<'a> Scan<'a> {
         bad(end, "the batch does not end")
     }
 
-    /// Cuts a torn tail, and writes the last batch again: it may never have got past the page
-    /// cache, and after a failed sync the kernel takes it for written.
+    /// Zeroes a torn tail, then rewrites and syncs the last batch. That batch may exist only in the page cache, and
+    /// after a failed sync the kernel considers its pages clean.
     fn mend(&self, found: &Found) -> Result<Box<dyn DiskFile>, FileFailure> {
         let (disk, path) = (self.disk, self.path);
         let mut file = disk.open(path, Open::Write).doing(disk, "open", path)?;
@@ -374,15 +373,15 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Where the block of `at` ends.
+/// Rounds `at` up to a block boundary.
 fn pad(at: usize) -> usize {
     at.next_multiple_of(BLOCK as usize)
 }
 
-/// Whether one of the device's sectors, as far as the batch covers it, is all zero. The batch's
-/// own edges never are: BEGIN starts and END ends with something else.
+/// Returns whether the batch's part of any sector is all zeros. This is never true of an intact batch's first or last
+/// sector, because BEGIN starts and END ends with a nonzero byte.
 fn lost_a_sector(bytes: &[u8], batch: Range<usize>) -> bool {
-    /// The smallest unit a device writes whole.
+    /// The smallest unit that a device writes atomically.
     const SECTOR: usize = 512;
     let mut at = batch.start;
     while at < batch.end {

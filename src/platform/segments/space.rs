@@ -1,4 +1,4 @@
-//! Whether there is room for the next segment: noted by whoever makes it, read by everybody.
+//! Tracks whether the disk has space for the log's next segment.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use super::NoSpace;
 use super::error::FileFailure;
 use crate::disk::Disk;
 
-/// Between two looks at a full disk.
+/// Interval between retries while the disk is full.
 pub const RETRY: Duration = Duration::from_secs(1);
 
 pub struct Space {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Size of a segment.
+    /// Bytes needed for one segment.
     needed: u64,
     state: watch::Sender<Option<NoSpace>>,
 }
@@ -30,7 +30,7 @@ impl Space {
         self.state.subscribe()
     }
 
-    /// Something failed for want of room.
+    /// Records that an operation failed because the disk is full. Logs only the first failure.
     pub fn short(&self, failed: &FileFailure) {
         let path = self.disk.show(&self.dir);
         let now = NoSpace { path, needed: self.needed, free: self.disk.free(&self.dir).ok() };
@@ -41,7 +41,7 @@ impl Space {
         }
     }
 
-    /// What was short is there.
+    /// Records that disk space is available again.
     pub fn found(&self) {
         if self.state.send_if_modified(|state| state.take().is_some()) {
             let path = self.disk.show(&self.dir);

@@ -1,7 +1,7 @@
-//! Segments made ahead: zeroed and synced under a name that recovery throws away.
+//! Preallocation of segment files. Spares are zeroed and synced under a temporary name that recovery deletes.
 //!
-//! Writing into zeroed space needs no new metadata, so that a sync is one trip to the medium.
-//! Zeroing 64 MiB takes 90 to 320 ms, which the writer must not spend between two batches.
+//! Writing into zeroed space changes no file metadata, so a sync needs only one device round trip. Zeroing 64 MiB takes
+//! 90 to 320 ms, which is too long for the writer to spend between two batches.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,14 @@ use super::error::{FileFailure, IoContext};
 use super::space::{RETRY, Space};
 use crate::disk::{Disk, DiskFile, Open};
 
-/// A zeroed file that has no number yet.
+/// A preallocated, zeroed file that has no segment number yet.
 pub struct Spare {
     pub path: PathBuf,
     pub file: Box<dyn DiskFile>,
     pub size: u64,
 }
 
-/// Where spares come from.
+/// Supplies preallocated segment files to the writer.
 pub struct Spares {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -32,24 +32,24 @@ pub struct Spares {
 
 enum Source {
     Thread(Ahead),
-    /// Made by the writer itself when it has nothing else to do.
+    /// The writer preallocates the spare itself while idle.
     Inline(Option<Spare>),
 }
 
 struct Ahead {
     ready: Receiver<Result<Spare, FileFailure>>,
     stop: Arc<AtomicBool>,
-    /// None once it was waited for.
+    /// `None` once the thread has been joined.
     thread: Option<JoinHandle<()>>,
 }
 
 impl Spares {
-    /// Made by whoever asks.
+    /// Creates a supply that allocates spares on the caller's thread.
     pub fn inline(disk: Arc<dyn Disk>, dir: PathBuf, size: u64, space: Arc<Space>) -> Self {
         Self { disk, dir, size, space, source: Source::Inline(None) }
     }
 
-    /// Keeps one ready, made by a thread.
+    /// Creates a supply whose background thread keeps one spare ready.
     pub fn ahead(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -68,7 +68,7 @@ impl Spares {
                     let made = make(disk.as_ref(), path, size, &stop, &space);
                     match made {
                         Err(failed) if failed.can_wait() => {
-                            // A writer that waits is told, and asks again.
+                            // Pass the error to the writer if it is waiting; it will retry.
                             drop(give.try_send(Err(failed)));
                             std::thread::park_timeout(RETRY);
                         }
@@ -84,7 +84,7 @@ impl Spares {
         Ok(Self { disk, dir, size, space, source })
     }
 
-    /// Makes one ahead where nobody else does. False when there is no room.
+    /// Preallocates a spare, unless a background thread does so. Returns `false` if the disk is full.
     pub fn prepare(&mut self) -> bool {
         if let Source::Inline(ready @ None) = &mut self.source {
             let path = self.dir.join("ahead.new");
@@ -92,25 +92,25 @@ impl Spares {
                 make(self.disk.as_ref(), path, self.size, &AtomicBool::new(false), &self.space);
             match made {
                 Ok(spare) => *ready = Some(spare),
-                Err(failed) => return !failed.can_wait(), // Others show when it is needed.
+                Err(failed) => return !failed.can_wait(), // Other errors surface in `take`.
             }
         }
         true
     }
 
-    /// A batch that had waited has found its room.
+    /// Records that a batch that was waiting for disk space has been written.
     pub fn found_space(&self) {
         self.space.found();
     }
 
-    /// A spare of at least `size` bytes.
+    /// Returns a spare of at least `size` bytes.
     pub fn take(&mut self, size: u64) -> Result<Spare, FileFailure> {
         let ready = match &mut self.source {
             Source::Inline(ready) => ready.take(),
             Source::Thread(ahead) => match ahead.ready.recv() {
                 Ok(Ok(spare)) => Some(spare),
                 Ok(Err(failed)) if failed.can_wait() => return Err(failed),
-                // What failed ahead of time is tried once more.
+                // If preallocation failed, retry once synchronously.
                 Ok(Err(_)) | Err(_) => None,
             },
         };
@@ -134,7 +134,7 @@ impl Spares {
 }
 
 impl Drop for Spares {
-    /// Waits for the thread: whoever opens the directory next must not meet it.
+    /// Joins the background thread, so that it cannot interfere with the next opening of the directory.
     fn drop(&mut self) {
         let Source::Thread(Ahead { ready, stop, thread }) = &mut self.source else { return };
         stop.store(true, Ordering::Relaxed);
@@ -162,7 +162,7 @@ fn make(
             Ok(Spare { path, file, size })
         }
         Err(failed) => {
-            // Gives the space back; recovery would too.
+            // Free the space now rather than at the next recovery.
             let _ = disk.remove(&path);
             if failed.can_wait() {
                 space.short(&failed);
@@ -183,8 +183,7 @@ fn try_make(
     Ok(file)
 }
 
-/// In pieces, synced now and then, so that the device is not handed 64 MiB at once while the
-/// writer waits for its own 4 KiB.
+/// Zeroes a range in chunks with periodic syncs, so that a 64 MiB flush does not delay the writer's small syncs.
 fn zero(file: &mut dyn DiskFile, from: u64, to: u64, stop: &AtomicBool) -> io::Result<()> {
     const PIECE: u64 = 1 << 20;
     let zeros = vec![0; PIECE.min(to - from) as usize];

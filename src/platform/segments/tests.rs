@@ -1,4 +1,4 @@
-//! What a log does while nothing goes wrong; `crash`, `damage` and `model` are for the rest.
+//! Shared helpers, and tests of the log's normal operation. The submodules cover faults.
 
 mod crash;
 mod damage;
@@ -14,7 +14,7 @@ use super::*;
 use crate::disk::{RealDisk, SimDisk};
 use crate::spawn::TokioSpawn;
 
-/// What restated records are, in all of these tests.
+/// Kind of the state record that these tests write at the start of each segment.
 const RESTATED: u8 = 200;
 const DIR: &str = "log";
 
@@ -28,7 +28,7 @@ fn task() -> Driver {
     Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(|| Duration::ZERO) }
 }
 
-/// Runs on a runtime that ends with it, and with that every writer.
+/// Runs `future` on a temporary runtime. Dropping the runtime also stops every writer task.
 fn block<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_time().start_paused(true).build().unwrap().block_on(future)
@@ -38,7 +38,7 @@ fn open(disk: &SimDisk, settings: &Settings) -> Result<(Log, Vec<Record>), OpenE
     Log::open(Arc::new(disk.clone()), DIR, settings.clone(), task())
 }
 
-/// A body that says which one it is; every third one is mostly zeros.
+/// Returns a record body that encodes `id`. Every third body is mostly zeros.
 fn body(id: u32, len: usize) -> Vec<u8> {
     let mut body = vec![if id.is_multiple_of(3) { 0 } else { id as u8 | 1 }; len.max(4)];
     body[..4].copy_from_slice(&id.to_le_bytes());
@@ -173,7 +173,7 @@ async fn many_appends_share_one_sync_and_are_answered_in_order() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 1 << 20)).unwrap();
     log.flush().await.unwrap();
-    tokio::task::yield_now().await; // The next segment is made.
+    tokio::task::yield_now().await; // Let the writer preallocate the next segment.
     let before = disk.changes();
     let told: Arc<Mutex<Vec<u32>>> = Arc::default();
     for id in 0..100 {
@@ -194,7 +194,7 @@ async fn a_lazy_record_waits_for_somebody_elses_sync() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 1 << 20)).unwrap();
     log.flush().await.unwrap();
-    tokio::task::yield_now().await; // The next segment is made.
+    tokio::task::yield_now().await; // Let the writer preallocate the next segment.
     let before = disk.changes();
     log.append(1, |buf| buf.extend(body(0, 9)), None);
     for _ in 0..10 {

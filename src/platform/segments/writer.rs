@@ -1,4 +1,4 @@
-//! One batch at a time into the active segment, and from one segment to the next.
+//! Writes batches to the active segment, and rolls over to a new segment when it is full.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use super::spare::Spares;
 use super::{LogOffset, MAX_RECORD, Restate, Settings};
 use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, Open, SyncMode};
 
-/// What one sync covers at most, unless one record alone is larger: keeps the pause of those who
-/// come next short.
+/// Maximum bytes of records per batch, unless a single record is larger. Bounds the latency of the appends queued
+/// behind it.
 const MAX_BATCH: usize = 4 << 20;
 
-/// Records that the owner states first in a new segment.
+/// Buffer of encoded records for one batch. The owner pushes its state into it at the start of a segment.
 pub struct Batch {
     bytes: Vec<u8>,
     version: u8,
@@ -40,48 +40,47 @@ pub struct Writer {
     spares: Spares,
     active: Active,
     next_batch: u64,
-    /// The last batch holds no record: nothing is left to seal.
+    /// Whether the last batch is empty, so that no seal needs to be written.
     sealed: bool,
-    /// Records of the batch being made, in the order of `starts`.
+    /// Records of the batch being built. `starts` holds their offsets in this buffer.
     records: Batch,
     starts: Vec<usize>,
     buf: Vec<u8>,
-    /// A batch in `buf` that found no room: the same bytes go to the same place, or what a part of
-    /// them left there would stand behind another batch.
+    /// Size and record positions of a batch in `buf` that hit a full disk. The retry must write the same bytes at the
+    /// same offset, or the partial write could leave stale bytes after a different batch.
     waiting: Option<(usize, Vec<LogOffset>)>,
-    /// Held while anything of this may write.
+    /// Directory lock, held for as long as the writer may write.
     _lock: Box<dyn DiskLock>,
 }
 
 struct Active {
     header: Header,
     file: Box<dyn DiskFile>,
-    /// Where the next batch goes.
+    /// Offset at which the next batch is written.
     next: u64,
     has_records: bool,
 }
 
 impl Active {
-    /// Whether the owner's state has to come first: in each segment that does not begin the log,
-    /// also when a crash came between making it and its first batch.
+    /// Returns whether the owner's state must be written first. This applies to every empty segment except the log's
+    /// first, including one left empty by a crash.
     fn wants_state(&self) -> bool {
         !self.has_records && self.header.segment > 0
     }
 }
 
-/// A batch that has been handed to the disk.
+/// A batch that has been written but not yet synced.
 pub struct Written {
     pub segment: u64,
     pub state: Segment,
     pub number: u64,
     next: u64,
-    /// One place for each record of the caller.
+    /// Position of each of the caller's records.
     pub places: Vec<LogOffset>,
 }
 
 impl Writer {
-    /// Takes over a log as recovery left it, or begins a new one. Answers with the first segment's
-    /// state in that case.
+    /// Resumes a recovered log or creates a new one. For a new log, also returns the first segment's metadata.
     pub fn new(
         recovered: Recovered,
         settings: Settings,
@@ -134,21 +133,21 @@ impl Writer {
         self.next_batch
     }
 
-    /// How many bytes of records to hand over at once.
+    /// Returns the maximum bytes of records to pass to one `write` call.
     pub fn batch_bytes(&self) -> usize {
         let around = start_of(self.sync) as usize + AROUND_BATCH;
         let segment = usize::try_from(self.segment_bytes).unwrap_or(usize::MAX);
         MAX_BATCH.min(segment.saturating_sub(around)).max(1)
     }
 
-    /// Makes the next segment ahead, where no thread does. False when there is no room.
+    /// Preallocates the next segment, unless a background thread does so. Returns `false` if the disk is full.
     pub fn prepare(&mut self) -> bool {
         self.spares.prepare()
     }
 
-    /// Writes one batch, in a new segment if this one is full. Nothing of it counts before
-    /// [`Writer::sync`]. None when there is nothing to write. After an error that can wait, it is
-    /// called again with the same records.
+    /// Writes one batch, rolling over to a new segment if needed. The batch is not durable until
+    /// [`SegmentWriter::sync`]. Returns `None` if there are no records. After a retryable error, the next call must
+    /// pass the same records.
     pub fn write<'a>(
         &mut self,
         records: impl Iterator<Item = (u8, &'a [u8])>,
@@ -204,7 +203,7 @@ impl Writer {
         Ok(written)
     }
 
-    /// Puts what was written on the medium.
+    /// Makes a written batch durable and advances the write position.
     pub fn sync(&mut self, written: &Written) -> Result<(), FileFailure> {
         let path = self.path();
         self.active.file.sync_data().doing(self.disk.as_ref(), SYNC, &path)?;
@@ -213,7 +212,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Proves the last batch by an empty one behind it, where there is room.
+    /// Appends an empty batch if it fits, so that recovery cannot mistake corruption of the last batch for a torn
+    /// write.
     pub fn seal(&mut self) -> Result<(), FileFailure> {
         if self.sealed || !self.fits(AROUND_BATCH) {
             return Ok(());
@@ -225,8 +225,8 @@ impl Writer {
         self.sync(&written)
     }
 
-    /// Goes on past the page cache in a segment that was written through it: the next batch has to
-    /// begin on a block, so an empty one that says it is padded leads there.
+    /// Switches a recovered segment to direct I/O. Direct writes must start on a block boundary, so an empty padded
+    /// batch is written first if needed.
     fn go_direct(&mut self) -> Result<(), FileFailure> {
         let path = self.path();
         let direct =
@@ -237,12 +237,12 @@ impl Writer {
         if !self.active.next.is_multiple_of(BLOCK) {
             let end = (self.active.next + AROUND_BATCH as u64).next_multiple_of(BLOCK);
             if end > self.active.header.size {
-                self.active.next = self.active.header.size; // The next batch opens a new segment.
+                self.active.next = self.active.header.size; // Force the next batch into a new segment.
                 return Ok(());
             }
             self.records.bytes.clear();
             self.assemble(&[], true);
-            self.buf.truncate(AROUND_BATCH); // The padding is there: zeros.
+            self.buf.truncate(AROUND_BATCH); // The file already contains the zero padding.
             let mut written = self.put(AROUND_BATCH, Vec::new())?;
             written.next = end;
             self.sync(&written)?;
@@ -268,10 +268,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Lays out the next batch in `buf`, for where it is going to stand.
+    /// Encodes the next batch into `buf`, with checksums for its offset in the segment.
     fn assemble(&mut self, restated: &[u8], padded: bool) {
         let bytes = AROUND_BATCH + restated.len() + self.records.bytes.len();
-        // Bounded by one record and what an owner restates.
+        // The size is bounded by the largest record plus the owner's state.
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let begin = Begin { number: self.next_batch, bytes, padded };
         let buf = &mut self.buf;
@@ -302,7 +302,7 @@ impl Writer {
                 size: self.active.header.size,
                 is_checked: true,
                 end: at + size as u64,
-                has_records: true, // Nobody is told of the other ones.
+                has_records: true, // Empty batches are never published to readers.
             },
             number: self.next_batch,
             next: at + self.buf.len() as u64,
@@ -315,7 +315,7 @@ impl Writer {
     }
 }
 
-/// Where segments are made.
+/// The disk, directory and owner for which new segments are created.
 struct Place<'a> {
     disk: &'a Arc<dyn Disk>,
     dir: &'a PathBuf,
@@ -323,7 +323,7 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Gives a zeroed file its header, then its name.
+    /// Turns a spare file into a segment: writes and syncs its header, then renames it.
     fn activate(
         &self,
         segment: u64,
@@ -344,7 +344,7 @@ impl Place<'_> {
         let named =
             prepared.and_then(|()| disk.rename(&spare.path, &path).doing(disk, "name", &path));
         if let Err(failed) = named {
-            let _ = disk.remove(&spare.path); // Whatever became of it, another is made.
+            let _ = disk.remove(&spare.path); // The spare's state is unknown; a retry uses a new one.
             return Err(failed);
         }
         disk.sync_dir(self.dir).doing(disk, SYNC, self.dir)?;
@@ -356,7 +356,7 @@ impl Place<'_> {
     }
 }
 
-/// Where a segment's first batch begins.
+/// Returns the offset of a segment's first batch.
 pub fn start_of(sync: SyncMode) -> u32 {
     match sync {
         SyncMode::Direct => BLOCK as u32,
@@ -364,7 +364,7 @@ pub fn start_of(sync: SyncMode) -> u32 {
     }
 }
 
-/// What a record takes on disk.
+/// Returns the on-disk size of a record with a body of `body` bytes.
 pub fn record_bytes(body: usize) -> usize {
     AROUND + body
 }

@@ -1,11 +1,8 @@
-//! `host:port` as people write it, brought to the one form that is dialled.
+//! Parsing and normalization of `host:port` addresses.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-/// Where others reach a process, so not every address of its machine.
-///
-/// # Errors
-/// What is wrong with it, in a sentence.
+/// Parses the address at which other hosts reach a process. Wildcard addresses are rejected.
 pub fn parse_address(text: &str) -> Result<String, String> {
     let address = parse_endpoint(text)?;
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
@@ -17,10 +14,7 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     }
 }
 
-/// What a client dials: the scheme and the slash that come along from a browser are dropped.
-///
-/// # Errors
-/// What is wrong with it, in a sentence.
+/// Parses a `host:port` endpoint to dial, dropping the `https://` prefix and trailing slash of a pasted URL.
 pub fn parse_endpoint(text: &str) -> Result<String, String> {
     let text = text.trim();
     let plain = match text.split_once("://") {
@@ -54,10 +48,7 @@ pub fn parse_endpoint(text: &str) -> Result<String, String> {
     Ok(format!("{host}:{number}"))
 }
 
-/// Where a process listens.
-///
-/// # Errors
-/// What is wrong with it, in a sentence.
+/// Parses the IP address and port on which a process listens.
 pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     bare_ipv6(text)?;
@@ -71,7 +62,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// `::1:7400` could be an address with a port or without one.
+/// Rejects an IPv6 address without brackets, because `::1:7400` may or may not include a port.
 fn bare_ipv6(text: &str) -> Result<(), String> {
     if text.starts_with('[') || text.matches(':').count() < 2 {
         return Ok(());

@@ -1,25 +1,23 @@
-//! From a file's bytes to one YAML value: encodings, byte-order marks, merge keys, and what a parser's own
-//! words would leave a person to guess.
+//! Decodes a file into one YAML value. Handles encodings, byte-order marks and merge keys, and explains common syntax
+//! errors.
 
 use serde::Deserialize as _;
 use serde_yaml_ng::{Deserializer, Value};
 use std::borrow::Cow;
 
-/// A key for what is only referred to: `x-common: &common {…}`, as in Compose files.
+/// Prefix of top-level keys that only define anchors, such as `x-common: &common {…}` in Compose files.
 pub const EXTRA: &str = "x-";
-/// Stands for the keys of another mapping.
+/// The YAML merge key, which includes the keys of another mapping.
 const MERGE: &str = "<<";
 
-/// The text of a file, in whichever Unicode encoding it was saved.
-///
-/// # Errors
-/// Why it cannot be read, in a sentence.
+/// Decodes UTF-8 or UTF-16 text, with or without a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xEF, 0xBB, 0xBF, rest @ ..] => utf8(rest)?,
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // YAML begins with an ASCII character, so that the place of its zero tells the order (YAML 1.2, 5.2).
+        // YAML starts with an ASCII character, so the position of its zero byte gives the byte order (YAML 1.2, section
+        // 5.2).
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8(bytes)?,
@@ -48,10 +46,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     }
 }
 
-/// The one document of a text, with what its merge keys stand for.
-///
-/// # Errors
-/// What is wrong, in a sentence, with its line.
+/// Parses a single YAML document and resolves its merge keys. Syntax errors include the line number.
 pub fn parse(text: &str) -> Result<Value, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if let Some((line, char)) = false_indent(text) {
@@ -66,20 +61,20 @@ pub fn parse(text: &str) -> Result<Value, String> {
     for document in Deserializer::from_str(text) {
         let value = Value::deserialize(document).map_err(|error| broken(text, &error))?;
         match (&found, &value) {
-            // What stands before a first `---`, or after a last one, is often nothing.
+            // Ignore empty documents, such as one before the first `---` or after the last.
             (_, Value::Null) => {}
             (Value::Null, _) => found = value,
             _ => return Err("holds more than one document: split it at the line ---".to_owned()),
         }
     }
-    // One pass resolves one level of mappings that themselves merge others.
+    // Each pass resolves only one level of nested merges.
     while merges(&found) {
         found.apply_merge().map_err(|error| format!("has an invalid merge key (<<): {error}"))?;
     }
     Ok(found)
 }
 
-/// Editors leave tabs on empty lines and before comments, where they mean nothing.
+/// Replaces tabs with spaces on blank lines and before comments, where editors leave them and they have no meaning.
 fn without_idle_tabs(text: &str) -> Cow<'_, str> {
     if !text.contains('\t') {
         return Cow::Borrowed(text);
@@ -102,7 +97,8 @@ fn merges(value: &Value) -> bool {
     }
 }
 
-/// What a parser says of a tab, a fence or a false space names none of them.
+/// Describes a parse error, naming causes that the parser's message does not: a Markdown fence, a non-ASCII space or a
+/// tab.
 fn broken(text: &str, error: &serde_yaml_ng::Error) -> String {
     let until = error.location().map_or(usize::MAX, |place| place.line());
     if let Some(before) = text.lines().position(|line| line.trim_start().starts_with("```")) {
@@ -131,7 +127,7 @@ fn broken(text: &str, error: &serde_yaml_ng::Error) -> String {
     }
 }
 
-/// The first line whose indentation holds a space of another kind, as pages and word processors have them.
+/// Finds the first line indented with non-ASCII whitespace, as pasted from a web page or a word processor.
 fn false_indent(text: &str) -> Option<(usize, char)> {
     text.lines().enumerate().find_map(|(before, line)| {
         let mut indent = line.chars().take_while(|c| c.is_whitespace());

@@ -1,5 +1,5 @@
-//! One value of a file as each kind of setting reads it: as people, editors and template engines write it,
-//! and refused where it could mean two things.
+//! Parsers for each type of setting. They accept the forms that users, editors and template engines produce, and reject
+//! ambiguous ones.
 
 use super::{parse_duration, parse_size};
 use serde_yaml_ng::Value;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Put there by word processors and web pages; YAML takes them for part of the text.
+/// Quotes inserted by word processors and web pages. YAML treats them as part of the value.
 const TYPOGRAPHIC_QUOTES: [char; 9] = ['“', '”', '„', '‟', '‘', '’', '‚', '«', '»'];
 
 pub(super) fn text(value: &Value) -> Result<String, String> {
@@ -19,7 +19,7 @@ pub(super) fn text(value: &Value) -> Result<String, String> {
     }
 }
 
-/// Without the blanks that quotes keep.
+/// Trims whitespace, and rejects empty text or text in typographic quotes.
 fn plain(text: &str) -> Result<&str, String> {
     let text = text.trim();
     if text.is_empty() {
@@ -31,7 +31,8 @@ fn plain(text: &str) -> Result<&str, String> {
     }
 }
 
-/// Whole paths alone: a shell's `~` and `$HOME` are another folder for a service than for whoever checks.
+/// Parses a path, rejecting `~` and variables. They would expand differently for the service than for the user who
+/// validates the file.
 pub(super) fn path(text: String) -> Result<PathBuf, String> {
     let variable = text.match_indices('$').any(|(at, _)| {
         text[at + 1..].starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c))
@@ -48,7 +49,7 @@ pub(super) fn parse_bool(value: &Value) -> Result<bool, String> {
     let wrong = || "must be true or false".to_owned();
     match value {
         Value::Bool(truth) => Ok(*truth),
-        // YAML 1.1 has more words for it, and templates quote them.
+        // Accept YAML 1.1 spellings, and the quoted booleans that templates produce.
         Value::String(text) => match plain(text)?.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Ok(true),
             "false" | "no" | "off" => Ok(false),
@@ -59,7 +60,7 @@ pub(super) fn parse_bool(value: &Value) -> Result<bool, String> {
 }
 
 pub(super) fn parse_integer(value: &Value) -> Result<u64, String> {
-    /// Above it a template's `2e+09` is no longer exact.
+    /// 2^53: above this, a float such as a template's `2e+09` may not represent an integer exactly.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let wrong = || "must be a whole number".to_owned();
     match value {
@@ -103,7 +104,8 @@ pub(super) fn size(value: &Value) -> Result<u64, String> {
     }
 }
 
-/// As written, or else in lower case: words of ours are, whatever an editor makes of them.
+/// Parses a scalar as written, then falls back to lower case. Our keywords are lower case, but editors may capitalize
+/// them.
 pub(super) fn scalar<T>(value: &Value) -> Result<T, String>
 where
     T: FromStr,

@@ -6,7 +6,7 @@ use cryptorun_core::model::scope::Tier;
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-/// More than any venue lists.
+/// Maximum symbols per scope, which is more than any venue lists.
 const SYMBOLS_MAX: usize = 5_000;
 
 /// Reads a scope's `symbols`, `venues` and `quotes`. Returns `None` if it has no list.

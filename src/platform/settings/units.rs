@@ -1,4 +1,4 @@
-//! Durations and sizes as people write them: a number and its unit.
+//! Parsing and formatting of durations and sizes with units.
 
 use cryptorun_core::types::time::WallTime;
 use std::time::Duration;
@@ -9,12 +9,12 @@ const DURATIONS: [(&str, u64); 5] =
 const SIZES: [(&str, u64); 5] =
     [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
 
-/// `500ms`, `60s`, `1.5 h`, `1h30m`, `10 minutes`, `PT10M`.
+/// Parses a duration such as `500ms`, `60s`, `1.5 h`, `1h30m`, `10 minutes` or `PT10M`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let iso = text.strip_prefix(['P', 'p']).map(|rest| rest.to_ascii_lowercase());
     let millis = match &iso {
-        // Before its T an M is a month.
+        // In ISO 8601, an `M` before the `T` means months, which are not supported.
         Some(rest) => {
             let (days, time) = rest.split_once('t').unwrap_or((rest, ""));
             match days.is_empty() || days.ends_with('d') {
@@ -31,7 +31,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(millis))
 }
 
-/// `512B`, `64MiB`, `8 GiB`, `8Gi`.
+/// Parses a size in bytes, such as `512B`, `64MiB`, `8 GiB` or `8Gi`.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let unit = text.trim().trim_start_matches(|c: char| c.is_ascii_digit() || c == '.').trim();
     if matches!(
@@ -45,10 +45,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "must be a number and one of B, KiB, MiB, GiB, TiB".into())
 }
 
-/// As [`parse_duration`]; a number alone is seconds, as health checks write it.
-///
-/// # Errors
-/// What is wrong with it, in a sentence.
+/// Like [`parse_duration`], but treats a bare number as seconds, as is usual in health checks.
 pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     match text.trim().parse::<u32>() {
         Ok(seconds) => Ok(Duration::from_secs(seconds.into())),
@@ -56,10 +53,7 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Reads a time, a date that means its start in UTC, or a duration that means so long before `now`.
-///
-/// # Errors
-/// It is none of these.
+/// Parses a timestamp, a date (as midnight UTC), or a duration that is subtracted from `now`.
 pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime, String> {
     let text = text.trim();
     if text.as_bytes().get(4) == Some(&b'-') {
@@ -79,12 +73,12 @@ pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime, String> {
     Ok(WallTime(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX))))
 }
 
-/// As [`parse_duration`] reads it, in the largest unit that loses nothing but parts of a ms.
+/// Formats a duration for [`parse_duration`], truncated to milliseconds, in the largest unit that divides it exactly.
 pub fn show_duration(duration: Duration) -> String {
     show(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX), &DURATIONS)
 }
 
-/// As [`parse_size`] reads it, in the largest unit that loses nothing.
+/// Formats a size for [`parse_size`], in the largest unit that divides it exactly.
 pub fn show_size(bytes: u64) -> String {
     show(bytes, &SIZES)
 }
@@ -111,7 +105,8 @@ fn size_unit(name: &str) -> Option<u64> {
     })
 }
 
-/// `1h 30m`: parts from the largest unit to the smallest. `None` where it does not come out whole.
+/// Sums terms such as `1h 30m`, whose units must be in descending order. Returns `None` unless each term is a whole
+/// number of the base unit.
 fn sum(text: &str, scale_of: fn(&str) -> Option<u64>) -> Option<u64> {
     let (mut rest, mut total, mut last) = (text, 0u64, u64::MAX);
     while !rest.is_empty() {
@@ -126,7 +121,7 @@ fn sum(text: &str, scale_of: fn(&str) -> Option<u64>) -> Option<u64> {
     (last != u64::MAX).then_some(total)
 }
 
-/// `1.5` of 1000 is 1500, exactly or not at all.
+/// Multiplies a decimal such as `1.5` by `scale`. Returns `None` unless the result is an exact integer.
 fn scaled(number: &str, scale: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let part = 10u64.checked_pow(u32::try_from(fraction.len()).ok()?)?;

@@ -1,11 +1,11 @@
-//! Keys that nobody asked for, each with the known one that was probably meant.
+//! Detects unknown settings keys and suggests the closest known key.
 
 use super::document::EXTRA;
 use super::{Problem, join, shown};
 use serde_yaml_ng::Value;
 use std::collections::BTreeMap;
 
-/// Notes keys nobody asked for, inside everything that was read key by key.
+/// Recursively adds a problem to `found` for each key that was never requested.
 pub(super) fn unknown_keys(
     value: &Value,
     path: &str,
@@ -41,7 +41,7 @@ pub(super) fn unknown_keys(
     }
 }
 
-/// The known key beside it that was probably meant.
+/// Returns the known sibling key that is most similar to `name`, or an empty string if none is close.
 fn nearest(path: &str, name: &str, asked: &BTreeMap<String, bool>) -> String {
     let prefix = if path.is_empty() { String::new() } else { format!("{path}.") };
     asked
@@ -55,7 +55,7 @@ fn nearest(path: &str, name: &str, asked: &BTreeMap<String, bool>) -> String {
         .unwrap_or_default()
 }
 
-/// Levenshtein's distance, in bytes: keys are ASCII, and this only orders suggestions.
+/// Returns the Levenshtein distance in bytes, which suffices to rank suggestions for ASCII keys.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {

@@ -1,4 +1,4 @@
-//! One JSON object a line: `time`, `level`, `target`, `message`, then the event's own fields.
+//! JSON log format: one object per line, with `time`, `level`, `target`, `message` and the event's fields.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ pub struct Lines<W> {
 }
 
 impl<W: Fn(Level, &str)> Lines<W> {
-    /// `write` is given each line's level, and the line with its newline.
+    /// Creates a layer that calls `write` with each event's level and its newline-terminated line.
     pub fn new(write: W) -> Self {
         Self { write }
     }
@@ -43,7 +43,7 @@ impl Fields {
 
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Messages and `%value`s come this way too, already fit to be shown.
+        // Messages and `%value` fields also arrive here, and their `Debug` output is already in display form.
         self.put(field.name(), format!("{value:?}"));
     }
 

@@ -1,4 +1,5 @@
-//! Writes log lines on a thread of their own, so that a stalled reader delays neither a renewal nor a signal.
+//! Writes log lines on a dedicated thread, so that a stalled reader of stderr cannot delay lease renewals or signal
+//! handling.
 //!
 //! The queue is bounded. Lines that do not fit are dropped and counted.
 
@@ -12,7 +13,6 @@ const LINES_MAX: usize = 4096;
 /// The interval of the thread's housekeeping while no line arrives.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The queue's sending end.
 #[derive(Clone)]
 pub struct Output {
     queue: mpsc::SyncSender<Message>,

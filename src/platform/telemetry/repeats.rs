@@ -1,4 +1,4 @@
-//! Limits how often one statement logs. Debug and trace lines are not limited.
+//! Rate limiting per log statement. Debug and trace lines are not limited.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -14,11 +14,11 @@ const SAME_MAX: u32 = 5;
 /// The limit per window for all lines of a statement.
 const STATEMENT_MAX: u32 = 100;
 
-/// The filter. Clones share their counts.
+/// A `tracing` layer that suppresses repeated log lines. Clones share their counts.
 #[derive(Clone, Default)]
 pub struct Repeats(Arc<Mutex<BTreeMap<&'static str, Window>>>);
 
-/// The lines of one statement since `start`.
+/// Counts of the lines that one log statement has written and suppressed since `start`.
 struct Window {
     start: Instant,
     written: BTreeMap<String, u32>,
@@ -27,7 +27,7 @@ struct Window {
 }
 
 impl Repeats {
-    /// Ends the windows that are over, and logs what each has suppressed.
+    /// Closes expired windows, and logs how many lines each one suppressed.
     pub fn report(&self) {
         for (lines, last) in self.end_windows(Instant::now()) {
             tracing::warn!(lines, last, "suppressed repeated log lines");

@@ -1,5 +1,5 @@
-//! Checkpoints of the audit, signed with this process's certificate; whoever checks one needs the
-//! authority's alone, and may do so after the certificate has ended.
+//! Signing and verification of audit checkpoints with this process's certificate. Verification needs only the CA
+//! certificate, and still works after the signer's certificate has expired.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::pem::Blocks;
 
 use super::{TlsStore, error_chain, spiffe_of};
 
-/// Never part of a handshake's signature, which begins otherwise.
+/// Domain separation prefix. The messages signed in a TLS handshake never start with it.
 const CONTEXT: &[u8] = b"cryptorun, not TLS\n";
 
-/// Why a signature proves nothing.
+/// Reason why a checkpoint's signature cannot be verified.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
     #[error("cannot load the trusted CAs: {0}")]
@@ -39,7 +39,7 @@ fn message(checkpoint: &Checkpoint) -> Vec<u8> {
 }
 
 impl TlsStore {
-    /// Signs a checkpoint; none with a key that can sign nothing a certificate is checked by.
+    /// Signs a checkpoint. Returns `None` if the key cannot sign with any supported scheme.
     pub fn sign(&self, checkpoint: Checkpoint) -> Option<Signed> {
         let material = self.current.load();
         let own = material.own();
@@ -56,10 +56,11 @@ impl TlsStore {
     }
 }
 
-/// Says which node signed a checkpoint; its certificate has to have held at that moment.
+/// Verifies a signed checkpoint and returns the node that signed it. The certificate must have been valid at the
+/// checkpoint's time.
 ///
 /// # Errors
-/// Nobody did whom an authority in `ca` knows.
+/// The signature is invalid, or the signer is not a node certified by a CA in `ca`.
 pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, SignatureError> {
     let path = ca.display().to_string();
     let roots =
@@ -145,7 +146,7 @@ mod tests {
         assert!(matches!(stranger, Err(SignatureError::Stranger { .. })), "{stranger:?}");
         let late = Checkpoint { at: WallTime(checkpoint().at.0 + 7_200_000), ..checkpoint() };
         let late = world.store(Class::Node, "n1").sign(late).unwrap();
-        assert!(matches!(signer(&late, &ca), Err(SignatureError::Stranger { .. })), "it had ended");
+        assert!(matches!(signer(&late, &ca), Err(SignatureError::Stranger { .. })), "the certificate had expired");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! What this process presents and trusts, and what was presented to it: how somebody who replaces a
-//! certificate or an authority sees that everybody has the new one before the old one goes.
+//! Reports the certificates that this process presents and trusts, and those that its peers presented. Operators use
+//! this during rotation to confirm that every process has the new certificate or CA before removing the old one.
 //!
-//! Authorities are told apart by their key's identifier: a new one often bears the name of the old.
+//! CAs are distinguished by key identifier, because a new CA often has the same name as the old one.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -19,19 +19,19 @@ use x509_parser::prelude::{
 
 use super::TlsStore;
 
-/// Peers remembered; the one that was seen longest ago makes room.
+/// Maximum peers remembered. The least recently seen peer is evicted first.
 const PEERS_MAX: usize = 1024;
-/// Hex digits of a key identifier that are shown: plenty to tell two authorities apart.
+/// Number of hex digits shown of a key identifier, which is enough to distinguish CAs.
 const KEY_DIGITS: usize = 8;
-/// For an authority without a key identifier.
+/// Placeholder for a missing key identifier.
 const UNNAMED: &str = "-";
 
-/// The certificates that peers came with, by identity.
+/// The latest certificate presented by each peer, keyed by identity.
 #[derive(Default)]
 pub(super) struct PeerCertificates(Mutex<BTreeMap<String, Presented>>);
 
 impl PeerCertificates {
-    /// Somebody was let in, or let us in.
+    /// Records a peer's certificate after a successful handshake, as client or server.
     pub fn note(&self, id: String, leaf: &CertificateDer<'_>) {
         let Some(certificate) = certificate(leaf) else { return };
         let at = now();
@@ -51,7 +51,7 @@ impl PeerCertificates {
 }
 
 impl TlsStore {
-    /// What this process presents and trusts, and who came to it with what.
+    /// Returns a report of this process's certificate, its trusted CAs and its peers' certificates.
     pub fn credentials(&self) -> Credentials {
         let material = self.current.load();
         let unreadable = || CertificateSeen {
@@ -101,7 +101,7 @@ impl TlsStore {
             .collect()
     }
 
-    /// Returns a phrase for each credential that is due for renewal.
+    /// Returns a warning for each credential that is due for renewal.
     pub fn expiry_warnings(&self) -> Vec<String> {
         self.expiries().iter().filter_map(|expiry| expiry.warning(now())).collect()
     }
@@ -149,7 +149,7 @@ fn revocations(list: &CertificateRevocationListDer<'static>) -> Option<Revocatio
     })
 }
 
-/// Whose key signed this.
+/// Returns the abbreviated key identifier of the issuing CA.
 fn signer(extensions: &[X509Extension<'_>]) -> String {
     let key = extensions.iter().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityKeyIdentifier(AuthorityKeyIdentifier {
@@ -171,7 +171,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// By the clock that rustls judges dates by.
+/// Returns the system time, which rustls also uses to check validity periods.
 pub(super) fn now() -> WallTime {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))

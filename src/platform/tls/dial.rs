@@ -1,4 +1,4 @@
-//! Making a connection, from either side: TCP, handshake, and a plain answer when it fails.
+//! Establishes mutual TLS connections as client or server, and explains handshake failures.
 
 use crate::boxed;
 use std::io;
@@ -20,15 +20,15 @@ use super::material::Material;
 use super::verify::{find_rustls, not_after_unix_s, serial_of};
 use super::{ClientTls, Mismatch, Reason, ServerTls, TlsError, error_chain, spiffe_of};
 
-/// How long a refused client may take to read why; a round trip across an ocean is 0.3 s.
+/// How long a rejected client has to read the TLS alert. A transoceanic round trip takes 0.3 s.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// A connection that a client made.
+/// The client side of a TLS connection.
 pub type TlsIo = tokio_rustls::client::TlsStream<TcpStream>;
-/// A connection that a server accepted.
+/// The server side of a TLS connection.
 pub type ServerStream = tokio_rustls::server::TlsStream<TcpStream>;
 
-/// Why there is no connection. In each case nothing was asked of the peer.
+/// Failure to establish a connection. No request was sent to the peer.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     #[error("cannot resolve {endpoint}")]
@@ -37,18 +37,18 @@ pub enum DialError {
     Connect { endpoint: String, source: io::Error },
     #[error("no connection to {endpoint} within {} ms", within.as_millis())]
     Timeout { endpoint: String, within: Duration },
-    /// We turned the peer away: it is not who it should be.
+    /// This client rejected the server's certificate or identity.
     #[error("{endpoint} is not trusted ({}): {detail}", reason.as_str())]
     Untrusted { endpoint: String, reason: Reason, detail: String },
-    /// The handshake failed otherwise; the text says whether the peer refused us.
+    /// The handshake failed for another reason. `detail` states whether the server rejected this client.
     #[error("tls handshake with {endpoint} failed: {detail}")]
     Handshake { endpoint: String, detail: String },
     #[error("own tls material cannot be used")]
     Own(#[source] TlsError),
 }
 
-/// What the peer's alert says about *our* certificate. Such an alert ends the handshake on the
-/// server's side, so nothing sent before it was read.
+/// Describes the TLS alert with which the server rejected this client, if `error` contains one. Such an alert aborts
+/// the server's handshake, so the server has read no application data.
 pub(crate) fn refused_by_peer(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let Some(rustls::Error::AlertReceived(alert)) = find_rustls(error) else { return None };
     let why = match alert {
@@ -71,7 +71,7 @@ pub(crate) fn refused_by_peer(error: &(dyn std::error::Error + 'static)) -> Opti
 }
 
 impl ClientTls {
-    /// Connects to `host:port`, trying each of its addresses, and checks who answers.
+    /// Connects to `host:port`, trying each of its addresses, and verifies the server's identity.
     #[boxed]
     pub async fn dial(&self, endpoint: &str, within: Duration) -> Result<TlsIo, DialError> {
         match tokio::time::timeout(within, self.connect(endpoint, within)).await {
@@ -90,14 +90,15 @@ impl ClientTls {
             loop {
                 let stream = TcpStream::connect(addr).await.map_err(connect)?;
                 let (stream, judged_by) = self.handshake(endpoint, addr, stream).await?;
-                // Else files were reloaded meanwhile, and whoever answered has to pass by the new ones.
+                // If the credentials were reloaded during the handshake, reconnect to verify the server against the new
+                // ones.
                 if self.store.is_current(&judged_by) {
                     return Ok(stream);
                 }
             }
         });
         reached.await.map_err(|mut failed| {
-            // Whoever answered and was not right says more than a closed port.
+            // Prefer a handshake error, which is more informative than a failed TCP connect.
             let told = failed.iter().position(|error| !matches!(error, DialError::Connect { .. }));
             let told = told.map(|at| failed.swap_remove(at)).or_else(|| failed.pop());
             told.unwrap_or_else(|| connect(io::Error::new(io::ErrorKind::NotFound, "no addresses")))
@@ -111,13 +112,13 @@ impl ClientTls {
         stream: TcpStream,
     ) -> Result<(TlsIo, Arc<Material>), DialError> {
         let named = || endpoint.to_owned();
-        // Small frames must not wait for the answer to the one before.
+        // Disable Nagle's algorithm, so that small frames are not delayed.
         stream
             .set_nodelay(true)
             .map_err(|source| DialError::Connect { endpoint: named(), source })?;
         let built = self.config().map_err(DialError::Own)?;
         let connector = TlsConnector::from(Arc::clone(&built.config));
-        // Never sent and never checked: `enable_sni` is off, and identities replace names.
+        // This name is neither sent nor checked: SNI is disabled, and peers are verified by identity.
         let name = ServerName::IpAddress(addr.ip().into());
         let error = match connector.connect(name, stream).await {
             Ok(stream) => {
@@ -146,7 +147,7 @@ impl ClientTls {
     }
 }
 
-/// A finished handshake on the server's side.
+/// The result of a successful server-side handshake.
 pub(crate) struct Accepted {
     pub stream: ServerStream,
     pub peer: Peer,
@@ -155,9 +156,9 @@ pub(crate) struct Accepted {
     judged_by: Arc<Material>,
 }
 
-/// Closes without losing the alert. A client of TLS 1.3 believes the handshake done before we have
-/// read its certificate, so a request may be on its way; closing with bytes unread would reset the
-/// connection, and the client would learn "reset" where we said why.
+/// Closes a connection without losing the TLS alert. A TLS 1.3 client may send a request before the server has verified
+/// its certificate. Closing with unread data would reset the connection, and the client would see the reset instead of
+/// the alert.
 async fn linger(mut stream: TcpStream) {
     let drain = async {
         stream.shutdown().await?;
@@ -165,18 +166,19 @@ async fn linger(mut stream: TcpStream) {
         while stream.read(&mut sink).await? > 0 {}
         io::Result::Ok(())
     };
-    // Whatever goes wrong here, the connection is over.
+    // Errors do not matter, because the connection is being closed.
     let _ = tokio::time::timeout(LINGER, drain).await;
 }
 
-/// How load balancers try whether a port is open: no stranger, and nothing to count.
+/// Returns whether the client closed without sending data, as a load balancer's TCP health check does. This is not
+/// counted as a rejection.
 async fn left_without_a_byte(stream: &TcpStream) -> bool {
     matches!(stream.peek(&mut [0]).await, Ok(0) | Err(_))
 }
 
 impl ServerTls {
-    /// Shakes hands; `None` means that the peer was refused, which has been counted, or only tried
-    /// whether the port is open.
+    /// Performs the server handshake. Returns `None` if the peer was rejected, which is counted, or only probed the
+    /// port.
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
@@ -227,7 +229,7 @@ impl ServerTls {
                 let judged_by = Arc::clone(&built.from);
                 Some(Accepted { stream, peer, chain, not_after_unix_s, judged_by })
             }
-            // The verifier has read the same leaf already.
+            // Should be unreachable: the verifier has already parsed this leaf.
             _ => {
                 refusals.note(Reason::NoCertificate, addr, "no identity after the handshake");
                 None
@@ -235,19 +237,19 @@ impl ServerTls {
         }
     }
 
-    /// Counts a peer that is let in and has too many connections to get another.
+    /// Counts the rejection of an authenticated peer that has reached its connection limit.
     pub(crate) fn refuse_one_more(&self, peer: &Peer, most: usize) {
         let detail =
             format!("{} has reached the limit of {most} connections per identity", peer.id);
         self.store.refusals.note(Reason::TooMany, peer.addr, &detail);
     }
 
-    /// Whether files were reloaded while this peer shook hands: it was judged by the old ones.
+    /// Returns whether the peer was verified with credentials that have since been reloaded.
     pub(crate) fn predates_reload(&self, accepted: &Accepted) -> bool {
         !self.store.is_current(&accepted.judged_by)
     }
 
-    /// Whether a connected peer would be let in today; a refusal is counted.
+    /// Verifies a connected peer against the current credentials and time. A failure is counted as a rejection.
     pub(crate) fn is_still_trusted(&self, peer: &Peer, chain: &[CertificateDer<'_>]) -> bool {
         let material = self.store.current.load();
         match material.recheck(chain, &self.expect, &self.store.refusals) {

@@ -1,14 +1,13 @@
-//! Whom a port or a client is willing to talk to.
+//! Rules for which peer identities a server or client accepts.
 
 use crate::identity::{Class, SpiffeId};
 
 use super::Reason;
 
-/// An identity must match every part that is given.
+/// Requirements on a peer's identity. The peer must match every field that is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expect {
     pub cluster: String,
-    /// Any one of these.
     pub classes: Vec<Class>,
     pub region: Option<String>,
     pub id: Option<String>,
@@ -27,7 +26,7 @@ impl Expect {
         Self::any_of(cluster, &[Class::Worker])
     }
 
-    /// Everybody of the cluster: each route decides what they may do.
+    /// Accepts every identity in the cluster, leaving authorization to each route.
     pub fn anyone(cluster: &str) -> Self {
         Self::any_of(cluster, &Class::ALL)
     }
@@ -42,7 +41,8 @@ impl Expect {
         self
     }
 
-    /// `trust_domain` is our own: one certificate authority may serve several.
+    /// Checks a peer's identity. It must be in `trust_domain`, this process's own, because one CA may serve several
+    /// trust domains.
     pub fn check(&self, trust_domain: &str, found: &SpiffeId) -> Result<(), Mismatch> {
         let expected = if found.trust_domain != trust_domain || found.cluster != self.cluster {
             (Reason::OtherCluster, format!("cluster {} of {trust_domain}", self.cluster))
@@ -62,7 +62,7 @@ impl Expect {
     }
 }
 
-/// A valid certificate of somebody who has no business here.
+/// A certificate's identity is missing, malformed or not accepted here.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Mismatch {

@@ -1,4 +1,4 @@
-//! What the credential files hold, read and checked as a whole before any of it is used.
+//! Loads the credential files and validates them together before any of them is used.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -60,7 +60,7 @@ pub enum TlsError {
     Config(#[from] rustls::Error),
 }
 
-/// Enough of each file's metadata to see that it was written or replaced.
+/// Inode, size and modification time of each credential file, used to detect changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fingerprint(Vec<Option<(u64, u64, i64, i64)>>);
 
@@ -80,7 +80,7 @@ pub(super) struct Material {
     pub id: SpiffeId,
     pub not_after_unix_s: u64,
     own: Arc<CertifiedKey>,
-    /// What `roots` was made of.
+    /// The CA certificates from which `roots` was built.
     pub trusted: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     pub crls: Vec<CertificateRevocationListDer<'static>>,
@@ -99,7 +99,7 @@ impl Material {
             Some(path) => read_lists(path, &ca.certificates)?,
             None => Vec::new(),
         };
-        // Some keep an authority and its list in one file.
+        // Some tools store revocation lists in the same file as certificates.
         for list in cert.lists.into_iter().chain(ca.lists) {
             if !crls.contains(&list) {
                 crls.push(list);
@@ -139,17 +139,18 @@ impl Material {
         Ok(material)
     }
 
-    /// Our chain and key.
+    /// Returns this process's certificate chain and key.
     pub fn own(&self) -> &CertifiedKey {
         &self.own
     }
 
-    /// The certificate that names us.
+    /// Returns this process's own certificate.
     pub fn leaf(&self) -> Option<&CertificateDer<'static>> {
         self.own.cert.first()
     }
 
-    /// A peer would refuse a bad chain too, but only the reader of this message can mend it.
+    /// Verifies this process's own chain. Peers would also reject a bad chain, but the error is more useful on the host
+    /// where it must be fixed.
     fn check_own_chain(&self) -> Result<(), TlsError> {
         let (leaf, rest) = self.own.cert.split_first().unzip();
         let (Some(leaf), Some(rest)) = (leaf, rest) else { return Ok(()) };
@@ -158,7 +159,7 @@ impl Material {
         for verifier in self.chain_verifiers()? {
             found = found.and(verifier.verify_client_cert(leaf, rest, now).map(|_| ()));
         }
-        // Nodes and workers are called, too.
+        // Nodes and workers also act as servers.
         if matches!(self.id.class, Class::Node | Class::Worker) {
             found = found.and_then(|()| {
                 let algorithms = self.provider.signature_verification_algorithms.all;
@@ -172,7 +173,7 @@ impl Material {
         })
     }
 
-    /// This, if it may follow `current`.
+    /// Returns `self` if it has the same identity as `current` and may therefore replace it.
     pub fn replacing(self, current: &Material) -> Result<Self, TlsError> {
         if self.id == current.id {
             return Ok(self);
@@ -184,7 +185,7 @@ impl Material {
         })
     }
 
-    /// Whether a peer that was let in with this chain would be let in today.
+    /// Verifies a connected client's chain against this material at the current time.
     pub fn recheck(
         &self,
         chain: &[CertificateDer<'_>],
@@ -255,7 +256,8 @@ impl Material {
         }))
     }
 
-    /// Chain, dates and revocation; no identity. At least one, and each has to agree.
+    /// Returns verifiers of the chain, validity period and revocation status, but not the identity. There is at least
+    /// one, and a certificate must pass all of them.
     fn chain_verifiers(&self) -> Result<Vec<Arc<dyn ClientCertVerifier>>, TlsError> {
         let verifier = |lists| {
             let builder = WebPkiClientVerifier::builder_with_provider(
@@ -263,7 +265,7 @@ impl Material {
                 Arc::clone(&self.provider),
             )
             .with_crls(lists)
-            // One list speaks for one authority; while a root is replaced the other has none yet.
+            // Each list covers one CA, and during a rotation the other CA may not have a list yet.
             .allow_unknown_revocation_status();
             builder.build().map_err(|error| self.crl_error(error.to_string()))
         };
@@ -271,13 +273,14 @@ impl Material {
     }
 
     fn crl_error(&self, reason: String) -> TlsError {
-        // Roots were checked when they were read, so only the list can be at fault.
+        // The roots were validated on load, so the error must come from a revocation list.
         let path = self.files.crl.clone().unwrap_or_else(|| self.files.ca.clone());
         TlsError::Crl { path, reason }
     }
 }
 
-/// A name that two different authorities bear. A list is found by its issuer's name.
+/// Returns a subject name shared by two different CAs, if any. Revocation lists are matched by issuer name, so such CAs
+/// are ambiguous.
 fn shared_name(trusted: &[CertificateDer<'_>]) -> Option<String> {
     let mut known = BTreeMap::new();
     for root in trusted {
@@ -298,7 +301,7 @@ fn some<T>(held: &[T], path: &Path, what: &'static str) -> Result<(), PemError> 
     }
 }
 
-/// Lists, beside which the authorities' own certificates may stand.
+/// Reads a file of revocation lists. It may also contain the trusted CAs' certificates, but no others.
 fn read_lists(
     path: &Path,
     authorities: &[CertificateDer<'_>],
@@ -326,7 +329,7 @@ fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, TlsError> {
     Ok(held.keys)
 }
 
-/// The key and the certificate that belong together, wherever in their files they stand.
+/// Finds the matching private key and leaf certificate, in whatever order their files list them.
 fn certified(
     mut chain: Vec<CertificateDer<'static>>,
     keys: Vec<PrivateKeyDer<'static>>,
@@ -346,7 +349,8 @@ fn certified(
             let both = CertifiedKey::new(vec![(*cert).clone()], Arc::clone(&key)).keys_match();
             matches!(both, Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)))
         };
-        // One that was renewed for the same key may stand beside its predecessor.
+        // A renewed certificate may be stored next to its predecessor for the same key, so pick the one that expires
+        // last.
         let until =
             |(_, cert): &(usize, &CertificateDer<'static>)| not_after_unix_s(cert).unwrap_or(0);
         let newest = chain.iter().enumerate().filter(belongs).max_by_key(until);
@@ -362,7 +366,8 @@ fn certified(
     })
 }
 
-/// Each certificate followed by that of its issuer, as peers want them; what is left comes last.
+/// Orders a chain so that each certificate is followed by its issuer, as peers expect. Unrelated certificates come
+/// last.
 fn in_order(
     leaf: CertificateDer<'static>,
     mut rest: Vec<CertificateDer<'static>>,

@@ -1,5 +1,5 @@
-//! Why connections were refused: counted always, logged at a bounded rate; who showed a certificate is
-//! handed on for the audit.
+//! Accounting of rejected connections. Every rejection is counted, logging is rate limited, and rejected certificates
+//! are reported for the audit log.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use super::verify::{find_rustls, serial_of, spiffe_of};
 use super::{Mismatch, error_chain};
 use crate::identity::SpiffeId;
 
-/// A scanner or a misconfigured fleet repeats itself: one line a reason in this time.
+/// Minimum interval between log lines for each reason, because scanners and misconfigured clients retry constantly.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +66,7 @@ impl Reason {
         }
     }
 
-    /// What a failed handshake failed on.
+    /// Classifies a handshake error.
     pub fn of(error: &(dyn std::error::Error + 'static)) -> Reason {
         let Some(error) = find_rustls(error) else { return Reason::Other };
         match error {
@@ -93,7 +93,7 @@ impl Reason {
     }
 }
 
-/// What our own check of an identity found.
+/// Extracts the error of our own identity check, if that check caused the failure.
 fn mismatch(error: &CertificateError) -> Option<&Mismatch> {
     match error {
         CertificateError::Other(other) => other.0.downcast_ref(),
@@ -101,15 +101,14 @@ fn mismatch(error: &CertificateError) -> Option<&Mismatch> {
     }
 }
 
-/// A certificate that a port did not let in.
+/// A client certificate that a listener rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeniedLogin {
     pub reason: Reason,
-    /// As the certificate says; of an unknown authority that is a claim.
+    /// The identity in the certificate. It is only an unverified claim if the CA is unknown.
     pub id: Option<SpiffeId>,
-    /// In hex.
+    /// The certificate's serial number in hex.
     pub serial: Option<String>,
-    /// What exactly was wrong.
     pub detail: String,
 }
 
@@ -141,7 +140,7 @@ impl fmt::Display for DeniedLogin {
     }
 }
 
-/// Logins that wait for whoever follows them; more are counted and logged alone.
+/// Capacity of the denied-login queue. Further denials are only counted and logged.
 const LOGINS_WAITING: usize = 64;
 
 #[derive(Debug, Default)]
@@ -162,7 +161,7 @@ impl Refusals {
         self.counts[reason as usize].load(Ordering::Relaxed)
     }
 
-    /// Certificates that are not let in from now on; a later follower takes an earlier one's place.
+    /// Subscribes to denied logins, replacing any previous subscriber.
     pub fn logins(&self) -> mpsc::Receiver<DeniedLogin> {
         let (sender, receiver) = mpsc::channel(LOGINS_WAITING);
         *self.logins.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
@@ -172,11 +171,11 @@ impl Refusals {
     pub(super) fn record_denial(&self, login: DeniedLogin) {
         let logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(logins) = &*logins {
-            let _ = logins.try_send(login); // Who floods the port is counted, and logged now and then.
+            let _ = logins.try_send(login); // During a flood, denials are only counted and logged.
         }
     }
 
-    /// Counts a refusal; `detail` says what exactly was wrong.
+    /// Counts a rejection, and logs it with `detail` unless rate limited.
     pub fn note(&self, reason: Reason, peer: SocketAddr, detail: &str) {
         self.counts[reason as usize].fetch_add(1, Ordering::Relaxed);
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);

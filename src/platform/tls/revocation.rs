@@ -1,5 +1,5 @@
-//! Revocation lists where webpki alone would overlook one: it asks the first list of an issuer and no
-//! other, and never about an authority that is trusted by itself.
+//! Revocation checks that webpki would miss. It consults only the first list of each issuer, and never checks a trust
+//! anchor.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 type List = CertificateRevocationListDer<'static>;
 
-/// The lists, so that no two of one issuer are together: whoever asks each layer has asked each list.
-/// There is always one layer.
+/// Splits revocation lists into layers with at most one list per issuer, so that checking every layer checks every
+/// list. Always returns at least one layer.
 pub fn layers(lists: &[List]) -> Vec<Vec<List>> {
     let mut layers = vec![Vec::new()];
     let mut of_issuer = BTreeMap::new();
     for list in lists {
-        // One that cannot be read is refused by webpki, with the reason.
+        // Keep an unparsable list, so that webpki rejects it with a reason.
         let issuer = CertificateRevocationList::from_der(list.as_ref())
             .map(|(_, parsed)| parsed.issuer().as_raw().to_vec());
         let before = of_issuer.entry(issuer.unwrap_or_default()).or_insert(0_usize);
@@ -28,8 +28,8 @@ pub fn layers(lists: &[List]) -> Vec<Vec<List>> {
     layers
 }
 
-/// The authorities that no list names. An intermediate that is trusted by itself has nobody above it
-/// whom a handshake would ask.
+/// Removes revoked CAs from `trusted`. An intermediate CA that is itself a trust anchor is never checked for revocation
+/// in a handshake.
 pub fn without_revoked(
     trusted: Vec<CertificateDer<'static>>,
     lists: &[List],

@@ -1,4 +1,4 @@
-//! Certificates, keys and lists as other tools write them, and what is said of those that are no good.
+//! Tests of loading certificates, keys and revocation lists written by other tools, and of the errors for invalid ones.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,12 +16,12 @@ use super::*;
 use crate::identity::Class;
 use crate::testkit::{CLUSTER, World, an_hour, id};
 
-/// `openssl genrsa -traditional`: PKCS#1. Its certificate is made here.
+/// A PKCS#1 key from `openssl genrsa -traditional`. The test issues its certificate.
 const RSA: &str = include_str!("tests/rsa-pkcs1.pem");
-/// `openssl ecparam -name secp521r1 -genkey`, parameters, SEC1 key, and a certificate in one file.
+/// Parameters and a SEC1 key from `openssl ecparam -name secp521r1 -genkey`, plus a certificate, in one file.
 const P521: &str = include_str!("tests/secp521r1.pem");
 
-/// An authority with every liberty that ours does not take.
+/// A test CA without the restrictions of the built-in one. It can issue intermediates and invalid certificates.
 struct Ca {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
@@ -77,7 +77,7 @@ impl Ca {
     }
 }
 
-/// What a process says of files with this in them.
+/// Loads credential files with these contents, and returns the identity or the error message.
 fn load(cert: &[u8], key: &[u8], ca: &str, crl: Option<&str>) -> Result<SpiffeId, String> {
     let folder = tempfile::tempdir().unwrap();
     let texts = [("cert.pem", cert), ("key.pem", key), ("ca.pem", ca.as_bytes())];
@@ -101,7 +101,7 @@ fn certificates_and_keys_are_taken_as_other_tools_write_them() {
     let issuing = authority("issuing", Some(&root), 2);
     let cert = issuing.sign(&key, |_| {});
     let pkcs8 = key.serialize_pem();
-    // Of P-256 in PKCS#8 the last 109 bytes are the same in SEC1, without the curve.
+    // The last 109 bytes of a P-256 key in PKCS#8 are the same key in SEC1, without the curve.
     let der = key.serialize_der();
     let inner = der.windows(3).position(|at| at == [0x30, 0x6b, 0x02]).unwrap();
     let sec1 = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, &der[inner..]);
@@ -203,7 +203,7 @@ fn a_revoked_intermediate_refuses_whatever_it_issued() {
     let both = format!("{}{}", issuing.pem, root.pem);
     assert!(load(&chain, &root.pem, &good).is_ok());
     assert!(load(&chain, &root.pem, &bad).unwrap_err().contains("is revoked"));
-    // Trusted by itself it has nobody above it who would be asked.
+    // An intermediate that is itself a trust anchor must also be checked for revocation.
     assert!(load(&cert, &both, &good).is_ok());
     assert!(load(&cert, &both, &bad).is_err());
 }
@@ -232,7 +232,7 @@ async fn a_server_on_the_second_list_of_its_authority_is_not_trusted() {
     );
 }
 
-/// Copies a folder of certificates that other tools wrote.
+/// Copies a folder of externally generated certificates from `CRYPTORUN_INPUTS` to a temporary directory.
 fn external(name: &str) -> TempDir {
     let root = std::env::var_os("CRYPTORUN_INPUTS").expect("CRYPTORUN_INPUTS names a folder");
     let entries = std::fs::read_dir(PathBuf::from(root).join("tls").join(name)).expect(name);
@@ -248,7 +248,7 @@ fn external(name: &str) -> TempDir {
 #[ignore = "needs external files: certificates in CRYPTORUN_INPUTS"]
 fn files_that_went_wrong_elsewhere_give_what_is_right() {
     for (name, said) in [
-        // The second list names this very certificate.
+        // The second list in the file revokes this certificate.
         ("tls-crl-joined", Some("is revoked")),
         ("tls-cert-bom", None),
         ("tls-chain-reversed", None),
@@ -258,7 +258,7 @@ fn files_that_went_wrong_elsewhere_give_what_is_right() {
     ] {
         let folder = external(name);
         match (said, check(folder.path())) {
-            // These are good for some months after they were made.
+            // These fixtures expire some months after they were generated.
             (None, Err(error)) if error.contains("expired at 2027") => println!("{name}: {error}"),
             (None, found) => assert!(found.is_ok(), "{name}: {found:?}"),
             (Some(said), found) => {

@@ -1,5 +1,5 @@
-//! Why our own certificate or key cannot be used, in the words of whoever has to mend it. Texts go on
-//! where the file was named.
+//! Operator-facing explanations of why this process's certificate or key is unusable. Each text continues a message
+//! that names the file.
 
 use cryptorun_core::types::time::WallTime;
 use rustls::CertificateError as Wrong;
@@ -13,10 +13,10 @@ use crate::identity::SpiffeId;
 
 use super::{TlsFiles, spiffe_of};
 
-/// What ring signs with and checks.
+/// Lists the key types that ring supports for signing and verification.
 const SUPPORTED: &str = "P-256, P-384, Ed25519 and RSA of 2048 to 4096 bits are supported";
 
-/// What is wrong with our chain, leaf first.
+/// Explains why this process's certificate chain (leaf first) failed verification.
 pub fn certificate(
     error: &rustls::Error,
     chain: &[CertificateDer<'_>],
@@ -81,7 +81,7 @@ pub fn certificate(
     }
 }
 
-/// What is wrong with a key that was read and cannot sign, as far as its certificate tells.
+/// Explains why a parsed key cannot sign, using its certificate to identify the key type.
 pub fn key(error: &rustls::Error, chain: &[CertificateDer<'_>]) -> String {
     let leaf = chain
         .iter()
@@ -110,13 +110,14 @@ fn unsupported(cert: &X509Certificate<'_>) -> Option<String> {
     }
 }
 
-/// Whose certificate this is: the identity it names, or its subject.
+/// Returns a certificate's SPIFFE identity, or its subject if it has none.
 pub fn name_of(cert: &CertificateDer<'_>) -> String {
     let subject = || X509Certificate::from_der(cert).map(|(_, cert)| cert.subject().to_string());
     spiffe_of(cert).map_or_else(|_| subject().unwrap_or_default(), |id| id.to_string())
 }
 
-/// The leaf is the file's own; of another the name has to be told.
+/// Returns a message prefix that names a CA certificate. It is empty for the leaf, which the file name already
+/// identifies.
 fn whose(cert: &X509Certificate<'_>) -> String {
     match cert.is_ca() {
         true => format!("was issued by {}, whose certificate ", cert.subject()),

@@ -1,4 +1,4 @@
-//! The checks of a handshake: the chain by rustls's own verifiers, then the identity by ours.
+//! Certificate verifiers for TLS handshakes: rustls verifies the chain, then this module checks the peer's identity.
 
 use std::error::Error as StdError;
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use crate::identity::SpiffeId;
 use super::revocation::layers;
 use super::{DeniedLogin, Expect, Mismatch, Reason, Refusals};
 
-/// Who is at the other end of an established connection.
+/// Returns the peer's identity on an established connection.
 pub fn peer_id(connection: &CommonState) -> Option<SpiffeId> {
     spiffe_of(connection.peer_certificates()?.first()?).ok()
 }
 
-/// The one URI name of a certificate, read as an identity.
+/// Parses a certificate's identity from its URI name. There must be exactly one such name.
 pub fn spiffe_of(cert: &CertificateDer<'_>) -> Result<SpiffeId, Mismatch> {
     let wrong = |text: String| Mismatch { reason: Reason::WrongId, text };
     let (_, parsed) =
@@ -52,20 +52,20 @@ pub(super) fn not_after_unix_s(cert: &CertificateDer<'_>) -> Result<u64, Mismatc
     Ok(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0))
 }
 
-/// The serial number in hex.
+/// Returns a certificate's serial number in hex.
 pub(super) fn serial_of(cert: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(cert).ok()?;
     Some(parsed.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// The TLS error inside whatever a library wrapped around it.
+/// Finds the rustls error in an error's chain of sources.
 pub(super) fn find_rustls<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e rustls::Error> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref::<rustls::Error>() {
             return Some(found);
         }
-        // An `io::Error`'s source is the source of what it carries, not that itself.
+        // `io::Error::source` skips the wrapped error, so use `get_ref` instead.
         next = match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
             Some(inner) => Some(inner as &(dyn StdError + 'static)),
             None => error.source(),
@@ -84,8 +84,8 @@ fn check(
         .map_err(|mismatch| CertificateError::Other(OtherError(Arc::new(mismatch))).into())
 }
 
-/// An authority of the same name with another key is another authority. Said like this, the peer
-/// is told "unknown ca" and not that decryption failed.
+/// Maps a bad signature to an unknown issuer, because a CA with the same name but another key is a different CA. The
+/// peer then receives an "unknown CA" alert instead of a decryption error.
 fn impostor_is_unknown(error: rustls::Error) -> rustls::Error {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::BadSignature) => {
@@ -99,15 +99,15 @@ fn never_tls12<T>() -> Result<T, rustls::Error> {
     Err(PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig.into())
 }
 
-/// What a server checks of a client.
+/// Server-side verifier of client certificates.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub chain: Arc<dyn ClientCertVerifier>,
-    /// The same with further revocation lists of the same authorities.
+    /// Additional verifiers for CAs that have more than one revocation list.
     pub further: Vec<Arc<dyn ClientCertVerifier>>,
     pub expect: Expect,
     pub trust_domain: String,
-    /// Told of whoever is not let in.
+    /// Receives a report of each rejected certificate.
     pub refusals: Arc<Refusals>,
 }
 
@@ -158,12 +158,12 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// What a client checks of a server: the chain without a host name, then who it is.
+/// Client-side verifier of server certificates. Checks the chain and the identity, but not the host name.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Asked about revocation only, each with other lists.
+    /// Verifiers used only for revocation checks, one per layer of revocation lists.
     revocation: Vec<Arc<WebPkiServerVerifier>>,
     expect: Expect,
     trust_domain: String,
@@ -222,7 +222,7 @@ impl ServerCertVerifier for ServerVerifier {
             );
             match answer {
                 Ok(_) => {}
-                // The chain stands, as checked above; host names mean nothing here.
+                // The chain was verified above, and host names are not used, so ignore a name mismatch.
                 Err(rustls::Error::InvalidCertificate(
                     CertificateError::NotValidForName
                     | CertificateError::NotValidForNameContext { .. },

@@ -1,25 +1,25 @@
-//! Crashes: at every change made to the disk, and with the last write torn at every byte.
+//! Crash recovery tests: crashes at every disk operation, with the last write torn at every byte.
 
 use std::path::PathBuf;
 
 use super::*;
 use crate::disk::{Fault, Keep};
 
-/// What somebody who used a log knows about it afterwards.
+/// The writing client's view of the log, against which recovery is checked.
 #[derive(Default)]
 pub struct Knows {
     pub sent: u32,
     pub acked: u32,
-    /// Everything from this one on is still asked for.
+    /// Id of the first record that must survive. Earlier records may have been deleted with their segments.
     kept_from: u32,
 }
 
-/// Founds a log, fills three segments, drops the first ones; ends early when the disk does.
+/// Creates a log, fills three segments and deletes the oldest ones. Stops early if the disk fails.
 pub fn story(disk: &SimDisk, settings: &Settings) -> Knows {
     story_beside(disk, settings, async {})
 }
 
-/// The same while something else happens.
+/// Like `run_workload`, with `background` running concurrently.
 pub fn story_beside(
     disk: &SimDisk,
     settings: &Settings,
@@ -54,7 +54,8 @@ pub fn story_beside(
     knows
 }
 
-/// Every acknowledged record is there, none is twice or wrong, and the log goes on.
+/// Asserts that every acknowledged record was recovered, that none is duplicated or altered, and that the log accepts
+/// appends.
 pub fn check(disk: &SimDisk, settings: &Settings, knows: &Knows, what: &str) {
     let before = match block(async { open(disk, settings).map(|(_, records)| ids(&records)) }) {
         Ok(ids) => ids,
@@ -78,11 +79,11 @@ pub fn check(disk: &SimDisk, settings: &Settings, knows: &Knows, what: &str) {
     assert_eq!(ids(&after), Vec::from_iter(from..=to), "{what}, then lost what was synced");
 }
 
-/// Every ending of a story that stopped with these changes pending.
+/// Returns the crash outcomes to test for the disk's pending changes.
 fn endings(disk: &SimDisk, torn_at_each: usize) -> Vec<Keep> {
     let mut keeps = vec![Keep::Nothing, Keep::Everything];
     let len = disk.last_pending_write();
-    // Zeroed space looks the same wherever it is torn.
+    // Large writes are mostly zeros, which look the same wherever they are torn, so sample them.
     let step = if len > 3000 { 509 } else { torn_at_each };
     keeps.extend((0..=len).step_by(step).map(|bytes| Keep::Torn { bytes }));
     if disk.pending() > 0 {
@@ -129,7 +130,7 @@ fn a_crash_inside_recovery_changes_nothing() {
         let settings = settings(sync, 16 << 10);
         let mut tried = 0;
         for seed in 0..8 {
-            // Torn in the middle of a large batch that nobody was told about.
+            // Crash during the write of a large, unacknowledged batch.
             let disk = SimDisk::new();
             let knows = block(async {
                 let (log, _) = open(&disk, &settings).unwrap();
@@ -170,7 +171,7 @@ fn what_recovery_hands_out_survives_the_next_power_cut() {
         while disk.pending() == 0 {
             tokio::task::yield_now().await;
         }
-        // Killed between write and sync: the record is in the page cache only.
+        // The process stops between write and sync, so the record is only in the page cache.
     });
     disk.kill();
     let disk = disk.restarted();
@@ -194,10 +195,10 @@ fn what_a_failed_sync_left_in_the_cache_is_not_believed() {
     disk.kill();
     let disk = disk.restarted();
     let found = block(async { open(&disk, &settings).unwrap().1 });
-    assert_eq!(ids(&found), [0], "it is there to be seen");
+    assert_eq!(ids(&found), [0], "the record is visible in the page cache");
     disk.crash(Keep::Nothing);
     let found = block(async { open(&disk.restarted(), &settings).unwrap().1 });
-    assert_eq!(ids(&found), [0], "and must stay");
+    assert_eq!(ids(&found), [0], "the recovered record survives a power failure");
 }
 
 #[test]
@@ -205,14 +206,14 @@ fn an_error_is_reported_once_and_stops_the_log() {
     for fault in [Fault::Full, Fault::Broken] {
         for after in 0..2 {
             if fault == Fault::Full && after == 0 {
-                continue; // A write that finds no room waits.
+                continue; // A write to a full disk waits instead of failing.
             }
             let disk = SimDisk::new();
             let settings = settings(SyncMode::FdataSync, 4096);
             block(async {
                 let (log, _) = open(&disk, &settings).unwrap();
                 log.append_durable(1, &body(0, 20)).await.unwrap();
-                log.flush().await.unwrap(); // The next segment is ready.
+                log.flush().await.unwrap(); // Let the writer preallocate the next segment.
                 disk.fail_after(after, fault);
                 let error = log.append_durable(1, &body(1, 20)).await.unwrap_err();
                 assert_eq!(error.kind(), fault.kind());

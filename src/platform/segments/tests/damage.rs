@@ -1,10 +1,11 @@
-//! Damage: found, named and refused, never handed out and never taken for a torn tail.
+//! Tests that corruption is detected and reported, never returned as data or mistaken for a torn tail.
 
 use super::*;
 use crate::disk::{Fault, Keep};
 use format::{FORMAT, Header, file_name};
 
-/// A log of some segments that died without a farewell, and where its last batch begins.
+/// Writes a log of several segments, closes it if `sealed`, and crashes the disk. Returns the disk, the records and the
+/// start of the last batch of records.
 fn log_of(settings: &Settings, sealed: bool) -> (SimDisk, Vec<Record>, LogOffset) {
     let disk = SimDisk::new();
     let last = block(async {
@@ -28,7 +29,7 @@ fn log_of(settings: &Settings, sealed: bool) -> (SimDisk, Vec<Record>, LogOffset
     (disk, records, last)
 }
 
-/// Changes each byte in turn and says what opening makes of it.
+/// Corrupts each byte in turn, and passes the result of opening the log to `verdict`.
 fn each_byte(
     settings: &Settings,
     sealed: bool,
@@ -40,7 +41,7 @@ fn each_byte(
         let path = Path::new(DIR).join(file_name(segment));
         let bytes = disk.read(&path).unwrap();
         for at in 0..bytes.len() {
-            // Long stretches of zeros are all alike: here and there will do.
+            // Long runs of zeros behave alike, so only sample them.
             let around = &bytes[at.saturating_sub(40)..bytes.len().min(at + 40)];
             if format::all_zero(around) && !at.is_multiple_of(61) {
                 continue;
@@ -79,7 +80,8 @@ fn a_flipped_bit_is_named_and_refused_wherever_a_record_is() {
                         assert!(!tail, "{here:?}");
                         assert_eq!(segment, here.segment, "{here:?}");
                         assert!(offset <= here.offset, "{here:?} named as {offset}");
-                        // Nothing is longer than a record of 1900 bytes, except a header.
+                        // Except for header errors, the reported offset is within one record (at most 1900 bytes) of
+                        // the corruption.
                         assert!(offset + 2000 > here.offset || offset == 0, "{here:?} as {offset}");
                     }
                     Ok(found) => assert!(
@@ -106,7 +108,7 @@ fn a_byte_that_became_zero_is_damage_before_the_last_batch() {
         |here, last, records, opened| match opened {
             Err(OpenError::Corrupt { segment, .. }) => assert_eq!(segment, here.segment),
             Ok(found) => {
-                // The three bytes of the last batch that say how far its write got.
+                // Only the last batch's three marker bytes can make it look torn when zeroed.
                 assert!(here >= last, "{here:?}");
                 assert_eq!(found, records[..records.len() - 1]);
                 cut += 1;
@@ -132,7 +134,7 @@ fn a_lost_sector_is_damage_in_a_log_that_was_closed() {
 
 #[test]
 fn bytes_of_a_torn_batch_never_count_later() {
-    // Two batches with the same number and place: the first torn, the second shorter.
+    // Write two batches with the same number and offset: the first is torn, and the second is shorter.
     let settings = settings(SyncMode::FdataSync, 16 << 10);
     let disk = SimDisk::new();
     block(async {
@@ -145,7 +147,7 @@ fn bytes_of_a_torn_batch_never_count_later() {
             tokio::task::yield_now().await;
         }
     });
-    // All but its first sectors.
+    // Keep all of the batch except its first sectors.
     let path = Path::new(DIR).join(file_name(0));
     disk.crash(Keep::Everything);
     disk.corrupt(&path, |bytes| bytes[64..600].fill(0)).unwrap();
@@ -233,7 +235,7 @@ async fn damage_under_a_running_log_is_not_handed_out() {
     assert_eq!(ids(&log.read(places[3], usize::MAX).unwrap()), [3, 4]);
 }
 
-/// What cannot be a log is refused by what is wrong with it, whatever its checksums say.
+/// Structurally invalid segments are rejected with a specific reason, even if their checksums are valid.
 #[test]
 fn what_cannot_be_a_log_is_refused_with_its_reason() {
     let settings = settings(SyncMode::FdataSync, 4096);

@@ -1,4 +1,4 @@
-//! Mending: only damaged batches are lost, other records keep their offsets, and the log goes on.
+//! Tests of segment repair: only corrupt batches are lost, other records keep their offsets, and appends continue.
 
 use super::*;
 use format::file_name;
@@ -21,7 +21,7 @@ impl Harm {
         flips.chain(sectors).chain([0, 63, 900, 4095].map(Self::Truncate)).chain([Self::Delete])
     }
 
-    /// Returns the offsets that may have changed.
+    /// Corrupts a segment and returns the range of offsets that may have changed.
     fn apply(self, disk: &SimDisk, segment: u64) -> std::ops::Range<u64> {
         let path = Path::new(DIR).join(file_name(segment));
         let (done, from, to) = match self {
@@ -45,7 +45,7 @@ async fn written(disk: &SimDisk, settings: &Settings) -> (Log, Vec<Record>) {
     (log, records)
 }
 
-/// Appends one more record, reopens strictly, and compares with what was written.
+/// Appends a record, reopens the log without repair, and asserts that only records in the corrupted range were lost.
 async fn assert_mended(
     (disk, settings, log): (&SimDisk, &Settings, Log),
     before: &[Record],
@@ -95,13 +95,14 @@ fn an_open_log_is_mended_while_it_is_written() {
         block(async {
             let disk = SimDisk::new();
             let (log, before) = written(&disk, &settings).await;
-            // A real disk has this file, which shows that the folder is still there.
+            // The simulated lock creates no file. Create it as on a real disk, where it shows that the directory still
+            // exists.
             crate::disk::replace(&disk, &Path::new(DIR).join("LOCK"), &[]).unwrap();
             let end = log.end();
             assert!((0..3).all(|segment| log.mend(segment, FILLER).unwrap().is_none()));
             let harmed = harm.apply(&disk, segment);
             if segment == end.segment && matches!(harm, Harm::Flip(at) if at as u64 >= end.offset) {
-                return; // Nothing is stored there yet.
+                return; // The flipped bit is beyond the last record.
             }
             let is_damaged = log.verify(segment).is_err();
             match log.mend(segment, FILLER) {

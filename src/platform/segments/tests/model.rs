@@ -1,4 +1,4 @@
-//! Any sequence of appends, crashes and restarts against a list in memory.
+//! Property test that compares the log with an in-memory model under random appends, crashes and restarts.
 
 use proptest::prelude::*;
 
@@ -23,7 +23,7 @@ enum Step {
         keep: Keep,
         direct: bool,
     },
-    /// With a batch written and not yet synced.
+    /// Crashes after a batch is written but before it is synced.
     CrashInFlight {
         len: usize,
         keep: Keep,
@@ -57,7 +57,7 @@ struct Model {
     log: Log,
     sent: u32,
     acked: u32,
-    /// Records below this were removed with their segments, or may have been.
+    /// Records with ids below this may have been deleted with their segments.
     from: u32,
 }
 
@@ -126,7 +126,7 @@ impl Model {
         assert_eq!(found, Vec::from_iter(from..to));
         assert!(from <= self.from, "{from} to {} were not removed", self.from);
         assert!(to >= self.acked && to <= self.sent, "{} <= {to} <= {}", self.acked, self.sent);
-        // What was lost was never acknowledged; its ids are free again.
+        // Lost records were never acknowledged, so their ids can be reused.
         (self.sent, self.acked) = (to, to);
         self.log = log;
     }

@@ -1,10 +1,10 @@
-//! A full disk: waited out wherever that is sound, said, and gone on from without help.
+//! Tests that the log reports a full disk, waits where that is safe, and resumes automatically.
 
 use super::crash::{check, story};
 use super::*;
 use crate::disk::{Fault, Keep};
 
-/// Room for this many segments of 4 KiB.
+/// Returns the disk capacity for this many 4 KiB segments.
 fn room(segments: u64) -> Option<u64> {
     Some(segments * 4096)
 }
@@ -71,7 +71,7 @@ fn a_log_that_waits_for_space_can_be_closed() {
     assert_eq!(ids(&found), [0, 1, 2]);
 }
 
-/// Of every change that finds no room, only a sync of what was written is final.
+/// A full disk stops the log only when it fails a sync of written data. Other operations are retried.
 #[test]
 fn a_full_disk_at_each_change_loses_nothing_and_is_recovered_from_alone() {
     for sync in MODES {
@@ -122,7 +122,6 @@ fn a_log_cannot_be_founded_without_space_and_can_be_opened_without() {
     });
 }
 
-/// Threads, on a disk whose room comes and goes.
 #[tokio::test]
 async fn a_thread_waits_too() {
     let settings = settings(SyncMode::Direct, 16 << 10);
