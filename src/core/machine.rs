@@ -5,11 +5,13 @@
 //!
 //! Invariants:
 //!  1. The same state and entry give the same state, response and changed records.
-//!  2. A refused command changes the time, the audit and the request table. A refused approval also ends its
-//!     promotion or rule change if the approved facts have changed.
+//!  2. A refused command changes only the time (which may expire leases), the audit log and the request table. There
+//!     are two exceptions: a refused approval ends its promotion or rule change if the approved facts have changed, and
+//!     a refused duplicate worker is recorded as a barred session.
 //!  3. `changed` names exactly the records that differ.
 //!
-//! It has no clock, randomness, I/O or Raft terms. Each file in `machine/` applies one group of commands.
+//! The state machine uses no clock, randomness, I/O or Raft types. Each file in `machine/` applies one group of
+//! commands.
 
 mod actual_loss;
 mod adopt;
@@ -75,7 +77,7 @@ use crate::types::time::{LogTime, Millis, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Everything the cluster has agreed on.
+/// The replicated state of the cluster.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Machine {
     pub(crate) clock: Clock,
@@ -102,7 +104,7 @@ pub struct Machine {
     pub(crate) index: index::Index,
 }
 
-/// The state alone, without the index that follows from it.
+/// Formats the state without the index, which is derived from it.
 impl fmt::Debug for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("Machine");
@@ -126,7 +128,7 @@ impl fmt::Debug for Machine {
             .field("glass", &self.glass)
             .field("schedule", &self.schedule)
             .field("reconciliations", &self.reconciliations);
-        // Compared with the text of released programs, which have neither field.
+        // Omitted when empty: this output is compared with that of earlier releases, which have neither field.
         if !self.retired.is_empty() {
             fields.field("retired", &self.retired);
         }
@@ -137,22 +139,22 @@ impl fmt::Debug for Machine {
     }
 }
 
-/// What one entry did: an answer for the proposer, records for the store.
+/// The result of applying one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// For the proposer.
+    /// The response to the proposer.
     pub answer: Answer,
-    /// Records written or removed, and no others.
+    /// Exactly the records that were written or removed, for the store to persist.
     pub changed: BTreeSet<RecordKey>,
 }
 
-/// One entry on its way through the machine.
+/// The metadata and the accumulated effects of the entry that is being applied.
 struct ApplyContext<'a> {
     index: u64,
     at: Stamp,
     actor: &'a Actor,
     via: Option<u64>,
-    /// Workers may be directed otherwise after it.
+    /// Whether the entry may have changed a worker's directives.
     directs: bool,
     changed: BTreeSet<RecordKey>,
 }
@@ -170,7 +172,8 @@ impl ApplyContext<'_> {
         self.directs = true;
     }
 
-    /// The person behind the entry.
+    /// Returns the user who proposed the entry, and refuses any other actor. Does not check the role: `needs` only
+    /// appears in the refusal.
     fn person(&self, needs: Role) -> Result<OperatorId, Refusal> {
         match self.actor {
             Actor::Person(id) => Ok(id.clone()),
@@ -178,7 +181,7 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// Only the leader's controller may do this.
+    /// Refuses any actor other than the leader's controller.
     fn controller_only(&self) -> Result<(), Refusal> {
         match self.actor {
             Actor::Controller => Ok(()),
@@ -187,88 +190,84 @@ impl ApplyContext<'_> {
     }
 }
 
-/// How long an idempotent request is remembered.
+/// How long the response to an idempotent request is kept.
 pub const REQUEST_KEPT: Millis = Millis::mins(24 * 60);
-/// The hash of a command from before version 3, which had another one for each: its key alone tells it.
+/// Replaces the command hashes stored before cluster version 3, which were computed differently. Such a request is
+/// matched by its idempotency key alone.
 const FORGOTTEN: Hash = Hash::ZERO;
-/// Requests remembered for one identity; the oldest goes first.
+/// Maximum number of idempotent requests kept per identity. The oldest is evicted first.
 pub const REQUESTS_EACH: usize = 1024;
 
 impl Machine {
-    /// Time as of the last entry.
+    /// Returns the time of the last applied entry.
     pub fn now(&self) -> Stamp {
         self.clock.now
     }
 
-    /// Time as of the last entry, and the id counters.
+    /// Returns the time of the last applied entry, and the id counters.
     pub fn clock(&self) -> Clock {
         self.clock
     }
 
-    /// The cluster, once founded.
+    /// Returns the cluster record, or `None` before initialization.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref()
     }
 
-    /// Whether what came with a cluster version is in force. Until an upgrade is finished every node
-    /// does what the older program does, or their states would part.
+    /// Returns whether the cluster version is at least `version`. Until an upgrade is finalised, every node must behave
+    /// like the older release, or the nodes' states would diverge.
     pub fn has_cluster_version(&self, version: u32) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.version >= version)
     }
 
-    /// Regions by name.
     pub fn regions(&self) -> &BTreeMap<RegionName, RegionRecord> {
         &self.regions
     }
 
-    /// Sessions that are open, or whose leases have not run out.
+    /// Returns the sessions that are open or whose leases have not expired.
     pub fn sessions(&self) -> &BTreeMap<SessionKey, Session> {
         &self.sessions
     }
 
-    /// Scopes by name.
     pub fn scopes(&self) -> &BTreeMap<ScopeId, Scope> {
         &self.scopes
     }
 
-    /// Promotions by number.
     pub fn promotions(&self) -> &BTreeMap<PromotionId, Promotion> {
         &self.promotions
     }
 
-    /// What an idempotent request did.
+    /// Returns the stored result of an idempotent request.
     pub fn request(&self, key: &RequestKey) -> Option<&Request> {
         self.requests.get(key)
     }
 
-    /// Reviews by number.
     pub fn reviews(&self) -> &BTreeMap<u64, Review> {
         &self.reviews
     }
 
-    /// What people were told, and what they could not be told yet.
+    /// Returns the receipts of delivered and failed notifications.
     pub fn receipts(&self) -> &BTreeMap<CallKey, Receipt> {
         &self.receipts
     }
 
-    /// The audit chain's head.
     pub fn audit_head(&self) -> &AuditHead {
         &self.audit_head
     }
 
-    /// The audit chain's head as it was before the oldest entry that is kept anywhere.
+    /// Returns the head of the audit chain just before the oldest entry that is still retained anywhere.
     pub fn audit_start(&self) -> AuditHead {
         self.audit_marks.first().map(|mark| mark.head.clone()).unwrap_or_default()
     }
 
-    /// The last [`crate::model::audit::KEPT`] audit entries by number.
+    /// Returns the last [`crate::model::audit::KEPT`] audit entries by sequence number.
     pub fn audit(&self) -> &BTreeMap<u64, AuditEntry> {
         &self.audit
     }
 
     /// Applies one committed entry. The same machine and entry give the same result on every node.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
-        let log = self.clock.now.log.max(entry.stamp.log); // A new leader's clock may trail.
+        let log = self.clock.now.log.max(entry.stamp.log); // A new leader's clock may lag.
         self.clock.now = Stamp { log, wall: entry.stamp.wall };
         let mut context = ApplyContext {
             index,
@@ -300,8 +299,8 @@ impl Machine {
         Applied { answer, changed: context.changed }
     }
 
-    /// Whether an entry changed more than the time and what a session reports of itself. While a
-    /// scope is on its way to somebody, what its sinks report counts.
+    /// Returns whether an entry changed more than the time and a session's own report. Reports do count as a change
+    /// while their scope has no lease, is reserved or is moving.
     fn changes_state(&self, command: &Command, context: &ApplyContext) -> bool {
         let plain = match command {
             Command::Tick => context.changed.len() == 1, // The clock's record.
@@ -310,8 +309,8 @@ impl Machine {
         !plain || context.directs
     }
 
-    /// Whether a command, once applied, may bring more than the next second or a renewal of what is
-    /// at rest.
+    /// Returns whether a command may do more than advance the time, record an access denial or a notification result,
+    /// or renew scopes that are leased and neither reserved nor moving.
     pub fn may_change_state(&self, command: &Command) -> bool {
         let at_rest = |scope: &Scope| {
             scope.lease.is_some() && scope.reservation.is_none() && scope.moving.is_none()
@@ -415,7 +414,7 @@ impl Machine {
             self.add_region(context, name);
         }
         let detail = format!("{} with {} regions", config.name, config.regions.len());
-        // Every program that takes part knows this version; who founds may raise it at once.
+        // Every supported release knows this version. The initializing command may raise it immediately.
         let version = CLUSTER_VERSION_MIN;
         self.cluster = Some(Cluster { id: found.id, version, incarnation: 0, config });
         self.clock.next_promotion = 1;
@@ -425,7 +424,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// What the same request did before; a different one under the same key is refused.
+    /// Returns the stored response to a repeated request. Refuses a different command under the same idempotency key.
     fn recall(&self, entry: &Entry) -> Option<Answer> {
         let key = entry.request.as_ref()?;
         let earlier = self.requests.get(key)?;
@@ -440,8 +439,8 @@ impl Machine {
         })
     }
 
-    /// Tells one command from another under the same idempotency key. Before cluster version 3 that is its
-    /// `Debug` text, which therefore stays as released, in every type within it.
+    /// Hashes a command, to detect the reuse of an idempotency key. Before cluster version 3 the hash covers the
+    /// command's `Debug` text, so that text must not change for any type inside a command.
     fn hash_of(&self, command: &Command) -> Hash {
         match self.has_cluster_version(3) {
             true => codec::hash(command),
@@ -467,7 +466,7 @@ impl Machine {
         self.requests.insert(key.clone(), request);
     }
 
-    /// The scope, or a refusal that lists what there is.
+    /// Returns the scope, or a refusal that lists the known scopes.
     fn scope(&self, id: &ScopeId) -> Result<&Scope, Refusal> {
         self.scopes.get(id).ok_or_else(|| {
             let known: Vec<String> = self.scopes.keys().map(ToString::to_string).collect();
@@ -475,7 +474,7 @@ impl Machine {
         })
     }
 
-    /// Changes a scope and says so to workers.
+    /// Modifies a scope, and marks the workers' directives as changed.
     fn change_scope(
         &mut self,
         context: &mut ApplyContext,
@@ -514,7 +513,6 @@ impl Machine {
         }
     }
 
-    /// One record, if there is one of that name.
     pub fn record(&self, key: &RecordKey) -> Option<RecordRef<'_>> {
         match key {
             RecordKey::Clock => Some(RecordRef::Clock(&self.clock)),
@@ -547,7 +545,7 @@ impl Machine {
         }
     }
 
-    /// The names of all records, in their order.
+    /// Returns the keys of all records, in order.
     pub fn keys(&self) -> Vec<RecordKey> {
         let mut keys = vec![RecordKey::Clock];
         keys.extend(self.cluster.iter().map(|_| RecordKey::Cluster));
@@ -577,7 +575,7 @@ impl Machine {
         keys
     }
 
-    /// Puts a stored record in its place. Loading every record of [`Machine::keys`] gives the machine.
+    /// Inserts a stored record. Loading every record of [`Machine::keys`] rebuilds the state machine.
     pub fn load(&mut self, record: Record) {
         self.index.loaded();
         match record {

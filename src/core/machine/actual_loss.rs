@@ -1,6 +1,8 @@
-//! What a promotion cost in truth. What could be lost was told before it was agreed to, from what the old
-//! holder had reported; until its deadline that may have gone on. Once every sink that was not reached
-//! follows the new epoch, what it had to cut off stands in its forks, and is counted.
+//! Measures the actual data loss of a promotion.
+//!
+//! The loss shown to approvers is based on the old holder's last report, but the holder may have kept writing until its
+//! lease deadline. Once every sink that could not be sealed follows the new epoch, the records that it had to cut off
+//! are in its forks, and are counted.
 
 use super::{ApplyContext, Machine};
 use crate::model::promotion::{Promotion, PromotionId};
@@ -10,13 +12,13 @@ use crate::model::scope::ScopeId;
 use crate::model::session::SessionKey;
 use crate::types::token::Token;
 
-/// Whether what a sink tells may settle something: it follows another epoch, or has another fork.
+/// Returns whether a sink's token or forks have changed, so that a promotion's loss may have become known.
 pub(super) fn may_settle(before: Option<&ScopeReport>, after: &ScopeReport) -> bool {
     before.is_none_or(|before| before.token != after.token || before.forks != after.forks)
 }
 
 impl Machine {
-    /// Settles what waited for the sinks of a scope.
+    /// Records the actual loss of each granted promotion of a scope for which it has become known.
     pub(super) fn settle(&mut self, context: &mut ApplyContext, scope: &ScopeId) {
         let open = self.promotions.values().filter(|promotion| {
             promotion.scope == *scope
@@ -31,7 +33,7 @@ impl Machine {
         }
     }
 
-    /// What was cut off for a promotion; none while somebody who was not reached is not back.
+    /// Returns the forks that a promotion caused, or `None` while an unsealed sink does not follow the new epoch.
     pub(super) fn lost(&self, promotion: &Promotion) -> Option<Vec<Fork>> {
         let (token, start) = (promotion.token?, promotion.start?);
         let report = |region| self.sink_of(region, &promotion.scope).map(|(_, report)| report);
@@ -48,14 +50,14 @@ impl Machine {
         Some(forks.filter(own).cloned().collect())
     }
 
-    /// The token of the promotion before: forks below it are that one's.
+    /// Returns the token of the previous promotion. Forks with a lower token were caused by earlier promotions.
     fn moved_before(&self, scope: &ScopeId, token: Token) -> Token {
         let history = self.scopes.get(scope).map(|scope| &scope.history[..]).unwrap_or_default();
         let before = history.iter().rev().filter(|epoch| epoch.token < token);
         before.filter(|epoch| epoch.promotion.is_some()).map(|r| r.token).next().unwrap_or_default()
     }
 
-    /// What a region wrote while it was cut off from the cluster is told when it is back, once each time.
+    /// Audits a region's isolated writes once per isolation, and opens a review unless the scope has one open.
     pub(super) fn record_isolated_writes(
         &mut self,
         context: &mut ApplyContext,
@@ -95,7 +97,7 @@ impl Machine {
             promotion.measured.lost_rows = Some(rows);
         });
         if all_reached && forks.is_empty() {
-            return; // Everything was sealed and fetched: there was nothing to wait for.
+            return; // Every sink was sealed and the tail was fetched, so there is nothing to audit.
         }
         let kept = forks.iter().map(|fork| {
             format!("{} (records {}–{}, {} rows)", fork.name, fork.from_seq, fork.to_seq, fork.rows)
@@ -131,7 +133,7 @@ mod tests {
     const P1: PromotionId = PromotionId(1);
     const P2: PromotionId = PromotionId(2);
 
-    /// The holder's region is lost, and two people move its scope away.
+    /// Loses the holder's region, and has two users approve the failover.
     fn moved_away(world: &mut World, from: &str, id: PromotionId) {
         world.lost.insert(from.into(), world.now);
         world.advance(Millis::secs(90));
@@ -144,7 +146,7 @@ mod tests {
         let promotion = &world.machine.promotions()[&id];
         assert_eq!((promotion.kind, promotion.from.as_str()), (Kind::Failover, from));
         assert_eq!(promotion.state, State::Ended(Outcome::Done), "{promotion:#?}");
-        assert!(promotion.loss.unreported > Millis::ZERO, "what nobody can know is said");
+        assert!(promotion.loss.unreported > Millis::ZERO, "the unreported period must be stated");
     }
 
     fn lost(world: &World, id: PromotionId) -> (Option<u64>, Option<u64>) {
@@ -156,7 +158,7 @@ mod tests {
         world.machine.audit().values().filter(|entry| entry.action == "settled").collect()
     }
 
-    /// Two records that it had to cut off, of that epoch.
+    /// Adds a fork of two records from the given epoch to a report.
     fn forked(report: &mut WorkerReport, epoch: u64, rows: u64) {
         let Some(sink) = report.scopes.get_mut(&warm()) else { return };
         let from_seq = sink.end.seq + 1;
@@ -170,7 +172,7 @@ mod tests {
         });
     }
 
-    /// It went on while it was cut off.
+    /// Reports a fork of records that were written during an isolation.
     fn isolated(report: &mut WorkerReport, to_seq: u64) {
         let Some(sink) = report.scopes.get_mut(&warm()) else { return };
         let (name, token) = ("warm-global-apart-us-east-1".to_owned(), Token::NONE);
@@ -201,10 +203,10 @@ mod tests {
         let decision = "it has all been traded again".to_owned();
         world.by("ana", Command::DecideReview(DecideReview { review: 1, decision })).unwrap();
         world.advance(Millis::secs(30));
-        assert_eq!(open(&world), 0, "told, and told");
+        assert_eq!(open(&world), 0, "the same writes open no second review");
         world.worker_says.insert(EAST.into(), |report| isolated(report, 7));
         world.advance(Millis::secs(30));
-        assert_eq!(open(&world), 1, "it was cut off again");
+        assert_eq!(open(&world), 1, "a second isolation opens a new review");
         let told = world.machine.audit().values().filter(|entry| entry.action == "wrote_apart");
         assert_eq!(told.count(), 2);
     }
@@ -217,7 +219,7 @@ mod tests {
         world.lost.clear();
         world.advance(Millis::secs(30));
         assert_eq!(lost(&world, P1), (Some(2), Some(7)), "{:?}", told(&world));
-        assert_eq!(told(&world).len(), 1, "once, however often it renews");
+        assert_eq!(told(&world).len(), 1, "audited once despite repeated renewals");
         assert!(told(&world)[0].detail.contains("warm-global-0.1 (records"), "{:?}", told(&world));
         let review = &world.machine.reviews()[&1];
         assert!(review.what.starts_with("P-1: 7 rows in 2 records"), "{review:?}");
@@ -229,7 +231,7 @@ mod tests {
         world.by("ana", decide("computed again from the venue's history")).unwrap();
         assert!(world.by("ben", decide("too late")).is_err());
 
-        world.advance(Millis::mins(15)); // The controller may act again.
+        world.advance(Millis::mins(15)); // Wait for the controller's cooldown.
         moved_away(&mut world, WEST, P2);
         world.worker_says.insert(WEST.into(), |report| forked(report, 2, 5));
         world.lost.clear();

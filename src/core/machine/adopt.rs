@@ -46,7 +46,8 @@ impl Machine {
     pub(super) fn adopt(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
         let Actor::Person(by) = &rule.requester else { return };
         let seen = self.scopes.values().filter_map(|scope| self.foreign_token(scope)).max();
-        // A worker that is down may have seen more, but not more than the time of an earlier restore or adoption.
+        // A worker that is down may have seen a higher incarnation, but none above the time of an earlier restore or
+        // adoption.
         let by_time = u32::try_from(context.at.wall.0 / 1000).unwrap_or(u32::MAX);
         let known = seen.unwrap_or_default().incarnation.max(self.incarnation());
         let incarnation = known.saturating_add(1).max(by_time);
@@ -77,7 +78,7 @@ impl Machine {
         context.touch(RecordKey::Restored);
     }
 
-    /// Returns the region with the longest copy from the earlier cluster; of equal ones, the assigned region.
+    /// Returns the region with the longest copy from the earlier cluster. The assigned region wins a tie.
     fn longest_copy(&self, scope: &Scope) -> Option<RegionName> {
         self.foreign_token(scope)?;
         let rank = |region: &RegionName| {

@@ -47,7 +47,7 @@ impl Machine {
             && (scope.kept_until == Some(IDLE) || report.is_some_and(|it| it.job().is_some()))
     }
 
-    /// Returns since when a process has waited for an idle scope, unless it is a job whose period has been served.
+    /// Returns since when a process has waited for an idle scope, ignoring jobs already granted in this period.
     pub fn awaited_since(&self, scope: &Scope) -> Option<LogTime> {
         let is_waiting = |report: &ScopeReport| report.job() != Some(JobState::Served);
         let sessions = self.live_sessions();

@@ -1,4 +1,4 @@
-//! Approvals: who may give one, what it binds, and whether that still stands.
+//! Approvals of promotions: permission checks, the facts that an approval is bound to, and their revalidation.
 
 use super::promotions::is_blank;
 use super::{ApplyContext, Machine};
@@ -41,7 +41,7 @@ impl Machine {
         let detail = sentence::approval(agreed, approve.reason.as_deref());
         self.note(context, "approve", &promotion.id.to_string(), &detail);
         if people_missing == 0 {
-            // What was so when it was agreed to, beside what was when it was asked for.
+            // Audit the evidence at the time of approval, in addition to the evidence at the time of the request.
             let decision = decide::decide(self, &MoveRequest::of(&promotion))?;
             self.note(
                 context,
@@ -54,7 +54,7 @@ impl Machine {
         Ok(Outcome::Promotion { id: promotion.id, people_missing })
     }
 
-    /// Whether people agree to what was asked for; where that has changed, the promotion ends here.
+    /// Checks that a promotion's approvals are still valid, and ends it as void if the approved facts have changed.
     pub(super) fn void_if_facts_changed(
         &mut self,
         context: &mut ApplyContext,
@@ -97,7 +97,7 @@ impl Machine {
             }
             State::Ended(outcome) => return Err(over(outcome.as_str().to_owned())),
         }
-        // A permission ends with whichever clock passes first.
+        // The request expires as soon as either clock reaches its deadline.
         let over_time =
             context.now() >= promotion.expires_log || context.at.wall >= promotion.expires_wall;
         if over_time {
@@ -120,8 +120,8 @@ impl Machine {
         Err(Refusal::NotAllowed { who: operator.to_string(), role })
     }
 
-    /// For what concerns a scope and no move of it, such as its pause and its reviews: whoever may move it to
-    /// some of its regions only may not do that.
+    /// Checks a role for an action on a whole scope, such as a pause or a review. A role that covers only some of the
+    /// scope's member regions is not enough.
     pub(super) fn allowed_in(
         &self,
         operator: &OperatorId,
@@ -129,7 +129,7 @@ impl Machine {
         scope: &ScopeId,
     ) -> Result<(), Refusal> {
         self.allowed(operator, role, scope, None)?;
-        // To older programs a role for one target was enough.
+        // Before cluster version 3, a role for one target region is enough.
         let members = self.scopes.get(scope).filter(|_| self.has_cluster_version(3));
         let mut regions = members.iter().flat_map(|scope| &scope.policy.members);
         regions.try_for_each(|region| self.allowed(operator, role, scope, Some(region)))
@@ -147,7 +147,7 @@ impl Machine {
                 .predicates
                 .iter()
                 .filter(|p| p.hard)
-                // Who stands behind it is counted; who saw it matters for opening it.
+                // Approvals are counted separately, and witnesses matter only when the request is opened.
                 .filter(|p| !matches!(p.name, PredicateName::People | PredicateName::Witnesses))
                 .map(|p| (p.name, p.verdict))
                 .collect(),
@@ -155,7 +155,7 @@ impl Machine {
         }
     }
 
-    /// What changed of what approvals bind; verdicts are judged as they are now, not remembered.
+    /// Returns the approved facts that have changed. Predicates are evaluated against the current state.
     pub fn bound_differences(&self, promotion: &Promotion) -> Vec<promotion::Difference> {
         match decide::decide(self, &MoveRequest::of(promotion)) {
             Ok(decision) => promotion.bound.differences(&self.bound(&decision)),
@@ -163,8 +163,8 @@ impl Machine {
         }
     }
 
-    /// Whether what people agreed to still stands. A changed fact voids; a hard predicate that does
-    /// not hold at the moment refuses, and the promotion goes on waiting.
+    /// Checks that a promotion's approvals are still valid. A changed fact returns [`Refusal::Void`]. A hard predicate
+    /// that currently fails returns [`Refusal::Predicates`], and the promotion keeps waiting.
     pub(super) fn still_bound(&self, promotion: &Promotion) -> Result<(), Refusal> {
         let decision = decide::decide(self, &MoveRequest::of(promotion))?;
         let now = self.bound(&decision);
@@ -175,7 +175,8 @@ impl Machine {
         if !differences.is_empty() {
             return Err(Refusal::Void { promotion: promotion.id, differences });
         }
-        // Once a token is reserved, the lease and the old primary are being dealt with.
+        // Once a token is reserved, the promotion's own steps deal with the lease and the old primary, so these
+        // predicates no longer block.
         let settled = |name: PredicateName| {
             promotion.token.is_some()
                 && matches!(

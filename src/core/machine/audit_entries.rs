@@ -1,4 +1,4 @@
-//! What the machine writes into its audit, and whom it tells of there.
+//! Appends entries to the audit log, including entries for refused commands.
 
 use super::{ApplyContext, Machine};
 use crate::model::audit::{AuditEntry, marks};
@@ -10,16 +10,17 @@ use crate::model::users::{Actor, Role};
 use crate::types::position::Hash;
 use crate::types::time::Millis;
 
-/// The same refusal of the same actor within this span is audited once.
+/// Identical refusals of the same actor within this window are audited once.
 const REFUSAL_QUIET: Millis = Millis::secs(60);
 
 impl Machine {
-    /// A span as people type it. Refusals stand in the audit, and older programs write it otherwise.
+    /// Formats a duration as users type it. Refusals are hashed into the audit chain, so the older format is kept
+    /// before cluster version 3.
     pub(super) fn typed(&self, span: Millis) -> String {
         if self.has_cluster_version(3) { exact(span) } else { span.to_string() }
     }
 
-    /// Writes an audit entry.
+    /// Appends an audit entry for the actor of the current log entry.
     pub(super) fn note(
         &mut self,
         context: &mut ApplyContext,
@@ -31,7 +32,7 @@ impl Machine {
         self.note_as(context, actor, action, subject, detail);
     }
 
-    /// Writes an audit entry of what nobody did: it ran out.
+    /// Appends an audit entry for an event that time alone caused, such as an expiry.
     pub(super) fn note_time(
         &mut self,
         context: &mut ApplyContext,
@@ -42,7 +43,6 @@ impl Machine {
         self.note_as(context, Actor::Time, action, subject, detail);
     }
 
-    /// Writes an audit entry in the name of who is behind it.
     pub(super) fn note_as(
         &mut self,
         context: &mut ApplyContext,
@@ -70,7 +70,7 @@ impl Machine {
         self.keep_audit(context, entry);
     }
 
-    /// Keeps an entry of the chain, and lets the oldest go.
+    /// Stores an audit entry, and evicts the oldest entries that exceed the retention.
     pub(super) fn keep_audit(&mut self, context: &mut ApplyContext, entry: AuditEntry) {
         context.touch(RecordKey::Audit(entry.seq));
         let given_up = self.audit_marks.first().map_or(0, |mark| mark.head.end.seq);
@@ -85,7 +85,7 @@ impl Machine {
         }
     }
 
-    /// Refusals of people and workers are audited, the same one once a minute.
+    /// Audits a refused command of a user or a worker. Identical refusals are audited once a minute.
     pub(super) fn audit_refusal(
         &mut self,
         context: &mut ApplyContext,
@@ -97,7 +97,7 @@ impl Machine {
         self.note_refusal(context, context.actor.clone(), &subject, &detail);
     }
 
-    /// Somebody whom a node denied access, before anything came to the log: told like a refusal.
+    /// Audits a request that a node denied before it reached the log, in the same way as a refusal.
     pub(super) fn audit_access_denial(
         &mut self,
         context: &mut ApplyContext,

@@ -1,4 +1,4 @@
-//! One person alone, and whoever looks at it afterwards.
+//! Break-glass: one approver starts a promotion alone, and another approver reviews it afterwards.
 
 use super::{ApplyContext, Machine};
 use crate::model::break_glass::BrokenGlass;
@@ -10,7 +10,7 @@ use crate::model::users::{OperatorId, Role};
 use std::collections::BTreeMap;
 
 impl Machine {
-    /// Promotions that somebody moved alone and nobody else has looked at yet.
+    /// Returns the break-glass promotions that a second approver has not reviewed yet.
     pub fn unreviewed_break_glass(&self) -> &BTreeMap<PromotionId, BrokenGlass> {
         &self.glass
     }
@@ -34,7 +34,7 @@ impl Machine {
                 "nobody has looked at {open} yet, which {by} moved alone at {at}: cryptorun replication review {open}"
             ));
         }
-        // As the one more who agrees, held to all that an approval is held to; and then nobody else needs to.
+        // Break-glass counts as this user's approval and passes the same checks. Other approvals are then waived.
         if !promotion.approvals.contains_key(&by) {
             let reason = Some(word.reason.clone());
             let approve = Approve { promotion: id, reason, certificate: word.certificate.clone() };

@@ -1,4 +1,4 @@
-//! What people agreed to change of the configuration takes effect.
+//! Applies approved configuration changes.
 
 use super::{ApplyContext, Machine};
 use crate::model::config::ClusterConfig;
@@ -10,10 +10,11 @@ use crate::model::rules::{RuleChange, RuleId};
 use crate::model::users::{Actor, OperatorId, Role};
 
 impl Machine {
-    /// The configuration as it would be.
+    /// Returns the configuration that the edits would produce.
     ///
     /// # Errors
-    /// Something else stands where an edit changes something, or nobody could change anything again.
+    /// An edit does not fit the current configuration, the edits change nothing, or too few users would be left to move
+    /// a scope or to change the configuration again.
     pub fn edited(&self, edits: &[Edit]) -> Result<ClusterConfig, Refusal> {
         let invalid = |why: String| Refusal::Invalid { what: "configuration".to_owned(), why };
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotFounded)?;
@@ -55,7 +56,7 @@ impl Machine {
             cluster.config = config;
         }
         context.touch(RecordKey::Cluster);
-        let masks = self.has_cluster_version(3); // Older programs write addresses with what is secret in them.
+        let masks = self.has_cluster_version(3); // Older releases audit addresses with their secrets.
         let shown = |edit: &Edit| if masks { edit.shown_in(rule).lines() } else { edit.lines() };
         for line in edits.iter().flat_map(shown) {
             self.note(context, "configure", &version.to_string(), &format!("{line} ({rule})"));
@@ -64,16 +65,16 @@ impl Machine {
         self.void_what_it_changed(context);
     }
 
-    /// Requests to which nobody could agree any more. Where one waited on, the controller would not ask for
-    /// what the new rules allow.
+    /// Voids the waiting promotions that can no longer be approved. Such a request would keep the controller from
+    /// opening one that the new configuration allows.
     fn void_what_it_changed(&mut self, context: &mut ApplyContext) {
         let waiting = self.open_promotions().filter(|p| p.state == State::Waiting);
         for id in waiting.map(|p| p.id).collect::<Vec<_>>() {
-            let _ = self.void_if_facts_changed(context, id); // What is refused for another reason may go later.
+            let _ = self.void_if_facts_changed(context, id); // A promotion that is refused for another reason may proceed later.
         }
     }
 
-    /// Somebody whose name stands under a promotion and who may not put it there any more.
+    /// Returns a difference if a user who approved the promotion has lost the required role.
     pub(super) fn revoked_approver(&self, promotion: &Promotion) -> Option<Difference> {
         let asked = |who: &OperatorId| {
             promotion.requester == Actor::Person(who.clone()) || promotion.was_agreed_before()
@@ -86,7 +87,7 @@ impl Machine {
         Some(gone_person(gone))
     }
 
-    /// The same of a rule change.
+    /// Returns a difference if a user who approved the rule change has lost the required role.
     pub(super) fn revoked_rule_approver(&self, rule: &RuleChange) -> Option<Difference> {
         let may = |who: &OperatorId| {
             let asked = rule.requester == Actor::Person(who.clone());

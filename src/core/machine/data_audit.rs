@@ -31,7 +31,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Notes each check that begins to fail or stops failing.
+    /// Audits each check that starts or stops failing.
     pub(super) fn audit_checks(
         &mut self,
         context: &mut ApplyContext,

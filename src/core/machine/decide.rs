@@ -1,11 +1,8 @@
-//! Deciding: may this scope move there, in this way, now? Always with every predicate.
+//! Decides whether a scope may move to a region now, by evaluating every predicate.
 //!
-//! The controller, `simulate`, `explain` and `apply` itself call [`decide`]. It answers *act*, *ask*
-//! or *refuse*. A hard predicate that is inconclusive refuses; a soft one is shown. A refusal comes with
-//! the smallest set of changes after which it would be a go.
-//!
-//! Next: `decide/view.rs` for the predicates, `loss.rs` for the two lags, `change.rs` for what would
-//! turn a refusal.
+//! The controller, `simulate`, `explain` and `apply` all call [`decide`]. The result is *act*, *ask* (for approval) or
+//! *refuse*. An inconclusive hard predicate refuses the move; a soft one is only shown. A refusal includes the smallest
+//! set of changes that would allow the move.
 
 mod loss;
 mod view;
@@ -24,20 +21,20 @@ use crate::model::users::{Actor, OperatorId};
 use crate::types::region::RegionName;
 use view::View;
 
-/// Who asks, and so what holds it up: a mode, a rest and a budget bind the controller's own acts.
+/// The origin of a move request. The mode, the cooldown and the daily budget restrict only the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Requester {
-    /// The controller by itself.
+    /// The controller, on its own initiative.
     Controller,
-    /// A person, now.
+    /// A user, directly.
     Person(OperatorId),
-    /// The controller for somebody who agreed to it before: to a time, or to the drain that it follows from.
-    /// A pause holds it up as well: people may not have known of it.
+    /// The controller, on behalf of a user who approved a scheduled switchover or a region drain. A pause also blocks
+    /// such a request, because the approvers may not have known about the pause.
     Before(OperatorId),
 }
 
 impl Requester {
-    /// The person who stands behind it.
+    /// Returns the user who is responsible for the request, if any.
     pub fn person(&self) -> Option<&OperatorId> {
         match self {
             Self::Controller => None,
@@ -52,23 +49,20 @@ impl From<Option<OperatorId>> for Requester {
     }
 }
 
-/// What is being asked.
+/// A request to move a scope to a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveRequest {
-    /// Kind.
     pub kind: Kind,
-    /// The scope.
     pub scope: ScopeId,
-    /// The target.
     pub to: RegionName,
-    /// Who asks; a person counts as one.
+    /// A requesting user counts as one approver.
     pub by: Requester,
-    /// The promotion this is about, once there is one: its people count.
+    /// The promotion for this move, once it exists. Its approvals are counted.
     pub promotion: Option<PromotionId>,
 }
 
 impl MoveRequest {
-    /// The question a promotion put.
+    /// Returns the request that a promotion represents.
     pub fn of(promotion: &Promotion) -> Self {
         Self {
             kind: promotion.kind,
@@ -87,11 +81,11 @@ impl MoveRequest {
     }
 }
 
-/// Decides. Pure: the same machine and question give the same answer on every node, today or replayed.
+/// Evaluates a move request. The same state and request give the same decision on every node, live or in a replay.
 ///
 /// # Errors
-/// Questions that make no sense: an unknown scope, a region that keeps no copy, data that may not
-/// leave its region, a target that holds the scope's lease.
+/// The scope is unknown, the target is not a member, residency forbids the move, or the scope is already assigned to
+/// the target and the request is not for a grant in place.
 pub fn decide(machine: &Machine, ask: &MoveRequest) -> Result<Decision, Refusal> {
     let scope = machine.scopes().get(&ask.scope).ok_or_else(|| Refusal::NoScope {
         scope: ask.scope.clone(),
@@ -103,7 +97,7 @@ pub fn decide(machine: &Machine, ask: &MoveRequest) -> Result<Decision, Refusal>
     Ok(decision)
 }
 
-/// The decision without what would turn it.
+/// Computes the decision without its `changes`.
 fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
     let view = View::new(machine, scope, ask);
     let loss = match ask.kind {
@@ -138,7 +132,7 @@ fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
     predicates.extend(view.restore());
     predicates.extend(view.drain());
     let version = match machine.cluster() {
-        // The program of that version binds whatever is configured.
+        // The release of cluster version 1 binds the plan to the version of the whole configuration.
         Some(cluster) if cluster.version < 2 => cluster.config.version,
         _ => scope.policy.fingerprint().into(),
     };
@@ -165,8 +159,8 @@ fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
     }
 }
 
-/// The smallest set of changes after which it would go: another kind that is open, where there is
-/// one, or what the predicates need together. With the people that it takes then.
+/// Returns the smallest set of changes that would allow the move: another kind of promotion if one is allowed, or else
+/// the changes that the blocking predicates need together. Includes the approvals that would still be missing.
 fn changes(
     machine: &Machine,
     scope: &Scope,
@@ -187,7 +181,7 @@ fn changes(
     let wanted = decision.blocking().map(|predicate| &predicate.turned_by);
     let Some(mut changes) = crate::model::change::smallest(wanted) else { return Vec::new() };
     let missing = match changes.contains(&Change::PersonAsks) {
-        // Who asks is one of them; a mode that acts alone does so for the controller only.
+        // The requesting user counts as one approver. Mode `auto` waives approval only for the controller.
         true => scope.policy.people.saturating_sub(1),
         false => decision.people.1,
     };
@@ -195,8 +189,8 @@ fn changes(
     changes
 }
 
-/// The kind that fits what is: a switchover while the holder answers, a failover while its gap is
-/// known and small, else an emergency.
+/// Returns the kind of promotion that fits the current state: a switchover while the holder responds, a failover while
+/// the loss is known and small, and otherwise an emergency.
 pub fn fitting_kind(machine: &Machine, id: &ScopeId, to: &RegionName) -> Kind {
     let Some(scope) = machine.scopes().get(id) else { return Kind::Switchover };
     if holder_answers(machine, scope) {
@@ -240,7 +234,7 @@ fn is_in_place(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> bool {
     machine.has_cluster_version(4) && scope.assigned == ask.to && is_asked
 }
 
-/// The holder has a live lease, its last report is fresh, and it can write a barrier.
+/// Returns whether the holder has a live lease and a fresh report, and can write a barrier.
 fn holder_answers(machine: &Machine, scope: &Scope) -> bool {
     machine.live_lease(&scope.id).is_some()
         && machine.sink_of(&scope.assigned, &scope.id).is_some()

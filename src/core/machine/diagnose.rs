@@ -1,10 +1,8 @@
-//! Diagnosing: what the reports mean. Names a class with its evidence; decides nothing.
+//! Diagnoses problems from the regions' reports. Each diagnosis has a class and evidence; this module decides nothing.
 //!
-//! Two witnesses that no probe replaces take part: venues (who still hears what they send) and data
-//! that still arrives. Only [`Class::RegionLost`] and [`Class::HolderLost`] ever move anything.
-//!
-//! Next: `diagnose/lost.rs` for who is gone, `links.rs` for what is only cut, `troubles.rs` for what
-//! is wrong inside a region or a venue, `health.rs` for the one number.
+//! Besides probes, it uses two signals that no probe can replace: which regions still receive a venue's feed, and
+//! whether a region's data still arrives. The controller requests a failover only for [`Class::RegionLost`],
+//! [`Class::HolderLost`], [`Class::HolderDegraded`] and [`Class::StalledWorker`].
 
 mod clocks;
 mod data;
@@ -161,7 +159,7 @@ pub enum Class {
 }
 
 impl Class {
-    /// Whether a region's answers may be errors because of it.
+    /// Returns whether this problem can make a region respond with errors.
     fn brings_errors(&self, of: &RegionName) -> bool {
         match self {
             Self::SlowDisk { region } | Self::Overloaded { region } => region == of,
@@ -172,7 +170,7 @@ impl Class {
         }
     }
 
-    /// Whether it is about something in a region, or about a way there.
+    /// Returns whether this problem is in a region, or on one of its links.
     pub(crate) fn concerns(&self, of: &RegionName) -> bool {
         match self {
             Self::IsolatedSelf | Self::ProviderOutage { .. } | Self::PromotionOverdue { .. } => {
@@ -197,7 +195,6 @@ impl Class {
         }
     }
 
-    /// The class's one word.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::IsolatedSelf => "isolated_self",
@@ -279,18 +276,18 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// Returns whether users see it: once it is confirmed, and a loss from its first sign.
+    /// Returns whether users see the diagnosis: a lost region or holder at once, other classes once confirmed.
     pub fn is_shown(&self) -> bool {
         self.confirmed || matches!(self.class, Class::RegionLost { .. } | Class::HolderLost { .. })
     }
 
-    /// In one sentence: what, and by what.
+    /// Formats the class and its evidence as one line.
     pub fn sentence(&self) -> String {
         format!("{}: {}", self.class, self.evidence.join("; "))
     }
 }
 
-/// What is wrong, most serious first. Pure; any node computes the same from the same machine.
+/// Returns all current problems, the most severe first. Every node computes the same result from the same state.
 pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
     let mut found: Vec<Diagnosis> =
         machine.regions().keys().filter_map(|region| lost::region_lost(machine, region)).collect();
@@ -349,8 +346,8 @@ fn overdue(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
     })
 }
 
-/// Errors of a region that is cut from another, slow or short of disk are what that comes to: evidence
-/// of it, and no trouble of their own.
+/// Turns a region's high error rate into evidence of a confirmed link fault, overload or disk fault that explains it,
+/// so that it is not a separate diagnosis.
 fn errors_explained(found: &mut Vec<Diagnosis>) {
     let is_errors = |d: &mut Diagnosis| matches!(d.class, Class::ErrorsHigh { .. });
     for mut errors in found.extract_if(.., is_errors).collect::<Vec<_>>() {
@@ -362,7 +359,7 @@ fn errors_explained(found: &mut Vec<Diagnosis>) {
     }
 }
 
-/// Regions that people took out of use, and nobody woken about them.
+/// Adds a diagnosis for each drained region, and lowers its other diagnoses to `Info` so that they do not page.
 fn drained(machine: &Machine, found: &mut Vec<Diagnosis>) {
     let now = machine.now();
     for drain in machine.drains().values().filter(|drain| !drain.is_over(now)) {
@@ -381,12 +378,12 @@ fn drained(machine: &Machine, found: &mut Vec<Diagnosis>) {
     }
 }
 
-/// How stale a committed report is; none when there never was one.
+/// Returns the age of a region's last committed report, or `None` if it has never reported.
 fn silence(machine: &Machine, record: &RegionRecord) -> Option<Millis> {
     record.reported_at.map(|at| machine.now().log.since(at))
 }
 
-/// Reports younger than `report_fresh`.
+/// Returns the regions whose last report is younger than `report_fresh`.
 fn fresh(machine: &Machine) -> impl Iterator<Item = &RegionRecord> {
     let limit = machine.limits().report_fresh;
     machine
@@ -395,7 +392,7 @@ fn fresh(machine: &Machine) -> impl Iterator<Item = &RegionRecord> {
         .filter(move |record| silence(machine, record).is_some_and(|age| age < limit))
 }
 
-/// The other regions whose reports are fresh.
+/// Returns the other regions whose reports are fresh.
 fn other_regions<'a>(
     machine: &'a Machine,
     region: &'a RegionName,

@@ -1,4 +1,4 @@
-//! Where a drained region's scopes go, and when they come back.
+//! Plans the moves of a region drain: the target of each scope, and its return afterwards.
 
 use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
@@ -10,10 +10,10 @@ use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, Stamp};
 
-/// After a switchover that came to nothing, the next is tried so much later.
+/// Delay before a drain retries a failed switchover.
 const AGAIN_AFTER: Millis = Millis::secs(30);
 
-/// Where everything that a region holds would go now, asked for by that person.
+/// Returns the move that each of a region's scopes would make if the given user drained the region now.
 pub fn planned(machine: &Machine, region: &RegionName, by: &OperatorId) -> Vec<Move> {
     let held = machine.scopes().values().filter(|scope| scope.assigned == *region);
     held.map(|scope| match target(machine, scope, by) {
@@ -28,7 +28,7 @@ pub fn planned(machine: &Machine, region: &RegionName, by: &OperatorId) -> Vec<M
     .collect()
 }
 
-/// Regions that may keep a scope, but for the one that does.
+/// Returns the regions other than the assigned one that may hold a scope.
 fn targets(scope: &Scope) -> impl Iterator<Item = &RegionName> {
     let home = scope.policy.residency.as_ref();
     scope
@@ -38,7 +38,7 @@ fn targets(scope: &Scope) -> impl Iterator<Item = &RegionName> {
         .filter(move |region| **region != scope.assigned && home.is_none_or(|home| home == *region))
 }
 
-/// The region with the most of its data that a switchover would go to, or why none would.
+/// Returns the allowed switchover target with the most data, or the reason why there is none.
 fn target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionName, String> {
     let mut best: Option<(u64, RegionName)> = None;
     let mut why = None;
@@ -57,7 +57,7 @@ fn target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionNam
     best.map(|(_, to)| to).ok_or_else(|| why.unwrap_or_else(nowhere))
 }
 
-/// Why a switchover there would not go now; none where it would.
+/// Returns why a switchover to a region would be refused now, or `None` if it is allowed.
 fn refused(machine: &Machine, scope: &Scope, to: &RegionName, by: &OperatorId) -> Option<String> {
     let ask = MoveRequest {
         kind: Kind::Switchover,
@@ -73,7 +73,7 @@ fn refused(machine: &Machine, scope: &Scope, to: &RegionName, by: &OperatorId) -
     }
 }
 
-/// Where a drain wants a scope to go now, and why.
+/// Returns the target and the reason of the switchover that a drain needs now for a scope.
 pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let now = machine.now();
     let drain = machine.drains().values().find(|drain| match drain.stage {
@@ -97,7 +97,7 @@ pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     Some((to, format!("{} {way} ({}): {why}", drain.region, drain.rule)))
 }
 
-/// Whether the last switchover of a drain came to nothing just now.
+/// Returns whether the scope's last pre-approved switchover is still open, or failed within [`RETRY_DELAY`].
 fn rests(machine: &Machine, scope: &Scope) -> bool {
     let own = |p: &&&Promotion| p.scope == scope.id && p.was_agreed_before();
     let recent = machine.own_promotions(AGAIN_AFTER);

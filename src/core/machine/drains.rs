@@ -1,4 +1,4 @@
-//! Drains of regions: begun when people agree, ended when the last scope is back.
+//! Region drains. A drain begins when it is approved, and ends when the last scope has returned.
 
 use super::{ApplyContext, Machine};
 use crate::machine::diagnose;
@@ -17,22 +17,22 @@ use crate::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
 impl Machine {
-    /// Regions that are drained, or take back what left them.
+    /// Returns the drains of regions that are drained or whose scopes are returning.
     pub fn drains(&self) -> &BTreeMap<RegionName, Drain> {
         &self.drains
     }
 
-    /// Whether a region takes no scope and no lead, because it is drained.
+    /// Returns whether a region is drained, and therefore accepts neither scopes nor Raft leadership.
     pub fn is_cordoned(&self, region: &RegionName) -> bool {
         self.drains.get(region).is_some_and(|drain| drain.is_cordoned(self.clock.now))
     }
 
-    /// The drain of a region about which nobody is to be woken.
+    /// Returns a region's unexpired drain, which silences the region's alerts.
     pub fn quiet(&self, region: &RegionName) -> Option<&Drain> {
         self.drains.get(region).filter(|drain| !drain.is_over(self.clock.now))
     }
 
-    /// Whether a region may be drained for so long now.
+    /// Checks that a region may be drained now for the given duration.
     pub(super) fn may_drain(&self, region: &RegionName, span: Millis) -> Result<(), Refusal> {
         let no = |why: String| Err(Refusal::Invalid { what: format!("draining {region}"), why });
         if !self.regions.contains_key(region) {
@@ -62,7 +62,7 @@ impl Machine {
         }
     }
 
-    /// Whether everything that may move has somewhere to go.
+    /// Checks that every movable scope of a region has an allowed target.
     pub(super) fn may_empty(&self, region: &RegionName, by: &OperatorId) -> Result<(), Refusal> {
         let stuck = drain_plan::planned(self, region, by)
             .into_iter()
@@ -72,7 +72,7 @@ impl Machine {
         Err(Refusal::Invalid { what: format!("draining {region}"), why })
     }
 
-    /// People have agreed to it.
+    /// Starts an approved drain.
     pub(super) fn begin_drain(
         &mut self,
         context: &mut ApplyContext,
@@ -81,7 +81,7 @@ impl Machine {
         span: Millis,
     ) {
         let Actor::Person(by) = &rule.requester else { return };
-        // What an earlier one moved away, and nobody took back, is still to come home.
+        // Scopes that an earlier drain moved away, and that have not returned, must still return.
         let left = self.drains.get(region).map(|drain| drain.left.clone()).unwrap_or_default();
         let drain = Drain {
             region: region.clone(),
@@ -91,7 +91,7 @@ impl Machine {
             people: rule.approvals.clone(),
             at: context.at,
             until_log: context.now() + span,
-            // People read it.
+            // Rounded up to a second, because users read this time.
             until_wall: WallTime((context.at.wall + span).0.div_ceil(1000) * 1000),
             left,
             stage: Stage::Away,
@@ -103,7 +103,7 @@ impl Machine {
         self.note(context, "drain", region.as_str(), &detail);
     }
 
-    /// The work there is over: what left comes back, under the names of those who agreed to the drain.
+    /// Ends a region's maintenance. Its scopes return under the approvals that were given for the drain.
     pub(super) fn restore_region(
         &mut self,
         context: &mut ApplyContext,
@@ -125,13 +125,13 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// The drain that stands behind a switchover that the controller asks for.
+    /// Returns the drain whose approvals cover a switchover that the controller requests.
     pub(super) fn drain_behind(&self, scope: &Scope, to: &RegionName) -> Option<&Drain> {
         self.drains.values().find(|drain| drain.covers(scope, to, self.clock.now))
     }
 
-    /// A promotion brought a scope from one region to another: it left, came home, or was moved on by
-    /// somebody who wants it there.
+    /// Updates the drains after a promotion has moved a scope. The scope may have left a drained region, returned to
+    /// it, or been moved elsewhere by a user, in which case it does not return.
     pub(super) fn scope_moved(
         &mut self,
         context: &mut ApplyContext,
@@ -143,7 +143,7 @@ impl Machine {
         let promotion = promotion.clone();
         let follows = self.drains.values().any(|drain| drain.asked_for(&promotion));
         let by_person = matches!(promotion.requester, Actor::Person(_))
-            || (promotion.was_agreed_before() && !follows); // At a time that people agreed to.
+            || (promotion.was_agreed_before() && !follows); // A scheduled switchover.
         let mut changed = Vec::new();
         for drain in self.drains.values_mut() {
             let touched = match drain.asked_for(&promotion) && *from == drain.region {
@@ -157,8 +157,8 @@ impl Machine {
         self.end_drains(context);
     }
 
-    /// Those whose last scope is back, once their region talks again: until then it is still the work there
-    /// that keeps it away.
+    /// Ends the drains whose scopes have all returned. A drain stays while its region is isolated, because the
+    /// maintenance still explains the isolation.
     pub(super) fn end_drains(&mut self, context: &mut ApplyContext) {
         let away = |region: &RegionName| {
             let record: Option<&RegionRecord> = self.regions.get(region);

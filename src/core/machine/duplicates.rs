@@ -1,8 +1,8 @@
-//! Two processes with one worker certificate: the one that has a session keeps it.
+//! Handles two processes that use the same worker certificate: the process that has a session keeps it.
 //!
-//! A restart on the same host replaces its own session at once. Any other process is refused while that
-//! session lives. Its attempts are kept as a barred session, opened at the first attempt and renewed
-//! by the last, so that `status` can name both addresses.
+//! A restart on the same host replaces its own session at once. Any other process is refused while that session is
+//! live. Its attempts are kept as a barred session, opened at the first attempt and renewed by the last, so that
+//! `status` can name both addresses.
 
 use super::{ApplyContext, Machine};
 use crate::model::command::OpenSession;
@@ -29,7 +29,7 @@ impl Machine {
         let is_live = |session: &&Session| self.live_session(&session.key).is_some();
         let Some(holder) = siblings().filter(|it| !is_own(it)).find(is_live) else { return Ok(()) };
         let (worker, address) = (holder.key.worker.to_string(), holder.addresses.api.clone());
-        // By address: an older program has no instance, and its attempts would each get a record.
+        // Match by address: an older release has no instance id, so each of its attempts would get its own record.
         let earlier =
             siblings().find(|it| it.addresses == open.addresses && self.original_of(it).is_some());
         let (mut attempts, now) = (earlier.cloned(), context.now());
@@ -50,7 +50,7 @@ impl Machine {
         })
     }
 
-    /// Returns the live session that caused `refused` to be refused lately, if that is what it records.
+    /// If `refused` records the recent attempts of a duplicate process, returns the live session that blocked them.
     pub fn original_of(&self, refused: &Session) -> Option<&Session> {
         let is_recent = self.clock.now.log.since(refused.renewed_at) < REMEMBERED_FOR;
         if !self.has_cluster_version(4) || !refused.barred || refused.renew_seq > 0 || !is_recent {
@@ -64,7 +64,7 @@ impl Machine {
         })
     }
 
-    /// Returns whether the attempts have lasted longer than the session of a dead process could.
+    /// Returns whether the attempts have continued for longer than the session of a dead process can stay live.
     pub fn is_confirmed_duplicate(&self, refused: &Session) -> bool {
         refused.renewed_at.since(refused.opened_at) > self.session_expiry()
     }

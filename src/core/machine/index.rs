@@ -1,10 +1,10 @@
-//! What nearly every entry asks, kept beside the records it follows from: who holds what, who keeps a
-//! region's sinks, until when nothing runs out, and what is still open of all that was ever asked for.
+//! In-memory indexes for the lookups that nearly every entry needs: leases by session, sink sessions by region, the
+//! earliest possible expiry, and open promotions and reviews.
 //!
-//! What always holds:
-//!  1. an index made anew from the records gives the same answers;
-//!  2. it is no part of the state: neither stored, nor hashed, nor compared. A node that came by a
-//!     snapshot and one that replayed the log may look at different times, and find the same.
+//! Invariants:
+//!  1. An index that is rebuilt from the records gives the same results.
+//!  2. The index is not part of the state: it is never stored, hashed or compared. A node that installed a snapshot and
+//!     a node that replayed the log may scan for expiries at different times, but get the same result.
 
 use super::Machine;
 use crate::machine::lease_expiry;
@@ -23,36 +23,33 @@ type SessionsByRegion = BTreeMap<RegionName, BTreeSet<(LogTime, u64, SessionKey)
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
-    /// Scopes by the session that their lease names.
+    /// Scopes by the session that holds their lease.
     held: BTreeMap<SessionKey, BTreeSet<ScopeId>>,
-    /// Workers' sessions that are not barred, by region, the newest last.
+    /// Unbarred worker sessions by region, the newest last.
     sink_sessions: SessionsByRegion,
-    /// The same for the sessions of each application scope.
+    /// Unbarred sessions of each application scope by region, the newest last.
     candidates: BTreeMap<ScopeId, SessionsByRegion>,
-    /// Promotions that are open.
     open: BTreeSet<PromotionId>,
-    /// The others, by when they ended.
+    /// Ended promotions, by end time.
     ended: BTreeSet<(LogTime, PromotionId)>,
-    /// Those of them that the controller asked for: its budget counts them.
+    /// Ended promotions that the controller requested. They count against its budget.
     own: BTreeSet<(LogTime, PromotionId)>,
-    /// Those of them that people may still have to be told of.
+    /// Ended promotions whose notifications may not all have been delivered.
     untold: BTreeSet<(LogTime, PromotionId)>,
-    /// Reviews that nobody has decided.
     undecided: BTreeSet<u64>,
-    /// Requests that are remembered, by identity, the oldest first.
+    /// Stored idempotent requests by identity, the oldest first.
     asked: BTreeMap<String, BTreeSet<(LogTime, u64, String)>>,
-    /// No lease and no session runs out before this: renewals only move that further away.
+    /// No lease or session expires before this time. Renewals only postpone expiries.
     quiet_until: LogTime,
-    /// When it was last looked whether something has.
     looked_at: LogTime,
     /// See [`Machine::last_change`].
     last_change: u64,
 }
 
-/// Records were loaded: which entry changed them is not known.
+/// The value of `last_change` after records were loaded, because the entry that changed them is unknown.
 const UNKNOWN: u64 = u64::MAX;
 
-/// Two machines with the same records are the same machine.
+/// All indexes compare equal, so that two state machines with the same records are equal.
 impl PartialEq for Index {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -66,12 +63,12 @@ impl Index {
         self.held.contains_key(key)
     }
 
-    /// Scopes whose lease names this session, run out or not.
+    /// Returns the scopes whose lease names this session, whether or not the lease has expired.
     pub fn held(&self, key: &SessionKey) -> impl Iterator<Item = &ScopeId> {
         self.held.get(key).into_iter().flatten()
     }
 
-    /// A scope's lease names somebody else.
+    /// Records a change of a scope's lease holder.
     pub fn passed(&mut self, id: &ScopeId, from: Option<&SessionKey>, to: Option<&SessionKey>) {
         if from == to {
             return;
@@ -93,7 +90,7 @@ impl Index {
         self.pool(&session.key).entry(session.region.clone()).or_default().insert(place(session));
     }
 
-    /// It was barred, or is gone.
+    /// Removes a session that was barred or deleted.
     pub fn ended(&mut self, session: &Session) {
         if let Some(sink_sessions) = self.pool(&session.key).get_mut(&session.region) {
             sink_sessions.remove(&place(session));
@@ -123,14 +120,14 @@ impl Index {
         }
     }
 
-    /// The oldest request of an identity that has so many.
+    /// Returns an identity's oldest request, if the identity has at least `most` requests.
     pub fn surplus(&self, identity: &str, most: usize) -> Option<RequestKey> {
         let of_identity = self.asked.get(identity).filter(|all| all.len() >= most)?;
         let (_, _, key) = of_identity.first()?;
         Some(RequestKey { identity: identity.to_owned(), key: key.clone() })
     }
 
-    /// Requests for which it is later than so long after them.
+    /// Returns the requests that are at least `kept` old.
     pub fn stale(&self, now: LogTime, kept: Millis) -> Vec<RequestKey> {
         let of = |(identity, all): (&String, &BTreeSet<(LogTime, u64, String)>)| {
             let old = all.iter().take_while(|(at, ..)| now.since(*at) >= kept);
@@ -170,12 +167,12 @@ impl Index {
         };
     }
 
-    /// Something may run out as early as this.
+    /// Records that a lease or a session may expire as early as `at`.
     pub fn ends(&mut self, at: LogTime) {
         self.quiet_until = self.quiet_until.min(at);
     }
 
-    /// Something may run out at any time.
+    /// Forces an expiry scan at the next entry.
     pub fn invalidate_expiry(&mut self) {
         self.ends(LogTime::default());
     }
@@ -200,7 +197,7 @@ impl Index {
         self.last_change = index;
     }
 
-    /// From here on by the entry that comes next.
+    /// Records that the state was modified outside `apply`. The next entry sets `last_change` and scans for expiries.
     pub fn loaded(&mut self) {
         self.last_change = UNKNOWN;
         self.invalidate_expiry();
@@ -220,15 +217,15 @@ pub(super) fn place(session: &Session) -> (LogTime, u64, SessionKey) {
 }
 
 impl Machine {
-    /// Index of the last entry that changed more than the time and what sessions report of
-    /// themselves; beyond every index until one was applied on top of what was loaded. As long as it
-    /// stays, directives, leases and who lives stay too.
+    /// Returns the index of the last entry that changed more than the time and the sessions' own reports. After records
+    /// are loaded it is `u64::MAX`, until the next entry is applied. While it is unchanged, so are the directives, the
+    /// leases and the set of live sessions.
     pub fn last_change(&self) -> u64 {
         self.index.last_change()
     }
 
-    /// Live sessions of a region that keep a scope. Who speaks for the region comes first: who holds the scope
-    /// there or shall hold it, then the one opened last, and the last of equals.
+    /// Returns a region's live sessions that keep a scope. The first one represents the region: the scope's holder or
+    /// reserved candidate comes first, then the others from newest to oldest. The higher boot number wins a tie.
     pub fn sink_sessions<'m>(
         &'m self,
         region: &RegionName,
@@ -236,7 +233,7 @@ impl Machine {
     ) -> impl Iterator<Item = &'m Session> {
         let (places, share) = match scope.id.is_application() {
             true => (self.index.candidates.get(&scope.id).and_then(|it| it.get(region)), true),
-            // To older programs whoever was opened last kept all scopes of a region.
+            // Before cluster version 3, the newest session keeps all scopes of its region.
             false => (
                 self.index.sink_sessions.get(region),
                 self.has_cluster_version(3) && self.is_shared(region),
@@ -253,27 +250,27 @@ impl Machine {
         first.into_iter().chain(others).filter(keeps)
     }
 
-    /// Whether several workers may keep scopes of a region.
+    /// Returns whether a region has more than one unbarred worker session.
     pub(super) fn is_shared(&self, region: &RegionName) -> bool {
         self.index.sink_sessions.get(region).is_some_and(|all| all.len() > 1)
     }
 
-    /// Promotions that are open, by number.
+    /// Returns the open promotions, ordered by id.
     pub fn open_promotions(&self) -> impl DoubleEndedIterator<Item = &Promotion> + Clone {
         self.index.open.iter().filter_map(|id| self.promotions.get(id))
     }
 
-    /// Those and the ones that ended within a span, by number: of years of them a few.
+    /// Returns the open promotions and those that ended within `span`, ordered by id, without scanning the history.
     pub fn recent_promotions(&self, span: Millis) -> Vec<&Promotion> {
         self.open_and(&self.index.ended, span)
     }
 
-    /// The open ones and what the controller asked for and ended within a span, by number.
+    /// Returns all open promotions, and the controller's promotions that ended within `span`, ordered by id.
     pub fn own_promotions(&self, span: Millis) -> Vec<&Promotion> {
         self.open_and(&self.index.own, span)
     }
 
-    /// The open ones and what people may still have to be told of, by number.
+    /// Returns the open promotions, and the ended ones that may have undelivered notifications, ordered by id.
     pub(crate) fn promotions_to_notify(&self) -> Vec<&Promotion> {
         self.open_and(&self.index.untold, RELEVANT)
     }
@@ -285,13 +282,13 @@ impl Machine {
         ids.into_iter().filter_map(|id| self.promotions.get(id)).collect()
     }
 
-    /// Reviews that nobody has decided, by number.
+    /// Returns the undecided reviews, ordered by id.
     pub fn open_reviews(&self) -> impl DoubleEndedIterator<Item = &Review> + Clone {
         self.index.undecided.iter().filter_map(|id| self.reviews.get(id))
     }
 
-    /// A record was written, or is gone. At the latest when its entry is applied; what is new at once, since
-    /// the same entry may ask for it again.
+    /// Updates the index after a record was written or removed. This runs at the end of `apply` at the latest. A new
+    /// record must be indexed at once, because the same entry may look it up again.
     pub(super) fn index_record(&mut self, key: &RecordKey) {
         match key {
             RecordKey::Promotion(id) => {
@@ -303,7 +300,7 @@ impl Machine {
                     self.look_whether_told(id);
                 }
             }
-            // Other drivers may want to know.
+            // The drivers may have changed, and a new driver has not been notified yet.
             RecordKey::Cluster => self.index.untold = self.index.ended.clone(),
             RecordKey::Review(id) => self.index.review(*id, self.reviews.get(id)),
             _ => {}
@@ -326,7 +323,7 @@ impl Machine {
         }
     }
 
-    /// Drops a session that history shows no more.
+    /// Drops a session that has ended, when the state is rebuilt for a replay.
     pub fn unload_session(&mut self, key: &SessionKey) {
         if let Some(session) = self.sessions.remove(key) {
             self.index.ended(&session);
@@ -334,27 +331,27 @@ impl Machine {
         }
     }
 
-    /// A copy to think ahead on. What ended long ago is left out, and the audit but for its end: nothing
-    /// that comes next depends on it, and copying all of it would take longer with each year.
+    /// Returns a copy for speculative execution. It omits long-ended records and all but the end of the audit log: no
+    /// later decision depends on them, and the cost of copying them would grow with the cluster's age.
     pub fn clone_without_history(&self) -> Self {
-        /// The controller's budget is a day's.
+        /// The period of the controller's budget.
         const A_DAY: Millis = Millis::mins(24 * 60);
-        /// A refusal is told once, unless others were since.
+        /// The number of recent audit entries that are searched for a duplicate refusal.
         const AUDIT: usize = 32;
         let recent = self.own_promotions(A_DAY.max(self.limits().cooldown));
         let mut promotions: BTreeMap<_, _> =
             recent.into_iter().map(|p| (p.id, p.clone())).collect();
         for scope in self.scopes.values() {
-            // How a scope came to where it is.
+            // Keep the promotions that brought each scope to its current region.
             let Some(region) = scope.epoch().map(|epoch| &epoch.region) else { continue };
             let stay = scope.history.iter().rev().take_while(|epoch| epoch.region == *region);
             let came = stay.filter_map(|epoch| self.promotions.get(&epoch.promotion?));
             promotions.extend(came.map(|p| (p.id, p.clone())));
         }
-        // The next rule's number follows from the last one's.
+        // Keep the last rule change, because the next id is derived from it.
         let last = self.rules.last_key_value().map(|(id, _)| *id);
         let rules = self.rules.values().filter(|rule| rule.is_open() || Some(rule.id) == last);
-        // Who was told that a promotion is over matters to those who tell, alone.
+        // Receipts about ended promotions are needed only for sending notifications.
         let is_over = |call: &CallKey| {
             call.notice.subject.parse().is_ok_and(|id| !self.index.open.contains(&id))
         };
@@ -387,7 +384,7 @@ impl Machine {
         }
     }
 
-    /// When the next lease or session runs out, unless it is renewed.
+    /// Returns when the next lease or session expires, unless it is renewed.
     pub(super) fn next_end(&self) -> LogTime {
         let never = LogTime(u64::MAX);
         let Some(timing) = self.timing() else { return never };
@@ -423,7 +420,7 @@ mod tests {
     use crate::model::record::Record;
     use crate::model::scope::Mode;
 
-    /// Without the checks of [`World::propose`], which look at every record each time.
+    /// Applies a command without the checks of [`World::propose`], which scan every record each time.
     fn apply(world: &mut World, actor: Actor, command: Command) -> Outcome {
         let stamp = world.machine.now();
         let entry = Entry { stamp, actor, via: None, request: None, command };
@@ -458,7 +455,7 @@ mod tests {
         let mut older = World::running(Mode::Approve);
         decided_reviews(&mut older, REVIEWS_KEPT + 10);
         let kept = older.machine.reviews().len();
-        assert_eq!(kept, REVIEWS_KEPT + 11, "as the program before does it");
+        assert_eq!(kept, REVIEWS_KEPT + 11, "older cluster versions do not prune reviews");
     }
 
     #[test]
@@ -487,12 +484,12 @@ mod tests {
         assert_eq!(world.machine.promotions().len(), 20);
         assert_eq!(world.machine.recent_promotions(Millis::mins(1)).len(), 20);
         let copied = |world: &World| world.machine.clone_without_history().promotions().len();
-        assert_eq!(copied(&world), 0, "what people asked for is in no budget");
+        assert_eq!(copied(&world), 0, "users' promotions do not count against the budget");
         for mut promotion in world.machine.promotions().values().cloned().collect::<Vec<_>>() {
             promotion.requester = Actor::Controller;
             world.machine.load(Record::Promotion(promotion));
         }
-        assert_eq!(copied(&world), 20, "today's count for the controller's budget");
+        assert_eq!(copied(&world), 20, "today's promotions count against the controller's budget");
         let later = LogTime(world.machine.now().log.0 + Millis::mins(25 * 60).0);
         world.machine.clock.now.log = later;
         assert_eq!(copied(&world), 0);

@@ -1,54 +1,54 @@
-//! Leases: which session may write a scope, and until when.
+//! Lease expiry: which session may write a scope, and until when.
 //!
-//! A grant names one holder under a token reserved for it. The holder renews its session; when it
-//! stops, the lease runs out and another may be granted the scope. A takeover never waits for the
-//! old holder to answer: its late writes are turned away by their token.
+//! A grant names one holder, under a token that was reserved for it. The holder renews its session. When it stops, the
+//! lease expires and the scope may be granted to another session. A takeover never waits for the old holder to respond:
+//! its late writes are rejected because of their token.
 //!
-//! What always holds:
-//!  1. a scope has at most one lease;
-//!  2. a later grant carries a higher token;
-//!  3. a lease runs out by `LogTime` alone, whether or not a `Tick` came, so every node agrees on
-//!     the moment; run out never turns back.
+//! Invariants:
+//!  1. A scope has at most one lease.
+//!  2. A later grant has a higher token.
+//!  3. A lease expires by `LogTime` alone, with or without a `Tick`, so every node agrees on the moment. An expired
+//!     lease never becomes live again.
 //!
-//! Deliberately absent: wall clocks, and any expiry kept per lease, so that a renewal costs the
-//! same whatever its session holds.
+//! Expiry deliberately uses no wall clock. No expiry time is stored per lease, so that a renewal costs the same however
+//! many leases its session holds.
 
 use crate::machine::Machine;
 use crate::model::scope::{Lease, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
 use crate::types::time::{LogTime, Timing};
 
-/// When the session has run out: its last renewal and `TTL·(1+ρ)`.
+/// Returns when a session expires: its last renewal plus `TTL·(1+ρ)`, where ρ is the tolerated clock rate error.
 pub fn session_expires(session: &Session, timing: &Timing) -> LogTime {
     session.renewed_at + timing.expiry()
 }
 
-/// When the lease has run out: with its session, or earlier where a renewal was withheld.
+/// Returns when a lease expires: with its session, or earlier if its extension is being withheld.
 pub fn expires(lease: &Lease, session: &Session, timing: &Timing) -> LogTime {
     lease.withheld_from.unwrap_or(session.renewed_at) + timing.expiry()
 }
 
 impl Machine {
-    /// When a scope's lease runs out unless it is renewed; none when nobody holds it.
+    /// Returns when a scope's lease expires unless it is renewed, or `None` if the scope has no holder.
     pub fn lease_expires(&self, scope: &Scope) -> Option<LogTime> {
         let lease = scope.lease.as_ref()?;
         let session = self.sessions.get(&lease.holder)?;
         Some(expires(lease, session, self.timing()?))
     }
 
-    /// The scope's lease, if it has not run out at the machine's time.
+    /// Returns a scope's lease, if it has not expired at the state machine's time.
     pub fn live_lease(&self, id: &ScopeId) -> Option<&Lease> {
         let scope = self.scopes.get(id)?;
         let now = self.clock.now.log;
         self.lease_expires(scope).filter(|end| now < *end).and(scope.lease.as_ref())
     }
 
-    /// The session, if it may still renew.
+    /// Returns a session, if it is neither barred nor expired.
     pub fn live_session(&self, key: &SessionKey) -> Option<&Session> {
         self.sessions.get(key).filter(|session| self.is_live(session))
     }
 
-    /// Every session that may still renew.
+    /// Returns the sessions that are neither barred nor expired.
     pub fn live_sessions(&self) -> impl Iterator<Item = &Session> {
         self.sessions.values().filter(|session| self.is_live(session))
     }
@@ -64,7 +64,7 @@ impl Machine {
         !session.barred && self.timing().is_some_and(in_time)
     }
 
-    /// Leases that a session holds, live ones.
+    /// Returns a session's unexpired leases.
     pub fn held_by<'a>(
         &'a self,
         key: &'a SessionKey,
@@ -78,7 +78,7 @@ impl Machine {
         })
     }
 
-    /// Lease times in force, once founded.
+    /// Returns the configured lease timing, or `None` before initialization.
     pub fn timing(&self) -> Option<&Timing> {
         self.cluster.as_ref().map(|cluster| &cluster.config.timing)
     }

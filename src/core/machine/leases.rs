@@ -1,8 +1,8 @@
-//! Authority: reserve, seal, grant, hand over, release, roll back.
+//! Lease commands: reserve, seal, grant, hand over, release and roll back.
 //!
-//! Reserve opens the next epoch and supersedes the old lease; seals fix where each sink ends; the grant
-//! fixes where the new epoch starts. One way leads to `Active`: a grant once the old lease is over. It
-//! has run out, or its holder gave it away after it stopped for good.
+//! A reservation opens the next epoch and supersedes the old lease. Seals fix where each sink ends, and the grant fixes
+//! where the new epoch starts. A new epoch becomes `Active` only through a grant, after the old lease has ended: either
+//! it expired, or its holder gave it up after it had stopped writing for good.
 
 use super::index::place;
 use super::{ApplyContext, Machine};
@@ -20,9 +20,9 @@ use crate::types::region::RegionName;
 use crate::types::time::{Millis, Stamp};
 use crate::types::token::Token;
 
-/// So long after its session was opened a worker hears its venues.
+/// The time that a worker is allowed for connecting to its venues after its session was opened.
 const JOINS_WITHIN: Millis = Millis::secs(30);
-/// The longest a worker may ask a scope to be kept for its return.
+/// The longest time for which a worker may ask that a released scope be kept for its return.
 const KEEP_MAX: Millis = Millis::secs(60);
 
 impl Machine {
@@ -75,7 +75,8 @@ impl Machine {
         Ok(Outcome::Reserved { token })
     }
 
-    /// The sinks a promotion must seal: those in regions with a fresh report; and the rest.
+    /// Checks that a promotion may reserve a token. Returns the regions whose sinks it must seal (those with a fresh
+    /// report), and the regions that stay unsealed.
     fn may_reserve_for(
         &self,
         scope: &Scope,
@@ -93,7 +94,7 @@ impl Machine {
             let holder = (promotion.kind == Kind::Switchover).then(|| promotion.from.clone());
             return Ok((holder.into_iter().chain([region.clone()]).collect(), Vec::new()));
         }
-        // A holder that is there and does nothing may never seal: its lease runs out instead.
+        // A stalled holder may never seal, so the promotion waits for its lease to expire instead.
         let idle = diagnose::stalled_holder(self, scope).map(|_| &promotion.from);
         let (required, unsealed): (Vec<_>, Vec<_>) =
             scope.policy.members.iter().cloned().partition(|member| {
@@ -105,7 +106,8 @@ impl Machine {
         Ok((required, unsealed))
     }
 
-    /// A grant inside the assigned region needs no people: only its own sink, intact and level.
+    /// Checks that a session may reserve a token for a regrant. A grant inside the assigned region needs no approval,
+    /// only that region's own sink, intact and caught up.
     fn may_regrant(
         &self,
         scope: &Scope,
@@ -133,8 +135,8 @@ impl Machine {
         Ok((vec![session.region.clone()], Vec::new()))
     }
 
-    /// Returns how many regrants count against the limit. After a clean release none does: the limit
-    /// stops a holder that keeps failing.
+    /// Returns how many regrants count against the limit. The count is zero after a clean release, because the limit
+    /// only exists to stop a holder that keeps failing.
     pub fn recent_regrants(&self, scope: &Scope) -> usize {
         if self.was_released(scope) {
             return 0;
@@ -166,8 +168,8 @@ impl Machine {
         self.has_cluster_version(4) && scope.kept_until.is_some()
     }
 
-    /// Whether a session of the assigned region may be granted a scope without people: its sink is intact and has
-    /// all that the last holder is known to have written, and that has not happened too often of late.
+    /// Returns whether a session of the assigned region may be granted a scope without approval: its sink is intact, it
+    /// has every record that the last holder is known to have written, and the regrant limit is not reached.
     pub fn may_succeed(&self, scope: &Scope, session: &Session) -> bool {
         let known = scope.last_known.as_ref().filter(|known| known.region == scope.assigned);
         let is_whole = |report: &ScopeReport| {
@@ -180,8 +182,8 @@ impl Machine {
             && !self.is_regrant_refused(scope, session)
     }
 
-    /// A worker that joined the holder's region later and keeps the scope as well: the lease goes to it, once it has
-    /// the chain and has heard for itself what comes behind its end.
+    /// Returns the newer worker in the holder's region that should take over the lease. It must keep the scope, have
+    /// the holder's records, and have received the trades that follow them from the venues itself.
     pub fn successor(&self, scope: &Scope) -> Option<&Session> {
         if !self.is_shared(&scope.assigned)
             || scope.id.is_application()
@@ -226,8 +228,9 @@ impl Machine {
         Ok(Outcome::Granted { token: grant.token, start })
     }
 
-    /// The holder gives its lease away, mostly while others still seal: the grant finds it gone and
-    /// waits for nobody. Undone, the assigned region is granted anew, as after every reserved token.
+    /// Ends the holder's lease during a switchover, usually while other sinks are still sealing, so that the grant need
+    /// not wait for it. If the promotion is rolled back, the assigned region gets a regrant, as after any reserved
+    /// token.
     pub(super) fn handover(&mut self, context: &mut ApplyContext, handover: &Handover) -> Answer {
         self.worker_itself(context, &handover.session)?;
         let promotion = self.promotion(handover.promotion)?.clone();
@@ -261,8 +264,8 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Where the next epoch starts: every required sink refuses below the token, and the candidate
-    /// has all that any of them holds.
+    /// Returns the position at which the next epoch starts. Every required sink must reject lower tokens, and the
+    /// candidate must have every record that any of those sinks holds.
     fn start_of(&self, scope: &Scope, reservation: &Reservation) -> Result<Position, Refusal> {
         let sealed = self.seals(scope, reservation);
         let missing: Vec<RegionName> = reservation
@@ -283,7 +286,7 @@ impl Machine {
         let has = report.map(|report| report.end).unwrap_or_default();
         let needs = match reservation.promotion {
             Some(_) => reservation.tail(),
-            // A regrant: what it sealed is all there is; what was never visible is a fork by now.
+            // For a regrant, the region's own sealed end is final. Records that never became visible are in a fork.
             None => sealed.get(&reservation.region).copied().unwrap_or_default(),
         };
         let known = scope
@@ -298,7 +301,7 @@ impl Machine {
         Ok(has)
     }
 
-    /// Gives the lease to the candidate. The point of no return.
+    /// Gives the lease to the candidate. This cannot be rolled back.
     fn grant_lease(
         &mut self,
         context: &mut ApplyContext,
@@ -360,8 +363,8 @@ impl Machine {
         }
     }
 
-    /// Requests that wait for people were bound to where the scope was: nobody could agree to them any
-    /// more, so nobody is asked, and nothing new is held up by them.
+    /// Ends the scope's other waiting promotions as superseded. They are bound to the previous assignment and can no
+    /// longer be approved, so they must neither notify approvers nor block new requests.
     pub(super) fn end_rivals(&mut self, context: &mut ApplyContext, id: &ScopeId, by: PromotionId) {
         let waits = |p: &&Promotion| p.state == State::Waiting && p.scope == *id && p.id != by;
         let rivals: Vec<PromotionId> = self.open_promotions().filter(waits).map(|p| p.id).collect();
@@ -384,7 +387,7 @@ impl Machine {
         let kept = kept.or(self.has_cluster_version(4).then(|| context.now()));
         self.change_scope(context, &release.scope, |scope| {
             scope.kept_until = kept;
-            // Another worker of its region may go on: behind all that was written.
+            // Another worker of the region may take over, but only if it has every record that was written.
             if let Some(known) = scope.last_known.as_mut().filter(|_| tells_end)
                 && known.end.seq < release.end.seq
             {
@@ -429,8 +432,8 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Undoes a promotion before its grant: its token is burnt, and the old holder resumes under a
-    /// new one, or goes on where no token was reserved yet.
+    /// Rolls back a promotion before its grant. A reserved token is never reused, so the old holder resumes under a new
+    /// token. If no token was reserved, it continues under its current one.
     pub(super) fn undo(&mut self, context: &mut ApplyContext, id: PromotionId, why: &str) {
         let Some(scope) = self.promotions.get(&id).map(|p| p.scope.clone()) else { return };
         self.unreserve(context, &scope);
@@ -443,14 +446,14 @@ impl Machine {
             scope.moving = None;
             scope.phase = match (&scope.lease, scope.is_superseded()) {
                 (Some(_), false) => Phase::Active,
-                // A superseded lease is given back or runs out; then the assigned region is granted anew.
+                // A superseded lease is released or expires, and then the assigned region gets a regrant.
                 (Some(_), true) => Phase::Draining,
                 (None, _) => Phase::Vacant,
             };
         });
     }
 
-    /// A promotion past its grant gives way to the next one.
+    /// Ends the scope's other open promotions that are past their grant, as superseded.
     fn supersede_others(&mut self, context: &mut ApplyContext, scope: &ScopeId, by: PromotionId) {
         let others: Vec<PromotionId> = self
             .open_promotions()
@@ -462,7 +465,7 @@ impl Machine {
         }
     }
 
-    /// Ends of the sinks that refuse below a reserved token, by their committed reports.
+    /// Returns the end position of each sink that is sealed with the reserved token, according to its committed report.
     pub fn seals(
         &self,
         scope: &Scope,
@@ -480,7 +483,7 @@ impl Machine {
             .collect()
     }
 
-    /// A region's sink of a scope: the live session whose report is fresh, and what it says.
+    /// Returns the live session with a fresh report that keeps a scope in a region, and its report on the scope.
     pub fn sink_of(&self, region: &RegionName, id: &ScopeId) -> Option<(&Session, &ScopeReport)> {
         let fresh = self.limits().report_fresh;
         let (now, scope) = (self.clock.now.log, self.scopes.get(id)?);
@@ -528,12 +531,12 @@ impl Machine {
         self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation)
     }
 
-    /// Times and bounds in force; the defaults before founding.
+    /// Returns the configured limits, or the defaults before initialization.
     pub fn limits(&self) -> crate::model::config::Limits {
         self.cluster.as_ref().map(|cluster| cluster.config.limits).unwrap_or_default()
     }
 
-    /// Records what sealed sinks answered; those not reached are listed.
+    /// Records the ends of the sealed sinks, lists the unreached sinks, and returns the step's note.
     pub(super) fn sealed(
         &mut self,
         context: &mut ApplyContext,
@@ -547,8 +550,8 @@ impl Machine {
             return Err(wrong_phase(scope, "a token reserved for it"));
         };
         let ends = self.seals(scope, reservation);
-        // A holder that is not heard may go on behind its barrier until its lease ends: only its
-        // own sealed sink says that nothing more was written there.
+        // An unreachable holder may resume writing after its barrier until its lease ends. Only its own sealed sink
+        // proves that nothing more was written there.
         let unheard = Some(&promotion.from)
             .filter(|from| promotion.kind == Kind::Switchover && !ends.contains_key(*from));
         let gave_up = |region: &RegionName| {
@@ -593,7 +596,7 @@ impl Machine {
     }
 }
 
-/// Marks a step done.
+/// Marks a step as done.
 pub(super) fn finish(
     promotion: &mut crate::model::promotion::Promotion,
     step: Step,

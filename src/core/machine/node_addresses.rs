@@ -1,4 +1,4 @@
-//! Where control nodes stand, and which of them shall lead.
+//! Commands that set the addresses of control nodes and the leader preference.
 
 use super::{ApplyContext, Machine};
 use crate::model::command::{Answer, Outcome, PreferLeader, RemoveNode};
@@ -10,16 +10,16 @@ use crate::types::region::RegionName;
 use std::collections::BTreeSet;
 
 impl Machine {
-    /// Which regions' nodes shall lead, the most wanted first; empty without a preference.
+    /// Returns the regions preferred for Raft leadership, the most preferred first. Empty without a preference.
     pub fn leader_preference(&self) -> &[RegionName] {
         &self.preference
     }
 
-    /// Whether somebody may say that a node stands in a region. Raft changes who votes before the log is told
-    /// who stands where: whoever asks for it is held to this first, by the same words.
+    /// Checks that a user may assign a node to a region. Raft changes its voters before the address is committed to the
+    /// log, so the caller must run this check first.
     ///
     /// # Errors
-    /// What would be answered.
+    /// The refusal that the command itself would get.
     pub fn may_set_node_address(
         &self,
         who: &OperatorId,
@@ -39,10 +39,10 @@ impl Machine {
         }
     }
 
-    /// Whether somebody may take a node out; asked before Raft does it.
+    /// Checks that a user may remove a node. Runs before Raft changes its membership.
     ///
     /// # Errors
-    /// What would be answered.
+    /// The refusal that the command itself would get.
     pub fn may_leave(&self, who: &OperatorId) -> Result<(), Refusal> {
         self.allowed_everywhere(who, Role::Admin)
     }
@@ -67,7 +67,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Raft took it out; its region's address stays named until another node takes it.
+    /// Audits a node's removal from Raft. Its region keeps the configured address until another node replaces it.
     pub(super) fn remove_node(&mut self, context: &mut ApplyContext, leave: &RemoveNode) -> Answer {
         self.may_leave(&context.person(Role::Admin)?)?;
         let detail = format!("node {} was taken out", leave.node);

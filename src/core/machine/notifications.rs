@@ -1,4 +1,4 @@
-//! Receipts of what people were told, and what follows when they do not answer.
+//! Records notification receipts, and applies the `on_silence` policy when approvers do not respond.
 
 use super::ApplyContext;
 use crate::machine::Machine;
@@ -18,8 +18,8 @@ use crate::types::region::Link;
 use crate::types::time::Millis;
 
 impl Machine {
-    /// A call was taken, or was not yet. The first failure and the success are audited; of tries in
-    /// between only the number is kept.
+    /// Records whether a notification was delivered. The first failure, a refusal and the success are audited; for the
+    /// attempts in between, only the count is kept.
     pub(super) fn notification_result(
         &mut self,
         context: &mut ApplyContext,
@@ -45,10 +45,10 @@ impl Machine {
         }
         let earlier = self.receipts.get(call);
         if earlier.is_some_and(Receipt::is_over) {
-            return Ok(Outcome::Done); // Somebody took it before.
+            return Ok(Outcome::Done); // Already delivered or refused.
         }
         let (event, driver) = (call.notice.event, &call.driver);
-        let refused = notification_result.refused && event == Event::Moving; // The others only tell.
+        let refused = notification_result.refused && event == Event::Moving; // Drivers cannot refuse other events.
         let tries = if notification_result.tries == 1 { "try" } else { "tries" };
         let detail = match &notification_result.failed {
             None => {
@@ -83,7 +83,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Of anything: drivers are everybody's.
+    /// Returns whether a user is an operator of any scope. Drivers are shared by all scopes.
     fn is_operator(&self, who: &OperatorId) -> bool {
         let person = self.cluster.as_ref().and_then(|c| c.config.people.get(who));
         person.is_some_and(|person| person.has(Role::Operator, None, None))
@@ -109,7 +109,7 @@ impl Machine {
         }
     }
 
-    /// Promotions that fewer people are enough for by now, because the others do not answer.
+    /// Starts the waiting promotions whose `on_silence` delay has passed and that have the reduced number of approvals.
     pub(super) fn apply_on_silence(&mut self, context: &mut ApplyContext) {
         let now = context.at;
         let enough: Vec<(PromotionId, Silence)> = self
@@ -133,7 +133,7 @@ impl Machine {
             Err(Refusal::Void { differences, .. }) => {
                 return self.end_promotion(context, id, promotion::Outcome::Void { differences });
             }
-            Err(_) => return, // It waits; so does this.
+            Err(_) => return, // A predicate blocks the promotion, so try again at a later tick.
         }
         let names: Vec<String> = promotion.approvals.keys().map(ToString::to_string).collect();
         let detail = format!(
@@ -153,7 +153,7 @@ impl Machine {
         self.agree(context, id);
     }
 
-    /// Drops receipts of what is not told any more.
+    /// Drops the receipts of notices that are no longer sent.
     pub(super) fn forget_receipts(&mut self, context: &mut ApplyContext) {
         let now = context.now();
         let stale: Vec<CallKey> = self
@@ -178,7 +178,7 @@ pub fn shares_page(machine: &Machine, promotion: &Promotion) -> bool {
     };
     let is_with_isolation = || match machine.regions().get(region).map(|record| record.link) {
         Some(Link::Isolated { since }) => promotion.opened.log.since(since) < SHARED_PAGE_WITHIN,
-        // The controller marks it as isolated right after it has opened the requests.
+        // The controller marks the region as isolated right after it has opened the requests.
         _ => region_lost(machine, region).is_some_and(|found| found.confirmed),
     };
     machine.has_cluster_version(4)

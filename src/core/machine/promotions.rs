@@ -1,4 +1,4 @@
-//! Promotions: asked for, carried out step by step, ended.
+//! Promotion commands: request, deny and cancel, and the start and end of each step.
 
 use super::leases::finish;
 use super::{ApplyContext, Machine};
@@ -137,7 +137,7 @@ impl Machine {
         let missing = promotion.people_missing();
         let detail = sentence::RequestSummary::of(&promotion).to_string();
         let along: Vec<(OperatorId, String)> = match context.actor {
-            Actor::Person(_) => Vec::new(), // Told as the one who asked.
+            Actor::Person(_) => Vec::new(), // The user is already audited as the requester.
             _ => promotion
                 .approvals
                 .iter()
@@ -183,7 +183,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Ends a promotion before `Reserve`; a holder that was draining goes on.
+    /// Ends a promotion before `Reserve`. A draining holder resumes writing.
     fn stop_early(
         &mut self,
         context: &mut ApplyContext,
@@ -218,7 +218,7 @@ impl Machine {
             promotion.ended = Some(at);
         });
         match context.actor {
-            Actor::Node(_) => self.note_time(context, word, &id.to_string(), &detail), // A tick.
+            Actor::Node(_) => self.note_time(context, word, &id.to_string(), &detail), // A node is the actor only for a tick.
             _ => self.note(context, word, &id.to_string(), &detail),
         }
     }
@@ -274,7 +274,7 @@ impl Machine {
             (Done::Sealed { unsealed, .. }, Step::Seal) => {
                 self.sealed(context, promotion.id, unsealed)?
             }
-            // These two end where the log does them.
+            // `Drain` and `Seal` need their own result types. `Reserve` and `Grant` are finished by their own commands.
             (_, Step::Drain | Step::Seal | Step::Reserve | Step::Grant) => return Err(wrong()),
             (Done::Note(note), Step::Report) if promotion.plan.only_assigns() => {
                 self.assign_idle(context, &promotion)?;
@@ -359,7 +359,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// The target and the holder both say that the barrier is the last record of its token.
+    /// Checks that the holder reports `end` as its barrier, and that the target's copy ends there too.
     fn barrier_holds(
         &self,
         promotion: &Promotion,
@@ -374,7 +374,7 @@ impl Machine {
         Err(Refusal::TailMissing { has: target.seq, needs: end.seq })
     }
 
-    /// Figures that a step's end brings, by the sinks' own stamps.
+    /// Returns the timings known at the end of a step. The write pause uses the sinks' timestamps if available.
     fn measure(
         &self,
         promotion: &Promotion,
@@ -383,7 +383,7 @@ impl Machine {
     ) -> Option<promotion::Measured> {
         let mut measured = promotion.measured.clone();
         match step {
-            // The scope forgets when it became vacant, so the outage up to here is kept.
+            // The scope will not remember when it became vacant, so record the outage up to this point.
             Step::Preflight if self.has_cluster_version(LIVENESS_SINCE) => {
                 let scope = self
                     .scopes
@@ -461,7 +461,7 @@ impl Machine {
         })
     }
 
-    /// One promotion moves a scope at a time, and the same thing is asked for once.
+    /// Checks that no other promotion is moving the scope, and that no identical request is waiting.
     fn nothing_in_the_way(&self, ask: &RequestPromotion) -> Result<(), Refusal> {
         for other in self.open_promotions().filter(|p| p.is_open() && p.scope == ask.scope) {
             let running = other.state == State::Running && !other.is_past_grant();

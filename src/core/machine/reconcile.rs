@@ -1,4 +1,4 @@
-//! Who may have forks taken back in, and what their scope's holder says came of it.
+//! Fork merges: an approver orders a merge, and the scope's holder reports the result.
 
 use super::{ApplyContext, Machine};
 use crate::model::command::{Answer, Outcome, Reconcile};
@@ -10,16 +10,16 @@ use crate::model::users::{Actor, Role};
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// A holder that has said nothing for so long may be told anew.
+/// A merge order without a result may be replaced after this time.
 const PATIENCE: Millis = Millis::mins(10);
 
 impl Machine {
-    /// The last time that each scope's forks were reconciled.
+    /// Returns the latest fork merge of each scope.
     pub fn reconciliations(&self) -> &BTreeMap<ScopeId, Reconciliation> {
         &self.reconciliations
     }
 
-    /// What the sinks of a scope cut off and keep, as far as they answer.
+    /// Returns the forks that a scope's reachable sinks report.
     pub fn forks(&self, scope: &Scope) -> Forks {
         let kept = scope.policy.members.iter().filter_map(|region| {
             let (_, report) = self.sink_of(region, &scope.id)?;
@@ -28,7 +28,7 @@ impl Machine {
         kept.collect()
     }
 
-    /// What a scope's holder is to take back in, while it has not.
+    /// Returns a scope's merge order, if its holder has not reported a result yet.
     pub fn to_reconcile(&self, scope: &ScopeId) -> Option<Order> {
         let known = self.reconciliations.get(scope)?;
         known.ended.is_none().then_some(known.order)
@@ -70,7 +70,7 @@ impl Machine {
             ended: None,
         };
         self.keep_reconciliation(context, known);
-        self.change_scope(context, &ask.scope, |_| {}); // Its holder's directive says more now.
+        self.change_scope(context, &ask.scope, |_| {}); // The holder's directive must include the order.
         Ok(Outcome::Done)
     }
 
@@ -79,7 +79,7 @@ impl Machine {
         self.reconciliations.insert(known.scope.clone(), known);
     }
 
-    /// What a worker says of an order. Only the one that is open counts, and only once.
+    /// Records a worker's result of a merge order. Only a result for the open order counts, and only once.
     pub(super) fn record_reconcile_result(
         &mut self,
         context: &mut ApplyContext,
@@ -98,8 +98,8 @@ impl Machine {
         self.change_scope(context, id, |_| {});
     }
 
-    /// Whoever asked has settled what people were to look at, unless some of it contradicts what leads, or
-    /// a sink of the scope did not say what it keeps.
+    /// Decides the scope's open reviews in the name of the user who ordered the merge. They stay open if a sink has no
+    /// fresh report, or if fork rows contradict the primary's data; in that case a review is opened if there is none.
     fn leave_the_rest(&mut self, context: &mut ApplyContext, known: &Reconciliation, fates: Fates) {
         let Some(scope) = self.scopes.get(&known.scope) else { return };
         let all = scope.policy.members.iter().all(|r| self.sink_of(r, &scope.id).is_some());
@@ -156,7 +156,7 @@ mod tests {
         End::Settled { fates, trades: 2, at: Position::START }
     }
 
-    /// With a fork in the west, and a review that waits for somebody.
+    /// Returns a world with a fork in the west and an open review, and the digest of the forks.
     fn world() -> (World, Hash) {
         let mut world = World::current(Mode::Approve);
         world.worker_says.insert(WEST.into(), forked);
@@ -177,7 +177,7 @@ mod tests {
         orders(EAST)
     }
 
-    /// A word that workers have not heard of yet.
+    /// Proposes a user's command without letting the workers react to it.
     fn say(world: &mut World, who: &str, command: Command) -> Answer {
         world.propose(Actor::Person(who.into()), command).answer
     }
@@ -203,7 +203,7 @@ mod tests {
         let told = |world: &World| {
             world.machine.audit().values().filter(|entry| entry.action == "reconciled").count()
         };
-        assert_eq!(told(&world), 1, "once, however often it is reported");
+        assert_eq!(told(&world), 1, "audited once despite repeated reports");
         world.by("ben", ask(seen, "once more")).unwrap();
         world.advance(Millis::secs(2));
         assert_eq!(told(&world), 2);
@@ -222,7 +222,7 @@ mod tests {
         world.by("ana", ask(seen, "again")).unwrap();
         world.advance(Millis::secs(2));
         assert!(world.machine.reviews()[&1].decided.is_none());
-        assert_eq!(world.machine.reviews().len(), 1, "it is with people already");
+        assert_eq!(world.machine.reviews().len(), 1, "a review is already open");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A restore, part by part, and what a restored cluster must not do yet.
+//! Restores a cluster from a backup, part by part, and blocks grants until the restore is safe.
 
 use super::ApplyContext;
 use crate::machine::Machine;
@@ -19,7 +19,7 @@ use crate::types::position::Position;
 use std::collections::BTreeSet;
 
 impl Machine {
-    /// How far a restore has come, if this cluster came from one.
+    /// Returns the progress of the restore, if this cluster was restored.
     pub fn restored(&self) -> Option<&Restored> {
         self.restored.as_ref()
     }
@@ -33,7 +33,7 @@ impl Machine {
             Act::Part { part, records } => {
                 let (_, next) = self.arriving(context, restore.backup)?;
                 if *part < next {
-                    return Ok(Outcome::Restoring { next }); // Sent again.
+                    return Ok(Outcome::Restoring { next }); // A retry of an earlier part.
                 }
                 if *part > next {
                     return Err(invalid("part", format!("{part} is not the next one, {next}")));
@@ -62,7 +62,7 @@ impl Machine {
         if !people.get(&by).is_some_and(|person| person.has_everywhere(Role::Admin)) {
             return Err(Refusal::NotAllowed { who: by.to_string(), role: Role::Admin });
         }
-        // Whatever came of another attempt goes.
+        // Discard the records of any earlier attempt.
         let known: BTreeSet<RecordKey> = self.keys().into_iter().collect();
         let clock = self.clock;
         *self = Self { clock, audit_marks: begin.marks.clone(), ..Self::default() };
@@ -79,7 +79,7 @@ impl Machine {
         Ok(Outcome::Restoring { next: 0 })
     }
 
-    /// What the backup under way began with, and its next part.
+    /// Returns the header and the next part number of the restore that this user began with this backup.
     fn arriving(&self, context: &ApplyContext, backup: Hash) -> Result<(Begin, u32), Refusal> {
         let by = context.person(Role::Admin)?;
         match &self.restored {
@@ -102,8 +102,8 @@ impl Machine {
         Ok(Outcome::Restoring { next: came })
     }
 
-    /// Whether a part can be taken whole: the audit goes on where it ended, and an edited one is not
-    /// taken.
+    /// Validates a whole part before any of it is loaded. Its audit entries must continue the hash chain, so an edited
+    /// entry is rejected.
     fn fits(&self, records: &[Record]) -> Result<(), Refusal> {
         let mut end = self.audit_head.end;
         for record in records {
@@ -125,7 +125,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Takes one record in. What a restored cluster has none of is passed over.
+    /// Loads one record from a backup. Skips the kinds of records that a restored cluster must not inherit.
     fn take(&mut self, context: &mut ApplyContext, record: &Record) {
         let key = match record {
             Record::Audit(entry) => {
@@ -141,8 +141,8 @@ impl Machine {
             Record::Rule(it) => RecordKey::Rule(it.id),
             Record::Preference(_) => RecordKey::Preference,
             Record::Glass(it) => RecordKey::Glass(it.promotion),
-            // Nobody of the old cluster is in a session with this one, or asked it anything; the
-            // rest stands at the beginning.
+            // Sessions, requests and other transient records belong to the old cluster. The remaining kinds are set
+            // from the backup's header.
             Record::Session(_)
             | Record::Request(_)
             | Record::Receipt(_)
@@ -184,7 +184,7 @@ impl Machine {
         let run_out = cluster.config.timing.expiry();
         self.cluster = Some(cluster);
         context.touch(RecordKey::Cluster);
-        // LogTime goes on from where it was: what ends by it was counted by it.
+        // `LogTime` continues from the backup, because the restored deadlines are expressed in it.
         let log = self.clock.now.log.max(taken.log);
         let (next_promotion, next_review) = (begin.clock.next_promotion, begin.clock.next_review);
         self.clock.now.log = log;
@@ -212,7 +212,8 @@ impl Machine {
         Ok(Outcome::Rule { id: rule, people_missing })
     }
 
-    /// Approvals were given to another cluster. What had been granted stays where it went.
+    /// Ends all open promotions and rule changes, because their approvals were given to another cluster. A promotion
+    /// past its grant ends as done, and its scope stays in the new region.
     fn end_what_was_open(&mut self, context: &mut ApplyContext, from: ClusterId, to: ClusterId) {
         let open: Vec<(PromotionId, promotion::Outcome)> = self
             .promotions
@@ -245,7 +246,7 @@ impl Machine {
         }
     }
 
-    /// No lease, no reservation: nobody holds anything of this cluster.
+    /// Clears all leases, reservations and region reports, so that no session holds anything in the restored cluster.
     fn let_go(&mut self, context: &mut ApplyContext) {
         let ids: Vec<ScopeId> = self.scopes.keys().cloned().collect();
         for id in ids {
@@ -275,7 +276,8 @@ impl Machine {
         }
     }
 
-    /// People agree that this is the backup. By now the sinks have told what they saw.
+    /// Marks the restore as approved. The sinks have reported their tokens by now, so the incarnation is raised above
+    /// any that they have seen.
     pub(super) fn agree_to_restore(&mut self, context: &mut ApplyContext) {
         let seen = self
             .sessions
@@ -302,10 +304,10 @@ impl Machine {
         }
     }
 
-    /// Whether this cluster may grant anything yet.
+    /// Checks that this cluster may grant leases.
     ///
     /// # Errors
-    /// What it waits for.
+    /// A restore is not approved yet, or a lease of the old cluster may still be live.
     pub fn may_grant(&self) -> Result<(), Refusal> {
         let Some(restored) = &self.restored else { return Ok(()) };
         if let Some(rule) = restored.waits_for() {
@@ -316,11 +318,11 @@ impl Machine {
         if self.clock.now.log < until { Err(Refusal::Quiet { until }) } else { Ok(()) }
     }
 
-    /// The first grant after a restore goes to whoever has most: the backup may not know of the
-    /// epochs that came after it, and what was written under them is data all the same.
+    /// Checks that the first grant after a restore goes to the longest copy. The backup may not know about later
+    /// epochs, and the data written in them must be kept.
     ///
     /// # Errors
-    /// Who has more, or that too few sinks are heard to tell.
+    /// Another region has more records, or too few sinks report to decide.
     pub fn furthest_after_restore(&self, scope: &Scope, session: &Session) -> Result<(), Refusal> {
         let reigned = scope.epoch().is_some_and(|r| r.token.incarnation == self.incarnation());
         if self.restored.is_none() || reigned {
@@ -360,8 +362,8 @@ fn invalid(what: &str, why: String) -> Refusal {
     Refusal::Invalid { what: what.to_owned(), why }
 }
 
-/// One moment of a machine, as a backup keeps it: what it begins with, and its records but the
-/// audit, whose bodies are taken from where all of them are. None before founding.
+/// Returns a backup of the state machine: its header and its records, or `None` before initialization. Audit entries
+/// are not included; the caller reads them from the complete audit log.
 pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
     let cluster = machine.cluster()?.clone();
     let clock = machine.clock();

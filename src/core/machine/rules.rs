@@ -1,4 +1,4 @@
-//! Rule changes: asked for, stood behind, applied with the last name, ended.
+//! Rule changes: requested, approved, applied on the last approval, or ended otherwise.
 
 use super::{ApplyContext, FORGOTTEN, Machine};
 use crate::model::command::{Answer, ApproveRules, CancelRules, DenyRules, Outcome, ProposeRules};
@@ -11,11 +11,10 @@ use crate::model::rules::{self, Change, RuleChange, RuleId, State};
 use crate::model::users::{Actor, OperatorId, Role};
 use std::collections::BTreeMap;
 
-/// Ended rule changes kept in the machine; older ones stand in the audit.
+/// Maximum number of rule changes in the state machine. Older ended ones remain only in the audit log.
 const RULES_KEPT: usize = 1000;
 
 impl Machine {
-    /// Rule changes by number.
     pub fn rules(&self) -> &BTreeMap<RuleId, RuleChange> {
         &self.rules
     }
@@ -43,7 +42,7 @@ impl Machine {
         self.joined(context, id)
     }
 
-    /// What the audit says of a change. Older programs write addresses with what is secret in them.
+    /// Returns a change as the audit log shows it. Before cluster version 3, secrets in addresses are not masked.
     fn told(&self, rule: &RuleChange) -> Change {
         match self.has_cluster_version(3) {
             true => rule.change.shown(rule.id),
@@ -51,7 +50,7 @@ impl Machine {
         }
     }
 
-    /// Opens a request with its requester's name on it.
+    /// Opens a rule change with the requester as its first approver.
     pub(super) fn open_rule(
         &mut self,
         context: &mut ApplyContext,
@@ -61,7 +60,7 @@ impl Machine {
     ) -> RuleId {
         let id = RuleId(self.rules.last_key_value().map_or(1, |(last, _)| last.0 + 1));
         let limits = self.limits();
-        // A restored cluster waits for as long as it takes: its cause stands.
+        // A restore request never expires, because the cluster needs it until it is approved.
         let expires = match change {
             Change::Restore { .. } => None,
             Change::ClusterVersion { .. }
@@ -138,7 +137,7 @@ impl Machine {
         self.joined(context, rule.id)
     }
 
-    /// What somebody who put their name to it learns; with the last name it applies.
+    /// Applies a rule change if it has all its approvals, and returns the number still missing.
     fn joined(&mut self, context: &mut ApplyContext, id: RuleId) -> Answer {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?.clone();
         let people_missing = rule.people_missing();
@@ -191,7 +190,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// What nobody agreed to in time, and what could not apply if they did.
+    /// Ends the rule changes that were not approved in time or can no longer be applied, and prunes old ones.
     pub(super) fn expire_rules(&mut self, context: &mut ApplyContext) {
         let now = context.at;
         let over = |rule: &&RuleChange| {
@@ -210,14 +209,14 @@ impl Machine {
             }
         }
         while self.rules.len() > RULES_KEPT {
-            // The newest stays: the next number follows from it.
+            // Prune the oldest first. The newest must stay, because the next id is derived from it.
             let Some((&id, _)) = self.rules.iter().find(|(_, rule)| !rule.is_open()) else { break };
             self.rules.remove(&id);
             context.touch(RecordKey::Rule(id));
         }
     }
 
-    /// How a change ends that waits for people and could not apply with all of them; none where it could.
+    /// Returns the outcome of a waiting rule change that could not be applied even if approved, or `None` if it could.
     fn end_of(&self, context: &ApplyContext, rule: &RuleChange) -> Option<rules::Outcome> {
         let void = |why: String| rules::Outcome::Void { why };
         match &rule.change {
@@ -227,7 +226,7 @@ impl Machine {
             Change::Configuration { edits } => {
                 self.edited(edits).err().map(|refusal| void(refusal.to_string()))
             }
-            // A restored cluster waits for as long as it takes.
+            // A restore request waits indefinitely.
             Change::Restore { .. } => None,
             Change::ClusterVersion { .. }
             | Change::Drain { .. }
@@ -238,7 +237,7 @@ impl Machine {
         }
     }
 
-    /// What became of a change that had been agreed to ahead of its time.
+    /// Replaces the outcome of an approved rule change whose scheduled switchover was cancelled or missed.
     pub(super) fn record_scheduled_outcome(
         &mut self,
         context: &mut ApplyContext,
@@ -260,7 +259,7 @@ impl Machine {
             rule.ended = Some(at);
         });
         match context.actor {
-            Actor::Node(_) => self.note_time(context, word, &id.to_string(), &detail), // A tick.
+            Actor::Node(_) => self.note_time(context, word, &id.to_string(), &detail), // A node is the actor only for a tick.
             _ => self.note(context, word, &id.to_string(), &detail),
         }
     }
@@ -281,7 +280,7 @@ impl Machine {
         }
     }
 
-    /// A rule change that waits. Its time may have passed without a tick.
+    /// Returns a rule change that waits for approval. Also checks its expiry, which may have passed without a tick.
     fn open(&self, context: &ApplyContext, id: RuleId) -> Result<&RuleChange, Refusal> {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?;
         let ended = |outcome: String| Refusal::RuleEnded { rule: id, outcome };
@@ -296,7 +295,7 @@ impl Machine {
         }
     }
 
-    /// Whether a change fits what is.
+    /// Checks that a change is valid in the current state.
     fn makes_sense(&self, change: &Change) -> Result<(), Refusal> {
         let invalid =
             |what: &str, why: String| Err(Refusal::Invalid { what: what.to_owned(), why });
@@ -308,7 +307,7 @@ impl Machine {
                     (true, to) if to > CLUSTER_VERSION => {
                         Err(Refusal::Version { needs: to, has: CLUSTER_VERSION })
                     }
-                    // One step at a time: each is what its program was tried with.
+                    // Versions rise by one at a time, because each release is tested only with that step.
                     (true, to) if to != has + 1 => {
                         invalid("to", format!("{to} does not follow {has}"))
                     }
@@ -344,7 +343,7 @@ impl Machine {
         }
     }
 
-    /// Roles for what concerns the whole cluster are held without limits.
+    /// Checks that a user has a role without a tier or region restriction, as cluster-wide actions require.
     pub(super) fn allowed_everywhere(&self, who: &OperatorId, role: Role) -> Result<(), Refusal> {
         let person = self.cluster.as_ref().and_then(|c| c.config.people.get(who));
         if person.is_some_and(|person| person.has_everywhere(role)) {

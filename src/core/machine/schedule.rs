@@ -1,4 +1,4 @@
-//! Switchovers at a time: kept until they go, are taken back or were missed.
+//! Scheduled switchovers. Each is kept until it starts, is cancelled or is missed.
 
 use super::{ApplyContext, Machine};
 use crate::model::notify::RELEVANT;
@@ -14,12 +14,12 @@ use crate::types::time::WallTime;
 use std::collections::BTreeMap;
 
 impl Machine {
-    /// Switchovers that people agreed to ahead of their time, one a scope.
+    /// Returns the approved scheduled switchovers, at most one per scope.
     pub fn schedule(&self) -> &BTreeMap<ScopeId, Scheduled> {
         &self.schedule
     }
 
-    /// Whether a scope may be told to go there then.
+    /// Checks that a switchover of a scope to a region may be scheduled for the given time.
     pub(super) fn may_schedule(
         &self,
         id: &ScopeId,
@@ -44,7 +44,7 @@ impl Machine {
         }
     }
 
-    /// People have agreed to it.
+    /// Stores a scheduled switchover that has been approved.
     pub(super) fn add_scheduled(
         &mut self,
         context: &mut ApplyContext,
@@ -66,8 +66,8 @@ impl Machine {
         self.schedule.insert(scope.clone(), scheduled);
     }
 
-    /// Who stands behind a switchover that the controller asks for: they agreed to it ahead of its time, or
-    /// to the drain that it follows from.
+    /// Returns the requester and the approvals for a switchover that the controller requests, taken from the scheduled
+    /// switchover or the drain that it carries out.
     pub(super) fn advance_approvers(
         &self,
         scope: &Scope,
@@ -83,14 +83,14 @@ impl Machine {
         Some((drain.by.clone(), rules::names(&drain.people, drain.rule, context.at)))
     }
 
-    /// It has its promotion, or is not wanted any more.
+    /// Removes a scope's scheduled switchover, once it has a promotion or is no longer wanted.
     pub(super) fn unschedule(&mut self, context: &mut ApplyContext, scope: &ScopeId) {
         if self.schedule.remove(scope).is_some() {
             context.touch(RecordKey::Scheduled(scope.clone()));
         }
     }
 
-    /// Takes one back that a rule change put there; false where there is none.
+    /// Cancels the switchover that a rule change scheduled. Returns `false` if there is none.
     pub(super) fn cancel_scheduled(
         &mut self,
         context: &mut ApplyContext,
@@ -116,7 +116,8 @@ impl Machine {
         Ok(true)
     }
 
-    /// What has been tried for long enough, and what nobody needs to know of any more.
+    /// Marks scheduled switchovers as missed when their start window has passed, and removes missed ones that are too
+    /// old to notify about.
     pub(super) fn miss_scheduled(&mut self, context: &mut ApplyContext) {
         let now = context.at;
         let over = |it: &&Scheduled| match it.missed {

@@ -1,4 +1,4 @@
-//! Sessions: open, renew, end; and what runs out by itself.
+//! Session commands (open, renew and end), and the expiry of sessions and leases.
 
 use super::actual_loss::may_settle;
 use super::{ApplyContext, Machine};
@@ -26,7 +26,8 @@ impl Machine {
     ) -> Answer {
         self.owner_only(context, &open.session, Some(&open.region))?;
         if let Some(session) = self.sessions.get(&open.session) {
-            // A retry of the same opening; anything later would hand an old answer a new start.
+            // Accept only a retry of the original request. After a renewal or an expiry, the worker would time an old
+            // response from a new start.
             return match session.renew_seq == 0 && self.live_session(&open.session).is_some() {
                 true => Ok(Outcome::Renewed(self.renewed(&open.session))),
                 false => Err(Refusal::Expired { session: open.session.to_string() }),
@@ -54,13 +55,13 @@ impl Machine {
         self.refuse_duplicate(context, open)?;
         let siblings: Vec<SessionKey> = self
             .sessions_of(&open.session)
-            // To older programs a worker of the same id was the same worker, wherever it was.
+            // Before cluster version 3, the id alone identifies a worker, in any region.
             .filter(|session| session.region == open.region || !self.has_cluster_version(3))
             .map(|session| session.key.clone())
             .collect();
         for key in siblings {
             if let Some(session) = self.sessions.get_mut(&key) {
-                session.barred = true; // Its leases run out in their own time.
+                session.barred = true; // Its leases stay until they expire.
                 self.index.ended(session);
                 context.touch(RecordKey::Session(key));
             }
@@ -81,15 +82,15 @@ impl Machine {
         Err(Refusal::Invalid { what: "report".to_owned(), why })
     }
 
-    /// Each session and scope is looked up as seldom as can be: with many of them that is what a
-    /// renewal costs.
+    /// Renews a session and its leases. Each session and scope is looked up as rarely as possible, because lookups
+    /// dominate the cost of a renewal in a large cluster.
     pub(super) fn renew(&mut self, context: &mut ApplyContext, renew: &Renew) -> Answer {
         self.owner_only(context, &renew.session, None)?;
         self.may_renew_application(renew)?;
         let name = || renew.session.to_string();
         let timing = self.timing().copied().ok_or(Refusal::NotFounded)?;
         let mut answer = self.nothing_renewed(&renew.session);
-        // Only there what one worker reports changes what another is told.
+        // Only in a region with several workers can one worker's report change another's directive.
         let is_shared = self.region_of(&renew.session).is_some_and(|it| self.is_shared(it));
         let passed_on = is_shared && self.passes_on(&renew.report);
         let Self { sessions, scopes, index, .. } = self;
@@ -112,7 +113,7 @@ impl Machine {
             return Err(Refusal::WrongSequence { got: renew.seq, want: session.renew_seq + 1 });
         }
         let held: Vec<&ScopeId> = index.held(&renew.session).collect();
-        // What it lost starts anew; of a scope that is gone the last count stays.
+        // Reset the stall count of each scope that the session has lost. The count of a removed scope is kept.
         session.stalled.retain(|id, _| held.contains(&id) || !scopes.contains_key(id));
         let last = std::mem::replace(&mut session.renewed_at, context.now());
         for id in held {
@@ -167,13 +168,13 @@ impl Machine {
         Ok(Outcome::Renewed(answer))
     }
 
-    /// Whether the holder of some scope in a report steps aside for another worker of its region.
+    /// Returns whether the holder of any scope in a report should yield to another worker of its region.
     fn passes_on(&self, report: &WorkerReport) -> bool {
         let mut scopes = report.scopes.keys().filter_map(|id| self.scopes.get(id));
         scopes.any(|scope| self.successor(scope).is_some())
     }
 
-    /// A worker speaks for its own sessions alone. Where `region` is not known yet, the caller looks at it.
+    /// Checks that the actor owns a session. If `region` is `None`, the caller must check the actor's region itself.
     pub(super) fn owner_only(
         &self,
         context: &ApplyContext,
@@ -198,12 +199,11 @@ impl Machine {
         Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin })
     }
 
-    /// Where a session's worker is.
     pub(super) fn region_of(&self, session: &SessionKey) -> Option<&RegionName> {
         self.sessions.get(session).map(|session| &session.region)
     }
 
-    /// What the session's last renewal was answered.
+    /// Rebuilds the response to a session's last renewal.
     fn renewed(&self, key: &SessionKey) -> Renewed {
         let mut answer = self.nothing_renewed(key);
         let (Some(session), Some(timing)) = (self.sessions.get(key), self.timing()) else {
@@ -227,14 +227,14 @@ impl Machine {
         }
     }
 
-    /// Returns whether the holder may not have heard of its lease yet.
+    /// Returns whether a lease is so new that its holder may not know about it yet.
     fn is_newly_granted(&self, id: &ScopeId, now: LogTime) -> bool {
         let lease = self.scopes.get(id).and_then(|scope| scope.lease.as_ref());
         lease.zip(self.timing()).is_some_and(|(it, timing)| now.since(it.granted_at) < timing.ttl)
     }
 
-    /// Ends the session of a worker that has stopped, and its leases. A worker cannot release a lease
-    /// that it has not heard of, so a new one counts as released.
+    /// Ends the session and the leases of a worker that has stopped. A worker cannot release a lease that it does not
+    /// know about, so a newly granted lease counts as released.
     pub(super) fn end_session(&mut self, context: &mut ApplyContext, end: &EndSession) -> Answer {
         self.owner_only(context, &end.session, self.region_of(&end.session))?;
         if !self.sessions.contains_key(&end.session) {
@@ -254,7 +254,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Takes away what has run out by now. Before every command, so that *run out* is final.
+    /// Removes the leases that have expired. Runs before every command, so that no command can revive an expired lease.
     pub(super) fn expire(&mut self, context: &mut ApplyContext) {
         let Some(timing) = self.timing().copied() else { return };
         let now = context.now();
@@ -304,7 +304,8 @@ impl Machine {
         self.vacate(context, id)
     }
 
-    /// Ends a lease; who held it. A scope that is being sealed stays so: its next holder is coming.
+    /// Ends a scope's lease, and returns a description of its holder. A scope in phase `Sealing` stays in that phase,
+    /// because its next holder is already reserved.
     pub(super) fn vacate(&mut self, context: &mut ApplyContext, id: &ScopeId) -> String {
         let mut held = String::new();
         self.change_scope(context, id, |scope| {
@@ -319,7 +320,7 @@ impl Machine {
     }
 }
 
-/// Puts a lease into the answer to a renewal: extended by it, or withheld and why.
+/// Adds a lease to a renewal response, as extended or as withheld with the reason.
 fn list(answer: &mut Renewed, scope: &Scope, session: &Session, timing: &Timing) {
     let Some(lease) = &scope.lease else { return };
     if let Some(why) = lease.withheld_why {
@@ -334,8 +335,8 @@ fn list(answer: &mut Renewed, scope: &Scope, session: &Session, timing: &Timing)
     }
 }
 
-/// Extends one lease with this renewal, or withholds it from the session's `last` one on; whether its
-/// scope is another now.
+/// Extends a lease with this renewal, or withholds the extension so that the lease counts from the `last` renewal.
+/// Returns whether the scope's record changed.
 fn extend(
     context: &ApplyContext,
     session: &Session,
@@ -372,7 +373,7 @@ fn extend(
     changed
 }
 
-/// Counts renewals in which a holder had input and did nothing with it since the `last` one.
+/// Counts the consecutive renewals in which a holder had pending input and made no progress.
 fn judge_progress(
     context: &ApplyContext,
     session: &mut Session,
@@ -392,12 +393,12 @@ fn judge_progress(
     }
 }
 
-/// Whether a report brings the answer to a seal, a barrier or a tail.
+/// Returns whether a report may be the response to a seal, barrier or tail directive: its seal or role has changed.
 fn answers_a_seal(before: Option<&ScopeReport>, after: &ScopeReport) -> bool {
     before.is_none_or(|old| old.sealed != after.sealed || old.role != after.role)
 }
 
-/// A holder stands still when it has newer input than it has taken in, and took nothing in.
+/// Returns whether a holder has unprocessed input, and has processed none since its previous report.
 fn stands_still(before: &ScopeReport, after: &ScopeReport) -> bool {
     after.token == before.token
         && after.input > after.watermark
@@ -405,7 +406,7 @@ fn stands_still(before: &ScopeReport, after: &ScopeReport) -> bool {
         && after.end == before.end
 }
 
-/// Whether a worker, where its name tells, is of that region.
+/// Returns whether the actor is a worker or a service of the given region. A name without a region matches any region.
 fn is_from(context: &ApplyContext, region: &RegionName) -> bool {
     match context.actor {
         Actor::Worker(name) | Actor::Service(name) => {
@@ -426,7 +427,7 @@ mod tests {
     const EAST: &str = "us-east-1";
     const WEST: &str = "us-west-2";
 
-    /// The west has a worker with the id of the east's; what became of that one's session.
+    /// Opens a session in the west with the east worker's id. Returns the east's session, and whether it is barred.
     fn namesake(world: &mut World, west: &str) -> (SessionKey, bool) {
         let east = world.machine.sink_of(&EAST.into(), &warm()).unwrap().0.key.clone();
         let session = SessionKey { worker: east.worker.clone(), boot: 7 };
@@ -460,7 +461,7 @@ mod tests {
             let said = world.propose(Actor::Worker(west.clone()), command.clone()).answer;
             assert!(matches!(said, Err(Refusal::NotAllowed { .. })), "{said:?}");
         }
-        // With its region or, from a node that has not heard of version 3 yet, without.
+        // The name may include the region, or lack it if the node does not know about cluster version 3 yet.
         for east in [worker_name(EAST, &id), id] {
             let said = world.propose(Actor::Worker(east), renew.clone()).answer;
             assert!(said.is_ok(), "{said:?}");

@@ -1,7 +1,7 @@
-//! When nobody answers: where a scope's policy says so, fewer people are enough after a while.
+//! The `on_silence` policy: if approvers do not respond, a scope may accept fewer approvals after a delay.
 //!
-//! Silence is counted from the moment somebody was notified, and took it. People whom no page has reached
-//! are not silent.
+//! The delay starts when the first notification is delivered. Approvers whom no page has reached do not count as
+//! silent.
 
 use crate::machine::Machine;
 use crate::model::promotion::{Promotion, State};
@@ -24,7 +24,7 @@ pub struct Silence {
 }
 
 impl Silence {
-    /// Of a promotion that waits; none where silence is no answer.
+    /// Returns the policy's effect on a waiting promotion, or `None` if the policy does not apply to it.
     pub fn of(machine: &Machine, promotion: &Promotion) -> Option<Self> {
         let policy = machine.scopes().get(&promotion.scope)?.policy.on_silence.as_ref()?;
         let waits = promotion.state == State::Waiting && policy.kinds.contains(&promotion.kind);
@@ -45,9 +45,9 @@ impl Silence {
         })
     }
 
-    /// Whether it has lasted, and nothing but people is in its way.
+    /// Returns whether the delay has passed and the possible loss is within the policy's limit.
     pub fn has_lasted(&self, now: Stamp) -> bool {
-        // A permission begins when both clocks have passed.
+        // The reduced requirement applies only once both clocks have reached the deadline.
         let over = self.at.is_some_and(|at| now.log >= at.log && now.wall >= at.wall);
         over && self.too_much.is_none()
     }

@@ -15,9 +15,9 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// A retiring scope waits this long at most for its last batch.
+/// The longest time that a retiring scope waits for its last batch.
 const RETIRE_WITHIN: Millis = Millis::mins(10);
-/// Trades from before the approval have reached the holder after this long.
+/// The time within which trades from before the approval reach the holder.
 const DELIVERY_MARGIN: Millis = Millis::secs(5);
 
 impl Machine {
@@ -119,7 +119,7 @@ impl Machine {
                     context.touch(RecordKey::Drain(drain.region.clone()));
                 }
             }
-            // Workers learn of it through a new configuration version.
+            // Workers learn of the retirement through a new configuration version.
             self.cluster.iter_mut().for_each(|cluster| cluster.config.version += 1);
             context.touch(RecordKey::Cluster);
             self.note_time(context, "retired", &id.to_string(), "its data stays on the workers");
@@ -131,7 +131,7 @@ impl Machine {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.config.scopes.contains_key(id))
     }
 
-    /// Returns whether removing a scope now would cut no trade from before its retirement.
+    /// Returns whether a scope can be removed now without losing a trade from before its retirement.
     fn may_end_now(&self, scope: &Scope) -> bool {
         let has_batches = matches!(scope.id.tier, Tier::Warm | Tier::Cold);
         if !has_batches || self.sink_of(&scope.assigned, &scope.id).is_none() {

@@ -1,5 +1,4 @@
-//! What workers say of comparing their trades: told in the audit, and left to people where two regions contradict each
-//! other.
+//! Audits the results of the workers' trade comparisons, and opens a review if two regions contradict each other.
 
 use super::{ApplyContext, Machine};
 use crate::model::command::{Answer, CompareTrades, Outcome};

@@ -1,20 +1,17 @@
-//! Traffic: whatever leads clients to a scope's writer follows it from region to region.
+//! Derives the calls to traffic drivers, which redirect clients to the region that writes a scope.
 //!
-//! A driver is told who leads now, never to change something: told twice, late or by two leaders it does
-//! the same, and the token tells it which of two is later. As with notifying people ([`crate::model::notify`])
-//! nothing is queued: who leads follows from the epochs, that a driver has followed stands in the machine
-//! as a receipt, and what is due is the difference. Whoever has followed is told again each minute: a balancer
-//! forgets where it led on a reload.
+//! A call states the current primary, never a change, so it has the same effect if it is repeated, late or sent by two
+//! leaders. The token tells the driver which of two calls is newer. As with notifications ([`crate::model::notify`]),
+//! nothing is queued: the primary follows from the epochs, a receipt records that a driver has redirected, and the
+//! difference is due. The call is then repeated every minute, because a load balancer forgets its target on a reload.
 //!
-//! One that may refuse is asked before, while a promotion looks whether it may go. Whoever does not answer
-//! keeps a switchover from going, which can wait, and nothing else.
+//! A driver that may refuse is also asked beforehand, during a promotion's preflight. If it does not respond, it blocks
+//! only a switchover, which can wait.
 //!
-//! What always holds:
-//!  1. clients are led to a region only once it writes;
-//!  2. a driver is told of the last change alone;
-//!  3. a scope that stays in its region leads nobody anywhere.
-//!
-//! Next: `steps.rs` for the step that waits for it.
+//! Invariants:
+//!  1. Clients are redirected to a region only once that region writes.
+//!  2. A driver is sent only the latest change.
+//!  3. A scope that stays in its region causes no redirect.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +25,7 @@ use crate::model::scope::{Epoch, Scope, ScopeId};
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 
-/// The epoch with which a scope came to the region that writes it, and the region before.
+/// Returns the epoch in which a scope arrived in its current region, and the previous region.
 fn came(scope: &Scope) -> Option<(&Epoch, Option<&RegionName>)> {
     let region = &scope.epoch()?.region;
     let stay = scope.history.iter().rev().take_while(|epoch| epoch.region == *region).count();
@@ -37,7 +34,7 @@ fn came(scope: &Scope) -> Option<(&Epoch, Option<&RegionName>)> {
     Some((scope.history.get(first)?, before.map(|epoch| &epoch.region)))
 }
 
-/// What drivers are to be told of a scope; none before its writer writes.
+/// Returns the notice that names a scope's primary to drivers, or `None` until the new holder writes.
 fn notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
     let (epoch, from) = came(scope)?;
     let promotion = epoch.promotion.and_then(|id| machine.promotions().get(&id));
@@ -56,7 +53,7 @@ fn notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
     Some(told)
 }
 
-/// Drivers that have not followed a scope yet, each with why where it was tried.
+/// Returns the calls to drivers that have not redirected a scope yet, each with its last error, if any.
 pub fn behind(machine: &Machine, scope: &Scope) -> Vec<Call> {
     let drivers = machine.cluster().map(|cluster| &cluster.config.traffic);
     let Some(drivers) = drivers.filter(|drivers| !drivers.is_empty()) else { return Vec::new() };
@@ -71,7 +68,7 @@ pub fn behind(machine: &Machine, scope: &Scope) -> Vec<Call> {
     drivers.keys().filter_map(call).collect()
 }
 
-/// Who leads, for each driver that has followed already.
+/// Returns the calls that name each scope's primary to the drivers that have already redirected it.
 pub fn followed(machine: &Machine) -> Vec<Call> {
     let drivers = machine.cluster().map(|cluster| &cluster.config.traffic);
     let scopes = machine.scopes().values().flat_map(|scope| {
@@ -86,13 +83,13 @@ pub fn followed(machine: &Machine) -> Vec<Call> {
     scopes.collect()
 }
 
-/// What is due for all scopes, however long ago it moved: a driver may have been configured just now.
+/// Returns all due calls to traffic drivers. Old moves are included, because a driver may be newly configured.
 pub(crate) fn calls(machine: &Machine) -> impl Iterator<Item = Call> {
     let asked = machine.open_promotions().flat_map(|promotion| pending_drivers(machine, promotion));
     machine.scopes().values().flat_map(|scope| behind(machine, scope)).chain(asked)
 }
 
-/// Whether a promotion may go, as drivers that may refuse are asked; none where it is not the time.
+/// Returns the notice that asks drivers whether a promotion may proceed, or `None` outside its preflight step.
 fn question(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     if !promotion.is_at(Step::Preflight) {
         return None;
@@ -108,7 +105,7 @@ fn question(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     Some(told)
 }
 
-/// What each driver that may refuse has said of a promotion so far.
+/// Returns the preflight call to each driver that may refuse a promotion, with its receipt, if any.
 fn answers<'m>(
     machine: &'m Machine,
     promotion: &Promotion,
@@ -129,13 +126,13 @@ fn answers<'m>(
     })
 }
 
-/// Drivers whose answer a promotion waits for.
+/// Returns the preflight calls whose responses a promotion still waits for.
 pub fn pending_drivers(machine: &Machine, promotion: &Promotion) -> Vec<Call> {
     let over = |receipt: Option<&Receipt>| receipt.is_some_and(Receipt::is_over);
     answers(machine, promotion).filter(|(_, said)| !over(*said)).map(|(call, _)| call).collect()
 }
 
-/// Who says no to a promotion, and why.
+/// Returns the name and the reason of a driver that refuses a promotion.
 pub fn refused(machine: &Machine, promotion: &Promotion) -> Option<String> {
     let no = |(call, said): (Call, Option<&Receipt>)| {
         let why = said.filter(|receipt| receipt.refused)?.failed.as_deref().unwrap_or("no reason");
@@ -144,7 +141,7 @@ pub fn refused(machine: &Machine, promotion: &Promotion) -> Option<String> {
     answers(machine, promotion).find_map(no)
 }
 
-/// Whether a notice tells of a scope as it still is: who has followed need not be told again.
+/// Returns whether a notice still names a scope's current primary, so that its receipts must be kept.
 pub(crate) fn is_current(machine: &Machine, notice: &NoticeKey) -> bool {
     let scope = notice.subject.parse().ok().and_then(|id: ScopeId| machine.scopes().get(&id));
     let came = scope.and_then(came).map(|(epoch, _)| epoch.at.log);

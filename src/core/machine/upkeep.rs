@@ -1,4 +1,4 @@
-//! Upkeep: reports, links, pauses, reviews, versions, and what a tick brings to an end.
+//! Commands for reports, links, pauses, reviews and the cluster version, and the periodic tick.
 
 use super::{ApplyContext, Machine, REQUEST_KEPT};
 use crate::machine::decide;
@@ -19,9 +19,9 @@ use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 
-/// Ended promotions kept in the machine; older ones stand in the audit.
+/// Maximum number of promotions in the state machine. Older ended ones remain only in the audit log.
 const PROMOTIONS_KEPT: usize = 1000;
-/// Decided reviews likewise.
+/// Maximum number of reviews in the state machine. Only decided reviews are pruned.
 pub(super) const REVIEWS_KEPT: usize = 1000;
 
 impl Machine {
@@ -43,7 +43,7 @@ impl Machine {
             return Err(unknown_region(&report.region.0));
         };
         if record.reported_at.is_none_or(|last| now.since(last) >= fresh) {
-            record.troubles.clear(); // Nobody knows what was so in between.
+            record.troubles.clear(); // The faults during the gap between the reports are unknown.
         }
         record.report = report.report.clone();
         record.reported_at = Some(now);
@@ -61,7 +61,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// Begins and ends with the region's reports; its workers and everybody who follows them are told.
+    /// Starts or ends a region's clock quarantine after a report, and updates the workers' directives.
     fn quarantine(&mut self, context: &mut ApplyContext, region: &RegionName) {
         let wrong_at = diagnose::wrong_at(self, region);
         let Some(record) = self.regions.get_mut(region) else { return };
@@ -75,12 +75,11 @@ impl Machine {
         context.direct();
     }
 
-    /// Regions whose clocks are too wrong for anything that they stamped.
+    /// Returns the regions whose clocks are too wrong for their timestamps to be used.
     pub fn quarantined(&self) -> impl Iterator<Item = &RegionName> {
         self.regions.values().filter(|r| r.clock_wrong_at.is_some()).map(|record| &record.name)
     }
 
-    /// Whether this is one of them.
     pub fn is_quarantined(&self, region: &RegionName) -> bool {
         self.regions.get(region).is_some_and(|record| record.clock_wrong_at.is_some())
     }
@@ -160,7 +159,7 @@ impl Machine {
         Ok(Outcome::Review { id })
     }
 
-    /// What only a person may settle; told in the audit by who calls.
+    /// Creates a review, which only a user can decide. The caller writes the audit entry.
     pub(super) fn create_review(
         &mut self,
         context: &mut ApplyContext,
@@ -177,7 +176,7 @@ impl Machine {
         id
     }
 
-    /// Whoever may settle a review that is open, and the review.
+    /// Returns the acting user and an open review, after checking that the user may decide it.
     fn at_review(&self, context: &ApplyContext, id: u64) -> Result<(OperatorId, &Review), Refusal> {
         let who = context.person(Role::Approver)?;
         let invalid =
@@ -190,7 +189,7 @@ impl Machine {
         }
     }
 
-    /// Two people need not look at the same; who decides in the end is left open.
+    /// Claims a review, so that two users do not duplicate the work. Any approver may still decide it.
     pub(super) fn claim_review(
         &mut self,
         context: &mut ApplyContext,
@@ -236,8 +235,8 @@ impl Machine {
         }
     }
 
-    /// The version that a cluster is founded at, before anything else happened in it. Later it is
-    /// raised by a rule change alone.
+    /// Sets the version of a new cluster that has no sessions and has made no grants. Afterwards, only a rule change
+    /// can raise the version.
     pub(super) fn set_cluster_version(
         &mut self,
         context: &mut ApplyContext,
@@ -259,7 +258,7 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    /// What time alone brings to an end. Leases are not among it: they run out before every entry.
+    /// Applies the changes that depend only on time, except lease expiry, which runs before every entry.
     pub(super) fn tick(&mut self, context: &mut ApplyContext) {
         let now = context.at;
         let expired: Vec<PromotionId> = self
@@ -289,8 +288,8 @@ impl Machine {
         self.forget(context);
     }
 
-    /// The controller asked because a holder was gone. It is back, or its scope was moved by another
-    /// promotion, or the controller may now act without approval: nobody needs to answer any more.
+    /// Voids the controller's waiting requests that need no approval any more: the holder is back, another promotion
+    /// has moved the scope, or the controller may act without approval again.
     fn void_what_has_no_cause(&mut self, context: &mut ApplyContext) {
         let own = self
             .open_promotions()
@@ -326,7 +325,7 @@ impl Machine {
         })
     }
 
-    /// Returns the change if a job has run since the request, or the limit that made it need approval has passed.
+    /// Returns a difference if a job has run since the request, or the limit that required approval has passed.
     fn without_need(&self, scope: &Scope, promotion: &Promotion) -> Option<Difference> {
         let difference = |name: PredicateName, bound: &str, now: &str| Difference {
             field: name.to_string(),
@@ -344,7 +343,7 @@ impl Machine {
         (cooldown.verdict == Verdict::Yes).then(|| difference(cooldown.name, "in force", "over"))
     }
 
-    /// Drops what nobody can use any more.
+    /// Removes expired sessions, and old requests, receipts, incidents, promotions and reviews.
     fn forget(&mut self, context: &mut ApplyContext) {
         let Some(timing) = self.timing().copied() else { return };
         let now = context.now();

@@ -1,8 +1,8 @@
-//! What a move may cost: how much of what the primary had is missing, and how old what is there is.
+//! Estimates the data loss of a move.
 //!
-//! Two lags: *age* grows by itself once the primary is gone and drives alerts and the
-//! emergency line; *behind* freezes then and shrinks as the tail is fetched, and is what the gate of a
-//! failover stands on.
+//! There are two measures of lag. *Age* keeps growing once the primary is gone; it drives alerts and the emergency
+//! threshold. *Behind* stops growing then, and shrinks as the tail is fetched; it decides whether a failover is
+//! allowed.
 
 use crate::machine::Machine;
 use crate::model::loss::Loss;
@@ -11,9 +11,7 @@ use crate::model::scope::Scope;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
 
-/// How much of what the old primary is known to have had a region is missing.
-///
-/// It freezes when the primary dies and shrinks as the tail is fetched.
+/// Returns how much of the old primary's known data a region lacks.
 pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
     if scope.id.is_application() {
         return Loss::unknown();
@@ -22,7 +20,7 @@ pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
         return Loss::none();
     }
     let Some((_, has)) = machine.sink_of(region, &scope.id) else { return Loss::unknown() };
-    // The last committed report of the holder, or any sink's copy that goes further.
+    // Compare with the holder's last committed report, or with any sink's copy that is longer.
     let known = scope.last_known.as_ref().map(|k| (k.end.seq, k.rows, k.sealed_at));
     let copies = scope
         .policy
@@ -48,8 +46,8 @@ pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
     }
 }
 
-/// What a move away from a holder that does not answer may cost: what it is known to have had, and
-/// whatever it wrote between its last report and its deadline.
+/// Returns the possible loss of a move away from an unresponsive holder: the known data that the target lacks, plus any
+/// writes between the holder's last report and its lease deadline.
 pub(super) fn at_risk(machine: &Machine, scope: &Scope, to: &RegionName) -> Loss {
     let loss = behind(machine, scope, to);
     let ttl = machine.timing().map(|timing| timing.ttl).unwrap_or_default();
@@ -57,8 +55,8 @@ pub(super) fn at_risk(machine: &Machine, scope: &Scope, to: &RegionName) -> Loss
     Loss { unreported, ..loss }
 }
 
-/// Age of a sink's newest data. The clock that stamped it is its writer's: corrected by what is measured of
-/// it, and where that one is in quarantine the venue's time counts instead.
+/// Returns the age of a sink's newest data. The writer's clock stamped that data, so the age is corrected by the
+/// writer's measured clock offset. If that clock is quarantined, the venue's time is used instead.
 pub fn age(
     machine: &Machine,
     scope: &Scope,

@@ -1,4 +1,4 @@
-//! The predicates, each with what is known of it and what would turn it.
+//! The predicates of a move decision, each with its evidence and the changes that would make it hold.
 
 use super::loss::{age, behind};
 use super::{MoveRequest, Requester, holder_answers, is_in_place};
@@ -18,31 +18,29 @@ use crate::model::users::Actor;
 use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 
-/// The leader proposes a tick so often at least: time that has passed is noticed by then.
+/// The leader proposes a tick at least this often, so elapsed time is noticed within this interval.
 const TICK: Millis = Millis::secs(1);
 
-/// What the predicates are computed from.
+/// The inputs from which the predicates are computed.
 pub(super) struct View<'a> {
     machine: &'a Machine,
     scope: &'a Scope,
     ask: &'a MoveRequest,
     /// The target's sink.
     target: Option<(&'a crate::model::session::Session, &'a ScopeReport)>,
-    /// That the holder is gone, for how long, and who says so.
+    /// Set if the holder or its region is lost.
     gone: Option<Diagnosis>,
-    /// That the holder is there and cannot write or, for an emergency, makes no progress.
+    /// Set if the holder is alive but cannot write or, for an emergency, makes no progress.
     unwell: Option<Diagnosis>,
-    /// A vacant scope is to be granted where it is assigned.
+    /// Whether a vacant scope is to be granted in the region that it is already assigned to.
     in_place: bool,
 }
 
-/// How much of its limits the controller has used for one scope.
+/// The controller's use of its daily budget and cooldown for one scope.
 struct Usage {
-    /// Its promotions of the last day.
     acts: u32,
-    /// The cooldown that is left.
     rest: Millis,
-    /// The part of it that follows a denial or a cancellation.
+    /// The remaining cooldown that is due to a denial or a cancellation.
     rest_after_refusal: Millis,
 }
 
@@ -66,7 +64,7 @@ impl<'a> View<'a> {
         Self { machine, scope, ask, target, gone, unwell, in_place }
     }
 
-    /// Whether a person stands behind it.
+    /// Returns whether a user made or pre-approved the request.
     fn has_a_person(&self) -> bool {
         self.ask.by.person().is_some()
     }
@@ -92,7 +90,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// How long the lease lives without a renewal; none where it does not live.
+    /// Returns the time until the lease expires unless it is renewed, or `None` if there is no live lease.
     fn lease_left(&self) -> Option<Millis> {
         self.machine.live_lease(&self.scope.id)?;
         Some(self.machine.lease_expires(self.scope)?.since(self.machine.now().log))
@@ -147,7 +145,7 @@ impl<'a> View<'a> {
             };
         }
         if self.in_place {
-            // The detection time keeps a scope from leaving a region too early. This one stays.
+            // The detection time keeps a scope from leaving a region too early, and this scope does not leave.
             let is_vacant = self.machine.live_lease(&self.scope.id).is_none();
             return Predicate {
                 value: if is_vacant { "none" } else { "holds a lease" }.to_owned(),
@@ -176,7 +174,7 @@ impl<'a> View<'a> {
         };
         let wait = match cause {
             Some(found) => (detection.0 + 1).saturating_sub(found.lasting.0),
-            // Where its node goes on, it counts from the entry that finds the lease run out.
+            // If the holder's node stays up, detection starts at the entry that finds the lease expired.
             None => detection.0 + 1 + self.lease_left().unwrap_or_default().0 + TICK.0,
         };
         let turned = match self.unwell {
@@ -195,8 +193,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether those who saw the region go can be believed. It keeps the controller from opening a
-    /// request; a person is shown it, and what was opened does not fall with a witness's bad minute.
+    /// Checks that the regions that observed the loss are reliable. This only keeps the controller from opening a
+    /// request: a user just sees the result, and an open request survives a witness's temporary fault.
     pub(super) fn witnesses(&self) -> Option<Predicate> {
         let found = self.gone.as_ref()?;
         let doubt = found.doubt.clone();
@@ -249,12 +247,12 @@ impl<'a> View<'a> {
                 !ok,
                 [left.map_or_else(|| self.holder_back(), |left| self.silence(left))],
             ),
-            // One that is there and does nothing renews; the grant itself waits for its lease to end.
+            // A stalled or read-only holder keeps renewing. The grant itself waits for its lease to end.
             ..self.predicate(PredicateName::Lease, ok || self.unwell.is_some())
         }
     }
 
-    /// Takes the place of the conditions about processes in the switchover of a job.
+    /// Checks that a job is not running. In the switchover of a job, this replaces the predicates about processes.
     pub(super) fn between_runs(&self) -> Predicate {
         Predicate {
             value: if self.scope.is_idle() { "none" } else { "the job is running" }.to_owned(),
@@ -278,7 +276,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Only for a cluster that came from a backup.
+    /// Checks that a restored cluster may grant leases. Returns `None` if the cluster was not restored.
     pub(super) fn restore(&self) -> Option<Predicate> {
         self.machine.restored()?;
         let refused = self.machine.may_grant().err();
@@ -300,7 +298,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Only for a target that is drained: nothing goes there before it is restored.
+    /// Returns a failing predicate if the target is drained, because a drained region accepts no scopes.
     pub(super) fn drain(&self) -> Option<Predicate> {
         let drain = self.machine.drains().get(&self.ask.to)?;
         self.machine.is_cordoned(&self.ask.to).then(|| Predicate {
@@ -311,7 +309,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Whom a seal reaches: of a failover, not who is gone.
+    /// Checks that enough sinks are reachable for a seal. A failover does not count the old holder's region.
     pub(super) fn sinks(&self) -> Predicate {
         let counts = |region: &&RegionName| !self.leaves_behind(region);
         let members = || self.scope.policy.members.iter().filter(counts);
@@ -333,7 +331,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A failover leaves its holder's region behind: nothing waits for who may not answer.
+    /// Returns whether a failover or an emergency leaves this region. It may not respond, so no step waits for it.
     fn leaves_behind(&self, region: &RegionName) -> bool {
         self.ask.kind != Kind::Switchover && *region == self.scope.assigned && !self.in_place
     }
@@ -390,7 +388,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Shown always; for an emergency the gate that failover's own gate leaves open.
+    /// Checks the age of the target's data. This blocks only an emergency, which requires that the data is old or of
+    /// unknown age, or that the loss is unknown or too large for a failover.
     pub(super) fn age(&self, loss: &Loss) -> Predicate {
         if self.scope.id.is_application() {
             return self.untracked(PredicateName::Age);
@@ -441,7 +440,7 @@ impl<'a> View<'a> {
         if !stopping.is_empty() {
             value.push_str(&format!(", no feed of {}", stopping.join(", ")));
         }
-        // Where the holder is gone, most of the symbols are better than none.
+        // Missing symbols block only a switchover. If the holder is gone, most symbols are better than none.
         if self.ask.kind == Kind::Switchover {
             failing.extend(stopping.iter().map(|symbol| format!("{COVERS}{symbol}")));
         }
@@ -482,7 +481,7 @@ impl<'a> View<'a> {
         (value, failing)
     }
 
-    /// Symbols whose candles would end with the move: the target gets no trades of them, the holder does.
+    /// Returns the symbols whose candles would stop after the move, because the target lacks the holder's feed of them.
     fn stopping(&self) -> Vec<&'a str> {
         let holder = self.machine.sink_of(&self.scope.assigned, &self.scope.id);
         let lacking_anyway: Vec<&str> =
@@ -527,7 +526,7 @@ impl<'a> View<'a> {
         .of_the_target(self)
     }
 
-    /// Maintenance keeps the controller's hands off; a person is told and may go on.
+    /// Checks that the scope is not paused. A pause blocks the controller; a user only gets a warning.
     pub(super) fn pause(&self) -> Predicate {
         let pause = self.scope.pause.as_ref().filter(|p| !p.is_over(self.machine.now()));
         Predicate {
@@ -559,11 +558,11 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The limits on the controller's own promotions: a rest after the last one, and a budget for the day.
+    /// Checks the limits on the controller's own promotions: the cooldown after the last one, and the daily budget.
     pub(super) fn cooldown(&self) -> Predicate {
         let (limits, usage) = (self.machine.limits(), self.usage());
         let (ok, hard) = match self.asks_when_limited() {
-            // Only a user's refusal keeps the controller from asking.
+            // Only a user's denial or cancellation keeps the controller from requesting approval.
             true => {
                 let is_refused = usage.rest_after_refusal > Millis::ZERO;
                 (!is_refused && !self.is_limited(), is_refused)
@@ -582,7 +581,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Moving a hot scope risks no data, and `feed_stand_in` has a backoff of its own.
+    /// Returns whether the cooldown and the budget do not apply. Moving a hot scope risks no data, and `feed_stand_in`
+    /// has its own backoff.
     fn is_free(&self) -> bool {
         self.scope.id.tier == Tier::Hot
             && self.scope.mode == Mode::Auto
@@ -628,7 +628,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// People needed, and how many are missing.
+    /// Returns the number of approvals that are needed, and the number still missing.
     pub(super) fn people_counts(&self) -> (u32, u32) {
         if let Some(promotion) =
             self.ask.promotion.and_then(|id| self.machine.promotions().get(&id))
@@ -662,7 +662,7 @@ impl<'a> View<'a> {
 }
 
 impl Predicate {
-    /// What the target's worker alone can tell is not known where there is none.
+    /// Makes the predicate inconclusive if the target has no worker, which is the only source of its value.
     fn of_the_target(self, view: &View<'_>) -> Self {
         if view.target.is_some() {
             return self;
@@ -676,12 +676,12 @@ impl Predicate {
     }
 }
 
-/// One set of changes, where something has to change.
+/// Returns `changes` as the only alternative if `wanted` is set, and otherwise no alternative.
 fn either<const N: usize>(wanted: bool, changes: [Change; N]) -> Ways {
     if wanted { vec![changes.into()] } else { Vec::new() }
 }
 
-/// Every choice of so many.
+/// Returns every combination of `count` regions.
 fn some_of<'a>(from: &[&'a RegionName], count: usize) -> Vec<Vec<&'a RegionName>> {
     if count == 0 {
         return vec![Vec::new()];

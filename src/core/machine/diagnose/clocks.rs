@@ -1,9 +1,8 @@
-//! Whose wall clock is off: told by the others, against each other.
+//! Detects wrong wall clocks by comparing the offsets that the other regions measure.
 //!
-//! Two clocks that disagree do not say which of them is wrong; a third does. So a region's clock is
-//! off by what *all* its neighbours measure at least, and by nothing where they contradict each other.
-//! Once it is known which is wrong, one neighbour is enough to see that it still is: the third may be
-//! lost just then.
+//! Two clocks that disagree do not show which one is wrong; a third clock does. A region's offset is therefore the
+//! smallest that *all* other regions measure, and zero if they disagree on the direction. Once a clock is known to be
+//! wrong, one other region is enough to confirm that it still is, because the third may be lost at that moment.
 
 use super::other_regions;
 use crate::machine::Machine;
@@ -14,17 +13,17 @@ use crate::types::time::{LogTime, Millis};
 
 /// Offset, in milliseconds, past which a clock misses its target.
 pub const CLOCK_TARGET_MS: u64 = 100;
-/// Past which somebody should look at it.
+/// Offset above which an operator should check the clock.
 pub const CLOCK_WARN_MS: u64 = 500;
-/// Past which it is critical: its region is no candidate, and its word on others counts no more.
+/// Offset above which a region cannot be a promotion target, and no longer counts as a reliable witness.
 pub const CLOCK_CRITICAL_MS: u64 = 1000;
 
-/// Past which nothing that was stamped by it tells an age: its region is in quarantine.
+/// Offset above which a region is quarantined: its timestamps are not used to compute ages.
 pub const CLOCK_QUARANTINE_MS: u64 = 10_000;
-/// For how long a clock in quarantine must have been right before it ends.
+/// How long a quarantined clock must be correct before the quarantine ends.
 pub const CLOCK_RIGHT_FOR: Millis = Millis::secs(60);
 
-/// When the clock of a region in quarantine was last wrong; none where it is in none.
+/// Returns when a quarantined region's clock was last wrong, or `None` if the region should not be quarantined.
 pub fn wrong_at(machine: &Machine, region: &RegionName) -> Option<LogTime> {
     let (before, now) = (machine.regions().get(region)?.clock_wrong_at, machine.now().log);
     let off = worst(machine, region).map_or(0, |(offset, _)| offset.certain_ms());
@@ -35,11 +34,11 @@ pub fn wrong_at(machine: &Machine, region: &RegionName) -> Option<LogTime> {
     }
 }
 
-/// The clock of a region's node; none where too few others can tell.
+/// Returns the clock offset of a region's node, or `None` if too few other regions have measured it.
 pub fn offset(machine: &Machine, region: &RegionName) -> Option<Offset> {
     let measured: Vec<Offset> = other_regions(machine, region)
         .filter_map(|witness| {
-            // Who does not answer any more may have been set right since.
+            // Ignore the offset of a node that no longer responds: its clock may have been corrected since.
             let answers = witness.report.control.get(region)?.down_for() == Millis::ZERO;
             witness.report.offsets.get(region).filter(|_| answers).copied()
         })
@@ -55,13 +54,14 @@ pub fn offset(machine: &Machine, region: &RegionName) -> Option<Offset> {
     measured.into_iter().min_by_key(|offset| offset.certain_ms())
 }
 
-/// A region's clocks, node and workers: the one that is off the most, and whose it is.
+/// Returns the largest clock offset among a region's node and workers, and the name of that process.
 pub fn worst(machine: &Machine, region: &RegionName) -> Option<(Offset, String)> {
     let node = offset(machine, region);
     let node_ms = node.map_or(0, |offset| offset.ms);
     let workers = machine.live_workers().filter(|session| session.region == *region);
     let workers = workers.map(|session| {
-        // Measured against the node it renews with: mostly its own region's, which may be off itself.
+        // A worker measures against the node that it renews with. That is usually its own region's node, whose clock
+        // may be wrong too.
         let told = session.report.clock_offset_ms;
         let ms =
             [told, told.saturating_add(node_ms)].into_iter().min_by_key(|ms| ms.unsigned_abs());

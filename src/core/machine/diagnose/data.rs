@@ -1,4 +1,4 @@
-//! Holders that cannot write, and copies that fail validation. Older clients cannot read these classes, so
+//! Diagnoses holders that cannot write, and copies that fail validation. Older clients cannot read these classes, so
 //! they are reported from cluster version 4.
 
 use super::{Class, Diagnosis};
@@ -13,7 +13,8 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// Reports are made at different moments, and a holder may write a batch and a compaction at once.
+/// How many records a replica may lag and still count as caught up. Reports are made at different moments, and a holder
+/// may write a batch and a compaction at once.
 const RECORDS_IN_FLIGHT: u64 = 2;
 
 /// Returns a diagnosis if the scope's holder reports that its writes fail.
@@ -40,7 +41,7 @@ pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
             for (check, cause) in report.failures().filter(|(check, _)| check.is_about_integrity())
             {
                 let (region, evidence) = match (check, holder(machine, scope)) {
-                    // Without a holder nothing is written, and that has a diagnosis of its own.
+                    // Without a holder no trades are written, and a missing holder has its own diagnosis.
                     (Check::Coverage, None) => continue,
                     (Check::Coverage, Some(holder))
                         if is_hole_of_holder(machine, scope, holder) =>

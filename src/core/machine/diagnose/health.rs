@@ -1,4 +1,4 @@
-//! A region's health as one number, for dashboards and load balancers.
+//! Computes a region's health as one number, for dashboards and load balancers.
 
 use super::{CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, CLOCK_WARN_MS, clocks, other_regions, silence};
 use crate::machine::Machine;
@@ -8,7 +8,7 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// Health in permille: the least of its named inputs.
+/// Returns a region's health in permille, and the named inputs of which it is the minimum.
 pub fn health(machine: &Machine, region: &RegionName) -> (u32, BTreeMap<String, u32>) {
     let mut inputs = BTreeMap::new();
     let Some(record) = machine.regions().get(region) else { return (0, inputs) };

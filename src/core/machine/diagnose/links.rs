@@ -1,4 +1,4 @@
-//! What is only cut: links between regions that are otherwise seen. They move nothing, ever.
+//! Diagnoses faulty links between regions that are otherwise alive. A link fault never moves a scope.
 
 use super::{Class, Diagnosis, fresh, other_regions, silence};
 use crate::machine::Machine;
@@ -9,14 +9,14 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::borrow::Cow;
 
-/// A link that changed more often within [`WINDOW`] is flapping.
+/// A link whose state changed more often than this within [`WINDOW`] is flapping.
 const CHANGES_MAX: u32 = 3;
 const CONFIRMED_AFTER: Millis = Millis::secs(3);
 /// When a node or a worker dies, its peers report that at different moments, and the first report looks like a bad
 /// link. A failure that only one end sees therefore counts once the other end has reported this long after its start.
 const OUTLIVED_BY: Millis = Millis::secs(5);
-/// A region's silence can be this much shorter than the loss of its probes: its last report may commit after the
-/// first lost probe, and if its node led, the log's time may omit the election.
+/// How much shorter the age of a region's last report can be than the outage of its probes. That report may commit
+/// after the first lost probe, and if the region's node was the leader, log time may omit the election.
 const SILENCE_LAGS_BY: Millis = Millis::secs(6);
 
 /// Returns for how long no other region has reached a region's node, if its reports have stopped as well.
@@ -31,12 +31,12 @@ pub fn node_unreachable(machine: &Machine, region: &RegionName) -> Option<Millis
     (unheard.0 + SILENCE_LAGS_BY.0 >= lasting.0).then_some(lasting)
 }
 
-/// Links that fail or flap between regions that are otherwise seen.
+/// Returns the links that fail or flap between regions that are otherwise alive.
 ///
-/// An end whose own reports do not commit (the leader is at the other end) is judged by the third
-/// region: while that one reaches it, it is only cut off from somebody.
+/// If one end's reports do not commit, because the leader is at the other end, the third region decides: while it still
+/// reaches that end, only the link is at fault.
 ///
-/// Data paths to and from a region `without_worker` are left out: that is no fault of a link.
+/// Data paths to and from a region in `without_worker` are ignored, because their failure is not a link fault.
 pub(super) fn links(
     machine: &Machine,
     lost: &[RegionName],
@@ -69,19 +69,19 @@ pub(super) fn links(
     found
 }
 
-/// Both ways to another region, control path first.
+/// Returns the control path and then the data path from one region to another.
 fn ways<'a>(from: &'a RegionRecord, to: &RegionName) -> impl Iterator<Item = Path> + use<'a> {
     let (control, data) = (from.report.control.get(to), from.report.data.get(to));
     control.into_iter().chain(data).copied()
 }
 
-/// How long one region has not reached another, by the worse of the two paths.
+/// Returns how long one region has been unable to reach another, by the worse of the two paths.
 fn down(from: &RegionRecord, to: &RegionName) -> Option<Millis> {
     ways(from, to).map(Path::down_for).max().filter(|span| *span > Millis::ZERO)
 }
 
-/// A link that changes too often for what it is now to mean anything. Both ends have seen it, where both
-/// report: who was restarted has not, and it was no link that went away and came back.
+/// Diagnoses a link that changes state too often for its current state to be meaningful. If both ends report, both must
+/// have seen the changes: a restarted process has not seen them, and a restart is not a link fault.
 fn flapping(a: &RegionRecord, b: &RegionName, told: Option<&RegionRecord>) -> Option<Diagnosis> {
     let there = ways(a, b).map(|way| way.changes).max()?;
     let back = told.map(|b| ways(b, &a.name).map(|way| way.changes).max().unwrap_or_default());
@@ -101,7 +101,7 @@ fn flapping(a: &RegionRecord, b: &RegionName, told: Option<&RegionRecord>) -> Op
     })
 }
 
-/// A link both of whose ends report.
+/// Diagnoses the link between two regions that both report.
 fn link_between(
     records: &[&RegionRecord],
     a: &RegionRecord,
@@ -111,7 +111,7 @@ fn link_between(
         (None, None) => return None,
         (Some(ab), None) if !has_outlived(b, a, ab) => return None,
         (None, Some(ba)) if !has_outlived(a, b, ba) => return None,
-        // Both wait for answers in vain; but whose probes come in, and whose do not?
+        // Neither end gets responses. The end that still receives the other's probes shows which direction works.
         (Some(ab), Some(ba)) => match (hears(a, &b.name), hears(b, &a.name)) {
             (true, false) => (one_way(a, b), ab),
             (false, true) => (one_way(b, a), ba),
@@ -134,7 +134,7 @@ fn has_outlived(region: &RegionRecord, witness: &RegionRecord, lasting: Millis) 
     times.is_some_and(|(reported, witnessed)| reported + lasting >= witnessed + OUTLIVED_BY)
 }
 
-/// A link to a region whose reports do not come through, while a third region reaches it.
+/// Diagnoses the link to a region whose reports do not commit, but which a third region still reaches.
 fn link_to_silent(
     records: &[&RegionRecord],
     a: &RegionRecord,
@@ -159,7 +159,7 @@ fn one_way(from: &RegionRecord, to: &RegionRecord) -> Class {
     Class::OneWayLink { from: from.name.clone(), to: to.name.clone() }
 }
 
-/// Whether probes of the other region's node come in, as of the report.
+/// Returns whether a region was receiving probes from another region's node at the time of its report.
 fn hears(here: &RegionRecord, of: &RegionName) -> bool {
     let heard = here.report.control.get(of).and_then(|way| way.heard_ago);
     heard.is_some_and(|ago| ago <= HEARD_WITHIN)

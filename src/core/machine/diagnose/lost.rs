@@ -1,4 +1,4 @@
-//! Who is gone: the only classes that move anything.
+//! Diagnoses lost regions and lost holders, which can lead to a failover.
 
 use super::{Class, Diagnosis, clocks, fresh, other_regions, silence};
 use crate::machine::Machine;
@@ -9,20 +9,19 @@ use crate::model::severity::Severity;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
-/// Who stood still longer than this did not see what happened meanwhile.
+/// A witness that was suspended for longer than this is unreliable, because it missed events.
 const STOOD_STILL_MAX: Millis = Millis::secs(2);
 /// The longest that a due job waits for its own region to start it. Its processes wait only for a short time.
 const JOB_DETECTION_MAX: Millis = Millis::secs(10);
 
-/// How long ago a worker of the region last renewed, by whichever node it came.
+/// Returns the time since any worker of the region last renewed, through any node.
 fn renewed_ago(machine: &Machine, region: &RegionName) -> Option<Millis> {
     let own = machine.sessions().values().filter(|session| session.region == *region);
     own.map(|session| machine.now().log.since(session.renewed_at)).min()
 }
 
-/// Lost: all other regions (two or more) reach none of its services, no data of it arrives, and neither
-/// a report of it nor a renewal of its workers commits. Any one sign of life is enough to be only cut
-/// off from somebody.
+/// Diagnoses a lost region: all other regions (at least two) reach none of its services, none of its data arrives, and
+/// neither its reports nor its workers' renewals commit. Any single sign of life means that the region is not lost.
 pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> {
     let record = machine.regions().get(region)?;
     let others = machine.regions().len().checked_sub(1)?;
@@ -38,7 +37,7 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
     let doubt = witnesses.iter().find_map(|witness| doubt(machine, witness));
     for witness in witnesses {
         let seen = &witness.report;
-        // A report speaks of the moment it was written: what it saw then has lasted since.
+        // A report describes the moment when it was written, so add its age to the outage that it saw.
         let since = silence(machine, witness).unwrap_or_default();
         let control = seen.control.get(region)?.down_for();
         let data = seen.data.get(region).map_or(Millis(u64::MAX), |reach| reach.down_for());
@@ -53,7 +52,7 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
             evidence.push(format!("last data of it in {} {arrived} ago", witness.name));
         }
     }
-    // A moment's silence is no loss: two report periods must have been missed.
+    // A brief silence is not a loss: two report periods must have been missed.
     if lasting < Millis(machine.limits().report_fresh.0.min(machine.limits().detection.0)) {
         return None;
     }
@@ -68,8 +67,8 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
     })
 }
 
-/// Why a witness's word on others does not count now: its clock is critical, or it stood still and did
-/// not see what it speaks of. People may go by it all the same; the controller does not.
+/// Returns why a witness is unreliable: its clock offset is critical, or it was suspended and missed events. Users may
+/// still act on its reports, but the controller does not.
 fn doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
     let name = &witness.name;
     let off = clocks::offset(machine, name).filter(|o| o.certain_ms() > clocks::CLOCK_CRITICAL_MS);
@@ -81,9 +80,9 @@ fn doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
         .then(|| format!("{name} stood still for {stood} within the last minute"))
 }
 
-/// Why a scope has nobody who could write: its region is lost, or its holder; of both what has lasted
-/// longer. For how long a scope has been vacant stands in the log; a witness that was started anew has
-/// to watch a region for the whole detection again.
+/// Diagnoses a scope whose region or holder is lost. If both are, returns the loss that has lasted longer, or the only
+/// confirmed one: the log records how long a scope has been vacant, whereas a restarted witness must observe the region
+/// for the whole detection time again.
 pub fn gone(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let region = region_lost(machine, &scope.assigned)
         .map(|it| Diagnosis { confirmed: it.lasting > machine.detection(&scope.id), ..it });
@@ -97,8 +96,8 @@ pub fn gone(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     }
 }
 
-/// The lease ran out and no regrant came, and its region is not what is lost: its node reports, or
-/// somebody reaches it, or there are too few to tell. Somebody must be asked all the same.
+/// Diagnoses a scope whose lease has ended without a regrant. Such a scope needs a failover even if its region does not
+/// count as lost, because the node reports, another region reaches it, or there are too few witnesses.
 pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let now = machine.now().log;
     let left = scope.phase == Phase::Vacant && !scope.history.is_empty();

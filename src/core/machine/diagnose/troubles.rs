@@ -1,7 +1,7 @@
-//! What is wrong inside a region, or at a venue. Degrades; loses nobody by itself.
+//! Diagnoses faults inside a region or at a venue. None of them alone makes a region or a holder count as lost.
 //!
-//! Each is a fact of the last report ([`troubles`]); the machine remembers since when it has been in
-//! every one, and a class is confirmed when that is long enough not to be a blink.
+//! [`current_faults`] derives the faults from the latest reports. The state machine records since when each fault has
+//! appeared in every report, and a diagnosis is confirmed once the fault has lasted too long to be transient.
 
 use super::{CLOCK_CRITICAL_MS, CLOCK_RIGHT_FOR, CLOCK_TARGET_MS, CLOCK_WARN_MS};
 use super::{Class, Diagnosis, clocks, fresh, other_regions};
@@ -15,20 +15,20 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A rate over fewer requests is no rate.
+/// Minimum number of responses for an error rate to be meaningful.
 const ANSWERS_MIN: u64 = 20;
-/// A round trip this much longer than usual is an outlier, beside twice the usual one.
+/// A round trip is an outlier if it exceeds twice the usual time by more than this margin.
 const LATE_US: u64 = 50_000;
-/// A node that stood still for longer was not busy with its own work.
+/// A node is overloaded if it was suspended for longer than this at once. Its own work does not take that long.
 const STOOD_STILL: Millis = Millis::secs(1);
-/// Nor was one that stood still for a tenth of a minute in all.
+/// A node is also overloaded if it was suspended for longer than this in total during the last minute.
 const HELD_UP: Millis = Millis::secs(6);
-/// How long a trouble must have lasted.
+/// How long a fault must last to be confirmed.
 const CONFIRMED_AFTER: Millis = Millis::secs(10);
-/// How long a venue must have been silent (the playbook's detection of a failed feed).
+/// How long a venue must be silent for its failure to be confirmed (the playbook's feed detection time).
 const VENUE_CONFIRMED_AFTER: Millis = Millis::secs(30);
 
-/// What is wrong in a region now, by its last report and its neighbours'.
+/// Returns a region's current faults, from its own last report and those of the other regions.
 pub fn troubles(machine: &Machine, region: &RegionName) -> BTreeSet<Trouble> {
     let mut found = BTreeSet::new();
     let Some(record) = machine.regions().get(region) else { return found };
@@ -58,7 +58,7 @@ fn stands_still(report: &RegionReport) -> bool {
     report.stood_still > STOOD_STILL || report.held_up > HELD_UP
 }
 
-/// Whether a round trip is an outlier.
+/// Returns the current and the usual round-trip time in microseconds, if the current one is an outlier.
 fn is_late(from: &RegionRecord, to: &RegionName) -> Option<(u64, u64)> {
     let way = from.report.control.get(to)?;
     let Reach::Up { rtt_us } = way.reach else { return None };
@@ -66,7 +66,8 @@ fn is_late(from: &RegionRecord, to: &RegionName) -> Option<(u64, u64)> {
     late.then_some((rtt_us, way.usual_us))
 }
 
-/// A region that answers everybody late, while they answer each other as usual: it is not the links.
+/// Returns evidence if a region responds slowly to all other regions while they respond to each other as usual, which
+/// rules out the links as the cause.
 fn answers_late(machine: &Machine, region: &RegionName) -> Option<Vec<String>> {
     let witnesses: Vec<&RegionRecord> = other_regions(machine, region).collect();
     if witnesses.len() < 2 {
@@ -88,7 +89,7 @@ fn answers_late(machine: &Machine, region: &RegionName) -> Option<Vec<String>> {
     witnesses.iter().map(sees).collect()
 }
 
-/// What lasts inside the regions that report.
+/// Diagnoses the disk, error, clock and load faults of the regions with fresh reports.
 pub(super) fn inside(machine: &Machine) -> Vec<Diagnosis> {
     let mut found = Vec::new();
     for record in fresh(machine) {
@@ -168,11 +169,11 @@ fn class_of(
             }
             (Class::Overloaded { region }, Severity::Ticket, evidence)
         }
-        Trouble::Venue(_) => return None, // More than one region's word: see `venues`.
+        Trouble::Venue(_) => return None, // Needs the reports of several regions; see `venue_faults`.
     })
 }
 
-/// Venues that fail, in one region or in several.
+/// Diagnoses venues that fail in one region or in several.
 pub(super) fn venues(machine: &Machine) -> Vec<Diagnosis> {
     let mut silent: BTreeMap<&String, Vec<(&RegionRecord, Millis)>> = BTreeMap::new();
     for record in fresh(machine) {
@@ -205,7 +206,7 @@ fn venue_fails(
             let region = only.name.clone();
             (Class::ProviderDegradedLocal { venue, region }, Severity::Ticket, *lasting)
         }
-        // As long as two have been without it.
+        // The outage has lasted for as long as two regions have been without the venue.
         several => {
             let lasting = several.get(1).map_or(Millis::ZERO, |(_, lasting)| *lasting);
             (Class::ProviderOutage { venue }, Severity::Page, lasting)
@@ -215,17 +216,17 @@ fn venue_fails(
     Diagnosis { class, severity, lasting, confirmed, doubt: None, evidence }
 }
 
-/// Holders that renew and do nothing with what they have.
+/// Diagnoses holders that renew their leases but do not process their input.
 pub(super) fn stalled(machine: &Machine) -> Vec<Diagnosis> {
-    // Behind a disk that does not take writes nobody makes progress: that is what is wrong then.
+    // Skip workers with a faulty disk: it explains the lack of progress, and has its own diagnosis.
     let sound = machine.live_sessions().filter(|session| session.report.disk == DiskState::Ok);
     sound
         .flat_map(|session| session.stalled.keys().filter_map(|id| stands(machine, session, id)))
         .collect()
 }
 
-/// The holder of a scope renews and does nothing with what it has, by whatever fault: what an
-/// emergency may go by once it has lasted for the detection time.
+/// Diagnoses a scope's holder that renews but does not process its input, whatever the cause. Once the stall has lasted
+/// for the detection time, it justifies an emergency promotion.
 pub fn stalled_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let session = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
     let mut found = stands(machine, session, &scope.id)?;
@@ -239,7 +240,7 @@ pub fn stalled_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     Some(found)
 }
 
-/// What the controller asks people for a move by: the holder is gone, or does nothing.
+/// Returns the diagnosis for which the controller would request a move: the holder is lost, read-only or stalled.
 pub fn cause(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     super::gone(machine, scope)
         .or_else(|| super::degraded_holder(machine, scope))

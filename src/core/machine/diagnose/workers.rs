@@ -1,5 +1,5 @@
-//! Workers that are down or started twice. Older clients cannot read these classes, so they are
-//! reported from cluster version 4.
+//! Diagnoses workers that are down or were started twice. Older clients cannot read these classes, so they are reported
+//! from cluster version 4.
 
 use super::{Class, Diagnosis, fresh, other_regions};
 use crate::machine::Machine;
@@ -10,10 +10,10 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// A restart takes less.
+/// Longer than a worker's restart takes.
 const CONFIRMED_AFTER: Millis = Millis::secs(10);
 
-/// Returns the regions whose node reports, whose worker the others have lost, and where no worker renews.
+/// Returns the regions whose node reports, but where no worker renews or is reachable from other regions.
 pub(super) fn down(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
     let records = fresh(machine).filter(|_| machine.has_cluster_version(4));
     records.filter_map(|record| Some((&record.name, worker_down(machine, record)?))).collect()

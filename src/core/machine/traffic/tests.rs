@@ -1,4 +1,4 @@
-//! Clients are led to whoever writes, once it does, and never back.
+//! Tests that clients are redirected to a new primary only once it writes, and never back to an old one.
 
 use super::calls;
 use crate::machine::tests::world::{World, warm};
@@ -15,7 +15,7 @@ use crate::types::time::Millis;
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
 
-/// Everybody level, with two drivers.
+/// Returns a world with two traffic drivers, in which all replicas are caught up.
 fn world() -> World {
     let mut world = World::current(Mode::Approve);
     let cluster = world.machine.cluster.as_mut().unwrap();
@@ -26,7 +26,7 @@ fn world() -> World {
     world
 }
 
-/// Who is due for the warm scope, and where it is led.
+/// Returns each driver with a due call for the warm scope, and the redirect target.
 fn due(world: &World) -> Vec<(String, Lead)> {
     let warm = calls(&world.machine).filter(|call| call.notice.scope == Some(warm()));
     warm.map(|call| (call.driver.to_string(), call.notice.leads.unwrap())).collect()
@@ -55,14 +55,14 @@ fn redirect(world: &World, id: PromotionId) -> StepState {
 fn each_driver_follows_once_and_the_promotion_waits_for_it() {
     let mut world = world();
     let first = due(&world);
-    assert_eq!(first.len(), 2, "both learn where it begins");
+    assert_eq!(first.len(), 2, "both drivers are sent the initial primary");
     assert_eq!((first[0].1.region.as_str(), &first[0].1.from), (EAST, &None));
     answer(&mut world, "balancer", None);
     answer(&mut world, "dns", None);
     assert_eq!(due(&world), []);
 
     let id = switchover(&mut world);
-    assert_eq!(due(&world), [], "nobody is led to a region that does not write yet");
+    assert_eq!(due(&world), [], "no redirect to a region that does not write yet");
     world.advance(Millis::secs(10));
     let led = due(&world);
     assert_eq!((led.len(), led[0].1.region.as_str()), (2, WEST));
@@ -86,11 +86,11 @@ fn a_driver_that_fails_holds_up_no_promotion_and_is_tried_on() {
     answer(&mut world, "balancer", None);
     answer(&mut world, "dns", Some("no such zone"));
     world.advance(Millis::secs(60));
-    let StepState::Done { note } = redirect(&world, id) else { panic!("it waits for ever") };
+    let StepState::Done { note } = redirect(&world, id) else { panic!("the redirect step did not finish") };
     assert_eq!(note, "not following yet: dns: no such zone");
-    assert_eq!(due(&world).len(), 1, "until it follows");
+    assert_eq!(due(&world).len(), 1, "the call stays due until it succeeds");
     let told = world.machine.audit().values().any(|entry| entry.action == "redirect");
-    assert!(told, "the audit knows");
+    assert!(told, "the redirect is audited");
 }
 
 #[test]
@@ -111,11 +111,11 @@ fn a_restart_in_the_same_region_leads_nobody_anywhere() {
     ["balancer", "dns"].into_iter().for_each(|driver| answer(&mut world, driver, None));
     world.workers.get_mut(EAST).unwrap().restart();
     world.advance(Millis::secs(60));
-    assert!(world.machine.scopes()[&warm()].history.len() > 1, "it was granted anew");
+    assert!(world.machine.scopes()[&warm()].history.len() > 1, "the scope was regranted");
     assert_eq!(due(&world), []);
 }
 
-/// The balancer is asked before a scope moves; the name server only follows.
+/// Returns a world in which the balancer may refuse a move, and the DNS driver only redirects.
 fn asking() -> World {
     let mut world = world();
     let traffic = &mut world.machine.cluster.as_mut().unwrap().config.traffic;
@@ -144,7 +144,7 @@ fn whoever_may_refuse_is_asked_before_anything_moves() {
     let before = world.machine.scopes()[&warm()].clone();
     assert_eq!((before.assigned.as_str(), before.moving), (EAST, None));
     say(&mut world, Some("no route to host"), false);
-    assert_eq!(calls(&world.machine).count(), 1, "it is asked again");
+    assert_eq!(calls(&world.machine).count(), 1, "the call is retried");
     say(&mut world, None, false);
     world.advance(Millis::secs(10));
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), WEST);
@@ -157,9 +157,9 @@ fn a_no_ends_the_promotion_and_is_told() {
     let mut world = asking();
     let id = switchover(&mut world);
     say(&mut world, Some("a sale is on"), true);
-    assert_eq!(calls(&world.machine).count(), 0, "heard once");
+    assert_eq!(calls(&world.machine).count(), 0, "a refusal is not retried");
     world.advance(Millis::secs(2));
-    let promotion::Outcome::RolledBack { why } = ended(&world, id) else { panic!("it went") };
+    let promotion::Outcome::RolledBack { why } = ended(&world, id) else { panic!("the promotion was not rolled back") };
     assert!(why.contains("balancer refuses: a sale is on"), "{why}");
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), EAST);
     let told = world.machine.audit().values().find(|entry| entry.action == "ask").unwrap();
@@ -171,7 +171,7 @@ fn silence_keeps_a_switchover_and_no_failover() {
     let mut world = asking();
     let id = switchover(&mut world);
     world.advance(Millis::secs(15));
-    let promotion::Outcome::RolledBack { why } = ended(&world, id) else { panic!("it went") };
+    let promotion::Outcome::RolledBack { why } = ended(&world, id) else { panic!("the promotion was not rolled back") };
     assert!(why.contains("balancer did not say whether it may go"), "{why}");
     world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));
