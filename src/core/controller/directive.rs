@@ -1,8 +1,9 @@
-//! Directives: what a worker should be for each scope. Desired state, derived from the machine alone.
+//! Directives: the desired state of a worker for each scope, derived from the state machine alone.
 //!
-//! A directive says where to go, never what happened; missing one costs nothing, the next repeats it.
-//! `rev` is the log index that last changed the scope: an older one is ignored. Restrictive wants act
-//! at once; `Primary` only triggers a renewal, since authority comes from that answer alone.
+//! A directive describes a target state, never an event, so a lost directive is harmless: the next one repeats it.
+//! `rev` is the log index that last changed the scope, and a directive with an older `rev` is ignored. A directive that
+//! restricts a worker takes effect at once. `Primary` only triggers a renewal, because the right to write comes from
+//! the renewal's response alone.
 
 use crate::machine::Machine;
 use crate::model::checks;
@@ -89,7 +90,7 @@ impl Directive {
         self.members.iter().chain(peers).any(|region| region != own)
     }
 
-    /// Whether it says what another does, under whatever number.
+    /// Returns whether two directives are equal, ignoring `rev`, `members`, `validate` and `merged_at`.
     pub fn same_content(&self, other: &Self) -> bool {
         let Self { scope, rev: _, want, epochs, peers, .. } = self;
         let Self { reconcile, partition_writes, quarantined, residency, cluster_version, .. } =
@@ -101,7 +102,7 @@ impl Directive {
     }
 }
 
-/// Reigns sent along; a worker that needs older ones asks for the scope.
+/// Maximum number of epochs in a directive. A worker that needs older ones requests the scope's record.
 pub const EPOCHS_SENT: usize = 16;
 
 /// Another sink of the scope.
@@ -179,7 +180,7 @@ pub struct HandOver {
     pub seal: Option<Token>,
 }
 
-/// What one session should be for each scope that its region keeps.
+/// Returns a session's directive for each scope that it may serve in its region.
 pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
     let Some(session) = machine.live_session(key) else { return Vec::new() };
     machine
@@ -213,7 +214,8 @@ pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
         .collect()
 }
 
-/// The target is validated before the holder drains, and every copy after the activation.
+/// Returns the validation round that a region must run. The target is validated before the holder drains, and every
+/// copy after the activation.
 fn validation_round(machine: &Machine, scope: &Scope, region: &RegionName) -> Option<u64> {
     let running =
         machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
@@ -225,13 +227,13 @@ fn validation_round(machine: &Machine, scope: &Scope, region: &RegionName) -> Op
     running.filter_map(round).max()
 }
 
-/// Whose copies it may go by: one in each region, live sessions only. In its own there is one where another worker
-/// keeps the scope as well.
+/// Returns the workers whose copies a session may read: at most one live session per region. Its own region is included
+/// if another worker there also keeps the scope.
 fn peers(machine: &Machine, scope: &Scope, own: &Session) -> Vec<DirectivePeer> {
     if scope.id.is_application() {
         return Vec::new();
     }
-    // To older programs nobody else is in the same region.
+    // Before cluster version 3, a worker has no peers in its own region.
     let others = |region: &&RegionName| machine.has_cluster_version(3) || **region != own.region;
     let members = scope.policy.members.iter().filter(others);
     let worker = |region| {
@@ -266,7 +268,7 @@ fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
     }
 }
 
-/// The holder writes, drains, hands over, or, once a token above its own is out, lets go.
+/// Returns the holder's desired state: write, drain or hand over, or become a replica once a higher token is reserved.
 fn as_holder(machine: &Machine, scope: &Scope, token: Token) -> Want {
     let moving = scope.moving.and_then(|id| machine.promotions().get(&id));
     if let Some(promotion) = moving.filter(|p| p.plan.steps.contains(&Step::Drain)) {
@@ -287,7 +289,7 @@ fn as_holder(machine: &Machine, scope: &Scope, token: Token) -> Want {
     Want::Primary { token, start }
 }
 
-/// A sink while a token is reserved: sealed first, then, for the candidate, the tail.
+/// Returns a sink's desired state while a token is reserved: seal, and then, for the candidate, fetch the tail.
 fn as_sink(machine: &Machine, session: &Session, reservation: &Reservation) -> Want {
     let fetching = reservation.candidate == session.key
         && reservation

@@ -1,15 +1,15 @@
-//! Trying a command out: what the machine would answer now, with nothing changed.
+//! Dry runs: the response that a command would get now, without changing any state.
 //!
-//! A dry run asks the code that decides, so it cannot know less than the real thing does.
+//! A dry run applies the command to a copy of the state machine, so it performs every check of a real run.
 
 use crate::machine::Machine;
 use crate::model::command::{Answer, Command, Entry};
 use crate::model::users::Actor;
 
-/// The answer that this actor would get.
+/// Returns the response that an actor's command would get now.
 ///
 /// # Errors
-/// The refusal, as it would be.
+/// The refusal that the command would get.
 pub fn answer(machine: &Machine, actor: &Actor, command: Command) -> Answer {
     let (stamp, actor) = (machine.now(), actor.clone());
     machine.clone().apply(0, &Entry { stamp, actor, via: None, request: None, command }).answer

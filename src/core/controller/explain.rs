@@ -1,4 +1,4 @@
-//! Explaining: which verb is open for a target, what it lacks, and when the next one opens.
+//! Explains a move: which kind of promotion is allowed to a target, what blocks it, and when it becomes possible.
 
 use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest};
@@ -12,25 +12,25 @@ use crate::model::users::OperatorId;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
-/// The answer to "why not there?".
+/// The explanation of whether and how a scope can move to a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explained {
-    /// The decision on the kind that fits best: one that would go, where there is one.
+    /// The decision for the most suitable kind of promotion. An allowed kind is preferred.
     pub decision: Decision,
-    /// The promotion that waits for this.
+    /// The promotion for this move that waits for approval, if any.
     pub waiting: Option<PromotionId>,
-    /// What to type.
+    /// The CLI command that requests or approves the move.
     pub command: Option<String>,
-    /// When the next verb opens, where none is open and that can be told.
+    /// The time until a promotion becomes possible, if none is now and the time can be predicted.
     pub opens_in: Option<Millis>,
-    /// What the silence of its approvers does to the promotion that waits.
+    /// The effect of the `on_silence` policy on the waiting promotion.
     pub silence: Option<Silence>,
 }
 
-/// Explains a move of a scope to a region, for a person or for the controller.
+/// Explains a move of a scope to a region, for a user or, if `by` is `None`, for the controller.
 ///
 /// # Errors
-/// Questions that make no sense, as [`decide::decide`].
+/// The request is invalid; see [`decide::decide`].
 pub fn explain(
     machine: &Machine,
     scope: &ScopeId,
@@ -67,7 +67,7 @@ pub fn explain(
     let open = decision.choice != Choice::Refuse;
     let moves =
         |p: &Promotion| p.scope == *scope && p.state == State::Running && !p.is_past_grant();
-    // While it is on its way somewhere, the line would be refused.
+    // The command would be refused while another promotion is moving the scope.
     let on_its_way = machine.open_promotions().any(moves);
     let command = (open && !on_its_way).then(|| line(&decision));
     let opens_in = match open {
@@ -77,7 +77,7 @@ pub fn explain(
     Ok(Explained { decision, waiting: None, command, opens_in, silence: None })
 }
 
-/// The line that does it.
+/// Returns the CLI command that requests the decided move.
 fn line(decision: &Decision) -> String {
     let group = match decision.scope.group.as_str() {
         "global" => String::new(),
@@ -104,7 +104,7 @@ fn line(decision: &Decision) -> String {
     }
 }
 
-/// When time alone opens a verb: the holder must have been gone for the detection time.
+/// Returns the time until a move is allowed, if only the detection time of a lost holder blocks it.
 fn opens_in(machine: &Machine, scope: &ScopeId, decision: &Decision) -> Option<Millis> {
     let only_time = decision
         .blocking()

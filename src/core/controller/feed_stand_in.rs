@@ -1,7 +1,7 @@
-//! Whose feed is served as a region's: its own, and while that hears nothing the nearest one that hears.
+//! Selects the feed that serves a region: its own, or the nearest working one while its own receives no venue.
 //!
-//! A scope `hot/<region>` says it. Trades are in every region whoever heard them, so that nothing is at stake in
-//! such a move: in mode `auto` the controller makes it, and takes it back, without asking anybody.
+//! The scope `hot/<region>` records the choice. Trades are replicated to every region, whichever region received them,
+//! so such a move risks no data. In mode `auto`, the controller moves the scope and moves it back without approval.
 
 use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
@@ -12,12 +12,12 @@ use crate::model::scope::{Mode, Scope, Tier};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
-/// So long no venue is heard before another region stands in; earlier where regions are lost earlier.
+/// How long a region must receive no venue before another region stands in. A shorter detection time overrides this.
 const SILENT_FOR: Millis = Millis::secs(30);
-/// Moves of the last hour each lengthen the rest before the next one: a feed that comes and goes settles.
+/// Each move within this window lengthens the backoff before the next, so that a flapping feed settles.
 const COUNTED: Millis = Millis::mins(60);
 
-/// Where a feed's scope shall go now, and why.
+/// Returns the target and the reason of the switchover that a hot scope needs now.
 pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let home = home(machine, scope).filter(|_| scope.mode == Mode::Auto)?;
     let wait = SILENT_FOR.min(machine.limits().detection);
@@ -39,16 +39,16 @@ pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     Some((to.name.clone(), why))
 }
 
-/// Why a hot scope that another region holds has not returned to its own.
+/// The reason why a hot scope has not returned to its home region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandBack {
-    /// Its mode is not `auto`: a user has to ask.
+    /// The scope's mode is not `auto`, so a user must request the move.
     NotAutomatic,
-    /// The controller hands it back when this condition ends.
+    /// The controller returns the scope when this condition ends.
     Waits(String),
 }
 
-/// Returns the home of a hot scope that another region holds, and what its return waits for.
+/// Returns the home region of a hot scope that another region holds, and the reason why it has not returned.
 pub fn hand_back<'m>(machine: &'m Machine, scope: &Scope) -> Option<(&'m RegionName, HandBack)> {
     let home = home(machine, scope).filter(|home| home.name != scope.assigned)?;
     machine.live_lease(&scope.id)?;
@@ -69,13 +69,13 @@ pub fn hand_back<'m>(machine: &'m Machine, scope: &Scope) -> Option<(&'m RegionN
     Some((name, reason))
 }
 
-/// The region that a feed's scope is called after.
+/// Returns the region that a hot scope is named after.
 fn home<'m>(machine: &'m Machine, scope: &Scope) -> Option<&'m RegionRecord> {
     let home = machine.regions().get(scope.id.group.as_str())?;
     (scope.id.tier == Tier::Hot && scope.policy.members.contains(&home.name)).then_some(home)
 }
 
-/// Regions that keep the scope, the nearest to its home first.
+/// Returns the scope's members other than the assigned one: the home region first, then the nearest to it.
 fn nearest<'m>(
     machine: &'m Machine,
     scope: &Scope,
@@ -104,7 +104,7 @@ fn silent_for(region: &RegionRecord) -> Option<Millis> {
     silent.min().filter(|_| !hears(region))
 }
 
-/// Whether every condition of the switchover holds.
+/// Returns whether every predicate of the switchover holds.
 fn goes(machine: &Machine, scope: &Scope, to: &RegionName) -> bool {
     switchover(machine, scope, to).is_some_and(|decision| decision.choice == Choice::Act)
 }
@@ -166,7 +166,7 @@ mod tests {
             way.usual_us = 140_000;
         });
         world.advance(Millis::secs(28));
-        assert_eq!(world.holder(), Some(HOME.into()), "it may be back at once");
+        assert_eq!(world.holder(), Some(HOME.into()), "a short silence moves nothing");
         world.advance(Millis::secs(10));
         assert_eq!(world.holder(), Some("us-east-1".into()));
         let [first] = moves(&world)[..] else { panic!("{:?}", moves(&world)) };
@@ -176,7 +176,7 @@ mod tests {
 
         world.says.insert(HOME.into(), |report| feed(report, true));
         world.advance(Millis::secs(30));
-        assert_eq!(world.holder(), Some("us-east-1".into()), "it rests");
+        assert_eq!(world.holder(), Some("us-east-1".into()), "the backoff delays the return");
         world.advance(Millis::secs(60));
         assert_eq!(world.holder(), Some(HOME.into()));
         assert!(moves(&world).iter().all(|p| matches!(p.state, State::Ended(_))));

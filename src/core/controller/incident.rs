@@ -1,7 +1,7 @@
-//! Incidents: one cause, with the diagnoses that follow from it.
+//! Groups diagnoses into incidents: one cause, with the diagnoses that follow from it.
 //!
-//! [`incidents`] is pure and takes no part in `apply`, so its wording is no format. The leader records the start and
-//! the end of each incident that pages ([`record`]), and notifications follow from those records.
+//! [`incidents`] is pure and is not used by `apply`, so its wording is not a stable format. The leader records the
+//! start and the end of each incident that pages, and notifications are derived from those records.
 //!
 //! Invariant: every diagnosis that is shown belongs to exactly one incident.
 
@@ -26,9 +26,9 @@ use crate::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A node restarts in less time.
+/// How long a node must be unreachable to be confirmed as down. A restart takes less.
 const NODE_DOWN_AFTER: Millis = Millis::secs(10);
-/// The nodes elect a new leader in less time.
+/// A leader election takes less than this.
 const ELECTION_WITHIN: Millis = Millis::secs(10);
 
 /// One cause, with its effect and the next action.
@@ -70,7 +70,6 @@ pub struct ActiveIncident {
 /// The facts that one node knows besides the replicated state.
 #[derive(Clone, Debug)]
 pub struct LocalView {
-    /// The node's region.
     pub region: RegionName,
     /// The time on which the nodes agree.
     pub wall: WallTime,
@@ -92,7 +91,7 @@ struct Group<'a> {
     subject: String,
     region: Option<RegionName>,
     cause: Cause<'a>,
-    /// A diagnosed cause is one of them.
+    /// The diagnoses that the cause explains, including the cause itself if it is a diagnosis.
     symptoms: Vec<&'a Diagnosis>,
 }
 
@@ -138,7 +137,7 @@ fn groups<'a>(machine: &Machine, diagnoses: &'a [Diagnosis], local: &LocalView) 
     groups
 }
 
-/// Returns the deepest fault of a region's host or processes.
+/// Returns the most fundamental fault of a region's host or processes.
 fn cause_in<'a>(
     machine: &Machine,
     region: &RegionName,
@@ -203,7 +202,7 @@ impl Group<'_> {
             || matches!(class, Class::CheckFailed { .. });
         // The other nodes respond with errors until they have a new leader.
         let is_errors = matches!(class, Class::ErrorsHigh { .. });
-        // A copy lacks what a stopped holder has not written, until the next holder has caught up.
+        // A copy lacks the data that a stopped holder did not write, until the next holder has caught up.
         let is_of_moved_scope = matches!(class, Class::CheckFailed { scope, .. }
             if machine.open_incident(&self.subject).is_some_and(|it| it.opening.scopes.contains(scope)));
         let root = match self.cause {
@@ -303,7 +302,7 @@ impl Group<'_> {
     }
 }
 
-/// Returns the commands that record new pages, and scopes that open ones have come to affect.
+/// Returns the commands that record new paging incidents, and that add newly affected scopes to open ones.
 pub fn to_open(machine: &Machine, incidents: &[ActiveIncident]) -> Vec<Command> {
     let is_due = |it: &&ActiveIncident| match machine.open_incident(&it.subject) {
         Some(record) => it.scopes.iter().any(|scope| !record.opening.scopes.contains(scope)),

@@ -1,36 +1,36 @@
-//! Which node should lead, and when that is worth a change: a preference with hysteresis.
+//! Decides when to transfer Raft leadership to a preferred region, with hysteresis.
 //!
-//! A leader looks at the others now and then. One in a region that is preferred to its own has to have
-//! been well all the while for [`WELL_FOR`] before leadership goes to it, and none is handed over
-//! within [`REST`] of the last change: a region that comes and goes must not take it along.
+//! The leader observes the other nodes periodically. A node in a more preferred region must have been healthy
+//! continuously for [`MIN_HEALTHY_DURATION`] before it gets the leadership, and no transfer happens within
+//! [`TRANSFER_COOLDOWN`] of the last change. A flapping region therefore cannot make the leadership flap.
 //!
-//! Deliberately absent: clocks and Raft; both are handed in.
+//! This module uses neither a clock nor Raft; the caller passes in the time and the nodes' health.
 
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// How long a preferred node must have been well.
+/// How long a preferred node must have been healthy before it gets the leadership.
 pub const WELL_FOR: Millis = Millis::secs(60);
-/// How long a leadership is left in peace.
+/// Minimum time from the start of a leadership to its transfer.
 pub const REST: Millis = Millis::mins(10);
 
-/// One leadership's view of the others. A new leadership starts anew, and with it the rest.
+/// One leader's view of the other nodes. Each leadership has a new tracker, which restarts the cooldown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreferenceTracker {
     began: Millis,
-    /// Since when each region's node has been well.
+    /// Since when each region's node has been healthy.
     well_since: BTreeMap<RegionName, Millis>,
 }
 
 impl PreferenceTracker {
-    /// A leadership begins now, on any clock that only grows.
+    /// Creates the tracker of a leadership that begins at `now`, on any monotonic clock.
     pub fn new(now: Millis) -> Self {
         Self { began: now, well_since: BTreeMap::new() }
     }
 
-    /// Notes whose nodes are well: they answer and have nearly all of the log. Says to which region
-    /// leadership should go, if it should.
+    /// Records which nodes are healthy, meaning that they respond and have nearly all of the log. Returns the region to
+    /// which leadership should be transferred, if any.
     pub fn observe(
         &mut self,
         now: Millis,
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(seen, Some("us-east-1".into()));
         let east_is_gone = |region: &RegionName| region.as_str() != "us-east-1";
         let seen = watch.observe(Millis(5 + 601_000), &own, &preferred, east_is_gone);
-        assert_eq!(seen, Some("us-west-2".into()), "the next best is well");
+        assert_eq!(seen, Some("us-west-2".into()), "the second choice is healthy");
     }
 
     #[test]

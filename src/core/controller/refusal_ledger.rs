@@ -1,9 +1,8 @@
-//! The refusal ledger: why a scope that was not well did not move, once for each answer.
+//! The refusal ledger: records why an unhealthy scope did not move, with one entry per distinct refusal.
 //!
-//! It is shown one state after another, in order. While nobody wrote a scope and nothing was
-//! under way for it, what the controller would have been told of each other region is kept, from when
-//! to when, until the answer is another one. Values move all the time; an answer is another one when
-//! other conditions refuse.
+//! The ledger observes successive states in order. While the scope has no working holder and is not moving, it keeps
+//! the controller's decision for each other region, with the period in which that decision applied. Measured values
+//! change constantly, so a new entry starts only when the kind of promotion or the blocking predicates change.
 
 use crate::machine::Machine;
 use crate::machine::decide::{MoveRequest, Requester, decide, fitting_kind};
@@ -18,28 +17,27 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
 
-/// Kept at most, the newest: a link that flaps for a day fills no page.
+/// Maximum number of spans kept, newest first, so that a link that flaps for a day cannot flood the output.
 pub const KEPT: usize = 500;
 
-/// See the module.
+/// The history of refused moves of one scope.
 pub struct RefusalLedger {
     scope: ScopeId,
-    /// What each region's latest answer is, while it lasts.
+    /// The current refusal for each target region.
     lasting: BTreeMap<RegionName, (Shape, RefusedSpan)>,
     over: VecDeque<RefusedSpan>,
     left_out: u64,
 }
 
-/// What makes an answer another one.
+/// The parts of a decision that distinguish one refusal from the next.
 type Shape = (Kind, Vec<(PredicateName, Verdict)>);
 
 impl RefusalLedger {
-    /// Nothing seen yet.
     pub fn of(scope: ScopeId) -> Self {
         Self { scope, lasting: BTreeMap::new(), over: VecDeque::new(), left_out: 0 }
     }
 
-    /// Takes the next state in.
+    /// Updates the ledger with the next state.
     pub fn observe(&mut self, at: WallTime, machine: &Machine) {
         let refused = self.refused(machine);
         let (mut over, mut goes_on) = (Vec::new(), BTreeMap::new());
@@ -58,7 +56,8 @@ impl RefusalLedger {
         }
     }
 
-    /// What is refused now, by region; nothing while the scope is well, on its way, or asked for.
+    /// Returns the current refusals by target region. Empty if the scope is healthy or moving, or if any target is
+    /// allowed.
     fn refused(&self, machine: &Machine) -> BTreeMap<RegionName, (Shape, String, Decision)> {
         let mut refused = BTreeMap::new();
         let Some(scope) = machine.scopes().get(&self.scope) else { return refused };
@@ -79,7 +78,7 @@ impl RefusalLedger {
                     let because = cause.sentence();
                     refused.insert(to.clone(), ((ask.kind, blocking), because, decision));
                 }
-                // One is enough: it is what the controller does or asks for.
+                // One allowed target is enough: the controller moves the scope there or requests approval.
                 Ok(_) => return BTreeMap::new(),
                 Err(_) => {}
             }
@@ -95,7 +94,7 @@ impl RefusalLedger {
         self.over.push_back(span);
     }
 
-    /// All of them by their beginning, and how many more there were before.
+    /// Returns the spans ordered by start time, and the number of older spans that were dropped.
     pub fn finish(mut self) -> (Vec<RefusedSpan>, u64) {
         for (_, span) in std::mem::take(&mut self.lasting).into_values() {
             self.keep(span);
@@ -151,13 +150,13 @@ mod tests {
         assert!((1..=3).contains(&to_west.len()), "{to_west:#?}");
         assert!(blocking(to_west[0]).contains(&PredicateName::Primary), "{:?}", to_west[0]);
         for pair in to_west.windows(2) {
-            assert_eq!(pair[0].until, pair[1].since, "one after the other");
-            assert_ne!(blocking(pair[0]), blocking(pair[1]), "each once");
+            assert_eq!(pair[0].until, pair[1].since, "spans are contiguous");
+            assert_ne!(blocking(pair[0]), blocking(pair[1]), "adjacent spans differ");
         }
         let lasted: u64 = to_west.iter().map(|span| span.until.0 - span.since.0).sum();
         assert!(
             lasted > 20_000 && lasted < 70_000,
-            "until it was asked for, and no longer: {lasted}"
+            "refusals end when the failover is requested: {lasted}"
         );
         assert!(to_west.iter().all(|span| !span.decision.changes.is_empty()));
     }

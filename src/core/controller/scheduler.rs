@@ -7,7 +7,7 @@ use crate::model::promotion::Kind;
 use crate::model::scope::Scope;
 use crate::types::region::RegionName;
 
-/// Where a scope shall go now, and why; none before every condition holds.
+/// Returns the target and the reason of a scope's due switchover, or `None` while a predicate blocks it.
 pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let due = machine.schedule().get(&scope.id).filter(|it| it.is_due(machine.now()))?;
     let ask = MoveRequest {

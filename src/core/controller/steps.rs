@@ -1,10 +1,8 @@
-//! The step runner: what the leader's controller should propose next. Pure over the machine.
+//! The step runner: derives from the state machine the commands that the leader's controller should propose next.
 //!
-//! Called by the leader of the moment after every applied entry and every second. It keeps nothing:
-//! whoever leads next computes the same from the same machine, so a promotion goes on after any
-//! change of leader. Proposing a command twice is harmless, `apply` refuses the second.
-//!
-//! Next: `machine/promotions.rs` for what each step must show before it counts as done.
+//! The current leader calls it after every applied entry and every second. It keeps no state: the next leader computes
+//! the same commands from the same state, so a promotion continues after any change of leader. Proposing a command
+//! twice is harmless, because `apply` refuses the second.
 
 mod validation;
 
@@ -29,12 +27,12 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::sync::Arc;
 
-/// How long a regrant's own sink may take to seal before it is tried anew.
+/// How long a regrant waits for its region's sink to seal before it is rolled back and retried.
 const REGRANT_SEAL_MAX: Millis = Millis::secs(30);
 /// How long a drain waits for a second replica once the target has the barrier.
 const SECOND_REPLICA_WAIT: Millis = Millis::secs(5);
 
-/// What to propose now, as [`crate::model::users::Actor::Controller`].
+/// Returns the commands to propose now as [`crate::model::users::Actor::Controller`].
 pub fn advance(machine: &Machine) -> Vec<Command> {
     let mut commands = Vec::new();
     for scope in machine.scopes().values() {
@@ -42,7 +40,7 @@ pub fn advance(machine: &Machine) -> Vec<Command> {
             machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
         let mut moving = false;
         for promotion in running {
-            // A job's run that has begun comes before its switchover.
+            // A job's run that has begun takes precedence over its switchover.
             moving |=
                 !promotion.is_past_grant() && (scope.is_idle() || !promotion.plan.only_assigns());
             commands.extend(drive(machine, scope, promotion));
@@ -56,24 +54,25 @@ pub fn advance(machine: &Machine) -> Vec<Command> {
     commands
 }
 
-/// Whether a promotion runs and has not made its grant: nobody writes, or soon nobody will, and what
-/// workers report is waited for.
+/// Returns whether any promotion is running and not yet granted. Writes to its scope have stopped or soon will, and its
+/// progress depends on the workers' reports.
 pub fn is_under_way(machine: &Machine) -> bool {
     machine.open_promotions().any(|p| p.state == State::Running && !p.is_past_grant())
 }
 
-/// Longest chain that [`ahead`] follows; a promotion's own between two answers of workers has six.
+/// Maximum number of rounds in [`plan_ahead`]. A promotion needs six between two responses from workers.
 const AHEAD_MAX: usize = 16;
 
-/// What `next` wants now, and what it would want after that if nothing came between: all of it may be
-/// proposed at once, in this order, so that a chain of steps takes one commit and not one each.
+/// Returns the commands that `next` yields now, and those that it would yield afterwards if nothing intervened. They
+/// may be proposed together in this order, so that a chain of steps takes one commit instead of one per step.
 ///
-/// While a promotion is under way the same goes for what the leader has appended already and not yet
-/// seen committed, `in_flight`: what a report allows is proposed behind it, and both take one commit.
+/// While a promotion is under way, `in_flight` (the entries that the leader has appended but not yet seen committed) is
+/// taken into account too. A command that a report allows is then proposed right after that report, and both take one
+/// commit.
 ///
-/// What is added is what a copy of the machine took. Where the true one has moved meanwhile, it
-/// refuses what does not fit any more, as it refuses a leader that is late; and what stands behind
-/// an entry in the log is lost with it.
+/// A speculative command is included only if a copy of the state machine accepted it. If the real state has changed
+/// meanwhile, `apply` refuses the commands that no longer fit, as it does for a late leader. If an entry is lost from
+/// the log, so are the entries after it.
 pub fn ahead<'a>(
     machine: &Machine,
     index: u64,
@@ -106,15 +105,15 @@ pub fn ahead<'a>(
     proposed
 }
 
-/// Applies a command as the controller's, at the machine's own time.
+/// Applies a command as the controller, at the state machine's current time.
 pub(crate) fn take(machine: &mut Machine, index: u64, command: &Command) -> Answer {
     let (stamp, command) = (machine.now(), command.clone());
     let entry = Entry { stamp, actor: Actor::Controller, via: None, request: None, command };
     machine.apply(index, &entry).answer
 }
 
-/// A switchover that nobody is asked about: people agreed to it before, at this time or as part of a region's
-/// drain, or another region's feed is served.
+/// Returns a switchover request that needs no new approval: a scheduled switchover, part of a region drain, or a change
+/// of the feed that serves a region.
 fn asks_nobody(machine: &Machine, scope: &Scope) -> Option<Command> {
     let (to, reason) = scheduler::next(machine, scope)
         .or_else(|| drain_plan::next(machine, scope))
@@ -129,7 +128,7 @@ fn asks_nobody(machine: &Machine, scope: &Scope) -> Option<Command> {
     }))
 }
 
-/// A grant inside the assigned region: reserve, let its sink seal itself, grant.
+/// Returns the next command of a grant inside the assigned region: reserve, wait for its sink to seal, then grant.
 fn regrant(machine: &Machine, scope: &Scope) -> Option<Command> {
     if let Some(reservation) = &scope.reservation {
         return finish_regrant(machine, scope, reservation);
@@ -139,7 +138,7 @@ fn regrant(machine: &Machine, scope: &Scope) -> Option<Command> {
     }
     let (session, _) = machine.sink_of(&scope.assigned, &scope.id)?;
     if !machine.may_succeed(scope, session) {
-        return None; // Its sink is not what it was, or comes and goes: this takes people.
+        return None; // For example, its sink lacks records or its worker keeps crashing. That needs approval.
     }
     Some(Command::Reserve(Reserve {
         scope: scope.id.clone(),
@@ -167,7 +166,8 @@ fn finish_regrant(machine: &Machine, scope: &Scope, reservation: &Reservation) -
     ready.then(|| Command::Grant(Grant { scope: scope.id.clone(), token: reservation.token }))
 }
 
-/// Opens a request when the holder is lost or does nothing, and again when one expired while the cause lasts.
+/// Requests a failover or an emergency when the holder is lost, read-only or stalled, and again if a request expires
+/// while the cause persists.
 fn ask(machine: &Machine, scope: &Scope) -> Option<Command> {
     let waiting = machine
         .open_promotions()
@@ -187,7 +187,7 @@ fn ask(machine: &Machine, scope: &Scope) -> Option<Command> {
     }))
 }
 
-/// Says why a scope in mode `auto` needs approval, if it does.
+/// Returns the reason why a scope in mode `auto` needs approval, if it does.
 fn limit_reached(machine: &Machine, scope: &Scope, kind: Kind, to: &RegionName) -> Option<String> {
     let (scope, to, by) = (scope.id.clone(), to.clone(), Requester::Controller);
     let decision =
@@ -199,17 +199,15 @@ fn limit_reached(machine: &Machine, scope: &Scope, kind: Kind, to: &RegionName) 
     Some(format!("; the controller may not fail over by itself now ({})", limit.summary()))
 }
 
-/// A move that the controller would ask people for.
+/// A move that the controller would request.
 pub struct SuggestedMove {
-    /// Kind.
     pub kind: Kind,
-    /// Where to.
     pub to: RegionName,
-    /// By what.
+    /// The diagnosis that justifies the move.
     pub cause: Diagnosis,
 }
 
-/// What the controller would ask for now, whatever waits already.
+/// Returns the move that the controller would request now, ignoring requests that already wait.
 pub fn wanted(machine: &Machine, scope: &Scope) -> Option<SuggestedMove> {
     if scope.mode == Mode::Observe || scope.policy.members.len() < 2 {
         return None;
@@ -219,8 +217,8 @@ pub fn wanted(machine: &Machine, scope: &Scope) -> Option<SuggestedMove> {
     Some(SuggestedMove { kind, to, cause })
 }
 
-/// Where the controller would go: a failover before an emergency, then the most data, then the
-/// order in which configuration names the regions.
+/// Returns the controller's best move. Prefers a failover to an emergency, then the most data, then the configured
+/// order of the members.
 fn best_candidate(machine: &Machine, scope: &Scope) -> Option<(Kind, RegionName)> {
     let mut found: Vec<_> = Vec::new();
     for kind in [Kind::Failover, Kind::Emergency] {
@@ -240,12 +238,12 @@ fn best_candidate(machine: &Machine, scope: &Scope) -> Option<(Kind, RegionName)
     found.into_iter().next().map(|(kind, _, _, to)| (kind, to))
 }
 
-/// The next command of a running promotion.
+/// Returns the next command of a running promotion.
 fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Command> {
     let record = promotion.current()?;
     if record.state == StepState::Pending {
         if record.step == Step::Drain && machine.live_lease(&scope.id).is_none() {
-            // Nobody is left to stop, and waiting would keep the scope from being granted anew.
+            // There is no holder to stop, and waiting would block a regrant of the scope.
             return Some(Command::Rollback(Rollback {
                 scope: scope.id.clone(),
                 promotion: Some(promotion.id),
@@ -279,7 +277,7 @@ fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Comm
     next.or_else(|| run.after_its_grant_ended())
 }
 
-/// One step of one promotion at the machine's time.
+/// The current step of a promotion, evaluated at the state machine's time.
 struct Run<'a> {
     machine: &'a Machine,
     scope: &'a Scope,
@@ -314,7 +312,6 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// How long the step has been going on.
     fn took(&self) -> Millis {
         self.record.started.map_or(Millis::ZERO, |at| self.machine.now().log.since(at.log))
     }
@@ -346,7 +343,7 @@ impl<'a> Run<'a> {
         let validated = self.target_validation()?;
         let blocking: Vec<String> = decision.blocking().map(Predicate::summary).collect();
         if !blocking.is_empty() {
-            // A blink of a worker must not throw away what people agreed to.
+            // Wait until the deadline, so that a brief worker outage does not discard the approvals.
             return self.is_late().then(|| self.failed(blocking.join("; ")));
         }
         if let Some(no) = traffic::refused(self.machine, self.promotion) {
@@ -389,7 +386,7 @@ impl<'a> Run<'a> {
 
     fn reserve(&self) -> Option<Command> {
         if self.scope.reservation.as_ref().is_some_and(|r| r.promotion.is_none()) {
-            // A regrant was under way when people agreed: theirs goes first.
+            // An approved promotion takes precedence over a regrant that is in progress.
             return Some(Command::Rollback(Rollback {
                 scope: self.scope.id.clone(),
                 promotion: None,
@@ -421,10 +418,10 @@ impl<'a> Run<'a> {
         let from = &self.promotion.from;
         let planned = self.promotion.kind == Kind::Switchover;
         if planned && !ends.contains_key(from) && self.sink(from).is_none() {
-            // Behind its barrier it may go on by its own clock: zero loss cannot be promised.
+            // The holder may resume writing after its barrier by its own clock, so zero loss cannot be guaranteed.
             return Some(self.failed("the holder fell silent before its sink was sealed"));
         }
-        // A required sink whose region fell silent meanwhile is listed, not waited for.
+        // A required sink whose region has stopped reporting is listed as unsealed, and not waited for.
         let (waiting, silent): (Vec<_>, Vec<_>) = reservation
             .required
             .iter()
@@ -462,7 +459,7 @@ impl<'a> Run<'a> {
             return Some(self.failed("the candidate is gone"));
         }
         match self.scope.lease_to_outlast() {
-            // The holder hands over by itself, or its lease ends.
+            // Wait until the holder hands over or its lease expires.
             Some(_) => self.late("the old lease did not end"),
             None if self.is_late() => self.late("no grant"),
             None => Some(Command::Grant(Grant {
@@ -494,9 +491,10 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// A driver that does not follow in time is tried on, and holds up nothing else: the scope has moved.
+    /// Waits for the traffic drivers until the deadline. A late driver is retried afterwards and blocks nothing,
+    /// because the scope has already moved.
     fn redirect(&self) -> Option<Command> {
-        // Before that version nobody could write down that a driver followed.
+        // Cluster version 1 cannot record that a driver has redirected.
         let cluster = self.machine.cluster().filter(|cluster| cluster.version >= 2);
         let drivers = cluster.map_or(0, |cluster| cluster.config.traffic.len());
         if drivers == 0 {

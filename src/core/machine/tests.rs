@@ -1,4 +1,4 @@
-//! What the machine decides over time, in a world of three regions (`tests/world.rs`).
+//! Tests of the state machine and the controller over time, in a simulated cluster of three regions.
 
 mod break_glass;
 mod changes;

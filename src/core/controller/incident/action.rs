@@ -8,7 +8,10 @@ use crate::model::node_condition::NodeCondition;
 use crate::model::scope::{Mode, Scope, ScopeId, Tier};
 use crate::types::time::Millis;
 
-/// Returns the advice for a diagnosis, or `None` if the state of its scope decides that.
+/// An incident's next action, with its command.
+type Action = (String, Option<String>);
+
+/// Returns the advice for a diagnosis, or `None` if the advice depends on the state of the scope.
 pub fn remedy(class: &Class) -> Option<String> {
     Some(match class {
         Class::HolderLost { .. } | Class::Drained { .. } => return None,
@@ -145,7 +148,7 @@ fn while_lost(machine: &Machine, scopes: &[&Scope], lasting: Millis) -> Action {
     (format!("check its host; otherwise {then} in {left}"), None)
 }
 
-/// Separates the command that ends an advice, if that is its only one.
+/// Splits advice into its text and its final command, if it has exactly one command.
 fn split(advice: &str) -> Action {
     match advice.split_once(": cryptorun ") {
         Some((text, arguments)) if !arguments.contains([',', ';']) => {

@@ -8,7 +8,7 @@ use crate::model::report::DiskState;
 use crate::model::scope::{Scope, Tier};
 use crate::types::time::WallTime;
 
-/// More scopes than this are counted instead of named.
+/// A description names at most this many scopes, and otherwise gives their count.
 const NAMED_MAX: usize = 2;
 
 pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) -> String {
@@ -134,7 +134,8 @@ pub(super) fn effect(
     text.to_owned()
 }
 
-/// A hot scope moves by itself, and its trades are recorded in the other regions meanwhile.
+/// Returns whether a scope's writes have stopped. A hot scope never counts: it moves automatically, and the other
+/// regions record its trades meanwhile.
 fn has_stopped(machine: &Machine, scope: &Scope) -> bool {
     let is_vacant = machine.live_lease(&scope.id).is_none() && !scope.history.is_empty();
     scope.id.tier != Tier::Hot

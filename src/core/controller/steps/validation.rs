@@ -1,4 +1,4 @@
-//! The steps that look at data: validation before the drain and after the activation, and cache invalidation.
+//! The promotion steps that concern data: validation before the drain and after the activation, and cache invalidation.
 
 use super::Run;
 use crate::model::checks::{self, CHECKS_SINCE};
@@ -9,9 +9,9 @@ use crate::model::scope::{Role, Tier};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
-/// How long a failover waits for fresh results of its target. Nobody writes meanwhile.
+/// How long a failover waits for fresh validation results from its target. The scope has no writer meanwhile.
 const FAILOVER_WAIT: Millis = Millis::secs(3);
-/// The same for a switchover, within the deadline of `preflight`.
+/// How long a switchover waits for fresh validation results. Shorter than the deadline of `preflight`.
 const SWITCHOVER_WAIT: Millis = Millis::secs(8);
 /// How long the steps after the grant wait for other regions to follow, validate and repair.
 const REPLICA_WAIT: Millis = Millis::secs(20);
@@ -86,7 +86,7 @@ impl Run<'_> {
                 notes.push(format!("{region}: inconclusive (no result in time)"));
             }
         }
-        // A damaged copy gets this time to repair itself.
+        // The wait also gives a damaged copy time to repair itself.
         if (is_pending || has_failed) && self.took() <= REPLICA_WAIT {
             return None;
         }

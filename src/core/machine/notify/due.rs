@@ -1,4 +1,4 @@
-//! What there is to tell people now, through whom, and what of it nobody has taken yet.
+//! Derives the current notices, the drivers that each one goes to, and the calls that are not delivered yet.
 
 use super::incidents::{as_follow_up, current_page, of_record};
 use crate::machine::Machine;
@@ -16,12 +16,13 @@ use crate::types::name::Name;
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{Millis, Stamp};
 
-/// A request that has so much left notifies everybody; a third of its time, where that is less.
+/// All escalation levels are notified when a request has this much time left, or a third of its lifetime if that is
+/// less.
 const EXPIRES_SOON: Millis = Millis::mins(5);
-/// A pause that has lasted so long may have been forgotten.
+/// A pause that lasts this long causes a notification, because it may have been forgotten.
 const LONG_PAUSE: Millis = Millis::mins(60);
 
-/// Everything there is to tell now, taken or not.
+/// Returns all current notices, delivered or not.
 pub fn notices(machine: &Machine) -> Vec<Notice> {
     relevant(machine, machine.recent_promotions(RELEVANT))
 }
@@ -32,7 +33,7 @@ fn relevant(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
     found
 }
 
-/// The same with what began long ago and is still so.
+/// Returns the current notices, including those that are older than [`RELEVANT`] but whose condition persists.
 pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
     let now = machine.now();
     let mut found = Vec::new();
@@ -54,7 +55,7 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
     for (name, region) in machine.regions() {
         let Link::Isolated { since } = region.link else { continue };
         if machine.quiet(name).is_some() {
-            continue; // Whoever drained it knows.
+            continue; // The user who drained the region expects this.
         }
         let key = |event| NoticeKey { subject: name.0.clone(), event, at: since };
         let at = now.earlier(now.log.since(since));
@@ -129,7 +130,7 @@ fn of_overdue(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     Some(Notice { scope: Some(scope.clone()), command, ..told })
 }
 
-/// It was to move by night, and did not.
+/// Returns the notice about a scheduled switchover that was missed.
 fn of_scheduled(it: &Scheduled) -> Option<Notice> {
     let missed = it.missed?;
     let subject = Name::new(it.rule.to_string());
@@ -141,19 +142,19 @@ fn of_scheduled(it: &Scheduled) -> Option<Notice> {
     Some(Notice { scope: Some(it.scope.clone()), command: Some(command), ..told })
 }
 
-/// Everybody learns of it at once.
+/// Returns the notice about a break-glass promotion, which goes to all escalation levels at once.
 fn of_glass(glass: &BrokenGlass) -> Notice {
     let id = glass.promotion;
     let key =
         NoticeKey { subject: Name::new(id.to_string()), event: Event::Alone, at: glass.at.log };
     let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
     let command = Some(format!("cryptorun replication review {id}"));
-    // The end of the promotion does not resolve it.
+    // A separate alert, so that the end of the promotion does not resolve it.
     let alert = Name::new(format!("{id}/alone"));
     Notice { command, alert, ..Notice::new(key, glass.at, text).urgent(Reach::Everybody) }
 }
 
-/// A rule change waits for people; how it ends is for those who agreed to it.
+/// Returns the page for a rule change that waits for approval. Its end only resolves the alert, and pages no one.
 fn of_rule(now: Stamp, rule: &RuleChange) -> Option<Notice> {
     if !rule.is_open() {
         let ended = rule.ended.filter(|at| now.log.since(at.log) < RELEVANT)?;
@@ -180,7 +181,7 @@ fn of_rule(now: Stamp, rule: &RuleChange) -> Option<Notice> {
 fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     let now = machine.now();
     if p.was_agreed_before() && p.state != State::Waiting && !p.was_rolled_back() {
-        return Vec::new(); // What people agreed to as a whole goes as they were told.
+        return Vec::new(); // A pre-approved switchover needs no notice unless it is rolled back.
     }
     let what = format!("{} {} {} {} → {}", p.id, p.kind, p.scope, p.from, p.to);
     let make = |event, at: Stamp, text: String| Notice {
@@ -192,7 +193,7 @@ fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
         )
     };
     let mut found = Vec::new();
-    // Who asked stands behind it from the beginning.
+    // Skip the approvals that were given with the request.
     for (who, approval) in p.approvals.iter().filter(|(_, a)| a.at.log > p.opened.log) {
         found.push(make(Event::Approved, approval.at, format!("{what}: {who} approved it")));
     }
@@ -240,16 +241,16 @@ fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     found.into_iter().map(|notice| as_follow_up(machine, p, notice)).collect()
 }
 
-/// Calls that are due and that nobody has taken yet, in the order of what happened.
+/// Returns the calls that are due and not delivered yet, in the order of their events.
 pub fn calls(machine: &Machine) -> Vec<Call> {
     calls_about(machine, machine.promotions_to_notify())
 }
 
-/// The same, of these promotions alone.
+/// Returns the same calls as [`calls`], but considers only the given promotions.
 pub(crate) fn calls_about(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Call> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let notify = &cluster.config.notify;
-    // Before that version nobody could write down that a call was taken.
+    // Cluster version 1 cannot record that a call was delivered.
     if cluster.version < 2 {
         return Vec::new();
     }
@@ -269,8 +270,7 @@ pub(crate) fn calls_about(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
     due
 }
 
-/// Whether all calls about a promotion that has ended were taken: as long as the drivers stay the same,
-/// there is nothing more to tell.
+/// Returns whether all calls about an ended promotion were delivered. No more calls are due unless the drivers change.
 pub(crate) fn is_delivered(machine: &Machine, promotion: &Promotion) -> bool {
     let Some(cluster) = machine.cluster() else { return false };
     of_promotion(machine, promotion).iter().all(|notice| {
@@ -283,7 +283,7 @@ pub(super) fn is_taken(machine: &Machine, call: &CallKey) -> bool {
     machine.receipts().get(call).is_some_and(|receipt| receipt.failed.is_none())
 }
 
-/// Whom a notice has come to by now, each driver once.
+/// Returns the distinct drivers to which a notice has escalated so far.
 pub(super) fn reached(machine: &Machine, notify: &Notify, notice: &Notice) -> Vec<Name> {
     let lasting = machine.now().log.since(notice.at.log);
     let mut found: Vec<Name> = Vec::new();
@@ -311,7 +311,7 @@ pub(super) fn reached(machine: &Machine, notify: &Notify, notice: &Notice) -> Ve
         };
         nobody = found.iter().all(failed);
     }
-    // Any of them may have got the page, and resolving an alert that is not open does no harm.
+    // Any driver that keeps alerts may have received the page, and resolving an alert that is not open is harmless.
     for (name, driver) in notify.drivers.iter().filter(|_| notice.resolves) {
         if driver.way.keeps_alerts() && !found.contains(name) {
             found.push(name.clone());

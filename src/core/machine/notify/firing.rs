@@ -1,14 +1,14 @@
-//! What still stands of all that people were told, for receivers that forget it.
+//! Derives the alerts that are still firing, for receivers that need them repeated.
 //!
-//! A call is made once. An Alertmanager keeps no alert over a restart of its own, and ends each that is not
-//! repeated; so what stands is read off the machine as often as somebody wants to repeat it. Nothing is
-//! written down about that: whoever leads next reads the same.
+//! A call is delivered once. Alertmanager loses its alerts when it restarts, and resolves each alert that is not
+//! repeated, so the firing alerts can be derived from the state machine at any time. Repetitions are not recorded: the
+//! next leader derives the same alerts.
 
 use super::due::{all, is_taken, reached};
 use crate::machine::Machine;
 use crate::model::notify::{Call, Event, Notice, RELEVANT};
 
-/// What is so at this moment, however long ago it began, and whom people were told of it through.
+/// Returns a call for each alert that is still firing, however old, and each driver that it went or should go to.
 pub fn firing(machine: &Machine) -> Vec<Call> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let notify = &cluster.config.notify;
@@ -22,7 +22,7 @@ pub fn firing(machine: &Machine) -> Vec<Call> {
         | Event::Overdue
         | Event::Incident
         | Event::Alone => true,
-        // Nobody ends what went wrong; it is news for so long.
+        // No event resolves a failed request, so its alert fires for a fixed time.
         Event::Ended => notice.urgent && now.since(notice.at.log) < RELEVANT,
         Event::Approved | Event::Resolved | Event::Test | Event::Leads | Event::Moving => false,
     };
@@ -31,7 +31,7 @@ pub fn firing(machine: &Machine) -> Vec<Call> {
         let by_now = reached(machine, notify, &notice);
         for driver in notify.drivers.keys() {
             let call = Call { notice: notice.clone(), driver: driver.clone(), failed: None };
-            // Taken because nobody before them could be reached: still told when somebody can again.
+            // A driver that was called because the earlier levels failed keeps the alert when those levels recover.
             if by_now.contains(driver) || is_taken(machine, &call.key()) {
                 found.push(call);
             }

@@ -53,7 +53,7 @@ pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice
 
 /// Makes a notice about a failover part of the incident that caused it, so that it does not page again.
 pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Notice) -> Notice {
-    // Its cause has gone, or the controller asks again.
+    // A void failover resolves its alert: its cause has gone, or the controller opens a new request.
     let is_void = notice.key.event == Event::Ended
         && matches!(promotion.state, State::Ended(Outcome::Void { .. }))
         && is_automatic_failover(promotion)
@@ -68,7 +68,7 @@ pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Not
     if record.ended.is_some() || !notice.urgent {
         return notice;
     }
-    // A later request is news to those who have read the page. It updates the same alert.
+    // A request that was opened after the page must notify again. It updates the same alert.
     let is_in_page = notice.key.event == Event::Asked
         && promotion.opened.log.since(record.opened.log) < SHARED_PAGE_WITHIN;
     Notice { alert: record.opening.subject.clone(), urgent: !is_in_page, ..notice }

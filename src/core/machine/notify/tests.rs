@@ -1,4 +1,4 @@
-//! Who is notified, when, and what silence does. In the machine's own world, with drivers that a test moves.
+//! Tests of notification timing, escalation and the `on_silence` policy. Each test supplies the drivers' responses.
 
 use super::due::calls;
 use super::firing::firing;
@@ -33,7 +33,7 @@ fn notify() -> Notify {
     }
 }
 
-/// Everybody is level; the ladder is configured, and silence where a test says so.
+/// Returns a healthy world with an escalation ladder and the given `on_silence` policy.
 fn world(on_silence: Option<OnSilence>) -> World {
     let mut world = World::running(Mode::Approve);
     let cluster = world.machine.cluster.as_mut().unwrap();
@@ -43,7 +43,7 @@ fn world(on_silence: Option<OnSilence>) -> World {
     world
 }
 
-/// The same, and the holder's region is gone until somebody is asked.
+/// Returns a world in which the holder's region is lost and the controller has just requested a failover.
 fn asked(on_silence: Option<OnSilence>) -> World {
     let mut world = world(on_silence);
     let now = world.now;
@@ -54,7 +54,7 @@ fn asked(on_silence: Option<OnSilence>) -> World {
             return world;
         }
     }
-    panic!("nobody asks");
+    panic!("the controller requested no failover");
 }
 
 fn due(world: &World) -> Vec<(Event, String)> {
@@ -63,7 +63,7 @@ fn due(world: &World) -> Vec<(Event, String)> {
     calls.map(|call| (call.notice.key.event, call.driver.to_string())).collect()
 }
 
-/// Answers everything that is due.
+/// Records a result for every call that is due.
 fn answer(world: &mut World, failed: Option<&str>) {
     for call in calls(&world.machine) {
         let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
@@ -92,7 +92,7 @@ fn the_first_is_notified_at_once_the_next_while_nobody_answers_and_nobody_twice(
     let pager = |event| (event, "pager".to_owned());
     let phone = |event| (event, "phone".to_owned());
     assert_eq!(due(&world), [pager(Event::Asked)]);
-    assert_eq!(due(&world), [pager(Event::Asked)], "until somebody takes it");
+    assert_eq!(due(&world), [pager(Event::Asked)], "due until it is delivered");
     answer(&mut world, None);
     assert_eq!(due(&world), []);
     world.advance(Millis::mins(4));
@@ -100,7 +100,7 @@ fn the_first_is_notified_at_once_the_next_while_nobody_answers_and_nobody_twice(
     approve(&mut world, "ana", P1).unwrap();
     assert_eq!(due(&world), [pager(Event::Approved)]);
     world.advance(Millis::mins(1));
-    // One of two has answered: the other is still asleep.
+    // Only one of two approvers has responded, so the request escalates.
     assert_eq!(due(&world), [phone(Event::Asked), pager(Event::Approved)]);
     answer(&mut world, None);
     world.advance(Millis::mins(21));
@@ -110,7 +110,7 @@ fn the_first_is_notified_at_once_the_next_while_nobody_answers_and_nobody_twice(
     let ended = world.machine.promotions()[&P1].state.clone();
     assert_eq!(ended, State::Ended(Outcome::Expired));
     let first: Vec<_> = due(&world).into_iter().take(2).collect();
-    assert_eq!(first, [pager(Event::Ended), pager(Event::Asked)], "asked again: notified again");
+    assert_eq!(first, [pager(Event::Ended), pager(Event::Asked)], "a new request notifies again");
     let told = notifications(&world);
     assert!(told.contains(&"P-1 asked: phone (command) took it, 1 try".to_owned()), "{told:?}");
 }
@@ -158,8 +158,8 @@ fn an_isolated_region_notifies_at_once_and_everybody_after_half_an_hour() {
     assert_eq!(told, everybody.into_iter().chain([later]).collect());
     world.now = world.now + Millis::mins(120);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
-    assert_eq!(due(&world), [], "what is long past notifies nobody");
-    assert!(world.machine.receipts().is_empty(), "and is forgotten");
+    assert_eq!(due(&world), [], "old events cause no notification");
+    assert!(world.machine.receipts().is_empty(), "old receipts are pruned");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn what_stands_is_known_however_long_ago_it_began_until_it_ends() {
     answer(&mut world, None);
     world.now = world.now + Millis::mins(300);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
-    assert_eq!(calls(&world.machine), [], "that notifies nobody any more");
+    assert_eq!(calls(&world.machine), [], "old events cause no new call");
     let both = [Event::Isolated, Event::StillIsolated];
     let everybody =
         both.iter().flat_map(|event| ["pager", "phone"].map(|driver| (*event, driver.to_owned())));
@@ -207,7 +207,7 @@ fn after_silence_one_is_enough_and_not_a_moment_before() {
     let agreed = |world: &World| world.machine.promotions()[&P1].agreed.is_some();
     approve(&mut world, "ana", P1).unwrap();
     world.advance(Millis::mins(11));
-    assert!(!agreed(&world), "nobody was notified: nobody is silent");
+    assert!(!agreed(&world), "the delay starts only at the first delivery");
     answer(&mut world, None);
     let rung = world.machine.promotions()[&P1].rung.unwrap().log;
     while world.now < rung + Millis::mins(10) {
@@ -265,7 +265,7 @@ fn receipts_are_written_by_the_controller_alone_and_tries_by_people() {
     let answer = world.propose(Actor::Person("guest".into()), result(&test)).answer;
     assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
     world.propose(Actor::Person("ana".into()), result(&test)).answer.unwrap();
-    assert!(world.machine.receipts().is_empty(), "a try is no receipt");
+    assert!(world.machine.receipts().is_empty(), "a test call leaves no receipt");
     test.driver = Name::new("drum");
     let answer = world.propose(Actor::Person("ana".into()), result(&test)).answer;
     assert!(matches!(answer, Err(Refusal::Invalid { .. })), "{answer:?}");
@@ -279,8 +279,8 @@ fn receipts_are_written_by_the_controller_alone_and_tries_by_people() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// However calls fail and whenever they are taken: each is taken once, nothing is due that was taken,
-    /// and while a request waits for longer than the ladder is high everybody on it is due or was notified.
+    /// Whichever calls fail, each call is delivered once and is not due afterwards. Once a request has waited through
+    /// the whole ladder, every driver on it is due or was notified.
     #[test]
     fn everybody_on_the_ladder_is_notified_once(taken in prop::collection::vec(any::<bool>(), 60)) {
         let mut world = asked(None);

@@ -1,4 +1,4 @@
-//! One person is awake and breaks the glass: it moves, everybody learns of it, and somebody looks at it.
+//! Tests of break-glass: one approver moves a scope alone, all drivers are notified, and another approver reviews it.
 
 use super::world::World;
 use crate::machine::notify::due::notices;
@@ -10,7 +10,7 @@ use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 
-/// The holder's region is gone until the controller asks people.
+/// Loses the holder's region, and waits until the controller requests a failover.
 fn lost(world: &mut World) -> PromotionId {
     let (now, before) = (world.now, world.machine.promotions().len());
     let holder = world.holder().unwrap();
@@ -21,7 +21,7 @@ fn lost(world: &mut World) -> PromotionId {
             return *world.machine.promotions().last_key_value().unwrap().0;
         }
     }
-    panic!("nobody asks");
+    panic!("the controller requested no failover");
 }
 
 fn alone(world: &mut World, who: &str, promotion: PromotionId, reason: &str) -> Answer {
@@ -47,14 +47,14 @@ fn one_person_moves_what_is_lost_and_answers_for_it() {
     let told = notices(&world.machine).into_iter().find(|notice| notice.key.event == Event::Alone);
     assert!(told.unwrap().summary.contains("promotion by ana: nobody answers"));
 
-    // The same person does not do it again before somebody else has looked.
+    // The same user cannot use break-glass again until another approver has reviewed the first use.
     world.lost.clear();
     world.workers.get_mut(EAST).unwrap().restart();
     world.advance(Millis::mins(12));
     let second = lost(&mut world);
     let barred = alone(&mut world, "ana", second, "again").unwrap_err().to_string();
     assert!(barred.contains("cryptorun replication review P-1"), "{barred}");
-    assert!(review(&mut world, "ana", id).is_err(), "nobody reviews themselves");
+    assert!(review(&mut world, "ana", id).is_err(), "a user cannot review their own break-glass");
     review(&mut world, "ben", id).unwrap();
     assert!(world.machine.unreviewed_break_glass().is_empty());
     alone(&mut world, "ana", second, "again").unwrap();

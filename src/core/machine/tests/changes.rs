@@ -1,5 +1,5 @@
-//! A refusal's changes are held to their word: with all of them it would go, without any one it would
-//! not. Over worlds in which several things are wrong at once.
+//! Property test of the changes that a refusal lists: all of them together allow the move, and each one is necessary.
+//! The generated worlds have several faults at once.
 
 use super::world::{World, warm};
 use crate::machine::decide::{self, MoveRequest, Requester};
@@ -16,16 +16,15 @@ use proptest::prelude::*;
 const HOLDER: &str = "us-east-1";
 const OTHERS: [&str; 2] = ["us-west-2", "eu-west-1"];
 
-/// What is wrong, and what is asked.
+/// The faults of a generated world, and the request that is made in it.
 #[derive(Clone, Debug)]
 struct Wrong {
     observe: bool,
-    /// The holder's region, or its worker alone, has been gone for so many seconds.
+    /// Whether the holder's whole region is lost (or only its worker), and for how many seconds.
     gone: Option<(bool, u64)>,
-    /// The target, or the third region, has no worker.
     target_down: bool,
     third_down: bool,
-    /// The target has not heard of the last so many seconds.
+    /// For how many seconds the target has been cut off from the other regions.
     behind: Option<u64>,
     clock: bool,
     checks: bool,
@@ -76,7 +75,7 @@ fn built(wrong: &Wrong) -> World {
         }
         world.advance(Millis::secs(secs));
     }
-    // What is wrong with a worker that is not there nobody can know.
+    // The faults of a worker that is down cannot be observed.
     if wrong.clock && !wrong.target_down {
         world.offsets.insert(target.clone(), 1500);
     }
@@ -116,12 +115,12 @@ fn built(wrong: &Wrong) -> World {
     world
 }
 
-/// Makes one change so.
+/// Applies one suggested change to the world or to the request.
 fn make_so(world: &mut World, ask: &mut MoveRequest, change: &Change) {
     match change {
         Change::AskFor { kind } => ask.kind = *kind,
         Change::PersonAsks => ask.by = Requester::Person("ben".into()),
-        Change::MorePeople { .. } => {} // Looked for in the answer.
+        Change::MorePeople { .. } => {} // Checked against the decision instead.
         Change::Silence { region, span } => {
             let renews = world.workers[region].up;
             if renews && !world.lost.contains_key(region) {
@@ -167,7 +166,7 @@ fn make_so(world: &mut World, ask: &mut MoveRequest, change: &Change) {
     }
 }
 
-/// Whether it goes once these have changed: with as many people as they name.
+/// Returns whether the move is allowed after these changes, with exactly the number of approvals that they name.
 fn goes(world: &World, ask: &MoveRequest, changes: &[&Change]) -> (bool, Decision) {
     let (mut world, mut ask) = (world.clone(), ask.clone());
     for change in changes {
@@ -191,7 +190,7 @@ proptest! {
 
     #[test]
     fn with_all_changes_it_goes_and_without_any_one_it_does_not(wrong in wrong()) {
-        // How far behind a worker is that is not there, nobody can know either.
+        // The lag of a worker that is down cannot be observed.
         prop_assume!(!(wrong.target_down && wrong.kind == Kind::Emergency));
         let world = built(&wrong);
         let ask = MoveRequest {
@@ -210,7 +209,7 @@ proptest! {
             let mut rest = all.clone();
             let change = rest.remove(left_out);
             let (went, _) = goes(&world, &ask, &rest);
-            prop_assert!(!went, "goes without {change:?} of {all:?}");
+            prop_assert!(!went, "allowed without {change:?} of {all:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The configuration is changed by people together, and by nobody alone.
+//! Tests of configuration changes, which need the approval of several users.
 
 use super::world::{World, warm};
 use crate::model::command::{Answer, Outcome};
@@ -16,7 +16,7 @@ pub(super) fn config(world: &World) -> ClusterConfig {
     world.machine.cluster().unwrap().config.clone()
 }
 
-/// What turns the configuration into one that was changed by hand.
+/// Returns the edits that turn the current configuration into the result of `change`.
 pub(super) fn edits(world: &World, change: impl FnOnce(&mut ClusterConfig)) -> Vec<Edit> {
     let (was, mut becomes) = (config(world), config(world));
     change(&mut becomes);
@@ -31,7 +31,7 @@ fn approver() -> Person {
     Person { grants: vec![Grant { role: Role::Approver, tier: None, region: None }] }
 }
 
-/// What changed that a promotion had bound when it became void.
+/// Returns the names of the changed facts that made a promotion void.
 fn void_for(world: &World, id: PromotionId) -> Vec<String> {
     match &world.machine.promotions()[&id].state {
         State::Ended(End::Void { differences }) => {
@@ -56,7 +56,7 @@ fn somebody_joins_when_two_people_agree_and_what_waits_goes_on_waiting() {
     assert_eq!(config(&world).version, before + 1);
     let last = world.machine.audit().values().rev().find(|entry| entry.action == "configure");
     assert_eq!(last.unwrap().detail, "people.newcomer: – → approver (R-1)");
-    // She may say yes to what was asked for before she came.
+    // A new approver may approve a request that was opened before they were added.
     world.approve("newcomer", waits).unwrap();
     world.advance(Millis::secs(20));
     assert_eq!(world.holder(), Some("us-west-2".into()));
@@ -87,7 +87,7 @@ fn other_rules_are_another_plan() {
     assert_eq!((scope.mode, scope.policy.people), (Mode::Observe, 3));
     assert_eq!(void_for(&world, waits), ["plan"]);
     assert!(matches!(world.approve("ben", waits), Err(Refusal::Ended { .. })));
-    // From now on three change the rules, too.
+    // Rule changes now need three users, too.
     let back = edits(&world, |config| config.scopes.get_mut(&warm()).unwrap().people = 2);
     let asked = ask(&mut world, "root", back);
     assert_eq!(asked, Ok(Outcome::Rule { id: RuleId(2), people_missing: 2 }));
@@ -105,7 +105,7 @@ fn an_edit_of_what_has_changed_since_is_void() {
     world.agree("ben", 1).unwrap();
     let late = ask(&mut world, "root", second).unwrap_err().to_string();
     assert!(late.contains("limits is not what it was"), "{late}");
-    // Taking it back is the same the other way round.
+    // The inverse edits revert the change.
     let back = first.into_iter().map(Edit::inverse).collect();
     ask(&mut world, "root", back).unwrap();
     world.agree("ben", 2).unwrap();

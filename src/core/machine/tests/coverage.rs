@@ -1,4 +1,4 @@
-//! Ready means able: whose feed lacks a symbol of the scope is not asked for by choice.
+//! Tests that a target whose feed lacks one of the scope's symbols blocks a switchover, but not a failover.
 
 use super::world::{World, warm};
 use crate::machine::decide::{MoveRequest, decide};
@@ -40,7 +40,7 @@ fn a_switchover_waits_until_every_symbol_goes_on_in_the_target() {
     let turned = refused.changes.iter().find(|it| matches!(it, Change::ChecksPass { .. }));
     assert_eq!(turned.unwrap().to_string(), "a feed of ETH/USD in us-west-2");
 
-    // Nothing stops with the move that has not stopped before.
+    // A symbol that the holder lacks too does not block the move.
     world.worker_says.insert(EAST.into(), lacks_ether);
     world.advance(Millis::secs(5));
     assert_ne!(asked(&world, Kind::Switchover).choice, Choice::Refuse);
@@ -55,7 +55,7 @@ fn where_the_holder_is_lost_most_symbols_are_better_than_none() {
     world.advance(Millis::secs(90));
     let decision = asked(&world, Kind::Failover);
     assert_ne!(decision.choice, Choice::Refuse, "{:?}", decision.blocking().collect::<Vec<_>>());
-    assert!(checks(&decision).ends_with("no feed of ETH/USD"), "it is told all the same");
+    assert!(checks(&decision).ends_with("no feed of ETH/USD"), "the missing symbol is still shown");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What comes after the first day: rule changes, members, preferences, and a cluster from a backup.
+//! Tests of cluster administration: rule changes, node addresses, leader preference, restores and access denials.
 
 use super::world::{World, warm};
 use crate::machine::Machine;
@@ -56,7 +56,7 @@ fn an_upgrade_takes_two_people_and_only_then_what_it_brings_is_there() {
     let asked = says(&mut world, "root", upgrade(1, 2));
     assert_eq!(asked, Ok(Outcome::Rule { id: R1, people_missing: 1 }));
     let again = says(&mut world, "root", approval(R1));
-    assert!(matches!(again, Err(Refusal::SamePersonRule { .. })), "one person is one");
+    assert!(matches!(again, Err(Refusal::SamePersonRule { .. })), "a user counts only once");
     assert_eq!(world.machine.cluster().unwrap().version, 1);
     let agreed = says(&mut world, "ben", approval(R1));
     assert_eq!(agreed, Ok(Outcome::Rule { id: R1, people_missing: 0 }));
@@ -110,7 +110,7 @@ fn a_region_s_node_is_named_by_an_admin_and_no_node_stands_in_two_regions() {
     assert_eq!((config.region_of(2), config.version), (None, before + 1));
 }
 
-/// A backup of a world's machine, with the audit that was there.
+/// Returns a backup of a world's state machine, including its audit entries.
 fn of(world: &World) -> (Begin, Vec<Record>) {
     let (begin, mut records) = backup(&world.machine).unwrap();
     let audit: Vec<AuditEntry> = world.machine.audit().values().cloned().collect();
@@ -127,7 +127,7 @@ fn finish(parts: u32) -> Command {
     act(Act::Finish(Finish { parts, id: OTHER, incarnation: SECOND, seats }))
 }
 
-/// Restores into the place of a cluster that is gone.
+/// Discards the world's cluster, and restores the backup into a new one.
 fn restore(
     world: &mut World,
     (begin, records): &(Begin, Vec<Record>),
@@ -138,13 +138,13 @@ fn restore(
         let part = u32::try_from(part).unwrap();
         let again = act(Act::Part { part, records: records.to_vec() });
         says(world, "root", again.clone()).unwrap();
-        says(world, "root", again).unwrap(); // Its answer was lost.
+        says(world, "root", again).unwrap(); // A retry after a lost response.
     }
     let parts = u32::try_from(records.len().div_ceil(7)).unwrap();
     says(world, "root", finish(parts))
 }
 
-/// Two people move the scope to the west, the one way that is open.
+/// Requests a promotion of the given kind to the west, has two users approve it, and lets it run.
 fn promote(world: &mut World, kind: Kind) {
     let ask = RequestPromotion {
         kind,
@@ -173,7 +173,7 @@ fn holder(machine: &Machine) -> Option<Token> {
 #[test]
 fn a_restored_cluster_grants_nothing_before_people_agree_and_old_leases_are_over() {
     let mut world = World::running(Mode::Approve);
-    let old = holder(&world.machine).expect("somebody holds it");
+    let old = holder(&world.machine).expect("the scope has a holder");
     let saved = of(&world);
     let answer = restore(&mut world, &saved);
     assert_eq!(answer, Ok(Outcome::Rule { id: R1, people_missing: 1 }));
@@ -187,7 +187,7 @@ fn a_restored_cluster_grants_nothing_before_people_agree_and_old_leases_are_over
     let new = holder(&world.machine).expect("granted again");
     assert!(new > old && new.incarnation >= SECOND, "{new} after {old}");
     let history = &world.machine.scopes()[&warm()].history;
-    assert!(history.iter().any(|epoch| epoch.token == old), "it knows what it was");
+    assert!(history.iter().any(|epoch| epoch.token == old), "the epoch history is restored");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn what_a_sink_saw_of_a_later_restore_raises_the_incarnation_once_more() {
     let mut world = World::running(Mode::Approve);
     let saved = of(&world);
     for _ in 0..2 {
-        // The same backup twice, with clocks that stand still: the second is told by the sinks.
+        // Restore the same backup twice with the same incarnation. Only the sinks' reports reveal the first restore.
         restore(&mut world, &saved).unwrap();
         world.advance(Millis::secs(5));
         says(&mut world, "ben", approval(R1)).unwrap();
@@ -227,7 +227,7 @@ fn what_a_sink_saw_of_a_later_restore_raises_the_incarnation_once_more() {
 fn after_a_restore_nobody_is_granted_what_another_region_has_more_of() {
     let mut world = World::running(Mode::Approve);
     let saved = of(&world);
-    // What came after the backup: a move to the west, and data there that the east never got.
+    // After the backup, the scope moves to the west and gets data that the east never receives.
     promote(&mut world, Kind::Switchover);
     world.workers.get_mut(&east()).unwrap().up = false;
     world.advance(Millis::secs(60));
@@ -289,28 +289,28 @@ fn a_part_that_does_not_fit_changes_nothing_and_a_restore_may_begin_anew() {
     let (begin, records) = of(&world);
     world.lose_the_cluster();
     let start = act(Act::Begin(Box::new(begin.clone())));
-    assert!(says(&mut world, "ben", start.clone()).is_err(), "no admin of the backup's people");
+    assert!(says(&mut world, "ben", start.clone()).is_err(), "ben is not an admin in the backup");
     says(&mut world, "root", start.clone()).unwrap();
     let part = |part, records: &[Record]| act(Act::Part { part, records: records.to_vec() });
     let ben = says(&mut world, "ben", part(0, &records[..5]));
-    assert!(ben.is_err(), "somebody else's restore");
-    assert!(says(&mut world, "root", part(1, &records[..5])).is_err(), "not the next");
+    assert!(ben.is_err(), "another user began this restore");
+    assert!(says(&mut world, "root", part(1, &records[..5])).is_err(), "the part is out of order");
     let mut edited = records[..5].to_vec();
     let Record::Audit(entry) = &mut edited[1] else { panic!("the audit comes first") };
     entry.detail.push('!');
     let before = world.machine.clone();
     assert!(says(&mut world, "root", part(0, &edited)).is_err(), "an edited audit");
     assert_eq!(world.machine.audit(), before.audit());
-    assert!(says(&mut world, "root", finish(0)).is_err(), "the audit is not whole");
+    assert!(says(&mut world, "root", finish(0)).is_err(), "the audit log is incomplete");
 
     says(&mut world, "root", part(0, &records[..5])).unwrap();
     says(&mut world, "root", start).unwrap();
-    assert!(world.machine.audit().is_empty(), "what came of the first attempt is gone");
+    assert!(world.machine.audit().is_empty(), "the first attempt's records are discarded");
     assert!(matches!(
         world.machine.restored().unwrap().progress,
         Progress::Arriving { next: 0, .. }
     ));
-    assert!(says(&mut world, "root", upgrade(1, 2)).is_err(), "it is no cluster yet");
+    assert!(says(&mut world, "root", upgrade(1, 2)).is_err(), "the cluster is not initialized yet");
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn whom_a_node_turned_away_stands_in_the_audit_once_a_minute_and_changes_nothing
     assert_eq!(entries.len(), 2, "{entries:?}");
     assert!(entries.iter().all(|entry| entry.actor == eve));
     assert_eq!(keys(&world), before);
-    // Whoever has a certificate may not write into the audit by it.
+    // Only a node may record an access denial in the audit log.
     for other in [Actor::Person("ben".into()), Actor::Worker("w".into()), Actor::Controller] {
         let answer = world.propose(other, away("invented")).answer;
         assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");

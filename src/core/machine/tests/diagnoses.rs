@@ -1,4 +1,4 @@
-//! Each class of `docs/detection.md` as the machine's own reports give it, and what tells it from its likes.
+//! Tests that reports produce each class of `docs/detection.md`, and that similar classes are told apart.
 
 use super::world::{World, warm};
 use crate::machine::decide::{self, MoveRequest, Requester};
@@ -54,7 +54,7 @@ fn a_venue_that_fails_in_two_regions_is_the_venue_and_in_one_the_way_there() {
         say(&mut world, region, what);
     }
     world.advance(Millis::secs(20));
-    assert_eq!(classes(&world), Vec::<String>::new(), "a blink of a feed is no outage");
+    assert_eq!(classes(&world), Vec::<String>::new(), "a brief feed failure is not an outage");
     world.advance(Millis::secs(20));
     assert_eq!(classes(&world), ["provider_degraded_local kraken in us-east-1"]);
     assert!(only(&world).evidence.contains(&"us-west-2 hears it".to_owned()));
@@ -62,7 +62,7 @@ fn a_venue_that_fails_in_two_regions_is_the_venue_and_in_one_the_way_there() {
     world.advance(Millis::secs(40));
     let outage = only(&world);
     assert_eq!((outage.class.as_str(), outage.severity), ("provider_outage", Severity::Page));
-    // As long as two have been without it, not one.
+    // The outage is timed from the second region's failure, not the first.
     assert!(outage.confirmed && outage.lasting < Millis::secs(45), "{outage:?}");
     say(&mut world, EAST, heard);
     say(&mut world, WEST, heard);
@@ -86,10 +86,10 @@ fn a_silent_venue_was_so_as_long_as_its_workers_say_whatever_kept_their_reports(
     assert!(outage.confirmed && outage.lasting >= Millis::secs(40), "{outage:?}");
     each_says(&mut world, [no_worker; 3]);
     world.advance(Millis::secs(6));
-    assert_eq!(classes(&world), Vec::<String>::new(), "nobody says anything");
+    assert_eq!(classes(&world), Vec::<String>::new(), "no region reports a feed");
     each_says(&mut world, [no_worker, for_40_s, for_40_s]);
     world.advance(Millis::secs(6));
-    assert!(only(&world).confirmed, "it does not begin anew");
+    assert!(only(&world).confirmed, "the outage's duration does not restart");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_disk_and_a_rate_of_errors_degrade_their_region_and_lose_nobody() {
     say(&mut world, WEST, |report| report.disk = DiskState::Slow);
     say(&mut world, EU, |report| report.answers = Answers { all: 19, errors: 19 });
     world.advance(Millis::secs(15));
-    assert_eq!(classes(&world), ["slow_disk us-west-2"], "nineteen answers are no rate");
+    assert_eq!(classes(&world), ["slow_disk us-west-2"], "19 responses are too few for a rate");
     say(&mut world, WEST, |report| report.disk = DiskState::Full);
     say(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 51 });
     world.advance(Millis::secs(15));
@@ -107,19 +107,19 @@ fn a_disk_and_a_rate_of_errors_degrade_their_region_and_lose_nobody() {
     assert_eq!(health(&world.machine, &WEST.into()).0, 0);
     say(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 50 });
     world.advance(Millis::secs(6));
-    assert_eq!(classes(&world), ["slow_disk us-west-2"], "as many as are allowed");
+    assert_eq!(classes(&world), ["slow_disk us-west-2"], "the error rate is exactly at the limit");
     say(&mut world, WEST, |report| {
         report.disk = DiskState::Slow;
         report.answers = Answers { all: 1000, errors: 300 };
     });
     world.advance(Millis::secs(15));
-    assert_eq!(classes(&world), ["slow_disk us-west-2"], "it is what its errors come from");
+    assert_eq!(classes(&world), ["slow_disk us-west-2"], "the slow disk explains the errors");
     let evidence = diagnose(&world.machine)[0].evidence.concat();
     assert!(evidence.contains("300 of 1000 answers"), "{evidence}");
     assert_eq!(world.holder(), Some(EAST.into()));
 }
 
-/// us-west-2's wall clock is a second and a half ahead; everybody measures everybody, over 70 ms.
+/// Sets the offsets that region `own` measures when us-west-2's clock is 1.5 s ahead and round trips take 70 ms.
 fn west_is_ahead(report: &mut RegionReport, own: &str) {
     for other in [EAST, WEST, EU].into_iter().filter(|other| *other != own) {
         let of = |region: &str| if region == WEST { 1500 } else { 0 };
@@ -159,14 +159,14 @@ fn a_third_clock_says_which_of_two_is_wrong() {
     let west = off(&world, WEST).unwrap();
     assert_eq!((west.ms, west.certain_ms()), (1500, 1465));
     assert_eq!([off(&world, EAST), off(&world, EU)], [Some(Offset::default()); 2]);
-    // It is known by now: one neighbour sees that it is still so, and nobody else is blamed.
+    // Once the clock is known to be wrong, one witness confirms it, and that witness's own clock is not blamed.
     lose(&mut world, EU);
     world.advance(Millis::secs(20));
     assert_eq!(off(&world, WEST).map(|o| o.ms), Some(1500));
     assert_eq!(off(&world, EAST), None);
 }
 
-/// As its writer had it, whose clock is a quarter of an hour behind.
+/// Dates a sink's last batch as if its writer's clock were 15 minutes behind.
 fn misdated(report: &mut WorkerReport) {
     let Some(sink) = report.scopes.get_mut(&warm()) else { return };
     sink.sealed_at = WallTime(sink.watermark.0 - 900_000);
@@ -230,7 +230,7 @@ fn a_witness_with_a_wrong_clock_opens_nothing_and_bars_nobody() {
         lost.doubt
     };
     assert_eq!(doubt(&world).as_deref(), Some("the clock of us-west-2 is 1500 ms off"));
-    assert_eq!(world.machine.promotions().len(), 0, "the controller asks nobody");
+    assert_eq!(world.machine.promotions().len(), 0, "the controller requests no failover");
 
     let ask = |by: Option<&str>| MoveRequest {
         kind: Kind::Failover,
@@ -249,14 +249,14 @@ fn a_witness_with_a_wrong_clock_opens_nothing_and_bars_nobody() {
     let shown = person.predicates.iter().find(|p| p.name == PredicateName::Witnesses).unwrap();
     assert_eq!((shown.verdict, shown.hard), (Verdict::No, false));
 
-    // So it is with one that stood still.
+    // A witness that was suspended is unreliable too.
     each_says(&mut world, [|_| {}, |report| report.stood_still = Millis::secs(3), |_| {}]);
     world.advance(Millis::secs(10));
     let stood = "us-west-2 stood still for 3.0 s within the last minute";
     assert_eq!(doubt(&world).as_deref(), Some(stood));
     assert_eq!(world.machine.promotions().len(), 0);
 
-    // Once its minute is over the controller opens it, and a later bad minute voids nothing.
+    // Once the witness is reliable again the controller opens the request, and a later suspension does not void it.
     say(&mut world, WEST, |_| {});
     world.advance(Millis::secs(10));
     let open: Vec<_> = world.machine.promotions().values().filter(|p| p.is_open()).collect();
@@ -269,7 +269,7 @@ fn a_witness_with_a_wrong_clock_opens_nothing_and_bars_nobody() {
     assert_eq!(world.machine.bound_differences(promotion), []);
 }
 
-/// Both others wait for it, and each other as usual.
+/// Reports slow round trips to the given regions, and normal ones to the others.
 fn late(report: &mut RegionReport, whom: &[&str]) {
     for (to, way) in &mut report.control {
         let rtt_us = if whom.contains(&to.as_str()) { 300_000 } else { 70_000 };
@@ -354,7 +354,7 @@ fn whose_probes_still_come_in_says_which_way_a_link_fails() {
     say(&mut world, EAST, |_| {});
     world.advance(Millis::secs(6));
     assert_eq!(classes(&world), ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]);
-    // us-west-2 cannot report any more, and tells eu-west-1 that it hears us-east-1.
+    // us-west-2 can no longer report, but tells eu-west-1 that it receives us-east-1's probes.
     world.mute.insert(WEST.into());
     say(&mut world, EU, |report| {
         report.hears.insert(WEST.into(), [EAST.into(), EU.into()].into());
@@ -374,11 +374,11 @@ fn a_holder_that_renews_and_does_nothing_is_stalled() {
             scope.watermark = WallTime(1);
         }
     });
-    // Every batch is progress: only what lies between two of them counts.
+    // Each batch counts as progress, so the stall shows only between two batches.
     world.advance(Millis::secs(18));
     let stalled: Vec<_> = diagnose(&world.machine);
     assert_eq!(stalled[0].class, Class::StalledWorker { scope: warm(), region: EAST.into() });
-    assert_eq!(world.holder(), Some(EAST.into()), "asked about, not acted on");
+    assert_eq!(world.holder(), Some(EAST.into()), "a stall alone moves nothing");
     assert_eq!(world.machine.promotions().len(), 0);
 }
 
@@ -415,10 +415,10 @@ fn a_witness_that_was_started_anew_takes_no_certainty_away() {
     let mut world = World::running(Mode::Approve);
     world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::mins(2));
-    // It has watched the way there since now, and for a while says that it has been down so long.
+    // Simulate a restarted witness: it counts the outage only from now.
     world.cut.insert((WEST.into(), EAST.into()), world.now);
     world.advance(Millis::secs(15));
-    let unsure = diagnose(&world.machine).into_iter().find(|d| !d.confirmed).expect("it watches");
+    let unsure = diagnose(&world.machine).into_iter().find(|d| !d.confirmed).expect("the loss is not confirmed yet");
     assert_eq!(unsure.class, Class::RegionLost { region: EAST.into() });
     let ask = MoveRequest {
         kind: Kind::Failover,
@@ -443,7 +443,7 @@ fn a_holder_that_does_nothing_is_asked_about_once_its_data_is_old_and_moved_by_p
     world.advance(Millis::mins(4));
     assert_eq!(world.machine.promotions().len(), 0, "its data is not old enough");
     world.advance(Millis::mins(2));
-    let promotion = world.machine.promotions().values().next().expect("it was asked for").clone();
+    let promotion = world.machine.promotions().values().next().expect("the controller requested a promotion").clone();
     assert_eq!(promotion.kind, Kind::Emergency);
     assert!(promotion.reason.as_ref().unwrap().starts_with("stalled_worker"), "{promotion:?}");
     assert_eq!(world.holder(), Some(EAST.into()), "nothing moves by itself");

@@ -1,4 +1,4 @@
-//! A region is drained, worked on and taken back: people agree once, and nobody is woken.
+//! Tests of region drains: one approval round covers the moves out and back, and maintenance causes no page.
 
 use super::world::{World, warm};
 use crate::controller::explain::explain;
@@ -43,7 +43,7 @@ fn why_not<T: std::fmt::Debug>(refused: Result<T, Refusal>) -> String {
     refused.unwrap_err().to_string()
 }
 
-/// Severities of what is said to be wrong, and what anybody would be notified about.
+/// Returns the classes of the diagnoses above severity `Info`, and the number of notices other than resolves.
 fn noise(world: &World) -> (Vec<Class>, usize) {
     let loud = diagnose(&world.machine).into_iter().filter(|d| d.severity != Severity::Info);
     (
@@ -69,7 +69,7 @@ fn two_people_agree_once_and_a_region_is_empty_rebooted_and_full_again() {
         assert_eq!((people, &away.requester), (vec!["ana", "ben"], &Actor::Controller));
         assert!(away.reason.as_deref().unwrap_or_default().contains("disks"), "{:?}", away.reason);
         assert_eq!(noise(&world), (vec![], 0));
-        // The machines there are switched off, for longer than any detection takes.
+        // Switch the region's hosts off for longer than the detection time.
         world.lost.insert(EAST.into(), world.now);
         world.advance(Millis::mins(3));
         assert_eq!(noise(&world), (vec![], 0), "round {round}");
@@ -82,7 +82,7 @@ fn two_people_agree_once_and_a_region_is_empty_rebooted_and_full_again() {
         assert!(world.machine.drains().is_empty());
         let own = promotions(&world);
         let done = |p: &Promotion| p.state == State::Ended(promotion::Outcome::Done);
-        assert!(own.len() == before + 2 && own.iter().all(done), "no promotion but its own");
+        assert!(own.len() == before + 2 && own.iter().all(done), "only the drain's two switchovers ran");
     }
 }
 
@@ -96,7 +96,7 @@ fn a_drained_region_takes_nothing_and_says_how_it_would() {
     assert_eq!(refuses, [PredicateName::Drain]);
     let back = ApplyContext::RegionRestored { region: WEST.into() };
     assert!(said.decision.changes.contains(&back), "{:?}", said.decision.changes);
-    // The holder is lost meanwhile: what is asked for leads past it.
+    // If the holder is lost meanwhile, the requested failover avoids the drained region.
     world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::mins(2));
     let asked = promotions(&world).pop().unwrap();
@@ -143,7 +143,7 @@ fn what_a_person_moved_on_stays_there_and_after_its_time_a_region_is_an_ordinary
     assert_eq!(world.holder(), Some(third.clone()));
     restore(&mut world, EAST).unwrap();
     world.advance(Millis::secs(60));
-    assert_eq!(world.holder(), Some(third.clone()), "somebody wanted it there");
+    assert_eq!(world.holder(), Some(third.clone()), "a user moved the scope there");
     assert!(world.machine.drains().is_empty());
 
     drained(&mut world, third.as_str(), 2);
@@ -151,10 +151,10 @@ fn what_a_person_moved_on_stays_there_and_after_its_time_a_region_is_an_ordinary
     assert_ne!(second, third);
     world.advance(HOUR);
     assert!(!world.machine.is_cordoned(&third));
-    assert_eq!(world.holder(), Some(second), "nobody said that the work is over");
+    assert_eq!(world.holder(), Some(second), "scopes return only after the region is restored");
     world.lost.insert(third.clone(), world.now);
     world.advance(Millis::mins(2));
-    assert_ne!(noise(&world).0, vec![], "it wakes people again");
+    assert_ne!(noise(&world).0, vec![], "an expired drain silences no alerts");
     world.lost.clear();
     world.workers.get_mut(&third).unwrap().restart();
     world.advance(Millis::secs(30));

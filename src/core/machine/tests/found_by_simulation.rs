@@ -1,4 +1,4 @@
-//! Interleavings that simulated runs found, told as stories of the machine alone.
+//! Regression tests for interleavings from simulation runs, reproduced with the state machine alone.
 
 use super::world::{World, warm};
 use crate::controller::steps;
@@ -12,7 +12,7 @@ use crate::types::time::Millis;
 
 const P1: PromotionId = PromotionId(1);
 
-/// A switchover that enough people stand behind, and that nobody has driven yet.
+/// Returns a world with an approved switchover that the controller has not advanced yet.
 fn agreed() -> World {
     let mut world = World::running(Mode::Approve);
     let ask = RequestPromotion {
@@ -32,13 +32,13 @@ fn approval() -> Command {
     Command::Approve(Approve { promotion: P1, reason: None, certificate: None })
 }
 
-/// One entry of one person, and nothing that follows from it yet.
+/// Applies one command of a user, without running the workers or the controller.
 fn says(world: &mut World, person: &str, command: Command) {
     let applied = world.propose(Actor::Person(person.into()), command);
-    applied.answer.expect("is in order");
+    applied.answer.expect("the command is accepted");
 }
 
-/// Drives it, entry by entry, until this step is as wanted.
+/// Advances the promotion entry by entry, until the step is in the wanted state.
 fn until(world: &mut World, step: Step, wanted: &StepState) {
     for _ in 0..600 {
         for command in steps::advance(&world.machine) {

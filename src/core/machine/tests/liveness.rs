@@ -1,4 +1,4 @@
-//! Every state of a scope has an exit: outages, limits on the controller, clean releases and ended grants.
+//! Tests that a scope never gets stuck after outages, limits on the controller, clean releases or ended grants.
 
 use super::world::{World, warm};
 use crate::model::application::IDLE;

@@ -1,4 +1,4 @@
-//! Ordinary operator actions and mistakes do not stop writes, and missed deadlines raise an alarm.
+//! Tests that ordinary operator actions and mistakes do not stop writes, and that missed deadlines raise an alert.
 
 use super::world::{World, config, warm};
 use crate::machine::diagnose::{Class, Diagnosis, diagnose};

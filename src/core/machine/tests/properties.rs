@@ -1,7 +1,7 @@
-//! What the machine's headers promise, over arbitrary runs of a world.
+//! Property tests of the state machine's invariants, over random sequences of faults and requests.
 //!
-//! `World::propose` checks after each entry that `apply` is a function, that `changed` is exact,
-//! that tokens only grow and that the audit verifies; what needs true time is checked here.
+//! After each entry, `World::propose` checks that `apply` is deterministic, that `changed` is exact, that tokens only
+//! grow and that the audit chain verifies. This file checks the properties that depend on the passage of time.
 
 use super::world::{World, warm};
 use crate::controller::explain;
@@ -55,7 +55,7 @@ fn play(world: &mut World, event: &Event) {
         Event::Advance(secs) => world.advance(Millis::secs(*secs)),
         Event::Lose(i) => {
             let now = world.now;
-            // Two regions lost leave no quorum, hence no entries: that is another test's world.
+            // Lose at most one region: without a quorum no entries commit, which this world does not model.
             if world.lost.is_empty() {
                 world.lost.insert(region(*i), now);
             }
@@ -104,7 +104,7 @@ fn heal(world: &mut World) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// No change of region without two people, whatever happens; and every promotion that ran ends.
+    /// A scope never changes region without two approvals, and every promotion that started ends.
     #[test]
     fn no_region_changes_without_people_and_every_promotion_ends(
         events in prop::collection::vec(event(), 1..25),
@@ -130,7 +130,7 @@ proptest! {
         }
     }
 
-    /// With everything healed, somebody writes again without help, or a verb is open for a person.
+    /// After all faults are healed, the scope gets a holder again, or a user can request a promotion.
     #[test]
     fn a_healed_world_has_a_holder_or_an_open_verb(
         events in prop::collection::vec(event(), 1..25),
@@ -149,7 +149,7 @@ proptest! {
         prop_assert!(world.holder().is_some() || open());
     }
 
-    /// Steps proposed at once, where nothing came between, do what they do one after the other.
+    /// If nothing intervenes, steps that are proposed together have the same effect as steps proposed one by one.
     #[test]
     fn a_chain_proposed_at_once_is_the_chain_proposed_step_by_step(
         events in prop::collection::vec(event(), 1..25),
@@ -178,7 +178,6 @@ proptest! {
         }
     }
 
-    /// A cut of any one link moves no lease (promise 3).
     #[test]
     fn one_cut_link_moves_no_lease(a in 0usize..3, step in 1usize..3, secs in 1u64..900) {
         let mut world = World::running(Mode::Auto);
@@ -192,7 +191,7 @@ proptest! {
         prop_assert!(world.machine.promotions().is_empty());
     }
 
-    /// From 60 s after a loss some verb is allowed at every instant (invariant 21).
+    /// From 60 s after the holder's region is lost, some kind of promotion is allowed at every instant.
     #[test]
     fn a_lost_region_always_leaves_a_verb_open(
         i in 0usize..3, healthy in 0u64..60, after in 62u64..1500,
@@ -211,7 +210,7 @@ proptest! {
     }
 }
 
-/// What stands between people's yes and the workers' seals is one proposal, not five.
+/// The five commands between the last approval and the workers' seals are proposed together.
 #[test]
 fn what_waits_for_no_worker_is_proposed_at_once() {
     let mut world = World::running(Mode::Approve);
@@ -240,7 +239,7 @@ fn what_waits_for_no_worker_is_proposed_at_once() {
     );
 }
 
-/// The far end of a cut cannot report when the leader is at the near one; the third region tells.
+/// The far end of a cut link cannot report if the leader is at the near end, so the third region's report decides.
 #[test]
 fn a_cut_from_the_leaders_region_is_named_through_the_third() {
     use crate::machine::diagnose::{Class, diagnose};
@@ -255,7 +254,7 @@ fn a_cut_from_the_leaders_region_is_named_through_the_third() {
     assert_eq!(found[0].class, Class::LinkCut { a, b, relayed_via: Some(region(1)) });
 }
 
-/// Its node is gone and nobody reaches its worker, which still renews by another region's node.
+/// The region's node and worker are unreachable, but the worker still renews through another region's node.
 #[test]
 fn a_region_whose_worker_renews_is_not_lost() {
     use crate::machine::diagnose::{Class, diagnose};
@@ -271,13 +270,13 @@ fn a_region_whose_worker_renews_is_not_lost() {
     };
     world.advance(Millis::secs(100));
     assert!(!is_lost(&world));
-    world.workers.get_mut(&hidden).expect("it is there").up = false;
+    world.workers.get_mut(&hidden).expect("the worker exists").up = false;
     world.advance(Millis::secs(100));
     assert!(is_lost(&world));
 }
 
-/// A holder that is not heard may go on behind its barrier while its lease lives. Nothing says where
-/// it ended but its own sealed sink, so the lease's end alone must not finish a switchover.
+/// An unreachable holder may resume writing after its barrier while its lease is live. Only its own sealed sink proves
+/// where it ended, so the lease's expiry alone must not complete a switchover.
 #[test]
 fn a_switchover_is_undone_when_its_holder_falls_silent_before_its_sink_is_sealed() {
     use crate::model::plan::Step;
@@ -310,5 +309,5 @@ fn a_switchover_is_undone_when_its_holder_falls_silent_before_its_sink_is_sealed
     world.advance(Millis::secs(40));
     let ended = &world.machine.promotions()[&id].state;
     assert!(matches!(ended, State::Ended(Outcome::RolledBack { .. })), "{ended:?}");
-    assert_eq!(world.scope().history, before, "nobody else was granted it");
+    assert_eq!(world.scope().history, before, "no other session was granted the scope");
 }

@@ -1,4 +1,4 @@
-//! Two ask for the same scope: when one of them has moved it, the other is over.
+//! Tests of competing promotions of one scope: when one moves the scope, the other is superseded.
 
 use crate::machine::notify::due::notices;
 use crate::machine::tests::world::{World, warm};
@@ -11,7 +11,7 @@ const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
 const EU: &str = "eu-west-1";
 
-/// Asks for both, and lets the first go.
+/// Requests two switchovers, and approves and completes the first.
 fn first_of_two(world: &mut World) -> (PromotionId, PromotionId) {
     let (first, second) = (world.switchover(WEST), world.switchover(EU));
     world.approve("ben", first).unwrap();

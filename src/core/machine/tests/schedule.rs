@@ -1,4 +1,4 @@
-//! A switchover at a time: agreed to by day, gone by night, or missed and told.
+//! Tests of scheduled switchovers: approved in advance, then started on time, cancelled or reported as missed.
 
 use super::world::{World, warm};
 use crate::machine::notify::due::notices;
@@ -67,7 +67,7 @@ fn what_cannot_go_then_is_tried_for_a_while_and_told() {
     assert!(came_to(&world, 1).contains("did not go to us-west-2"));
     world.workers.get_mut(WEST).unwrap().restart();
     world.advance(Millis::mins(70));
-    assert_eq!(world.holder(), Some(EAST.into()), "its time is over");
+    assert_eq!(world.holder(), Some(EAST.into()), "a missed switchover is not retried");
     assert!(world.machine.schedule().is_empty());
 }
 
@@ -90,7 +90,7 @@ fn it_is_taken_back_and_asked_for_once() {
     assert_eq!(world.holder(), Some(EAST.into()));
 }
 
-/// What `history R-n` says of it.
+/// Returns the state of a rule change, as `history R-n` shows it.
 fn came_to(world: &World, rule: u64) -> String {
     match &world.machine.rules()[&RuleId(rule)].state {
         State::Waiting => "waiting".to_owned(),
@@ -129,7 +129,7 @@ fn what_binds_the_controller_does_not_bind_those_who_agreed() {
     for mode in [Mode::Observe, Mode::Auto] {
         let mut world = World::current(mode);
         if mode == Mode::Auto {
-            // The controller acted just now, and rests.
+            // Trigger an automatic failover, so that the controller is in its cooldown.
             world.workers.get_mut(EAST).unwrap().up = false;
             world.advance(Millis::mins(3));
             world.workers.get_mut(EAST).unwrap().restart();

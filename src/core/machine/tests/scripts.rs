@@ -1,5 +1,5 @@
-//! Behavior over time as scripts an operator can review: `tests/scripts/*.txt`, with their output
-//! recorded below each command. `CRYPTORUN_RECORD=1 cargo test -p cryptorun-core scripts` writes it anew.
+//! Scripted tests that an operator can review: `tests/scripts/*.txt`, with the expected output below each command.
+//! `CRYPTORUN_RECORD=1 cargo test -p cryptorun-core scripts` records the output again.
 
 use super::world::{World, warm};
 use crate::controller::explain;
@@ -25,7 +25,7 @@ fn run(script: &str) -> String {
         }
         let _ = writeln!(out, "{commands}\n----");
         for entry in world.machine.audit().range(seen + 1..).map(|(_, entry)| entry) {
-            // The bundles would be most of it.
+            // Omit evidence entries, which would dominate the output.
             let told = entry.action != "evidence";
             if told && !(entry.action == "grant" && entry.subject == "warm/eu") {
                 let at = entry.at.log.0 / 1000;

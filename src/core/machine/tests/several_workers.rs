@@ -1,4 +1,4 @@
-//! Several workers in one region.
+//! Tests of regions with several workers.
 
 use crate::controller::directive::{self, Want};
 use crate::machine::tests::world::{World, warm};
@@ -23,18 +23,19 @@ fn the_worker_that_joined_last_goes_on_with_the_scopes_that_it_keeps() {
     let first = holder(&world).unwrap();
     world.join(EAST, "second");
     world.advance(Millis::secs(25));
-    assert_eq!(holder(&world), Some(first.clone()), "it has not heard its venues for long enough");
+    assert_eq!(holder(&world), Some(first.clone()), "the new worker has not received its venues for long enough");
     world.advance(Millis::secs(20));
     let second = holder(&world).unwrap();
     assert_eq!(&*second.worker, "w-second");
-    assert!(world.machine.promotions().is_empty(), "nobody was asked");
+    assert!(world.machine.promotions().is_empty(), "no promotion was requested");
     let scope = &world.machine.scopes()[&warm()];
     assert_eq!((scope.assigned.as_str(), scope.history.len()), (EAST, 2));
-    // It goes on where the other ended, which keeps a copy: it may follow again when that one is gone.
+    // The new holder continues where the old one ended. The old one keeps a copy, and takes over if the new one is
+    // lost.
     world.advance(Millis::mins(1));
     let ends = ends(&world);
     assert!(ends.iter().all(|end| end.abs_diff(ends[0]) <= 1), "{ends:?}");
-    assert_eq!(holder(&world), Some(second), "they do not take turns");
+    assert_eq!(holder(&world), Some(second), "the lease does not alternate between the workers");
     world.workers.get_mut("second").unwrap().up = false;
     world.advance(Millis::secs(30));
     assert_eq!(holder(&world), Some(first));

@@ -1,4 +1,4 @@
-//! Symbols, scopes and regions change while the cluster runs, and a new cluster adopts the workers' data.
+//! Tests of changing symbols, scopes and regions in a running cluster, and of adopting workers' data in a new cluster.
 
 use super::configuration::{ask, config, edits};
 use super::world::{self, World, warm};

@@ -1,4 +1,4 @@
-//! What the results of workers' checks do to promotions, diagnoses and the audit log.
+//! Tests of how the workers' check results affect promotions, diagnoses and the audit log.
 
 use super::world::{World, warm};
 use crate::machine::decide::{MoveRequest, decide};
@@ -59,7 +59,7 @@ fn keeps_its_cache(it: &mut WorkerReport) {
     scope_report(it).set_cache_token("0.0".parse().unwrap());
 }
 
-/// Returns a healthy world in which the worker of `region` reports `says`.
+/// Returns a healthy world in which `edit` modifies the reports of the worker in `region`.
 fn world_where(mode: Mode, region: &str, says: fn(&mut WorkerReport)) -> World {
     let mut world = World::current(mode);
     for name in world.workers.keys() {

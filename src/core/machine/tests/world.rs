@@ -1,7 +1,7 @@
-//! Three regions around one machine, in memory and by hand-moved time: for scripts and properties.
+//! An in-memory test cluster: one state machine, three regions and a manual clock.
 //!
-//! Workers are obedient models: they renew, follow their directives at once and keep a chain of
-//! empty batches. Every applied entry is checked for what `machine.rs` promises.
+//! Workers are simple models: they renew, follow their directives at once and keep a chain of empty batches. Every
+//! applied entry is checked against the invariants in `machine.rs`.
 
 use crate::controller::directive::{self, HandOver, Want};
 use crate::controller::steps;
@@ -33,21 +33,20 @@ use std::sync::Arc;
 
 /// 2025-01-01T00:00:00Z.
 const START: u64 = 1_735_689_600_000;
-/// The world moves in steps of this.
 const STEP: Millis = Millis(500);
-/// A primary seals this often.
+/// How often a primary seals a batch.
 const SEAL: Millis = Millis::secs(20);
-/// After so many ticks, renewals and reports the machine is compared with its copies again.
+/// Ticks, renewals and reports are checked against copies of the state machine only at every n-th log index.
 const COPIED_EVERY: u64 = 16;
 
 pub(crate) fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
-/// One sink and its worker.
+/// A model of one worker and its sink.
 #[derive(Clone)]
 pub(crate) struct Worker {
-    /// A region's first worker is called after it.
+    /// A region's first worker is named after the region.
     name: RegionName,
     region: RegionName,
     boot: u64,
@@ -72,30 +71,30 @@ pub(crate) struct Worker {
 #[derive(Clone)]
 pub(crate) struct World {
     pub machine: Machine,
-    /// What its workers keep.
+    /// The scope that the workers keep.
     id: ScopeId,
     index: u64,
     pub now: LogTime,
     pub workers: BTreeMap<RegionName, Worker>,
-    /// Regions whose every process is gone or unreachable, since when.
+    /// Regions whose processes are all down or unreachable, and since when.
     pub lost: BTreeMap<RegionName, LogTime>,
-    /// Links that are cut, both ways, since when.
+    /// Links that are cut in both directions, and since when.
     pub cut: BTreeMap<(RegionName, RegionName), LogTime>,
     /// The audit chain up to here has been verified.
     audited: Position,
-    /// Regions whose node's reports do not reach the leader; their workers go by the third region.
+    /// Regions whose node's reports do not reach the leader. Their workers renew through the third region.
     pub mute: std::collections::BTreeSet<RegionName>,
     /// Regions whose worker renews and does nothing else.
     pub hung: std::collections::BTreeSet<RegionName>,
     /// Clock offset of each worker, in milliseconds.
     pub offsets: BTreeMap<RegionName, i64>,
-    /// What else a region's node says.
+    /// Functions that modify each report of a region's node.
     pub says: BTreeMap<RegionName, fn(&mut RegionReport)>,
-    /// What else a region's worker says.
+    /// Functions that modify each report of a worker.
     pub worker_says: BTreeMap<RegionName, fn(&mut WorkerReport)>,
-    /// What comes of it when a holder is to take forks back in.
+    /// The result that a holder reports for a fork merge.
     pub settles: End,
-    /// Driven by a property test, whose audit entries are too varied to pin.
+    /// Set by property tests, whose audit entries are too varied to compare with `sentences.txt`.
     pub is_random: bool,
 }
 
@@ -165,7 +164,7 @@ impl World {
         Self::found(warm(), config(mode))
     }
 
-    /// One whose workers keep another scope than the warm one.
+    /// Returns a world whose workers keep the given scope instead of `warm/global`.
     pub fn of(id: ScopeId, primary: &str, mode: Mode) -> Self {
         let mut config = config(mode);
         if let Some(policy) = config.scopes.remove(&warm()) {
@@ -201,14 +200,14 @@ impl World {
         world
     }
 
-    /// A world in which everyone is level and somebody writes.
+    /// Returns a world in which the scope has a holder and all replicas are caught up.
     pub fn running(mode: Mode) -> Self {
         let mut world = Self::new(mode);
         world.advance(Millis::secs(90));
         world
     }
 
-    /// The same, speaking all that this program does.
+    /// Returns a running world at the latest cluster version.
     pub fn current(mode: Mode) -> Self {
         let mut world = Self::running(mode);
         world.upgrade();
@@ -221,25 +220,23 @@ impl World {
         }
     }
 
-    /// One more worker in a region, with an empty disk.
+    /// Adds a worker with an empty disk to a region.
     pub fn join(&mut self, region: &str, name: &str) {
         self.workers
             .insert(name.into(), Worker { name: name.into(), ..Worker::new(region.into()) });
     }
 
-    /// Asks for a change of rules.
     pub fn ask_for(&mut self, who: &str, change: Change) -> Answer {
         let reason = Some("disks".to_owned());
         self.by(who, Command::ProposeRules(ProposeRules { change, reason }))
     }
 
-    /// Stands behind `R-n`.
     pub fn agree(&mut self, who: &str, rule: u64) -> Answer {
         let rule = RuleId(rule);
         self.by(who, Command::ApproveRules(ApproveRules { rule, reason: None, certificate: None }))
     }
 
-    /// Ana asks for the warm scope to move.
+    /// Requests a switchover of the world's scope as the user `ana`.
     pub fn switchover(&mut self, to: &str) -> PromotionId {
         let request = RequestPromotion {
             kind: Kind::Switchover,
@@ -255,12 +252,11 @@ impl World {
         }
     }
 
-    /// Stands behind `P-n`.
     pub fn approve(&mut self, who: &str, promotion: PromotionId) -> Answer {
         self.by(who, Command::Approve(Approve { promotion, reason: None, certificate: None }))
     }
 
-    /// Of the last entry.
+    /// Returns the index of the last applied entry.
     pub fn index(&self) -> u64 {
         self.index
     }
@@ -269,7 +265,7 @@ impl World {
         WallTime(START + self.now.0)
     }
 
-    /// Applies one entry and checks what every entry must keep.
+    /// Applies one entry, and checks the invariants that every entry must preserve.
     pub fn propose(&mut self, actor: Actor, command: Command) -> Applied {
         self.index += 1;
         let entry = Entry {
@@ -279,11 +275,11 @@ impl World {
             request: None,
             command,
         };
-        // Most entries are of these, and copying all that there is takes longer than anything else here.
+        // Most entries are routine, and copying the whole state is the slowest part of these tests.
         let routine =
             matches!(entry.command, Command::Tick | Command::Renew(_) | Command::Report(_));
         let copies = (!routine || self.index.is_multiple_of(COPIED_EVERY)).then(|| {
-            // A node that came by a snapshot: its index was made from the records.
+            // Models a node that installed a snapshot: its index is rebuilt from the records.
             let mut twin = Machine::default();
             let records = self.machine.keys();
             let records = records.iter().filter_map(|key| self.machine.record(key));
@@ -299,10 +295,10 @@ impl World {
         .then(|| next(&self.machine, &[Arc::new(entry.clone())]));
         let applied = self.machine.apply(self.index, &entry);
         if let Some(foreseen) = foreseen {
-            assert_eq!(foreseen, next(&self.machine, &[]), "what follows an entry is known ahead");
+            assert_eq!(foreseen, next(&self.machine, &[]), "lookahead predicts the commands that follow an entry");
         }
         if self.machine.last_change() == before.0 {
-            assert_eq!(told(&self.machine), before.1, "what workers are told stays until it stirs");
+            assert_eq!(told(&self.machine), before.1, "directives change only when last_change does");
         }
         if let Some((mut shadow, mut twin)) = copies {
             let again = twin.apply(self.index, &entry);
@@ -320,13 +316,13 @@ impl World {
             self.audited = self.machine.audit_start().end;
         }
         let recent = self.machine.recent_promotions(notify::RELEVANT);
-        let due = due::calls_about(&self.machine, recent);
-        assert_eq!(due::calls(&self.machine), due, "nobody is forgotten");
+        let due = notify::due::calls_about(&self.machine, recent);
+        assert_eq!(notify::due::calls(&self.machine), due, "the index omits no due call");
         self.check_tokens();
         applied
     }
 
-    /// Another cluster, empty, in this one's place: workers and time go on.
+    /// Replaces the state machine with an empty one. The workers and the clock continue.
     pub fn lose_the_cluster(&mut self) {
         self.machine = Machine::default();
         self.index = 0;
@@ -356,7 +352,7 @@ impl World {
         !self.lost.contains_key(region)
     }
 
-    /// Moves time on, with everything that happens by itself.
+    /// Advances the clock, running the workers, nodes and controller at each step.
     pub fn advance(&mut self, span: Millis) {
         let end = self.now + span;
         while self.now < end {
@@ -365,7 +361,8 @@ impl World {
         }
     }
 
-    /// One moment: workers renew and obey, nodes report, the controller does what there is to do.
+    /// Runs one round at the current time: workers renew and follow their directives, nodes report, and the controller
+    /// proposes its commands.
     pub fn context(&mut self) {
         let names: Vec<RegionName> = self.workers.keys().cloned().collect();
         for name in &names {
@@ -389,13 +386,13 @@ impl World {
         }
     }
 
-    /// Each worker renews once and does as it is told.
+    /// Lets each worker renew once and follow its directives.
     pub fn everybody_works(&mut self) {
         let names: Vec<RegionName> = self.workers.keys().cloned().collect();
         names.iter().for_each(|name| self.work(name));
     }
 
-    /// A worker renews, if it is up and heard, and obeys.
+    /// Lets a worker renew and follow its directives, if it is up and reachable.
     pub fn work(&mut self, name: &RegionName) {
         let Some(mut worker) = self.workers.remove(name) else { return };
         if worker.up && self.reachable(name) {
@@ -459,7 +456,7 @@ impl World {
             Want::Idle => {}
             Want::Primary { token, start } => {
                 if leases.may_act(&self.id, boot_ns) == Some(token) {
-                    assert!(worker.end.seq >= start.seq, "a primary has all of its past");
+                    assert!(worker.end.seq >= start.seq, "a primary has every record before its epoch");
                     worker.barrier = None;
                     worker.become_primary(token, self.now, WallTime(START + self.now.0));
                 }
@@ -567,7 +564,7 @@ impl World {
         report
     }
 
-    /// A node's report of what it reaches.
+    /// Proposes a node's report of which regions it reaches.
     fn observe(&mut self, name: &RegionName) {
         let regions = self.machine.regions();
         if !self.reachable(name) || self.mute.contains(name) || !regions.contains_key(name) {
@@ -597,7 +594,7 @@ impl World {
         self.propose(Actor::Node(node), command).answer.unwrap();
     }
 
-    /// A sink gets everything that any other has.
+    /// Copies the longest chain of any sink to a region's sink.
     pub fn catch_up(&mut self, region: &RegionName) {
         let Some(most) = self.workers.values().max_by_key(|worker| worker.end.seq) else { return };
         let (chain, to) = (most.chain.clone(), most.end.seq);
@@ -607,12 +604,12 @@ impl World {
         self.context();
     }
 
-    /// The scope of these worlds.
+    /// Returns the scope that the workers keep.
     pub fn scope(&self) -> &crate::model::scope::Scope {
         &self.machine.scopes()[&self.id]
     }
 
-    /// The region that holds it now.
+    /// Returns the region that has the scope's live lease.
     pub fn holder(&self) -> Option<RegionName> {
         self.machine.live_lease(&self.id).map(|_| self.scope().assigned.clone())
     }
@@ -665,7 +662,7 @@ impl Worker {
         }
     }
 
-    /// A restart: what is on disk stays, the session does not.
+    /// Restarts the worker. Its data is kept, and its session is lost.
     pub fn restart(&mut self) {
         self.leases = None;
         self.role = Role::CatchingUp;
@@ -709,7 +706,7 @@ impl Worker {
         }
     }
 
-    /// Cuts what lies beyond the next epoch's start, then follows.
+    /// Truncates the records beyond the next epoch's start, and then copies the source's records.
     fn follow(&mut self, source: Worker, token: Token, history: &[crate::model::scope::Epoch]) {
         let next = history.iter().find(|epoch| epoch.token > self.token);
         if let Some(cut) = next.map(|epoch| epoch.start).filter(|start| self.end.seq > start.seq) {
@@ -722,7 +719,7 @@ impl Worker {
     }
 }
 
-/// Directives of every session that is known.
+/// Returns the directives of every known session.
 fn told(machine: &Machine) -> Vec<Vec<crate::controller::directive::Directive>> {
     machine
         .sessions()
@@ -769,7 +766,7 @@ impl Machine {
     }
 }
 
-/// A restore that begins anew starts the audit anew with it.
+/// Returns whether a command begins a restore, which also resets the audit log.
 fn is_begin(command: &Command) -> bool {
     use crate::model::restore::Act;
     matches!(command, Command::Restore(restore) if matches!(restore.act, Act::Begin(_)))
