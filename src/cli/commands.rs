@@ -1,4 +1,4 @@
-//! The commands, with one module for each group and one file for each command.
+//! The CLI commands, with one module per group and one file per command.
 
 pub mod audit;
 pub(crate) mod cluster;

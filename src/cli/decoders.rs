@@ -1,4 +1,4 @@
-//! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
+//! Lists this crate's decoders by name, as targets for the fuzzer (`chaos/fuzz`).
 
 use crate::commands::audit::file::Reader;
 use crate::commands::cluster::backup::file::read_from;

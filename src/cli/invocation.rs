@@ -1,4 +1,4 @@
-//! Where a verb stands: the cluster it speaks to, the screen it writes on, the form of its answers.
+//! The environment of a command: the cluster client, the terminal and the output format.
 
 use crate::commands::doctor::Finding;
 use crate::output::screen::Screen;
@@ -13,14 +13,13 @@ use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
-/// What lives with the processes that obey it, and is of use without them; `main` brings it here: readers of
-/// configuration files, a writer of one, the deciding code over recorded history.
+/// Functions that the binary supplies, so that this crate need not depend on the servers: reading and writing settings
+/// files, and replaying recorded history.
 pub trait Checker: Send + Sync {
-    /// Checks one file and says what kind it is: `node.yaml`, `cluster.yaml`.
+    /// Validates one settings file and returns its kind, such as `node.yaml` or `cluster.yaml`.
     fn check(&self, path: &Path) -> Result<String, SettingsError>;
 
-    /// What files that are right by themselves say against each other: beside the one that holds, what
-    /// another one says.
+    /// Compares individually valid files. Returns each file that overrides another's setting, with a description.
     fn compare(&self, _files: &[PathBuf]) -> Vec<(PathBuf, String)> {
         Vec::new()
     }
@@ -35,7 +34,7 @@ pub trait Checker: Send + Sync {
         Box::pin(async { Vec::new() })
     }
 
-    /// What each key of a `data_sources.yaml` does in a cluster.
+    /// Explains the effect of each key of a `data_sources.yaml` in a cluster.
     fn sources(
         &self,
         _file: &Path,
@@ -44,41 +43,34 @@ pub trait Checker: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Reads what a cluster starts from.
+    /// Reads a `cluster.yaml`.
     fn cluster(&self, path: &Path) -> Result<ClusterConfig, SettingsError>;
 
-    /// Writes what a cluster agreed on as such a file.
+    /// Renders a configuration as a `cluster.yaml`.
     fn written(&self, config: &ClusterConfig) -> String;
 
-    /// Replays an incident that a node gave out.
-    ///
-    /// # Errors
-    /// Why it cannot be, in a sentence.
+    /// Replays an exported incident, or returns a message that explains why it cannot.
     fn simulate(&self, folder: &Path, request: &SimulationRequest) -> Result<Simulation, String>;
 }
 
-/// What `main` knows and this crate must not: the whole grammar, the readers of files.
+/// The parts of the binary that commands need, but that this crate must not depend on.
 pub struct Host {
-    /// The program's whole grammar, for completions.
+    /// The binary's full command definition, for shell completions.
     pub grammar: clap::Command,
-    /// Readers of configuration files.
     pub checker: Box<dyn Checker>,
 }
 
-/// What every verb is handed.
+/// The state passed to every command that contacts a cluster.
 pub struct Context {
-    /// The cluster.
     pub client: Client,
-    /// The terminal.
     pub screen: Screen,
-    /// The form of results.
     pub format: Format,
-    /// Certificates of the authorities that the caller trusts.
+    /// File with the CA certificates that the caller trusts.
     pub ca: Option<PathBuf>,
 }
 
 impl Context {
-    /// Prints a result: `table` makes the text for people.
+    /// Prints a result in the selected format. `table` renders the human-readable form.
     pub fn show<T: Serialize>(
         &mut self,
         value: &T,
@@ -87,7 +79,7 @@ impl Context {
         show(self.format, &mut self.screen, value, table)
     }
 
-    /// Why somebody asks, where that may stay open: as given, or asked for on a terminal.
+    /// Returns an optional reason: the given one, or one prompted for on a terminal.
     pub fn reason(&mut self, given: Option<String>) -> Option<String> {
         given
             .filter(|reason| !reason.trim().is_empty())
@@ -95,7 +87,7 @@ impl Context {
     }
 }
 
-/// The same for a verb that speaks to no cluster.
+/// Prints a result like [`Context::show`], for commands that run without a cluster.
 pub fn show<T: Serialize>(
     format: Format,
     screen: &mut Screen,

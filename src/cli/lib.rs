@@ -1,7 +1,7 @@
 //! The command-line client of the admin API and the workers' data API.
 //!
-//! [`verb`] and [`args`] define the commands, with one file per command. [`client`] sends requests, [`render`] formats
-//! responses, [`failure`] describes errors and [`exit`] defines the exit codes.
+//! [`Verb`] defines the commands, which have one file each. `cryptorun_view` provides the shared options, the API
+//! client, rendering, errors and exit codes.
 //!
 //! Results go to stdout and everything else to stderr. An unknown outcome is reported as unknown. Commands that move a
 //! scope are dry runs by default, and prompts appear only on a terminal.
@@ -34,10 +34,10 @@ use invocation::Context;
 use output::screen::Screen;
 use verb::Family;
 
-/// A verb's end: what a script may branch on, or why there is none.
+/// A command's exit code, or the failure that prevented a result.
 type Ended = Result<Exit, Failure>;
 
-/// Runs one verb on the process's own terminal, on a runtime of its own.
+/// Runs one command on the process's standard streams, in a new Tokio runtime.
 pub fn run(verb: Verb, host: &Host) -> Exit {
     let mut screen = Screen::of_process();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -50,7 +50,7 @@ pub fn run(verb: Verb, host: &Host) -> Exit {
     runtime.block_on(dispatch(verb, host, screen, &cryptorun_view::client::connect))
 }
 
-/// Makes the client that settings describe.
+/// A function that builds an API client from the client options.
 type Connect<'c> = &'c (dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync);
 
 async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<'_>) -> Exit {
@@ -114,7 +114,7 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
     }
 }
 
-/// A verb that speaks to the cluster.
+/// A command that contacts the cluster.
 enum Remote {
     Replication(replication::Verb),
     Audit(audit::Verb),

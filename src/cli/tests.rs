@@ -1,4 +1,4 @@
-//! The command line as its users meet it: words in; stdout, stderr and an exit code out.
+//! CLI tests, which run a command line and check its stdout, stderr and exit code.
 
 mod audit;
 mod client;

@@ -1,4 +1,4 @@
-//! The verbs there are; doc comments are the help text.
+//! The top-level commands. Their doc comments are the help text.
 
 use crate::commands::{
     audit, cluster, cold, completions, compliance, config, context, data, doctor, hot, notify,

@@ -1,4 +1,4 @@
-//! The grammar's shared pieces; doc comments are the help text.
+//! Command-line options and value parsers shared by commands. Doc comments on options are the help text.
 
 use crate::failure::Failure;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
@@ -80,7 +80,7 @@ pub struct ClientArgs {
 }
 
 impl ClientArgs {
-    /// The settings that were typed and are not in the environment: a line to paste needs them as well.
+    /// Returns the connection options that differ from the environment, for inclusion in suggested commands.
     pub fn typed(&self) -> String {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let endpoints = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
@@ -99,7 +99,7 @@ impl ClientArgs {
     }
 }
 
-/// A word as a shell reads it back.
+/// Quotes a word for the shell, if necessary.
 pub fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "-_./:,@%+=[]".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
@@ -122,12 +122,10 @@ pub enum Format {
     Csv,
 }
 
-/// Names a scope: by its tier and group, or whole after `--tier`, as everything prints it.
+/// A scope, given as `--tier` and `--group`, or as a full name such as `--tier warm/global`.
 #[derive(Clone, Debug)]
 pub struct ScopeArgs {
-    /// The tier.
     pub tier: Tier,
-    /// The group inside it.
     pub group: String,
 }
 
@@ -167,16 +165,15 @@ impl FromArgMatches for ScopeArgs {
     }
 }
 
-/// `warm`, or `warm/global` where somebody copied the whole name.
+/// The value of `--tier`: a tier such as `warm`, or a full scope name such as `warm/global`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TierOrScope {
-    /// The tier.
     pub tier: Tier,
     group: Option<String>,
 }
 
 impl TierOrScope {
-    /// The group, given here, by itself or not at all.
+    /// Returns the group from this value or from `--group`. Fails if the two conflict.
     fn with(&self, group: Option<&str>) -> Result<Option<String>, String> {
         match (&self.group, group) {
             (Some(own), Some(other)) if !own.eq_ignore_ascii_case(other) => {
@@ -211,7 +208,7 @@ pub struct ScopeFilter {
 }
 
 impl ScopeFilter {
-    /// Whether it lets this one through.
+    /// Returns whether `scope` passes the filter.
     pub fn takes(&self, scope: &ScopeId) -> bool {
         let within = |group: &String| group.eq_ignore_ascii_case(&scope.group);
         self.tier
@@ -220,10 +217,10 @@ impl ScopeFilter {
             && self.group.as_ref().is_none_or(within)
     }
 
-    /// That it takes one of those there are; nothing to show would otherwise look like nothing wrong.
+    /// Checks that the filter matches at least one of `scopes`, because empty output would look healthy.
     ///
     /// # Errors
-    /// It names none, and lists them.
+    /// Lists the known scopes if there are some and none matches.
     pub fn knows<'a>(
         &self,
         scopes: impl Iterator<Item = &'a ScopeId> + Clone,
@@ -242,7 +239,7 @@ impl ScopeFilter {
     }
 }
 
-/// A group as typed; `warm/global` is `global`, where only one tier can be meant.
+/// Parses a group of the warm tier, given as `global` or as `warm/global`.
 pub fn warm_group(text: &str) -> Result<String, String> {
     let TierOrScope { tier, group } = match text.contains('/') {
         true => text.parse()?,
@@ -255,12 +252,11 @@ pub fn warm_group(text: &str) -> Result<String, String> {
 }
 
 impl ScopeArgs {
-    /// The scope.
     pub fn id(&self) -> ScopeId {
         ScopeId::new(self.tier, &self.group)
     }
 
-    /// As a query string.
+    /// Returns the scope as URL query parameters.
     pub fn query(&self) -> String {
         format!("tier={}&group={}", self.tier, crate::client::query(&self.group))
     }
@@ -281,18 +277,18 @@ pub struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Whether to wait, here.
+    /// Returns whether to wait for the end, which is the default in an interactive session.
     pub fn waits(&self, interactive: bool) -> bool {
         !self.no_wait && (self.wait || self.timeout.is_some() || interactive)
     }
 }
 
-/// What people can put their name to.
+/// The id of a request that users can approve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposal {
-    /// `P-7`.
+    /// A promotion, such as `P-7`.
     Promotion(PromotionId),
-    /// `R-7`.
+    /// A rule change, such as `R-7`.
     Rule(RuleId),
 }
 
@@ -308,12 +304,10 @@ impl FromStr for Proposal {
     }
 }
 
-/// Two moments, `2025-01-01T00:00:00Z/2025-01-01T06:00:00Z`.
+/// A non-empty time range, written as `2025-01-01T00:00:00Z/2025-01-01T06:00:00Z`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// From.
     pub start: WallTime,
-    /// To, later than that.
     pub end: WallTime,
 }
 
@@ -340,12 +334,12 @@ impl std::fmt::Display for Window {
     }
 }
 
-/// A span such as `90s` or `10m`.
+/// Parses a duration such as `90s` or `10m`.
 pub fn span(text: &str) -> Result<Duration, String> {
     cryptorun_platform::settings::parse_duration(text).map_err(|e| e.to_string())
 }
 
-/// A time, a date, or a span before now.
+/// Parses a time, a date, or a duration before now.
 pub fn past_time(text: &str) -> Result<WallTime, String> {
     use cryptorun_platform::clock::{Clock, SystemClock};
     cryptorun_platform::settings::parse_past_time(text, SystemClock.wall())
@@ -359,7 +353,7 @@ fn request_key(text: &str) -> Result<String, String> {
     }
 }
 
-/// A region as typed; the server knows the names.
+/// Checks the syntax of a region name or alias. The server resolves it.
 pub fn region(text: &str) -> Result<RegionName, String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     match !text.is_empty() && text.len() <= 64 && text.chars().all(plain) {

@@ -1,7 +1,6 @@
-//! Where entries come from: the cluster, a page at a time, or an export that was verified on the way.
+//! Searches and verifies the cluster's audit log, one page at a time.
 //!
-//! What always holds: *everything* means that every number was looked at, or that what was not is
-//! named as a gap.
+//! Invariant: a search covers every retained entry in its range, or reports the unavailable ones as gaps.
 
 use crate::client::Client;
 use crate::client::query;
@@ -15,7 +14,7 @@ use futures_util::stream::{self, StreamExt};
 use serde::Serialize;
 use std::pin::pin;
 
-/// Entries that are not to be had, first and last.
+/// An inclusive range of audit entries that the node could not supply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Gap {
     pub from: u64,
@@ -31,18 +30,18 @@ impl std::fmt::Display for Gap {
     }
 }
 
-/// What was found, and among what.
+/// The result of an audit search, and the range that it covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Matches {
-    /// Oldest first.
+    /// Matching entries, oldest first.
     pub entries: Vec<AuditEntry>,
-    /// Where the audit begins: see [`AuditPage`].
+    /// Chain position before the oldest retained entry; see [`AuditPage`].
     pub start: Position,
-    /// Number of the first that was looked at.
+    /// Sequence number of the first entry searched.
     pub first: u64,
-    /// The end of what was looked at.
+    /// End of the chain that was searched.
     pub end: Position,
-    /// What was not to be had in between.
+    /// Ranges of entries that were unavailable.
     pub gaps: Vec<Gap>,
 }
 
@@ -56,7 +55,7 @@ pub fn period(since: Option<WallTime>, until: Option<WallTime>) -> Result<Filter
     }
 }
 
-/// All that a filter takes, from a number on up to another or the chain's end.
+/// Returns all entries that match `filter`, from sequence number `first` up to `to` or the end of the chain.
 pub async fn find(
     filter: &Filter,
     first: u64,
@@ -72,7 +71,7 @@ pub async fn find(
         (found.start, found.end) = (page.start, page.end);
         found.first = found.first.max(page.start.seq + 1);
         let last = to.unwrap_or(u64::MAX).min(page.end.seq);
-        // A node before this version filters nothing and does not say how far it looked.
+        // Older nodes ignore the filter and do not report how far they searched.
         let through = page.through.unwrap_or_else(|| without_gap(&page.entries, next));
         let seen = page.entries.into_iter().filter(|e| e.seq <= through.min(last));
         found.entries.extend(seen.filter(|entry| filter.takes(entry)));
@@ -91,12 +90,13 @@ pub async fn find(
     }
 }
 
-/// How far entries follow each other from number `next` on.
+/// Returns the last sequence number of the contiguous run that starts at `next`, or `next - 1` if that entry is
+/// missing.
 fn without_gap(entries: &[AuditEntry], next: u64) -> u64 {
     entries.iter().fold(next - 1, |at, entry| if entry.seq == at + 1 { at + 1 } else { at })
 }
 
-/// The first entry there is from `next` on.
+/// Returns the sequence number of the first available entry after the gap at `next`.
 async fn after_gap(next: u64, client: &Client) -> Result<Option<u64>, Failure> {
     let page: AuditPage = client.get(&format!("/v1/audit?from={next}&limit=1")).await?;
     Ok(page.entries.first().map(|entry| entry.seq).filter(|seq| *seq > next))
@@ -126,7 +126,7 @@ pub async fn follow_chain(
     let page = async |from| {
         client.get::<AuditPage>(&format!("/v1/audit?from={from}&limit={PAGE_MAX}")).await
     };
-    // The next one is on its way while this one is looked at.
+    // Prefetch the next page while verifying the current one.
     let starts = (at.seq + 1..=end.seq).step_by(PAGE_MAX as usize);
     let mut pages = pin!(stream::iter(starts).map(page).buffered(2));
     while let Some(page) = pages.next().await {
@@ -144,5 +144,5 @@ pub async fn follow_chain(
     Ok(missing.or((at != end).then_some(at.seq)))
 }
 
-/// Entries that a node hands out at once.
+/// Maximum number of entries that a node returns per request.
 pub const PAGE_MAX: u64 = 1000;

@@ -14,7 +14,7 @@ pub use cryptorun_client::api::query;
 /// The API client, with the command line's error type.
 pub type Client = cryptorun_client::api::Client<Failure>;
 
-/// A read waits this long for one node before it also asks the next.
+/// How long a read waits for one node before it is also sent to the next.
 pub const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
 
 const WHERE_FROM: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
@@ -62,7 +62,7 @@ fn needed(path: &Option<PathBuf>, variable: &str, option: &str) -> Result<PathBu
     Ok(path)
 }
 
-/// Each as `host:port`.
+/// Parses the endpoints into `host:port` form. Fails if there are none.
 pub fn endpoints(given: &[String]) -> Result<Vec<String>, Failure> {
     let given: Vec<&str> = given.iter().map(|e| e.trim()).filter(|e| !e.is_empty()).collect();
     if given.is_empty() {

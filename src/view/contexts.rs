@@ -96,7 +96,7 @@ pub fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
     };
     let (path, text) =
         (prepare(&profile.name)?, serde_yaml_ng::to_string(&profile).map_err(Failure::usage)?);
-    // Writing through a link would change a bundle.
+    // Remove any symlink first: writing through it would modify a user bundle.
     drop(std::fs::remove_file(&path));
     private::write(&path, text.as_bytes()).map_err(cannot_write(&path))?;
     Ok(profile.name)

@@ -1,4 +1,4 @@
-//! What a script may branch on. The numbers are a promise, listed in `docs/cli.md`.
+//! Process exit codes. Scripts depend on them, so the numbers are stable; `docs/cli.md` lists them.
 
 use cryptorun_core::model::promotion::{Outcome, State};
 
@@ -6,33 +6,32 @@ use cryptorun_core::model::promotion::{Outcome, State};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done; a dry run would go.
+    /// The command succeeded, or a dry run found that it would.
     Done = 0,
-    /// A check failed: what was looked at is not as it should be.
+    /// A check found a problem.
     CheckFailed = 1,
-    /// The arguments do not make a request.
+    /// The arguments are invalid.
     Usage = 2,
-    /// Answered: no. Retrying changes nothing.
+    /// The cluster refused the request; retrying will not help.
     Refused = 3,
-    /// Nobody answered, and nothing was changed. Safe to retry.
+    /// No endpoint responded, and nothing was changed. Safe to retry.
     Unreachable = 4,
-    /// It may have taken effect. Ask before retrying.
+    /// The change may have taken effect. Check before retrying.
     Unknown = 5,
-    /// Accepted, not over: it waits for people or for its steps.
+    /// The request was accepted, but still waits for approvals or is running.
     Pending = 6,
-    /// It was undone; the scope is as it was or vacant.
+    /// The promotion was rolled back; the scope is unchanged or vacant.
     RolledBack = 7,
-    /// `node`, `worker`, `demo`: something prevents the start.
+    /// A process such as `node`, `worker` or `demo` could not start.
     CannotStart = 8,
 }
 
 impl Exit {
-    /// The number.
     pub fn code(self) -> u8 {
         self as u8
     }
 
-    /// What a promotion in this state means to whoever waited for it.
+    /// Returns the exit code for a promotion in this state.
     pub fn of(state: &State) -> Self {
         match state {
             State::Waiting | State::Running => Self::Pending,

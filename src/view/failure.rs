@@ -1,7 +1,7 @@
-//! Why a command did not get its result, by who must act, and what they should do.
+//! Command errors, classified by what the caller should do next.
 //!
-//! Mapped to an exit code and to text in this one place. The server's own sentence is shown as it
-//! came; hints are data beside it.
+//! This module maps each error to an exit code and a message. The server's message is shown verbatim, with any hint on
+//! its own line.
 
 use crate::exit::Exit;
 use cryptorun_client::api::ApiError;
@@ -12,64 +12,57 @@ use cryptorun_platform::settings::SettingsError;
 use std::error::Error;
 use std::fmt;
 
-/// Why there is no result.
+/// The reason why a command produced no result.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The caller must say it differently.
+    /// The arguments are invalid.
     #[error("{message}")]
     Usage {
-        /// What is wrong.
         message: String,
-        /// What would be right.
         hint: Option<String>,
     },
-    /// The cluster said no.
+    /// The cluster refused the request.
     #[error("{}", .0.detail)]
     Refused(Box<Problem>),
-    /// Nobody answered; nothing was changed.
+    /// No endpoint responded, and nothing was changed.
     #[error("no endpoint answered")]
     Unreachable {
-        /// Each, in the order they were tried.
+        /// The endpoints in the order in which they were tried.
         tried: Vec<FailedEndpoint>,
-        /// What to look at.
         hint: Option<String>,
     },
-    /// It was sent, and whether it took effect could not be learnt.
+    /// A change was sent, but the client could not determine whether it took effect.
     #[error("outcome unknown: request {key} was sent and no response arrived")]
     Unknown {
-        /// The idempotency key it carried.
+        /// The request's idempotency key.
         key: String,
-        /// What was tried since.
+        /// The endpoints tried after the request was sent.
         tried: Vec<FailedEndpoint>,
     },
-    /// What was checked is not as it should be.
+    /// A check found a problem.
     #[error("{message}")]
     Check {
-        /// What was found.
         message: String,
-        /// What to do.
         hint: Option<String>,
     },
-    /// Whoever read the output has stopped reading.
+    /// The reader of stdout closed the pipe.
     #[error("the output was closed")]
     BrokenPipe,
-    /// The output cannot be written.
     #[error("cannot write the output")]
     Output(#[source] std::io::Error),
 }
 
 impl Failure {
-    /// Arguments that do not make a request.
+    /// Creates a usage error.
     pub fn usage(message: impl fmt::Display) -> Self {
         Self::Usage { message: message.to_string(), hint: None }
     }
 
-    /// The same with what would be right.
+    /// Creates a usage error with a hint on how to fix it.
     pub fn usage_hint(message: impl fmt::Display, hint: impl fmt::Display) -> Self {
         Self::Usage { message: message.to_string(), hint: Some(hint.to_string()) }
     }
 
-    /// The exit code.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Usage { .. } => Exit::Usage,
@@ -78,12 +71,12 @@ impl Failure {
             Self::Unreachable { .. } => Exit::Unreachable,
             Self::Unknown { .. } => Exit::Unknown,
             Self::Check { .. } | Self::Output(_) => Exit::CheckFailed,
-            // `… | head` got what it wanted.
+            // A closed pipe, as in `… | head`, is not an error.
             Self::BrokenPipe => Exit::Done,
         }
     }
 
-    /// What stands on stderr: the word, the sentence, what belongs to it, the hint.
+    /// Returns the text for stderr: an `error:` or `refused:` line, any details, and the hint.
     pub fn text(&self) -> String {
         let word = if self.exit() == Exit::Refused { "refused" } else { "error" };
         let mut text = format!("{word}: {self}\n");
@@ -126,7 +119,7 @@ fn list(text: &mut String, tried: &[FailedEndpoint]) {
     }
 }
 
-/// Problems that say the request itself makes no sense, whoever asks and whenever.
+/// Problem types that mean the request is invalid, regardless of the caller and the cluster's state.
 const MISTAKES: [&str; 6] =
     ["unknown_region", "no_scope", "invalid", "malformed", "usage", "reason_missing"];
 
@@ -153,7 +146,7 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// A file that cannot be used, for verbs that need it.
+/// Converts an error in a settings file into a usage error.
 pub fn problem(error: SettingsError) -> Failure {
     let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
     Failure::usage(format!("{error}{cause}"))

@@ -1,4 +1,4 @@
-//! Fixed answers: 2026-01-02T14:02:31Z in a cluster called demo.
+//! API response fixtures for a cluster named demo, at 2026-01-02T14:02:31Z.
 
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
 use cryptorun_core::model::change::Change;
@@ -44,7 +44,7 @@ pub fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
-/// `ms` after the moment at which everything here happens.
+/// Returns the timestamp `ms` milliseconds after [`NOW`].
 pub fn at(ms: u64) -> Stamp {
     Stamp { log: LogTime(600_000 + ms), wall: WallTime(NOW + ms) }
 }
@@ -144,7 +144,7 @@ pub fn status() -> Status {
     }
 }
 
-/// Three in the morning.
+/// Returns a status in which us-east-1 is lost and a failover waits for approval.
 pub fn lost() -> Status {
     let mut status = status();
     status.diagnoses = vec![
@@ -290,7 +290,7 @@ pub fn explanation() -> Explanation {
     }
 }
 
-/// P-3, asked for by ana, waiting.
+/// Returns promotion P-3, requested by ana and waiting for approval.
 pub fn promotion() -> Promotion {
     let plan = plan(Kind::Switchover);
     let approval = Approval { at: at(0), reason: None, certificate: None };
@@ -343,7 +343,7 @@ pub fn promotion() -> Promotion {
     }
 }
 
-/// The same after ben agreed.
+/// Returns P-3 after ben approved it.
 pub fn running() -> Promotion {
     let mut p = promotion();
     let why = Some("seen".to_owned());
@@ -353,7 +353,7 @@ pub fn running() -> Promotion {
     p
 }
 
-/// The same when it was over.
+/// Returns P-3 after it completed.
 pub fn done() -> Promotion {
     let mut p = running();
     p.state = State::Ended(cryptorun_core::model::promotion::Outcome::Done);

@@ -1,4 +1,4 @@
-//! Answers as text: tables for people, the wire's own shapes for programs.
+//! Renders API responses as human-readable text and tables.
 
 pub mod decision;
 pub mod incident;

@@ -1,4 +1,4 @@
-//! `slo`: the service levels, each with what it is now and where that is worst.
+//! Measures each service level objective: its worst current value across all regions, and where that occurs.
 
 use crate::client::Client;
 use crate::failure::Failure;
@@ -18,22 +18,22 @@ use cryptorun_core::wire::{
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// In five minutes; fewer say nothing about a cache.
+/// Minimum number of reads in five minutes for a cache's hit rate to be meaningful.
 const READS_MIN: u64 = 100;
 
-/// The worst value, in milliseconds or parts per million, and where that is.
+/// The worst value, in milliseconds or parts per million, and its location.
 type Found = Option<(u64, String)>;
 
-/// What is seen of all regions.
+/// The data collected from all regions to evaluate the objectives.
 struct Observations {
     status: Status,
     regions: Vec<RegionStatus>,
-    /// By the workers that answered.
+    /// Hot streams, from the workers that responded.
     streams: Vec<HotStream>,
     tables: Vec<ColdTable>,
     caches: Vec<WarmCache>,
     samples: Vec<SloSample>,
-    /// Regions that keep a scope and whose workers did not answer.
+    /// Regions that keep a scope but whose workers did not respond.
     silent: Vec<RegionName>,
 }
 
@@ -44,11 +44,11 @@ pub struct SloStatus {
     pub tier: &'static str,
     pub what: &'static str,
     pub now_ms: Option<u64>,
-    /// Of a share, in millionths.
+    /// The current value in parts per million, if the objective is a ratio.
     pub now_ppm: Option<u64>,
-    /// The place with the worst value.
+    /// The location of the worst value.
     pub at: Option<String>,
-    /// Absent where nothing is measured, or where only the measured regions are within their levels.
+    /// `None` if nothing is measured, or if the measured regions are healthy but others are unmeasured.
     pub level: Option<Level>,
     pub unmeasured: Vec<RegionName>,
     pub target: String,
@@ -124,7 +124,7 @@ fn evaluate(objective: Objective, seen: &Observations) -> SloStatus {
     }
 }
 
-/// Writes a recovery limit as the agreed table does.
+/// Formats a recovery limit in seconds, minutes or hours, as the SLO table states it.
 fn limit(span: Millis) -> String {
     match span.0 / 1000 {
         seconds @ ..=300 => format!("{seconds} s"),
@@ -147,7 +147,7 @@ impl SloStatus {
         self.now_ms.map(|now| Millis(now).to_string()).or(self.now_ppm.map(percent))
     }
 
-    /// Returns the level, or where it is not measured.
+    /// Returns a cell with the level, or with the regions where the objective is not measured.
     pub fn verdict(&self) -> Cell {
         match self.level {
             None if self.unmeasured.is_empty() => Cell::from("not measured"),
@@ -156,7 +156,7 @@ impl SloStatus {
         }
     }
 
-    /// Compares the current or last breach with its limit.
+    /// Returns a cell that compares the duration of the current or last breach with the recovery limit.
     pub fn breach(&self) -> Option<Cell> {
         let current = self.breached_for_ms.map(|ms| ("breached for", ms));
         let (word, ms) = current.or(self.last_recovery_ms.map(|ms| ("took", ms)))?;
@@ -169,18 +169,18 @@ impl SloStatus {
     }
 }
 
-/// The region that waits longest for trades that another one has.
+/// Returns the largest lag of a hot stream.
 fn slowest(seen: &Observations) -> Found {
     seen.streams.iter().map(|it| (it.lag.0, format!("{} in {}", it.symbol, it.region))).max()
 }
 
-/// The feed that lacks the largest part of its trades.
+/// Returns the largest share of missing trades in a hot stream.
 fn gaps(seen: &Observations) -> Found {
     let of = |it: &HotStream| {
         let count = |spans: &[IdSpan]| -> u64 {
             spans.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum()
         };
-        // Lost trades have an alert of their own; no action could bring this level back.
+        // Exclude lost trades: they have their own alert, and no action could restore this objective.
         let missing = count(&it.missing).saturating_sub(count(&it.lost));
         (
             share(missing, it.trades.saturating_add(missing)),
@@ -190,7 +190,7 @@ fn gaps(seen: &Observations) -> Found {
     seen.streams.iter().map(of).max()
 }
 
-/// The table with the largest part of its files missing or recently damaged.
+/// Returns the largest share of missing or recently damaged files in a table.
 fn damaged(seen: &Observations) -> Found {
     let of = |it: &ColdTable| {
         (
@@ -201,13 +201,13 @@ fn damaged(seen: &Observations) -> Found {
     seen.tables.iter().map(of).max()
 }
 
-/// The region whose readers wait for its disk most often.
+/// Returns the lowest hit rate among the caches with enough reads.
 fn hits(seen: &Observations) -> Found {
     let asked = seen.caches.iter().filter(|it| it.reads >= READS_MIN);
     asked.map(|it| (share(it.hits, it.reads), format!("{} in {}", it.scope, it.region))).min()
 }
 
-/// The oldest copy of a tier's data.
+/// Returns the age of the oldest copy of a tier's data.
 fn oldest(seen: &Observations, tier: Tier) -> Found {
     let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
     let copies = scopes.flat_map(|scope| {
@@ -228,7 +228,7 @@ fn unreported(seen: &Observations, tier: Tier) -> Vec<RegionName> {
     regions.into_iter().cloned().collect()
 }
 
-/// The slowest link between two nodes.
+/// Returns the longest round-trip time between two nodes.
 fn longest_way(seen: &Observations) -> Found {
     let ways = seen.regions.iter().flat_map(|region| {
         let reports = region.report.iter().flat_map(|report| &report.control);
@@ -242,7 +242,8 @@ fn longest_way(seen: &Observations) -> Found {
     ways.max()
 }
 
-/// The two clocks that are certainly furthest apart. A node that disagrees with all others is named alone.
+/// Returns the largest clock offset, net of measurement uncertainty. A node that disagrees with all others is named
+/// alone.
 fn widest_clock(seen: &Observations) -> Found {
     let reports =
         || seen.regions.iter().filter_map(|it| Some((&it.region, &it.report.as_ref()?.offsets)));

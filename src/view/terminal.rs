@@ -2,23 +2,22 @@
 
 use std::io::IsTerminal;
 
-/// What is known of the streams.
+/// The capabilities of a command's standard streams.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TerminalInfo {
-    /// Somebody sits at stdin and stderr: questions can be asked.
+    /// Stdin and stderr are terminals, so the user can be prompted.
     pub interactive: bool,
-    /// Stdout is a terminal.
     pub stdout_terminal: bool,
-    /// Stderr is a terminal: progress may be drawn.
+    /// Stderr is a terminal, so progress can be drawn.
     pub stderr_terminal: bool,
-    /// Columns of that terminal; none where lines have no end.
+    /// Width of stdout in columns; `None` if unlimited or unknown.
     pub width: Option<usize>,
     /// Whether colour may be used.
     pub colour: bool,
 }
 
 impl TerminalInfo {
-    /// Of this process.
+    /// Detects the capabilities of this process's streams.
     pub fn of_process() -> Self {
         let stdout_terminal = std::io::stdout().is_terminal();
         let stderr_terminal = std::io::stderr().is_terminal();

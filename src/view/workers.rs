@@ -1,4 +1,4 @@
-//! The workers that are asked for data: their own APIs, as the cluster names them.
+//! Finds workers through their sessions in the cluster, and queries their data APIs.
 
 use crate::client::Client;
 use crate::failure::Failure;
@@ -11,18 +11,18 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a lookup waits for a quorum before one node's own view is used.
+/// How long a lookup waits for a quorum before it falls back to a stale read.
 const QUORUM_WITHIN: Duration = Duration::from_secs(3);
 
-/// Workers that together keep all that their region has.
+/// Clients of the workers that together keep all of a region's scopes.
 pub struct Workers {
     pub region: RegionName,
     pub all: Vec<Client>,
 }
 
 impl Workers {
-    /// What they answer together. Where there are several, each knows of its own scopes alone: a refusal counts
-    /// once all refuse.
+    /// Queries every worker and concatenates the rows. Each worker knows only its own scopes, so a refusal is returned
+    /// only if all refuse.
     pub async fn ask<T>(
         &self,
         ask: impl AsyncFn(&Client) -> Result<Vec<T>, Failure>,
@@ -30,7 +30,7 @@ impl Workers {
         self.merge(join_all(self.all.iter().map(|worker| ask(worker))).await)
     }
 
-    /// Reads a list from each worker, as [`Self::ask`] does. Unlike that method's future, this one is `Send`.
+    /// Reads a list from each worker, as [`Self::query_all`] does. Unlike that method's future, this one is `Send`.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Failure> {
         let requests: Vec<_> = self.all.iter().map(|worker| worker.get(path)).collect();
         self.merge(join_all(requests).await)
@@ -52,7 +52,7 @@ impl Workers {
     }
 }
 
-/// Reads a list that only tells where data is. Workers serve data without a quorum, so this needs none either.
+/// Reads cluster metadata that locates data. Falls back to a stale read, because workers serve data without a quorum.
 pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<T, Failure> {
     match tokio::time::timeout(QUORUM_WITHIN, client.get(path)).await {
         Ok(Err(Failure::Unreachable { .. })) | Err(_) => {
@@ -62,7 +62,7 @@ pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<
     }
 }
 
-/// Returns the scope that was meant, by its own name.
+/// Resolves a scope as typed to its canonical name.
 pub async fn scope_named(
     asked: &ScopeId,
     sessions: &[SessionStatus],
@@ -76,7 +76,7 @@ pub async fn scope_named(
     asked.resolve(status.scopes.iter().map(|it| &it.scope)).map_err(Failure::usage)
 }
 
-/// The region that was typed, by its own name.
+/// Resolves a region name or alias to its canonical name.
 pub async fn named(
     typed: Option<&RegionName>,
     client: &Client,
@@ -87,7 +87,7 @@ pub async fn named(
     resolve(typed.as_str(), &known).map(Some).map_err(Failure::usage)
 }
 
-/// The workers of each region, or of that one alone.
+/// Returns the workers of every region, or only of `region`.
 pub async fn workers(
     region: Option<&RegionName>,
     client: &Client,
@@ -113,15 +113,15 @@ pub fn by_region(sessions: &[SessionStatus], client: &Client) -> Vec<Workers> {
     all.collect()
 }
 
-/// What the regions that keep scopes answer.
+/// The combined responses of the regions that keep scopes.
 pub struct Answers<T> {
     pub rows: Vec<T>,
-    /// The regions that gave no answer, and why. Nothing is known about their data.
+    /// The regions that did not respond, each with the cause. Nothing is known about their data.
     pub silent: BTreeMap<RegionName, String>,
 }
 
 impl<T> Answers<T> {
-    /// Fails if a region gave no answer.
+    /// Fails if any region did not respond.
     pub fn require_all(&self) -> Result<(), Failure> {
         let silent: Vec<String> =
             self.silent.iter().map(|(region, why)| format!("{region} ({why})")).collect();
@@ -133,7 +133,7 @@ impl<T> Answers<T> {
     }
 }
 
-/// Asks the workers of every region that keeps a scope, or of that one alone.
+/// Queries the workers of every region that keeps a scope, or only of `region`.
 pub async fn ask_members<T: DeserializeOwned>(
     path: &str,
     region: Option<&RegionName>,
@@ -182,9 +182,10 @@ pub async fn without_worker(
     Ok(absent.map(|region| (region, "no worker has a session".to_owned())).collect())
 }
 
-/// As few as together keep all scopes of their region; of two that keep the same who renewed last.
+/// Selects a small set of workers that covers all scopes of each region. Among equals, prefers the most recently
+/// renewed session.
 fn needed(sessions: &[SessionStatus]) -> BTreeMap<&RegionName, Vec<&SessionStatus>> {
-    // Whose feed is served is no data: every worker may keep that.
+    // Ignore hot scopes: they only select a feed, and every worker may list them.
     let data = |session: &SessionStatus| -> BTreeSet<ScopeId> {
         session.scopes.iter().filter(|scope| scope.tier != Tier::Hot).cloned().collect()
     };

@@ -1,4 +1,4 @@
-//! `cryptorun audit`: who changed what, and the proof that nobody edited it since.
+//! `cryptorun audit`: lists, exports and verifies the audit log.
 
 mod checkpoint;
 mod export;
@@ -41,7 +41,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Whether it speaks to no cluster.
+    /// Returns whether the command runs without contacting a cluster.
     pub fn is_offline(&self) -> bool {
         match self {
             Self::List(_) | Self::Export(_) | Self::Checkpoint => false,
@@ -65,7 +65,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     }
 }
 
-/// Verbs that read a file.
+/// Runs a subcommand that reads a file instead of querying the cluster.
 pub fn offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended {
     let format: Format = client.output;
     match verb {
@@ -79,7 +79,7 @@ pub fn offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended {
     }
 }
 
-/// Says what is missing from an answer that should be everything; whether something is.
+/// Prints the ranges of audit entries that the node could not supply. Returns whether there were any.
 fn report_gaps(gaps: &[Gap], screen: &mut Screen) -> bool {
     for gap in gaps {
         screen

@@ -1,4 +1,4 @@
-//! `cryptorun cluster`: founding the control plane and looking after it.
+//! `cryptorun cluster`: initializes and manages the cluster.
 
 mod add;
 mod adopt;

@@ -1,4 +1,4 @@
-//! `cryptorun cold`: history as tables, as each region has them.
+//! `cryptorun cold`: inspects and manages each region's tables of historical data.
 
 mod export;
 mod import;
@@ -23,7 +23,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// As long as a worker takes to answer at all.
+/// Request timeout, equal to the longest time that a worker takes to respond.
 const READ_WITHIN: Duration = Duration::from_secs(120);
 
 /// The subcommands.
@@ -90,7 +90,7 @@ pub struct MarkLost {
     yes: bool,
 }
 
-/// Only the writer can, and it does once nobody has the file.
+/// Asks the scope's holder to remove files from their table. It does so only if no region has the file.
 async fn mark_lost(args: MarkLost, context: &mut Context) -> Ended {
     let count = args.files.len();
     if !args.yes && !context.screen.facts.interactive {
@@ -178,7 +178,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     Ok(if whole && differ.is_empty() { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// Takes in what a worker says of the next part of its tables, and says from which table and day to go on.
+/// Merges one page of a worker's table report into `all`. Returns the table and day at which the next page starts.
 fn add(all: &mut Vec<ColdTable>, part: Vec<ColdTable>) -> Option<(String, String)> {
     let last = part.last();
     let next = last.and_then(|table| Some((table.table.clone(), table.next.clone()?)));
@@ -198,7 +198,7 @@ fn add(all: &mut Vec<ColdTable>, part: Vec<ColdTable>) -> Option<(String, String
     next
 }
 
-/// Typed as `cold/global` as well.
+/// Parses a group name such as `global`, or a full scope name such as `cold/global`.
 fn scope(group: &str) -> ScopeId {
     group.parse().unwrap_or_else(|_| ScopeId::new(Tier::Cold, group))
 }
@@ -208,7 +208,7 @@ fn path(verb: &str, group: &str, at: Option<WallTime>) -> String {
     format!("/v1/cold/{verb}?scope={}{at}", query(&scope(group).to_string()))
 }
 
-/// Tables of which two regions have the same number of versions and not the same history.
+/// Returns the names of tables for which two regions have the same version count but different histories.
 fn differing(tables: &[ColdTable]) -> Vec<String> {
     let mut heads = BTreeMap::new();
     let mut names = Vec::new();
@@ -231,7 +231,7 @@ fn draw(tables: &[ColdTable], differ: &[String]) -> Table {
     }
     for it in tables {
         let name = format!("{} {}", it.scope, it.table);
-        let last = it.versions.checked_sub(1); // None before the first.
+        let last = it.versions.checked_sub(1); // `None` if the table has no version yet.
         let (missing, tone) = match (it.missing, it.breaks_at) {
             (_, Some(at)) => (format!("version {at} does not follow"), Tone::Bad),
             (0, None) if it.cleaned > 0 => {

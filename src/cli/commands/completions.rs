@@ -1,4 +1,4 @@
-//! `completions`: a script that a shell sources.
+//! `completions`: prints a shell completion script.
 
 use crate::Ended;
 use crate::invocation::Host;

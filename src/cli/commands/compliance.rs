@@ -1,4 +1,4 @@
-//! `cryptorun compliance`: what an auditor asks.
+//! `cryptorun compliance`: checks data residency for auditors.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -24,9 +24,9 @@ struct Copy {
     scope: ScopeId,
     residency: RegionName,
     region: RegionName,
-    /// Who keeps it; none while its worker is away.
+    /// The worker that keeps the copy; `None` if no current session reports it.
     worker: Option<String>,
-    /// Whether it may be there.
+    /// Whether the scope's residency allows a copy in this region.
     allowed: bool,
 }
 
@@ -61,7 +61,8 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     Ok(if copies.iter().all(|copy| copy.allowed) { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// By what workers report, wherever they are; and of a worker that is away, by what the cluster last knew.
+/// Lists the copies of a scope with a residency: those that workers in any region report, plus those last known in
+/// regions without such a worker.
 fn copies(scope: &ScopeStatus, sessions: &[SessionStatus]) -> Vec<Copy> {
     let residency = scope.residency.as_ref().filter(|_| !scope.scope.is_application());
     let Some(residency) = residency else { return Vec::new() };

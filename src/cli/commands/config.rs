@@ -1,4 +1,4 @@
-//! `cryptorun config`: what the cluster agreed on, and files before a process reads them.
+//! `cryptorun config`: manages the replicated configuration and validates settings files.
 
 mod apply;
 pub mod check;
@@ -56,7 +56,7 @@ async fn fetch(context: &Context) -> Result<ClusterConfig, Failure> {
     context.client.get("/v1/config").await
 }
 
-/// What a file would change of what the cluster agreed on.
+/// Returns the edits that would turn the replicated configuration into the one in `file`.
 async fn edits(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>, Failure> {
     let wanted = host.checker.cluster(file).map_err(problem)?;
     let config = fetch(context).await?;
@@ -73,17 +73,17 @@ async fn edits(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>,
     if config.hidden().is_none() {
         return Ok(edits);
     }
-    // Whether a secret is another one is known there.
+    // Secrets are redacted here, so only the server can tell whether one changed.
     let edits: Vec<Edit> = context.client.ask("/v1/config/diff", &wanted).await?;
     Ok(edits.into_iter().map(|edit| edit.with_addresses_of(&wanted)).collect())
 }
 
-/// One line a value.
+/// Renders edits with one line per changed value.
 fn lines(edits: &[Edit]) -> String {
     edits.iter().flat_map(Edit::lines).map(|line| format!("  {line}\n")).collect()
 }
 
-/// Shows what would change and how to ask for it, or asks.
+/// Requests the edits or, without `execute`, shows them along with the command that would request them.
 async fn ask(
     edits: Vec<Edit>,
     (execute, reason): (bool, Option<String>),

@@ -19,19 +19,19 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long a copy may take to respond before another is used. A new connection takes three round trips.
 const PREFER_WITHIN: Duration = Duration::from_secs(3);
-/// How long a listing of all regions waits for one.
+/// How long a listing of all regions waits for each region's workers.
 const LIST_WITHIN: Duration = Duration::from_secs(5);
 /// A route that every release serves from memory.
 const PROBE_PATH: &str = "/v1/certs";
 
-/// The regions of a listing.
+/// The regions to list, split by whether their workers respond.
 pub(crate) struct Regions {
     pub responding: Vec<Workers>,
-    /// The other regions, each with the cause.
+    /// Regions that cannot be read, each with the cause.
     pub silent: BTreeMap<RegionName, String>,
 }
 
-/// Returns a worker with a copy of the scope, and the scope's own name. The holder's copy is preferred.
+/// Returns a worker with a copy of the scope, preferably the holder, and the scope's canonical name.
 pub(crate) async fn of_scope(
     asked: &ScopeId,
     region: Option<&RegionName>,
@@ -41,7 +41,7 @@ pub(crate) async fn of_scope(
     let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", &context.client).await?;
     let scope = scope_named(asked, &sessions, &context.client).await?;
     let holds = |it: &SessionStatus| it.holds.iter().any(|lease| lease.scope == scope);
-    // A node of the first release lists no scopes.
+    // Nodes of the first release report no scopes, so an empty list may include any scope.
     let keeps = |it: &SessionStatus| it.scopes.is_empty() || it.scopes.contains(&scope);
     let is_wanted = |it: &SessionStatus| region.as_ref().is_none_or(|only| it.region == *only);
     sessions.retain(|it| !it.barred && is_wanted(it) && (holds(it) || keeps(it)));
@@ -110,7 +110,7 @@ pub(crate) async fn each_region(
     Ok(regions)
 }
 
-/// Returns whether a worker responds soon enough to go on reading from it.
+/// Returns whether a worker responds within [`PREFERRED_COPY_TIMEOUT`].
 pub(crate) async fn responds(worker: &Client) -> bool {
     probe(&[worker.clone().within(PREFER_WITHIN)]).await.is_ok()
 }
@@ -124,7 +124,7 @@ async fn probe(workers: &[Client]) -> Result<(), Failure> {
     try_join_all(workers.iter().map(one)).await.map(drop)
 }
 
-/// Returns the index of the first candidate that responds within [`PREFER_WITHIN`], or else of the quickest.
+/// Returns the index of the first candidate that responds within [`PREFERRED_COPY_TIMEOUT`], or else of the quickest.
 async fn first_responding(candidates: impl Iterator<Item = &[Client]>) -> Result<usize, Failure> {
     let numbered = candidates.enumerate().map(async |(at, workers)| (at, probe(workers).await));
     let mut probes: FuturesUnordered<_> = numbered.collect();

@@ -1,4 +1,4 @@
-//! `cryptorun data`: whether each region's data is complete and valid.
+//! `cryptorun data`: checks that each region's data is complete and valid.
 
 mod checks;
 mod conflicts;

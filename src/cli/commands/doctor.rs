@@ -16,7 +16,7 @@ use serde::Serialize;
 use std::fmt::Display;
 use std::path::PathBuf;
 
-/// The clock-drift alarm fires above this.
+/// Largest tolerated clock offset; the clock-drift alarm uses the same threshold.
 const CLOCK_OFFSET_MAX_MS: u64 = 1_000;
 
 #[derive(Clone, Debug, Args)]
@@ -31,27 +31,23 @@ pub struct Doctor {
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How serious it is.
     pub level: FindingLevel,
     /// The kind of check, such as `settings` or `clock`.
     pub check: &'static str,
     /// The file, process or address that was checked.
     pub subject: String,
-    /// The result.
     pub message: String,
-    /// The remedy.
+    /// How to fix a warning or failure.
     pub fix: Option<String>,
 }
 
-/// How serious a [`Finding`] is.
+/// The severity of a [`Finding`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FindingLevel {
-    /// The check passed.
     Ok,
-    /// It needs attention, but does not change the exit code.
+    /// Needs attention, but does not change the exit code.
     Warning,
-    /// The check failed.
     Failure,
 }
 
@@ -62,28 +58,24 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Starts a check.
     pub fn new(check: &'static str, subject: impl Display) -> Self {
         Self { check, subject: subject.to_string() }
     }
 
-    /// Reports a pass.
     pub fn ok(&self, message: impl Display) -> Finding {
         let (check, subject) = (self.check, self.subject.clone());
         Finding { level: FindingLevel::Ok, check, subject, message: message.to_string(), fix: None }
     }
 
-    /// Reports a warning.
     pub fn warn(&self, message: impl Display, fix: impl Display) -> Finding {
         Finding { level: FindingLevel::Warning, ..self.fail(message, fix) }
     }
 
-    /// Reports a failure.
     pub fn fail(&self, message: impl Display, fix: impl Display) -> Finding {
         Finding { level: FindingLevel::Failure, fix: Some(fix.to_string()), ..self.ok(message) }
     }
 
-    /// Judges a remote clock that was read between two readings of the local one.
+    /// Checks the offset of a remote clock that was read between two readings of the local clock.
     pub fn clock(&self, remote: WallTime, (sent, received): (WallTime, WallTime)) -> Finding {
         let offset = sent.since(remote).max(remote.since(received));
         match offset.0 <= CLOCK_OFFSET_MAX_MS {
@@ -104,7 +96,7 @@ pub(crate) async fn run(
 ) -> Exit {
     let mut findings = host.checker.inspect_host(&args.paths).await;
     let has_identity = contexts::resolve(&args.client).map_or(true, |it| it.cert.is_some());
-    // A host has no user certificate, and needs none.
+    // A server host has no user certificate, so skip the cluster checks there.
     if has_identity || findings.is_empty() {
         match connect(&args.client) {
             Ok(client) => {

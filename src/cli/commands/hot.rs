@@ -1,4 +1,4 @@
-//! `cryptorun hot`: live trades, as each region has them.
+//! `cryptorun hot`: inspects each region's live trades and quotes.
 
 mod feeds;
 pub(crate) mod gaps;

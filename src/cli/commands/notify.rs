@@ -1,4 +1,4 @@
-//! `cryptorun notify`: whom the cluster notifies, how that went, and trying it.
+//! `cryptorun notify`: lists notification drivers and deliveries, and sends test notifications.
 
 use crate::Ended;
 use crate::invocation::Context;

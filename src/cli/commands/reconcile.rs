@@ -1,4 +1,4 @@
-//! `cryptorun reconcile`: forks looked at, taken back in, and what came of it.
+//! `cryptorun reconcile`: previews and merges forks, and reports the results.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -51,7 +51,7 @@ pub struct Apply {
     timeout: Duration,
 }
 
-/// Fewer could be anything's.
+/// Minimum length of the hash prefix in `--forks`; a shorter prefix could match by chance.
 const DIGITS_MIN: usize = 4;
 const LOOK: Duration = Duration::from_millis(300);
 
@@ -63,7 +63,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     }
 }
 
-/// As the scope's holder sees it.
+/// Fetches the merge plan from the scope's holder.
 async fn look(scope: &ScopeArgs, context: &Context) -> Result<ReconciliationPlan, Failure> {
     let (worker, id) = crate::commands::warm::worker(&scope.id(), None, context).await?;
     let path =

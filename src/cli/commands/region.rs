@@ -1,4 +1,4 @@
-//! `cryptorun region`: a region out of use for a while, and back.
+//! `cryptorun region`: drains, restores or fails over a whole region.
 
 mod drain;
 mod failover;
@@ -42,7 +42,7 @@ async fn fetch(region: &RegionName, context: &Context) -> Result<DrainStatus, Fa
     context.client.get(&path(region)).await
 }
 
-/// Looks until that is so, and says what has moved meanwhile; none where the time is up first.
+/// Polls the drain status until `is_done` holds, printing scope moves as they happen. Returns `None` on timeout.
 async fn until(
     region: &RegionName,
     timeout: Option<Duration>,
@@ -62,7 +62,7 @@ async fn until(
                 }
                 before = Some(now);
             }
-            // It does not depend on who watches; a change of leader is waited out.
+            // Keep polling through a leader change; the drain continues regardless.
             Err(Failure::Unreachable { .. }) => {}
             Err(failure) => return Err(failure),
         }
@@ -73,7 +73,7 @@ async fn until(
     }
 }
 
-/// Scopes that came or went between two looks.
+/// Returns one line for each scope that left or returned to the region between two polls.
 fn news(before: &DrainStatus, now: &DrainStatus) -> Vec<String> {
     let holds = |status: &DrainStatus, it: &Move| status.moves.iter().any(|m| m.scope == it.scope);
     let gone = before.moves.iter().filter(|it| !holds(now, it));
@@ -82,17 +82,17 @@ fn news(before: &DrainStatus, now: &DrainStatus) -> Vec<String> {
     gone.chain(come.map(|it| format!("…  {} is back in {}", it.scope, now.region))).collect()
 }
 
-/// Whether everything that may move has left.
+/// Returns whether every movable scope has left the region.
 fn is_empty(status: &DrainStatus) -> bool {
     status.moves.iter().all(|it| it.stays)
 }
 
-/// Whether it is in use again, with all that had left it.
+/// Returns whether the drain has ended and all scopes that left have returned.
 fn is_restored(status: &DrainStatus) -> bool {
     status.drain.as_ref().is_none_or(|drain| drain.stage == Stage::Back && drain.left.is_empty())
 }
 
-/// What stays, for a last line.
+/// Returns a message suffix that names the scopes that cannot move, if any.
 fn staying(status: &DrainStatus) -> String {
     let stay = status.moves.iter().filter(|it| it.stays);
     let stay: Vec<String> = stay.map(|it| it.scope.to_string()).collect();

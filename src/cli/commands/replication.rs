@@ -1,4 +1,4 @@
-//! `cryptorun replication`: who may write, and changing that.
+//! `cryptorun replication`: shows and changes the holder of each scope.
 
 mod approve;
 mod cancel;
@@ -66,7 +66,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// What is replayed without a cluster.
+    /// Returns the arguments if this is a simulation that runs without a cluster.
     pub(crate) fn offline(&self) -> Option<&simulate::Simulate> {
         match self {
             Self::Simulate(args) if args.is_offline() => Some(args),
@@ -97,7 +97,7 @@ pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> Ended {
     }
 }
 
-/// The reason that a verb needs: given, asked for on a terminal, or else a mistake.
+/// Returns the given reason, or prompts for one on a terminal. Fails if there is none.
 pub(crate) fn reason_needed(
     given: Option<String>,
     what: &str,

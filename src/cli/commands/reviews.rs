@@ -1,4 +1,4 @@
-//! `cryptorun reviews`: what only a person may settle.
+//! `cryptorun reviews`: lists, claims and decides reviews of diverged writes that need a human decision.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -13,7 +13,7 @@ use cryptorun_view::render::text::moment;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The longest wait for a response, or for more of it.
+/// Timeout for a response, and for each further chunk of it.
 const READ_WITHIN: Duration = Duration::from_secs(120);
 
 /// Which copy to read.

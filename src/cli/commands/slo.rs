@@ -1,4 +1,4 @@
-//! `cryptorun slo`: shows each service level and the place where it is worst.
+//! `cryptorun slo`: shows each service level objective, with its worst current value and where that was measured.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -1,4 +1,4 @@
-//! `cryptorun warm`: reading the warm tier, with where it came from.
+//! `cryptorun warm`: reads candles and factors, and compares the regions' copies.
 
 mod digest;
 mod get;
@@ -32,12 +32,12 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     }
 }
 
-/// The scope that was meant, by its own name.
+/// Resolves a scope as typed to its canonical name.
 pub(crate) async fn known(asked: &ScopeId, context: &Context) -> Result<ScopeId, Failure> {
     scope_named(asked, &[], &context.client).await
 }
 
-/// Returns the address of the region's worker or else of the holder, and the scope's own name. Reads that any
+/// Returns the address of the region's worker, or else of the holder, and the scope's canonical name. Reads that any
 /// copy can serve use [`crate::commands::copies`] instead.
 pub(crate) async fn worker(
     asked: &ScopeId,

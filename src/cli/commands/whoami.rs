@@ -1,4 +1,4 @@
-//! `whoami`: what my certificate says, what the people table grants, what waits for me.
+//! `whoami`: shows the caller's identity, roles and pending approvals.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -1,4 +1,4 @@
-//! The audit as text: entries in a table, a promotion told, verdicts on files.
+//! Renders audit entries, promotion reports and verification results as text.
 
 use crate::commands::audit::file::Damage;
 use crate::commands::audit::{Acts, FileVerdict, Phase, Proof, Report};
@@ -13,7 +13,7 @@ use cryptorun_view::render::text::{list, measured, moment};
 use cryptorun_view::terminal::TerminalInfo;
 use std::fmt::Display;
 
-/// A page of entries and the chain's end.
+/// Renders a page of entries and the end of the chain.
 pub fn page(page: &AuditPage, facts: &TerminalInfo) -> String {
     if page.entries.is_empty() {
         return format!("no entries here; the chain holds {}\n", page.end.seq);
@@ -35,7 +35,7 @@ fn entries<'e>(
     table = table.sentences("DETAIL");
     for entry in entries {
         let tone = if entry.action == "refused" { Tone::Warn } else { Tone::Plain };
-        // A page of text for each decision; a report has it line by line.
+        // Evidence is too long for a table cell; `audit report` prints it in full.
         let detail = match entry.action == "evidence" {
             true => format!("{} conditions", conditions(&entry.detail).count()),
             false => entry.detail.clone(),
@@ -52,7 +52,7 @@ fn entries<'e>(
     table.draw(facts)
 }
 
-/// `who`.
+/// Renders the output of `audit who`.
 pub fn acts(acts: &Acts, facts: &TerminalInfo) -> String {
     let mut text = match acts.entries.is_empty() {
         true => String::new(),
@@ -77,7 +77,7 @@ pub fn acts(acts: &Acts, facts: &TerminalInfo) -> String {
     text
 }
 
-/// A promotion from its request to its outcome.
+/// Renders the output of `audit report`.
 pub fn report(report: &Report, facts: &TerminalInfo) -> String {
     let mut text = heading(report);
     text.push('\n');
@@ -106,7 +106,7 @@ pub fn report(report: &Report, facts: &TerminalInfo) -> String {
     text
 }
 
-/// What was so when somebody asked for it, and when enough people had agreed.
+/// Appends the conditions recorded when the promotion was requested and when it was fully approved.
 fn evidence(text: &mut String, entries: &[AuditEntry]) {
     for pair in entries.windows(2) {
         let [before, entry] = pair else { continue };
@@ -139,7 +139,7 @@ fn heading(report: &Report) -> String {
     text
 }
 
-/// What only the record has.
+/// Appends the steps and measurements, which are in the promotion's record but not in the audit log.
 fn kept(text: &mut String, status: &PromotionStatus) {
     let p = &status.promotion;
     for record in &p.steps {
@@ -173,7 +173,7 @@ fn field(text: &mut String, name: &str, value: impl Display) {
     text.push_str(&format!("  {name:<10}{value}\n"));
 }
 
-/// `verify FILE`.
+/// Renders the output of `audit verify FILE`.
 pub fn file(verdict: &FileVerdict) -> String {
     let file = verdict.file.display();
     let mut text = match (&verdict.damage, &verdict.of) {
@@ -218,7 +218,7 @@ fn broken(file: &impl Display, damage: &Damage) -> String {
     text
 }
 
-/// `prove`, by a node's signature.
+/// Renders the result of `audit prove` for a proof signed by a node.
 pub fn short_proof(
     proof: &ShortProof,
     signer: Option<&SpiffeId>,
@@ -237,7 +237,7 @@ pub fn short_proof(
     text
 }
 
-/// `prove`, by an export.
+/// Renders the result of `audit prove` for an export.
 pub fn proof(proof: &Proof, facts: &TerminalInfo) -> String {
     let (seq, file, head) = (proof.seq, proof.file.display(), proof.head);
     let mut text = match (&proof.entry, &proof.damage) {

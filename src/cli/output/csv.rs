@@ -7,7 +7,7 @@ use serde_yaml_ng::Value;
 
 /// Returns the header line and the rows. Nested values are written as JSON.
 pub fn of<T: Serialize>(value: &T) -> Result<(String, String), Failure> {
-    // This type keeps the order of the fields.
+    // Parse into the YAML `Value` type, because it preserves field order.
     let json = serde_json::to_string(value).map_err(std::io::Error::other)?;
     let value: Value = serde_json::from_str(&json).map_err(std::io::Error::other)?;
     let listed = ["rows", "sources", "scopes", "entries"]

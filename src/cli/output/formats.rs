@@ -5,11 +5,12 @@ use cryptorun_view::failure::Failure;
 use cryptorun_view::render::text;
 use serde::Serialize;
 
-/// A result for a program, ending with a newline.
+/// Serializes a result as JSON or YAML, with a trailing newline.
 pub fn data<T: Serialize>(format: Format, value: &T) -> Result<String, Failure> {
     if format == Format::Yaml {
         let text = serde_yaml_ng::to_string(value).map_err(std::io::Error::other)?;
-        // YAML would write some of them as they are; JSON is YAML, too, and both have escapes for all.
+        // The YAML serializer leaves some hidden characters unescaped. In that case emit escaped JSON, which is valid
+        // YAML.
         if !text.chars().any(text::is_hidden) {
             return Ok(text);
         }
@@ -20,12 +21,12 @@ pub fn data<T: Serialize>(format: Format, value: &T) -> Result<String, Failure> 
     Ok(escaped(&text, in_json) + "\n")
 }
 
-/// The same value in one line.
+/// Serializes a value as a single line of JSON.
 pub fn json_line<T: Serialize>(value: &T) -> Result<String, Failure> {
     Ok(escaped(&serde_json::to_string(value).map_err(std::io::Error::other)?, in_json))
 }
 
-/// The same value in other bytes: what a terminal would obey stands there escaped.
+/// Escapes control and invisible characters in serialized text, without changing its decoded value.
 fn escaped(text: &str, escape: impl Fn(char) -> String) -> String {
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {

@@ -1,8 +1,10 @@
-//! Files that people carry away: a line of JSON each, and a last one that says that this was all.
+//! Writes exports and backups: files of JSON lines that end with a trailer line.
 //!
-//! What always holds: a file under its final name is whole and on the disk, and took nobody's place;
-//! what was begun and not ended is gone again; nobody but its owner may read it; a changed byte or a missing line shows in the hash at
-//! the end.
+//! Invariants:
+//! - A file under its final name is complete and synced, and an existing file is not overwritten.
+//! - An unfinished file is removed.
+//! - Only the owner can read the file.
+//! - The trailer's hash detects a changed byte or a missing line.
 
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::private;
@@ -12,17 +14,16 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-/// Follows the lines: `hash(n) = BLAKE3( hash(n−1) | line )`.
+/// A running hash of lines: `hash(n) = BLAKE3( hash(n−1) | line )`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
-    /// So many.
+    /// Number of lines hashed.
     pub lines: u64,
-    /// Over them.
     pub hash: Hash,
 }
 
 impl Chain {
-    /// Takes the next line, without its end.
+    /// Adds a line, given without its newline.
     pub fn add(&mut self, line: &[u8]) {
         let mut bytes = Vec::with_capacity(32 + line.len());
         bytes.extend_from_slice(&self.hash.0);
@@ -32,14 +33,13 @@ impl Chain {
     }
 }
 
-/// The last line.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Last {
     End { lines: u64, hash: Hash },
 }
 
-/// A file being written, under a name that says so.
+/// Writes a file under a `.part` name, and renames it when it is complete.
 pub struct Writer {
     out: Option<BufWriter<File>>,
     part: PathBuf,
@@ -48,7 +48,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins a file that is not there yet.
+    /// Starts a new file. Fails if `path` exists.
     pub fn create(path: &Path) -> Result<Self, Failure> {
         is_free(path)?;
         let mut part = path.as_os_str().to_owned();
@@ -59,7 +59,6 @@ impl Writer {
         Ok(Self { out: Some(out), part, path: path.to_owned(), chain: Chain::default() })
     }
 
-    /// Writes a line.
     pub fn line(&mut self, line: &impl Serialize) -> Result<(), Failure> {
         let written =
             serde_json::to_vec(line).map_err(std::io::Error::other).and_then(|mut bytes| {
@@ -70,11 +69,11 @@ impl Writer {
         written.map_err(|e| file_error("write", &self.part, &e))
     }
 
-    /// Ends the file and gives it its name; the hash that names what is in it.
+    /// Writes the trailer, syncs the file and renames it to its final path. Returns the hash of the lines.
     pub fn finish(mut self) -> Result<Hash, Failure> {
         let Chain { lines, hash } = self.chain;
         self.line(&Last::End { lines, hash })?;
-        is_free(&self.path)?; // Somebody may have been faster.
+        is_free(&self.path)?; // The path may have been created in the meantime.
         let named = match self.out.take() {
             None => Ok(()),
             Some(out) => out
@@ -93,10 +92,10 @@ impl Writer {
 }
 
 impl Drop for Writer {
-    /// What was not ended is of no use to anybody.
+    /// Removes an unfinished file.
     fn drop(&mut self) {
         if let Some(out) = self.out.take() {
-            drop(out.into_parts()); // Without writing what is still to be written.
+            drop(out.into_parts()); // Discard the buffer without flushing it.
             let _ = std::fs::remove_file(&self.part);
         }
     }
@@ -104,7 +103,7 @@ impl Drop for Writer {
 
 fn is_free(path: &Path) -> Result<(), Failure> {
     match path.symlink_metadata() {
-        Err(_) => Ok(()), // Whatever else is wrong with it shows when it is opened.
+        Err(_) => Ok(()), // Any error other than "not found" recurs when the file is opened.
         Ok(_) => Err(Failure::usage_hint(
             format!("{} already exists", path.display()),
             "choose another name; files are never overwritten",
@@ -116,7 +115,7 @@ fn parent(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// A file that cannot be read or written.
+/// Returns the failure for a file that cannot be read or written.
 pub fn file_error(action: &str, path: &Path, error: &std::io::Error) -> Failure {
     Failure::usage_hint(
         format!("cannot {action} {}: {error}", path.display()),
@@ -146,7 +145,7 @@ mod tests {
         let path = dir.path().join("a.jsonl");
         let writer = Writer::create(&path).unwrap();
         let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
-        assert_eq!(mode(&dir.path().join("a.jsonl.part")), 0o600, "before there is a word in it");
+        assert_eq!(mode(&dir.path().join("a.jsonl.part")), 0o600, "private before any data is written");
         writer.finish().unwrap();
         assert_eq!(mode(&path), 0o600);
     }
@@ -160,6 +159,6 @@ mod tests {
         assert!(writer.finish().is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "theirs");
         assert!(Writer::create(&path).is_err());
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only theirs");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only the other file remains");
     }
 }

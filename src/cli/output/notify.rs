@@ -1,4 +1,4 @@
-//! Whom the cluster notifies, and how that went.
+//! Renders notification drivers and delivery results.
 
 use cryptorun_core::model::notify::Receipt;
 use cryptorun_core::wire::{DriverTried, NotifyStatus};
@@ -6,7 +6,7 @@ use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::{list, moment};
 use cryptorun_view::terminal::TerminalInfo;
 
-/// `notify list`.
+/// Renders the output of `notify list`.
 pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
     if status.drivers.is_empty() {
         return "no notifications are sent: `notify` in cluster.yaml names no driver\n".to_owned();
@@ -74,7 +74,7 @@ fn how(receipt: &Receipt) -> Cell {
     }
 }
 
-/// `notify test`.
+/// Renders the output of `notify test`.
 pub fn tried(tried: &[DriverTried]) -> String {
     let mut text = String::new();
     for driver in tried {

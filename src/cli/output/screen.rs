@@ -1,9 +1,10 @@
-//! The terminal, or what stands in for one: results on stdout, everything else on stderr.
+//! A command's standard streams: results go to stdout, and everything else to stderr.
 //!
-//! What always holds: colour is added only on a terminal without `NO_COLOR`, and never carries a
-//! meaning that no word carries; a script is never asked anything; a reader that went away ends the
-//! command quietly; a terminal obeys nothing that somebody else wrote; what is said of a change that
-//! stands reaches stderr where stdout takes nothing.
+//! Invariants:
+//! - Colour is used only on a terminal without `NO_COLOR`, and only repeats what the text says.
+//! - Scripts are never prompted, and a closed pipe ends the command quietly.
+//! - Control characters in untrusted text are escaped.
+//! - The result of a committed change goes to stderr if stdout cannot be written.
 
 pub use cryptorun_view::render::text::visible;
 
@@ -15,7 +16,7 @@ use std::io::{BufRead, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Verbs that take the client's settings behind their family's name.
+/// Command groups that accept client options after the group's name.
 const FAMILIES: [&str; 13] = [
     "data",
     "status",
@@ -32,9 +33,10 @@ const FAMILIES: [&str; 13] = [
     "notify",
 ];
 
-/// Where a command reads and writes.
+
+
+/// The input and output streams of a command.
 pub struct Screen {
-    /// What is known of it.
     pub facts: TerminalInfo,
     out: Box<dyn Write + Send>,
     err: Box<dyn Write + Send>,
@@ -48,7 +50,7 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// The process's own streams.
+    /// Uses the process's standard streams.
     pub fn of_process() -> Self {
         Self::new(
             TerminalInfo::of_process(),
@@ -58,7 +60,6 @@ impl Screen {
         )
     }
 
-    /// Any other streams.
     pub fn new(
         facts: TerminalInfo,
         out: Box<dyn Write + Send>,
@@ -77,17 +78,18 @@ impl Screen {
         }
     }
 
-    /// From when on this is true, results tell of a change that stands.
+    /// Registers the flag that is set once a change is committed. From then on, a failed write of a result falls back
+    /// to stderr.
     pub fn track_committed(&mut self, changed: Arc<AtomicBool>) {
         self.changed = changed;
     }
 
-    /// Lines to paste carry these options: they would reach another cluster without, or none.
+    /// Sets the client options to insert into suggested commands, so that those reach the same cluster when pasted.
     pub fn runs_with(&mut self, settings: String) {
         self.settings = settings;
     }
 
-    /// Text with the lines that it names as they run here.
+    /// Inserts the client options into each suggested command in `text`.
     fn to_paste(&self, text: String) -> String {
         if self.settings.is_empty() {
             return text;
@@ -98,7 +100,7 @@ impl Screen {
         })
     }
 
-    /// Whether a result could not be written where it belongs, and went to stderr.
+    /// Returns whether a result went to stderr because stdout could not be written.
     pub fn output_failed(&self) -> bool {
         self.astray
     }
@@ -109,7 +111,7 @@ impl Screen {
         if !self.changed.load(Ordering::Relaxed) {
             return written;
         }
-        // A command that failed here would be typed again, and the change stands.
+        // Do not return the error: the change is committed, and a failure would invite the user to repeat it.
         if let Err(failure) = written {
             self.astray |= !matches!(failure, Failure::BrokenPipe);
             self.say(format_args!("{failure}; the change was made:\n{}", text.trim_end()));
@@ -121,7 +123,7 @@ impl Screen {
         self.bytes(text.as_bytes())
     }
 
-    /// Writes a part of a file as it is.
+    /// Writes raw bytes to stdout, without escaping.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.out.write_all(bytes)?;
         Ok(self.out.flush()?)
@@ -141,19 +143,19 @@ impl Screen {
         self.result(&format!("{line}\n"))
     }
 
-    /// Tells whoever watches; nothing depends on it.
+    /// Prints a progress message or warning to stderr, ignoring write errors.
     pub fn say(&mut self, line: impl Display) {
         let text = self.to_paste(visible(&line.to_string()).into_owned());
         let _ = writeln!(self.err, "{text}");
     }
 
-    /// Explains a failure.
+    /// Prints a failure to stderr.
     pub fn fail(&mut self, failure: &Failure) {
         let text = self.to_paste(visible(&failure.text()).into_owned());
         let _ = self.err.write_all(text.as_bytes());
     }
 
-    /// Asks for a line of text; none from a script, or when nothing was typed.
+    /// Prompts for a line of text. Returns `None` if the session is not interactive or the line is empty.
     pub fn ask(&mut self, question: &str) -> Option<String> {
         if !self.facts.interactive {
             return None;
@@ -166,13 +168,13 @@ impl Screen {
         (!line.is_empty()).then(|| line.to_owned())
     }
 
-    /// Asks y/N; anything but yes is no.
+    /// Prompts for confirmation, which defaults to no.
     pub fn confirm(&mut self, question: &str) -> bool {
         self.ask(&format!("{question} [y/N]"))
             .is_some_and(|answer| matches!(answer.to_lowercase().as_str(), "y" | "yes"))
     }
 
-    /// Puts the cursor back to the top of an empty screen, where there is one.
+    /// Clears the terminal, or prints an empty line if stdout is not a terminal.
     pub fn clear(&mut self) -> Result<(), Failure> {
         match self.facts.stdout_terminal {
             true => self.write("\x1b[H\x1b[2J"),
@@ -181,7 +183,7 @@ impl Screen {
     }
 }
 
-/// What a terminal may be given: of all that it obeys, our own colours alone.
+/// Escapes all control sequences, except the CLI's own colour codes if `colour` is set.
 fn obeyed(text: &str, colour: bool) -> String {
     let mut parts = text.split('\x1b');
     let mut shown = visible(parts.next().unwrap_or_default()).into_owned();

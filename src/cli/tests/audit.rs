@@ -1,4 +1,4 @@
-//! The audit read, told, carried away and proven.
+//! Tests of listing, reporting, exporting and proving audit entries.
 
 use super::fixtures::{NOW, at, done, problem, promotion, shown};
 use super::world::{Cluster, Ran, run, run_on, run_with};
@@ -22,10 +22,10 @@ use insta::assert_snapshot;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Entries the pretended node looks at for one answer: fewer than there are, so that answers page.
+/// Entries that the mock node scans per response; small enough to force paging.
 const SCAN: u64 = 5;
 
-/// P-3 from request to done, with what happened around it.
+/// Returns an audit log with promotion P-3 from request to completion, among unrelated entries.
 fn story() -> (Vec<AuditEntry>, AuditHead) {
     let asked = RequestSummary::of(&promotion()).to_string();
     let agreed = approval(&done(), Some("seen"));
@@ -63,7 +63,7 @@ fn story() -> (Vec<AuditEntry>, AuditHead) {
     (entries.collect(), head)
 }
 
-/// A node that has these entries, and perhaps a promotion's record.
+/// Returns a mock node that serves these entries and, optionally, a promotion's record.
 fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> Cluster {
     let end = head.end;
     let page = async move |Query(query): Query<BTreeMap<String, String>>| {
@@ -125,13 +125,13 @@ fn whole() -> Cluster {
     node(entries, head, None)
 }
 
-/// Runs a line without a cluster and without settings for one.
+/// Runs a command line without a cluster or client settings.
 async fn alone(line: &str) -> Ran {
     let nobody = |_: &_| Err(Failure::usage("this needs no cluster"));
     run_with(&nobody, line, TerminalInfo::default(), "").await
 }
 
-/// An export of the story; the folder keeps it.
+/// Exports the sample log. Returns the temporary folder, the file's path and the command's output.
 async fn exported(options: &str) -> (tempfile::TempDir, String, Ran) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.audit").display().to_string();
@@ -366,7 +366,7 @@ async fn verify(path: &Path) -> Ran {
     alone(&format!("cryptorun audit verify {}", path.display())).await
 }
 
-/// Whether an export's bytes are followed to their end.
+/// Returns whether an export verifies to its end.
 fn holds(bytes: &[u8]) -> bool {
     let Ok(mut reader) = Reader::new(bytes, Path::new("a")) else { return false };
     loop {

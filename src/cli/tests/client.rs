@@ -1,4 +1,4 @@
-//! Endpoints that lead elsewhere, are gone, say no, or lose the answer.
+//! Tests of the client against endpoints that redirect, are down, refuse, or lose the response.
 
 use super::fixtures::{problem, promotion, shown, status};
 use super::world::{Cluster, Node, run};
@@ -25,10 +25,10 @@ fn no(status: u16, kind: &str, detail: &str) -> Response {
     (code, Json(problem(status, kind, detail))).into_response()
 }
 
-/// What a cluster remembers of requests: key and answer, in order of arrival.
+/// The mock cluster's idempotency keys and their outcomes, in order of arrival.
 type Log = Arc<Mutex<Vec<(String, Answer)>>>;
 
-/// Opens P-3 once for each key; `answer` is what it says.
+/// Returns a router that responds to promotion requests with `answer`, and records each idempotency key once.
 fn opens(log: Log, answer: Answer) -> Router {
     let outcome = answer.clone();
     let open = async move |State(log): State<Log>, headers: HeaderMap| {

@@ -1,4 +1,4 @@
-//! What an auditor asks, answered by what workers report.
+//! Tests of `compliance residency`.
 
 use super::fixtures;
 use super::rendering::sessions;

@@ -1,4 +1,4 @@
-//! The cluster's configuration beside a file.
+//! Tests of `config diff`, `config apply` and `config explain`.
 
 use super::fixtures;
 use super::world::{Cluster, run};
@@ -11,7 +11,8 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, RuleAsked, RuleRequest};
 use cryptorun_view::exit::Exit;
 
-/// A cluster whose configuration is the fixture, changed; and a file that says what the fixture does.
+/// Returns a cluster with the fixture configuration modified by `change`, and a file that reads as the unmodified
+/// fixture.
 fn cluster(change: impl FnOnce(&mut ClusterConfig)) -> (Cluster, tempfile::TempDir, String) {
     let mut config = fixtures::config();
     change(&mut config);
@@ -45,7 +46,7 @@ async fn a_file_is_compared_tried_and_asked_for() {
     );
     assert_eq!((ran.exit, ran.out), (Exit::Done, dry));
     let asked = other.sent().iter().any(|line| line.contains("POST"));
-    assert!(!asked, "a dry run asks for nothing");
+    assert!(!asked, "a dry run must not submit a request");
     let ran =
         run(&other, &format!("cryptorun config apply {file} --execute --reason nights")).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");

@@ -1,4 +1,4 @@
-//! Configuration files, the audit, completions.
+//! Tests of settings files, audit chain verification and shell completions.
 
 use super::fixtures::at;
 use super::world::{Cluster, run};
@@ -14,7 +14,7 @@ use cryptorun_view::exit::Exit;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// A folder with a good file and a bad one.
+/// Returns a temporary folder and the paths of a valid and an invalid settings file in it.
 fn folder() -> (tempfile::TempDir, String, String) {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
@@ -84,7 +84,7 @@ fn chain(count: u64) -> (Vec<AuditEntry>, AuditHead) {
     (entries, head)
 }
 
-/// A node that believes its chain to be whole, and is too old to search it.
+/// Returns a mock node that always reports an intact chain and, like an old release, ignores search filters.
 fn node(entries: Vec<AuditEntry>, head: AuditHead) -> Cluster {
     let end = head.end;
     let verdict = AuditVerdict { checked: end.seq, start: Position::START, end, broken_at: None };

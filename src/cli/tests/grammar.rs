@@ -1,4 +1,4 @@
-//! What parses and what does not.
+//! Tests of command-line parsing.
 
 use super::world::Program;
 use clap::{CommandFactory, Parser};

@@ -1,4 +1,4 @@
-//! Files of trades on their way to whoever writes the table.
+//! Tests of `cold import`.
 
 use super::rendering::sessions;
 use super::world::{Cluster, Node, run};
@@ -12,7 +12,8 @@ use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
 use std::sync::{Arc, Mutex};
 
-/// The first time that somebody asks `w1` writes, who does not any more; then `w2`. What comes goes to the list.
+/// Returns a cluster that first names the former holder `w1` and then the current holder `w2`, and the list of trade
+/// groups that `w2` receives.
 fn cluster() -> (Cluster, Arc<Mutex<Vec<Group>>>) {
     let came: Arc<Mutex<Vec<Group>>> = Arc::default();
     let holders = Arc::new(Mutex::new(vec!["w2", "w1"]));

@@ -1,4 +1,4 @@
-//! Reads while a region is frozen, dead or has left its scope vacant.
+//! Tests of reads while a region is frozen or down, or a scope has no holder.
 
 use super::fixtures;
 use super::rendering::{regions, sessions};
@@ -11,7 +11,7 @@ use cryptorun_view::exit::Exit;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Each read with the route that it asks a worker for.
+/// Each read command, with the worker route that it requests.
 const READS: [(&str, &str); 10] = [
     ("warm get --symbol BTC/USD", "/v1/warm/candles"),
     ("warm scan", "/v1/data/factors"),
@@ -25,7 +25,8 @@ const READS: [(&str, &str); 10] = [
     ("hot gaps", "/v1/hot/streams"),
 ];
 
-/// us-east-1 has the first endpoint and the worker `w1`, which holds both scopes unless they are vacant.
+/// Builds a two-region cluster. us-east-1 has the first endpoint and the worker `w1`, which holds both scopes unless
+/// `is_vacant` is set.
 fn cluster(east: &Node, is_vacant: bool, has_quorum: bool) -> Cluster {
     let mut listed = sessions();
     let mut cold = listed[0].holds[0].clone();

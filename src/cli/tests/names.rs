@@ -1,4 +1,4 @@
-//! What people call things: any letter case, whole names, slips.
+//! Tests of name resolution: letter case, full names and typos.
 
 use super::fixtures::{config, promotion, shown, status, warm};
 use super::world::{Cluster, Node, run};
@@ -27,7 +27,7 @@ fn with_ana() -> ClusterConfig {
     ClusterConfig { people: BTreeMap::from([("ana".into(), Default::default())]), ..config() }
 }
 
-/// A chain without an entry.
+/// Returns a page of an empty audit log.
 fn nothing() -> AuditPage {
     let end = AuditHead::default().end;
     AuditPage { entries: Vec::new(), start: end, end, through: Some(0) }

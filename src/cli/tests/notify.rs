@@ -1,4 +1,4 @@
-//! Whom the cluster notifies, as it is drawn.
+//! Tests of the output of `notify`, and of notifications in a promotion's history.
 
 use super::fixtures::{at, promotion, read_at, shown};
 use super::world::{Cluster, run};

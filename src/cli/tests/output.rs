@@ -1,4 +1,4 @@
-//! What reaches whom: a full disk, a closed pipe, text that somebody else wrote.
+//! Tests of output handling: a full disk, a closed pipe, untrusted text and suggested commands.
 
 use super::fixtures::{decision, promotion, shown, status};
 use super::world::{Cluster, run, run_to};
@@ -12,7 +12,7 @@ use cryptorun_view::exit::Exit;
 use cryptorun_view::terminal::TerminalInfo;
 use std::io::{Error, ErrorKind, Write};
 
-/// A file that takes nothing.
+/// A writer whose every write fails with the given error.
 struct Full(ErrorKind);
 
 impl Write for Full {

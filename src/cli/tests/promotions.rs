@@ -1,4 +1,4 @@
-//! Asking, approving, following.
+//! Tests of requesting, approving and following promotions.
 
 use super::fixtures::{at, done, dry_run, problem, promotion, running, shown, status};
 use super::world::{Cluster, run, run_on};
@@ -28,7 +28,8 @@ const PERSON: TerminalInfo = TerminalInfo {
 
 type Said = Arc<Mutex<Vec<Option<String>>>>;
 
-/// P-3 as `before`, and as `after` once somebody said a word about it.
+/// Returns a cluster that serves P-3 as `before` until it receives an action such as an approval, and as `after` from
+/// then on. Also returns the reasons received.
 fn world(before: Promotion, after: Promotion) -> (Cluster, Said) {
     let said = Said::default();
     let (heard, look) = (said.clone(), said.clone());
@@ -83,7 +84,7 @@ async fn nobody_is_asked_to_move_data_out_of_the_region_that_it_stays_in() {
     assert_eq!((ran.exit, *asked.lock().unwrap()), (Exit::Refused, 0), "{ran:?}");
     assert!(ran.err.contains("its data stays in eu-west-1"), "{}", ran.err);
     run(&cluster, &format!("{line} eu-west-1")).await;
-    assert_eq!(*asked.lock().unwrap(), 1, "at home it may be");
+    assert_eq!(*asked.lock().unwrap(), 1, "a move within the residency is requested");
 }
 
 #[tokio::test]
@@ -270,7 +271,7 @@ async fn to_end_a_pause_that_has_ended_is_no_error() {
     let line = "cryptorun replication resume --tier warm";
     let over = run(&paused(false), line).await;
     assert_eq!((over.exit, over.out.as_str()), (Exit::Done, "warm/global is not paused\n"));
-    assert_eq!(run(&paused(true), line).await.exit, Exit::Usage, "whatever it was refused for");
+    assert_eq!(run(&paused(true), line).await.exit, Exit::Usage, "the refusal stands while the scope is paused");
     let unknown = run(&paused(false), "cryptorun replication resume --tier cold").await;
     assert_eq!(unknown.exit, Exit::Usage);
 }

@@ -1,4 +1,4 @@
-//! Checkpoints and short proofs: made by a node, checked by whoever has the authority's certificate.
+//! Tests of signed checkpoints and short proofs, which are verified with the CA certificate.
 
 use super::fixtures::at;
 use super::world::{Cluster, Ran, run, run_with};
@@ -41,7 +41,7 @@ fn chain(detail: &str) -> (Vec<AuditEntry>, AuditHead) {
     (entries.collect(), head)
 }
 
-/// A node of a cluster of its own, whose certificate and authority are in the folder.
+/// Signs a checkpoint as a node of a new cluster, and writes its certificate and CA to `folder`.
 fn signed(head: &AuditHead, folder: &Path) -> Signed {
     let authority = Authority::new("test.example", "demo").unwrap();
     let id = SpiffeId::new("test.example", "demo", Class::Node, "us-east-1", "n1").unwrap();
@@ -62,7 +62,7 @@ fn proof(entries: &[AuditEntry], seq: u64, under: Signed) -> Proof {
     Proof { entry: of(seq).unwrap(), before, beside: way.end().unwrap(), under }
 }
 
-/// Without a cluster.
+/// Runs a command line without a cluster.
 async fn alone(line: &str) -> Ran {
     let nobody = |_: &_| Err(Failure::usage("this needs no cluster"));
     run_with(&nobody, line, TerminalInfo::default(), "").await
@@ -114,7 +114,7 @@ async fn a_checkpoint_that_was_kept_shows_an_audit_written_anew() {
     );
     for (detail, exit, says) in [
         ("seen", Exit::Done, "it extends entry 20, which n1 on "),
-        // All of it holds together, and is another.
+        // A rewritten chain is consistent in itself, but does not match the checkpoint.
         ("never", Exit::CheckFailed, "entry 20 IS NOT THE ONE that n1 on "),
     ] {
         let (entries, AuditHead { end, .. }) = chain(detail);

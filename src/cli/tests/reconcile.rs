@@ -1,4 +1,4 @@
-//! Forks looked at, and taken back in by whoever looked.
+//! Tests of `reconcile plan` and `reconcile apply`.
 
 use super::fixtures::{NOW, at, fork, region, warm};
 use super::rendering::sessions;
@@ -36,7 +36,7 @@ fn row(trades: u64) -> CandleRow {
     }
 }
 
-/// A cluster whose holder has a fork to compare with; what it is asked for goes to the list.
+/// Returns a cluster with one fork to merge, and the list of merge requests that it receives.
 fn cluster(quarantined: u64) -> (Cluster, Arc<Mutex<Vec<ReconcileRequest>>>) {
     let fates = Fates { merged: 2, duplicate: 1, superseded: 4, quarantined };
     let forks = Hash([0x4c; 32]);

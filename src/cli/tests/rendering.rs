@@ -1,4 +1,4 @@
-//! Answers as they are drawn.
+//! Tests of how API responses are rendered.
 
 pub use super::fixtures::sessions;
 use super::fixtures::{self, done, dry_run, explanation, lost, promotion, shown, status};
@@ -374,7 +374,7 @@ async fn simulate_shows_each_moment_with_its_predicates() {
     ");
 }
 
-/// By what held it asked twice; by the other rules once more, and not the second time.
+/// Returns a simulation with two requests under each policy, of which only the first matches between the policies.
 fn compared() -> Simulation {
     let asks = vec![ask(60, Afterwards::CameBack), ask(600, Afterwards::Moved)];
     let others = vec![ask(50, Afterwards::CameBack), ask(300, Afterwards::CameBack)];
@@ -423,6 +423,23 @@ async fn forks_are_listed_with_their_count() {
     ");
     let none = out(&says(status()), "cryptorun replication forks list").await;
     assert_eq!(none, "no forks\n");
+}
+
+/// Returns the sessions of the holder in us-east-1 and of a replica in us-west-2.
+pub fn sessions() -> Vec<SessionStatus> {
+    let session = |worker: &str, region: &str, holds: Vec<Extended>| SessionStatus {
+        session: SessionKey { worker: worker.into(), boot: 1 },
+        region: region.into(),
+        addresses: WorkerAddresses { api: format!("{worker}:7410"), data: String::new() },
+        renew_seq: 9,
+        renewed: Millis(300),
+        barred: false,
+        holds,
+        scopes: vec![fixtures::warm()],
+    };
+    let token = Token { incarnation: 0, epoch: 3 };
+    let lease = Extended { scope: fixtures::warm(), token, start: Position::START };
+    vec![session("w1", "us-east-1", vec![lease]), session("w2", "us-west-2", Vec::new())]
 }
 
 #[tokio::test]
@@ -482,7 +499,7 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     );
 }
 
-/// Two changes at a time, after the index that is named.
+/// Serves the two lease changes that follow the index in `watch_from`.
 async fn leases(Query(query): Query<BTreeMap<String, u64>>) -> Response {
     let event = |index: u64| {
         let mut lease = LeaseState {
@@ -525,7 +542,7 @@ async fn watch_goes_on_after_the_last_index_it_showed() {
     assert_eq!(serde_json::from_str::<LeaseEvent>(&json.out).unwrap().index, 8);
 }
 
-/// A reader that went away.
+/// A writer that behaves like a closed pipe.
 struct Closed;
 
 impl std::io::Write for Closed {

@@ -1,4 +1,4 @@
-//! The service levels, drawn and judged.
+//! Tests of the output and exit code of `slo`.
 
 use super::fixtures;
 use super::world::{Cluster, run};

@@ -1,4 +1,4 @@
-//! The real way to the cluster: certificates, sockets, refusals.
+//! Tests of the client over real sockets with mutual TLS.
 
 use super::fixtures::status;
 use super::world::{Ran, run_with};
@@ -22,7 +22,7 @@ fn authority(cluster: &str) -> Authority {
     Authority::new("test.example", cluster).unwrap()
 }
 
-/// Credentials in a folder of their own.
+/// Issues a certificate into a new folder under `root`, and returns that folder.
 fn issue(authority: &Authority, root: &Path, class: Class, name: &str) -> PathBuf {
     let id = SpiffeId::new("test.example", authority.cluster(), class, "us-east-1", name).unwrap();
     let folder = root.join(format!("{}-{name}", authority.cluster()));
@@ -31,7 +31,7 @@ fn issue(authority: &Authority, root: &Path, class: Class, name: &str) -> PathBu
     folder
 }
 
-/// A node that knows who asks.
+/// Starts a mutual TLS server whose `/v1/whoami` returns the client's identity.
 async fn node(credentials: &Path) -> SocketAddr {
     let tls = TlsStore::load(TlsFiles::in_folder(credentials)).unwrap();
     let expect = Expect::anyone(&tls.id().cluster);
@@ -78,7 +78,7 @@ async fn my_certificate_says_who_i_am_to_the_first_node_that_answers() {
     let authority = authority("demo");
     let at = node(&issue(&authority, root.path(), Class::Node, "1")).await;
     let ana = issue(&authority, root.path(), Class::Person, "ana");
-    // Port 1 is nobody's: refused at once, and the next is asked.
+    // Nothing listens on port 1, so the client moves on to the next endpoint.
     let ran = ask("cryptorun whoami", &format!("127.0.0.1:1,https://{at}"), &ana).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
     assert!(ran.out.starts_with("spiffe://test.example/cryptorun/demo/person/"), "{}", ran.out);

@@ -1,4 +1,4 @@
-//! A terminal that remembers and a cluster made of routers, without sockets.
+//! The CLI test harness: captured output streams, and a mock cluster of in-process routers.
 
 use crate::invocation::{Checker, Host};
 use crate::output::screen::Screen;
@@ -47,20 +47,20 @@ pub enum Word {
     Client(Box<crate::Verb>),
 }
 
-/// One endpoint.
+/// The behaviour of one mock endpoint.
 #[derive(Clone)]
 pub enum Node {
-    /// Answers.
+    /// Responds through the router.
     Up(Router),
-    /// Cannot be reached.
+    /// Refuses connections.
     Down,
     /// Accepts connections and never responds.
     Frozen,
-    /// Does what it is asked and loses the answer to every change.
+    /// Handles every request, but loses the response to anything other than a GET.
     Mute(Router),
 }
 
-/// Endpoints by address, in the order they are asked.
+/// Mock endpoints by address, with the order in which the client tries them.
 #[derive(Clone, Default)]
 pub struct Cluster {
     nodes: BTreeMap<String, Node>,
@@ -69,25 +69,25 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// One node that answers.
+    /// Returns a cluster of one healthy node.
     pub fn of(router: Router) -> Self {
         Self::default().node("a:1", Node::Up(router))
     }
 
-    /// With another endpoint after those there are.
+    /// Appends an endpoint to the client's list.
     pub fn node(self, at: &str, node: Node) -> Self {
         let mut more = self.hidden(at, node);
         more.order.push(at.to_owned());
         more
     }
 
-    /// With a process that only a redirect leads to.
+    /// Adds a process that is not in the client's endpoint list, such as a worker or a redirect target.
     pub fn hidden(mut self, at: &str, node: Node) -> Self {
         self.nodes.insert(at.to_owned(), node);
         self
     }
 
-    /// Each request as `host METHOD path`, in order.
+    /// Returns each request sent so far as `host METHOD path`, in order.
     pub fn sent(&self) -> Vec<String> {
         self.sent.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -152,7 +152,7 @@ impl Transport for Cluster {
     }
 }
 
-/// What came of a line.
+/// The exit code and captured output of a command.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Ran {
     pub exit: Exit,
@@ -160,19 +160,19 @@ pub struct Ran {
     pub err: String,
 }
 
-/// Runs a line as a script would, on a terminal of no width.
+/// Runs a command line non-interactively, with unlimited output width.
 pub async fn run(cluster: &Cluster, line: &str) -> Ran {
     run_on(cluster, line, TerminalInfo::default(), "").await
 }
 
-/// Runs a line as a person would who types `input`; the line's words are split at blanks.
+/// Runs a command line, split at whitespace, on the given terminal with `input` as stdin.
 pub async fn run_on(cluster: &Cluster, line: &str, facts: TerminalInfo, input: &str) -> Ran {
     let client = cluster.client();
     let connect = move |args: &ClientArgs| Ok(client.clone().with_request(args.request.clone()));
     run_with(&connect, line, facts, input).await
 }
 
-/// The same with any client.
+/// Like [`run_on`], but builds the client with `connect`.
 pub async fn run_with(
     connect: &(dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync),
     line: &str,
@@ -184,7 +184,7 @@ pub async fn run_with(
     Ran { exit, out: out.text(), err }
 }
 
-/// The same with any stdout; gives the exit and what stands on stderr.
+/// Like [`run_with`], but writes stdout to `out`. Returns the exit code and stderr.
 pub async fn run_to(
     connect: &(dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync),
     line: &str,
@@ -208,7 +208,7 @@ pub fn host() -> Host {
     Host { grammar: Program::command(), checker: Box::new(OneKey) }
 }
 
-/// Knows files of one key, `name`.
+/// A [`Checker`] for files with a single key, `name`.
 struct OneKey;
 
 impl Checker for OneKey {

@@ -1,11 +1,11 @@
-//! What would be decided, predicate by predicate, and what would change it.
+//! Renders the controller's decisions: each predicate, and the changes that would allow a move.
 
 use cryptorun_core::model::decision::{Choice, Decision, Predicate, Verdict};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::more_people;
 use cryptorun_core::wire::{Afterwards, DryRun, Explanation, Refusals, SimulatedAsk, Simulation};
 
-/// One line a predicate, its sign first.
+/// Renders one line per predicate, starting with its pass or fail symbol.
 pub fn predicates(predicates: &[Predicate]) -> String {
     let widest = |of: fn(&Predicate) -> String| {
         predicates.iter().map(|p| of(p).chars().count()).max().unwrap_or(0)
@@ -51,7 +51,7 @@ fn threshold(p: &Predicate) -> String {
     }
 }
 
-/// `a failover would go with 1 more person`.
+/// Summarizes a decision, such as `a failover would proceed with 1 more person`.
 pub fn verdict(decision: &Decision) -> String {
     let kind = format!("{} {}", decision.kind.article(), decision.kind);
     let (_, missing) = decision.people;
@@ -64,7 +64,7 @@ pub fn verdict(decision: &Decision) -> String {
     }
 }
 
-/// `explain`.
+/// Renders the output of `replication explain`.
 pub fn explanation(answer: &Explanation) -> String {
     let d = &answer.decision;
     let mut text = format!("{} → {}: {}\n", d.scope, d.to, verdict(d));
@@ -89,7 +89,7 @@ pub fn explanation(answer: &Explanation) -> String {
     text
 }
 
-/// A dry run; `again` is the line that does it.
+/// Renders a dry run. `command` is the command line that executes the plan.
 pub fn dry_run(run: &DryRun, again: &str) -> String {
     let mut text = String::from("dry run: nothing was changed\n");
     let d = &run.decision;
@@ -116,7 +116,7 @@ pub fn dry_run(run: &DryRun, again: &str) -> String {
     match &run.refusal {
         Some(refusal) => {
             text.push_str(&format!("would be refused: {refusal}\n"));
-            // They turn what the conditions refuse, and nothing else, such as a time that is over.
+            // The listed changes only fix blocking predicates, not other refusals such as a scheduled time in the past.
             let helps = d.blocking().next().is_some();
             for change in d.changes.iter().filter(|_| helps) {
                 text.push_str(&format!("to go: {change}\n"));
@@ -152,7 +152,7 @@ pub fn people(needed: u32) -> String {
     }
 }
 
-/// What a replay of recorded reports would have decided, moment by moment.
+/// Renders the decisions from a replay of recorded reports, in time order.
 pub fn simulation(found: &Simulation) -> String {
     let mut text = format!(
         "{} {} → {} · {} reports replayed",
@@ -196,7 +196,8 @@ pub fn simulation(found: &Simulation) -> String {
     text
 }
 
-/// What the controller would have asked for; `+` where `before` has none like it.
+/// Renders the promotions that the controller would have requested. Marks with `+` those that a non-empty `before`
+/// lacks.
 fn asks(what: &str, found: &[SimulatedAsk], before: &[SimulatedAsk]) -> String {
     let in_vain = found.iter().filter(|ask| ask.was_unnecessary()).count();
     let mut text = match found.len() {
@@ -210,7 +211,7 @@ fn asks(what: &str, found: &[SimulatedAsk], before: &[SimulatedAsk]) -> String {
     text
 }
 
-/// The same move at the same time.
+/// Returns whether `asks` has a request of the same kind and target that overlaps `ask` in time.
 fn has(asks: &[SimulatedAsk], ask: &SimulatedAsk) -> bool {
     let at_once = |other: &SimulatedAsk| other.at <= ask.until && ask.at <= other.until;
     asks.iter().any(|other| at_once(other) && (other.kind, &other.to) == (ask.kind, &ask.to))
@@ -234,7 +235,8 @@ fn asked(ask: &SimulatedAsk) -> String {
     )
 }
 
-/// The refusal ledger: each answer once, what refused and what would have turned it.
+/// Renders each period in which a move was refused, with the blocking predicates and the changes that would have
+/// allowed it.
 pub fn refusals(found: &Refusals) -> String {
     let Some((first, last)) = found.covered else {
         return format!("{}: nothing was recorded in that window\n", found.scope);

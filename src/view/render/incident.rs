@@ -9,7 +9,7 @@ use cryptorun_core::model::severity::Severity;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Status;
 
-/// Renders each incident, and then the figures and steps that none of them explains.
+/// Renders each incident, followed by the missed targets and to-do steps that no incident explains.
 pub fn summary(status: &Status, facts: &TerminalInfo) -> String {
     let mut lines = Vec::new();
     for it in &status.incidents {

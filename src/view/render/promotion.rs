@@ -1,4 +1,4 @@
-//! Promotions: one line each in a list, whole in `history`, what an approval binds.
+//! Renders promotions: as table rows, in detail, and as the facts that an approval is bound to.
 
 use super::table::Table;
 use super::text::{list, measured, moment, one_line, or_none};
@@ -10,7 +10,7 @@ use cryptorun_core::model::users::more_people;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::PromotionStatus;
 
-/// `history` without an id.
+/// Renders the list of promotions for `replication history`.
 pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in
@@ -37,7 +37,7 @@ pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
     table.draw(facts)
 }
 
-/// Why a request that named no kind is of this one.
+/// Explains why this kind was chosen for a request that specified none.
 pub fn chosen(kind: Kind) -> String {
     let why = match kind {
         Kind::Switchover => "the primary responds, so nothing is lost",
@@ -47,7 +47,7 @@ pub fn chosen(kind: Kind) -> String {
     format!("kind: {kind}, because {why}")
 }
 
-/// What waits for a person.
+/// Renders the promotions that await approval, with the commands to approve them.
 pub fn waiting(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["ID", "KIND", "SCOPE", "FROM", "TO", "BY", "MISSING", "LOSS", "EXPIRES"] {
@@ -75,7 +75,7 @@ pub fn waiting(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
     text
 }
 
-/// The line that approves it.
+/// Returns the command that approves the promotion.
 pub fn approve_line(status: &PromotionStatus) -> String {
     status
         .approve_with
@@ -97,7 +97,7 @@ pub fn short_state(p: &Promotion) -> String {
     }
 }
 
-/// Where it is, as a sentence.
+/// Describes a promotion's state in one sentence.
 pub fn state(p: &Promotion) -> String {
     match &p.state {
         State::Waiting => format!(
@@ -132,7 +132,7 @@ fn ended(p: &Promotion, outcome: &Outcome) -> String {
     }
 }
 
-/// ` in 0.71 s · write pause 0.39 s · lost 0`, as far as it is known.
+/// Formats the known measurements, such as ` in 0.71 s · write pause 0.39 s · lost 0`.
 fn figures(p: &Promotion) -> String {
     let mut text = String::new();
     if let Some(ms) = p.measured.move_ms {
@@ -149,7 +149,8 @@ fn figures(p: &Promotion) -> String {
     text
 }
 
-/// What it cost in truth, or who must be back for that to be known; nothing before its grant.
+/// Describes the actual data loss, or names the regions that must return before it is known. Returns `None` before the
+/// grant.
 pub fn lost(p: &Promotion) -> Option<String> {
     if let Some((rows, records)) = p.measured.lost_rows.zip(p.measured.lost_records) {
         return Some(format!("{} in {records} records, settled", rows_of(p.scope.tier, rows)));
@@ -158,7 +159,7 @@ pub fn lost(p: &Promotion) -> Option<String> {
     waits.then(|| format!("not settled until {} is back", list(&p.unsealed)))
 }
 
-/// One step with its sign: `✓ drain 0.21 s`.
+/// Renders one step with its status symbol, such as `✓ drain 0.21 s`.
 pub fn step(record: &StepRecord) -> String {
     let took = match (record.started, record.ended) {
         (Some(from), Some(to)) => format!(" {}", measured(to.log.since(from.log).0)),
@@ -179,7 +180,7 @@ pub fn step(record: &StepRecord) -> String {
     }
 }
 
-/// What an approval puts its name to.
+/// Renders the request and the facts that an approval is bound to.
 pub fn bound(status: &PromotionStatus) -> String {
     let p = &status.promotion;
     let mut text = format!("{} {} {} {} → {}\n", p.id, p.kind, p.scope, p.from, p.to);
@@ -215,7 +216,7 @@ pub fn people(p: &Promotion) -> String {
     format!("{} of {}: {have}", p.approvals.len(), p.people_needed)
 }
 
-/// One promotion, whole.
+/// Renders one promotion in full.
 pub fn details(status: &PromotionStatus) -> String {
     let p = &status.promotion;
     let mut text = bound(status);
@@ -258,7 +259,7 @@ pub fn details(status: &PromotionStatus) -> String {
     text
 }
 
-/// `2026-… pager: asked`.
+/// Renders a notification receipt, such as `2026-… pager: asked`.
 fn receipt_line(receipt: &Receipt) -> String {
     let (driver, event) = (&receipt.call.driver, receipt.call.notice.event);
     let failed = receipt.failed.as_ref().map(|why| format!(", not taken: {why}"));

@@ -36,7 +36,7 @@ pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) 
     text
 }
 
-/// Renders what the incidents explain. Several symptoms are only counted, unless `all` are wanted.
+/// Renders the symptoms behind the incidents. Multiple symptoms are only counted, unless `all` is set.
 pub fn symptoms(status: &Status, all: bool, facts: &TerminalInfo) -> String {
     match shown(status).count() {
         _ if status.incidents.is_empty() => String::new(),
@@ -46,7 +46,7 @@ pub fn symptoms(status: &Status, all: bool, facts: &TerminalInfo) -> String {
     }
 }
 
-/// The first line: who says so, how sure, how old.
+/// Renders the header line: the cluster's Raft state, and the source, consistency and age of the read.
 pub fn read_at(at: &ReadAt) -> String {
     let leader = match &at.leader {
         Some(region) => format!("leader {region}"),
@@ -71,7 +71,7 @@ pub fn read_at(at: &ReadAt) -> String {
     )
 }
 
-/// The second: what is wrong, and what *you* must do.
+/// Renders the current problems and the operator's next steps.
 fn truth(status: &Status, facts: &TerminalInfo) -> String {
     let mut wrong: Vec<String> =
         shown(status).map(|found| diagnosis(found, status.at.wall, facts)).collect();
@@ -80,7 +80,7 @@ fn truth(status: &Status, facts: &TerminalInfo) -> String {
     }
     let calm = wrong.is_empty();
     let mut todo = status.todo.iter();
-    // Figures past their target have no line of their own, and an older node sends fewer lines.
+    // `todo` can be empty despite problems: missed targets have no entry, and older nodes send fewer entries.
     let otherwise = if is_healthy(status) { "nothing to do" } else { "for details: cryptorun slo" };
     let first = todo.next().map_or(otherwise, String::as_str);
     let mut lines = if calm { vec!["all within target".to_owned()] } else { wrong };
@@ -89,12 +89,12 @@ fn truth(status: &Status, facts: &TerminalInfo) -> String {
     lines.join("\n") + "\n"
 }
 
-/// What is worth a line: not a blink, but every sign that somebody is going.
+/// Returns the diagnoses to display: confirmed ones, and the loss of a region or holder from its first sign.
 pub fn shown(status: &Status) -> impl Iterator<Item = &Diagnosis> {
     status.diagnoses.iter().filter(|found| found.is_shown())
 }
 
-/// A diagnosis in one line.
+/// Renders a diagnosis in one line.
 pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> String {
     let Cell { text, tone } = title(found);
     format!("{} {}", painted(&text, tone, facts), circumstances(found, now))
@@ -131,7 +131,7 @@ pub fn circumstances(found: &Diagnosis, now: WallTime) -> String {
         _ => String::new(),
     };
     let when = match found.class {
-        // How long it has been so is not what matters of it.
+        // A start time is not meaningful for flapping.
         Class::Flapping { .. } => String::new(),
         _ => format!("since {} ", moment(now - found.lasting)),
     };
@@ -143,7 +143,7 @@ pub fn past_target(status: &Status) -> Vec<String> {
     past_target_except(status, &[])
 }
 
-/// Returns the phrases of [`past_target`] that these incidents do not explain.
+/// Returns the phrases of [`missed_targets`] that these incidents do not explain.
 pub fn past_target_except(status: &Status, incidents: &[ActiveIncident]) -> Vec<String> {
     let is_faulty =
         |region: &RegionName| incidents.iter().any(|it| it.region.as_ref() == Some(region));
@@ -283,7 +283,7 @@ fn age(sink: &SinkStatus) -> String {
     or_none(sink.age)
 }
 
-/// Batches are young while some symbols in them stand still.
+/// Returns a suffix that names the symbols for which a copy receives no trades. The copy's age alone would hide them.
 fn without(sink: &SinkStatus) -> String {
     match sink.uncovered.is_empty() {
         true => String::new(),
@@ -357,7 +357,7 @@ pub fn next(scope: &ScopeStatus) -> String {
     }
 }
 
-/// What stands below the table: pauses, sinks not sealed, forks, open requests.
+/// Renders the notes below the table: pauses, unsealed sinks, forks and open requests.
 fn notes(status: &Status) -> String {
     let mut text = String::new();
     for scope in &status.scopes {

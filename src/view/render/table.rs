@@ -1,32 +1,30 @@
-//! A table that fits: whole where there is room, shortened where there is little, and as blocks of
-//! `title value` lines where a row does not fit at all.
+//! A text table that adapts to the terminal's width. It truncates free-text columns first, and falls back to blocks of
+//! `title value` lines if the rows still do not fit.
 
 use super::text::one_line;
 use crate::terminal::TerminalInfo;
 
 const GAP: usize = 2;
-/// A column that shrinks keeps this much, enough to tell its values apart.
+/// Minimum width of a truncated column, enough to tell its values apart.
 const KEPT: usize = 12;
 
 const WARN: &str = "[33m";
 const BAD: &str = "[1;31m";
 const PLAIN: &str = "[0m";
-/// What stands behind an escape character that is ours.
+/// The colour sequences that the CLI emits, without the leading escape character.
 pub const COLOURS: [&str; 3] = [WARN, BAD, PLAIN];
 
-/// How a cell is meant; a word in it says the same.
+/// The severity colour of a cell. The cell's text must convey the same meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Tone {
-    /// As is.
     #[default]
     Plain,
-    /// Look here.
+    /// Needs attention.
     Warn,
-    /// Act here.
+    /// Needs action.
     Bad,
 }
 
-/// One cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cell {
     pub text: String,
@@ -34,7 +32,7 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// With a tone. It is one line, whatever somebody wrote.
+    /// Creates a cell with a tone. Newlines and control characters in `text` are escaped.
     pub fn toned(text: impl ToString, tone: Tone) -> Self {
         Self { text: one_line(&text.to_string()), tone }
     }
@@ -46,7 +44,6 @@ impl<T: ToString> From<T> for Cell {
     }
 }
 
-/// Rows under titles.
 #[derive(Debug, Default)]
 pub struct Table {
     titles: Vec<String>,
@@ -55,14 +52,14 @@ pub struct Table {
 }
 
 impl Table {
-    /// Adds a column.
+    /// Adds a column that is never truncated.
     pub fn column(mut self, title: impl ToString) -> Self {
         self.titles.push(title.to_string());
         self.shrinks.push(false);
         self
     }
 
-    /// Adds a column of sentences, which may be cut short.
+    /// Adds a free-text column, which may be truncated.
     pub fn sentences(mut self, title: impl ToString) -> Self {
         self = self.column(title);
         if let Some(last) = self.shrinks.last_mut() {
@@ -71,13 +68,13 @@ impl Table {
         self
     }
 
-    /// Adds a row: one cell a column.
+    /// Adds a row, which must have one cell per column.
     pub fn row(&mut self, cells: Vec<Cell>) {
         debug_assert_eq!(cells.len(), self.titles.len(), "one cell a column");
         self.rows.push(cells);
     }
 
-    /// As text, each line ended.
+    /// Renders the table, with a newline after each line.
     pub fn draw(&self, facts: &TerminalInfo) -> String {
         let mut widths: Vec<usize> = self.titles.iter().map(|t| length(t)).collect();
         for row in &self.rows {
@@ -106,7 +103,7 @@ impl Table {
         text
     }
 
-    /// Takes what is too much from the sentences, widest first; says whether that was enough.
+    /// Shrinks the free-text columns, widest first, to fit `room`. Returns whether the table fits.
     fn fit(&self, widths: &mut [usize], room: usize) -> bool {
         let gaps = GAP * widths.len().saturating_sub(1);
         loop {
@@ -152,7 +149,7 @@ fn shorten(text: &str, width: usize) -> String {
     short
 }
 
-/// Text in its tone's colour, where colour may be used.
+/// Wraps text in its tone's colour, if colour is enabled.
 pub fn painted(text: &str, tone: Tone, facts: &TerminalInfo) -> String {
     match (facts.colour, tone) {
         (true, Tone::Warn) => format!("\x1b{WARN}{text}\x1b{PLAIN}"),

@@ -1,14 +1,13 @@
-//! Words, moments and spans as an operator would say them.
+//! Formats text, times, durations and numbers for display.
 
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::borrow::Cow;
 
-/// Nothing to show.
+/// Placeholder for a missing value.
 pub const NONE: &str = "–";
 const SIGNIFICANT_DIGITS: i32 = 6;
 
-/// Text in which nothing hides. A reason or a name is anybody's text: what would move the cursor, turn
-/// the order of letters or take no room stands there by its number, `\u{1b}`.
+/// Escapes control, bidirectional and invisible characters, e.g. as `\u{1b}`. Reasons and names are untrusted text.
 pub fn visible(text: &str) -> Cow<'_, str> {
     if !text.chars().any(is_hidden) {
         return Cow::Borrowed(text);
@@ -20,32 +19,32 @@ pub fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(text.chars().map(show).collect())
 }
 
-/// The same on one line: nobody writes a second one in our name.
+/// Like [`escape_hidden`], but also escapes newlines and tabs, so that untrusted text cannot forge a line of output.
 pub fn one_line(text: &str) -> String {
     visible(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
-/// Whether a terminal would obey a character or show nothing for it. Lines and tabs are ours as well.
+/// Returns whether a terminal would interpret a character or display nothing for it. Newlines and tabs are allowed.
 pub fn is_hidden(c: char) -> bool {
     let obeyed = c.is_control() && !matches!(c, '\n' | '\t');
     let turns = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let breaks = matches!(c, '\u{2028}' | '\u{2029}');
-    // Joiners stay: scripts and emoji are made with them.
+    // Zero-width joiners are allowed, because some scripts and emoji need them.
     let nothing = matches!(c, '\u{ad}' | '\u{180e}' | '\u{200b}' | '\u{2060}'..='\u{2064}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}');
     obeyed || turns || breaks || nothing
 }
 
-/// A moment to the second; the full figure stands in `-o json`.
+/// Formats a time to the second. `-o json` has the full precision.
 pub fn moment(at: WallTime) -> String {
     WallTime(at.0 / 1000 * 1000).to_string()
 }
 
-/// A value, or the sign for none.
+/// Formats a value, or returns [`NONE`].
 pub fn or_none(value: Option<impl ToString>) -> String {
     value.map_or_else(|| NONE.to_owned(), |v| v.to_string())
 }
 
-/// `0.39 s`, `840 ms`: for what was measured, finer than [`Millis`] says it.
+/// Formats a measured duration, such as `0.39 s`, with more precision than [`Millis`] displays.
 pub fn measured(ms: u64) -> String {
     match ms {
         0..10 => format!("{ms} ms"),
@@ -66,7 +65,7 @@ pub fn change(ratio: f64) -> String {
     format!("{:+.2}%", ratio * 100.0)
 }
 
-/// Words in a sentence: `a, b and c`.
+/// Joins items as `a, b and c`.
 pub fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let items: Vec<String> = items.into_iter().map(|i| i.to_string()).collect();
     match items.as_slice() {

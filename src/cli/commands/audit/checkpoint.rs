@@ -1,5 +1,5 @@
-//! `audit checkpoint`: how far the audit goes, signed by a node. Kept where nobody of the cluster can write,
-//! it shows later that nothing before it was touched.
+//! `audit checkpoint`: prints the end of the audit log, signed by a node. Stored out of reach of the cluster's
+//! operators, the checkpoint later proves that no earlier entry was modified.
 
 use super::prove;
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `audit export`: a range of the audit as a file that proves itself.
+//! `audit export`: writes a range of the audit log to a file that can be verified offline.
 
 use super::file::{FORMAT, Header, Line};
 use crate::Ended;
@@ -15,7 +15,7 @@ use cryptorun_view::failure::Failure;
 use serde::Serialize;
 use std::path::PathBuf;
 
-/// Lines of progress on a terminal, however long the audit is.
+/// Maximum number of progress lines printed to a terminal.
 const TOLD: u64 = 10;
 
 #[derive(Clone, Debug, Args)]
@@ -31,20 +31,20 @@ pub struct Export {
     out: PathBuf,
 }
 
-/// What was written. Plain data.
+/// Summary of a finished export.
 #[derive(Clone, Debug, Serialize)]
 struct Written {
     file: PathBuf,
     cluster: String,
     id: ClusterId,
-    /// Number of the first entry.
+    /// Sequence number of the first entry.
     first: u64,
     /// The last entry, with the hash of the chain up to it.
     last: Position,
 }
 
 pub async fn run(args: Export, context: &mut Context) -> Ended {
-    let mut writer = Writer::create(&args.out)?; // Before anybody is asked for anything.
+    let mut writer = Writer::create(&args.out)?; // Fail on a bad path before sending any request.
     let header = header(&args, context).await?;
     writer.line(&Line::CryptorunAudit(header.clone()))?;
     let reached = copy(&header, &mut writer, context).await?;
@@ -71,7 +71,7 @@ pub async fn run(args: Export, context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
-/// What the file will be of: both ends are fixed before anything is written.
+/// Builds the file header, which fixes both ends of the range before anything is written.
 async fn header(args: &Export, context: &Context) -> Result<Header, Failure> {
     let cluster: ClusterStatus = context.client.get("/v1/cluster").await?;
     let Some(id) = cluster.id else {
@@ -98,7 +98,7 @@ async fn header(args: &Export, context: &Context) -> Result<Header, Failure> {
     Ok(Header { format: FORMAT, cluster, id, taken, before, last })
 }
 
-/// Where the chain stood after an entry, as that says itself.
+/// Fetches entry `seq` and returns the chain position that it records, without verifying the hash.
 async fn position(seq: u64, context: &Context) -> Result<Position, Failure> {
     let page: AuditPage = context.client.get(&format!("/v1/audit?from={seq}&limit=1")).await?;
     match page.entries.first() {
@@ -107,7 +107,7 @@ async fn position(seq: u64, context: &Context) -> Result<Position, Failure> {
     }
 }
 
-/// Copies page by page, following the chain: what does not hold is not handed on.
+/// Copies the entries page by page, verifying each page's hash chain before writing it.
 async fn copy(
     header: &Header,
     writer: &mut Writer,
@@ -138,7 +138,7 @@ async fn copy(
     Ok(at)
 }
 
-/// A page holds what follows, without holes.
+/// Checks that a page is not empty, starts at entry `next` and has no gaps.
 fn whole(next: u64, entries: &[AuditEntry]) -> Result<(), Failure> {
     if entries.is_empty() {
         return Err(gap(next, None));

@@ -1,12 +1,10 @@
-//! An export of the audit as a file: what it is of, one line for each entry, and one that says that
-//! this was all (`docs/formats.md`).
+//! The audit export file: a header line, one line per entry, and a trailer line (`docs/formats.md`).
 //!
-//! What always holds: reading follows the chain as it goes, in the memory of one line; the first line
-//! that is not as it was written is named, with what should have stood there; an entry is handed on
-//! only after it has held.
+//! The reader verifies the hash chain as it goes and keeps one line in memory. It returns an entry only after verifying
+//! it, and reports the first damaged line along with the expected content.
 //!
-//! What a file cannot show by itself is that it is the cluster's: whoever writes all of it anew gets a
-//! chain that holds. A hash of a later entry from a source one trusts shows it.
+//! A file cannot prove its own origin, because a forger can recompute the whole chain. That takes the hash of a later
+//! entry from a trusted source.
 
 use crate::output::line_file::{Chain, file_error};
 use cryptorun_core::model::audit::AuditEntry;
@@ -23,76 +21,71 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// The layout written here.
+/// Version of the export file format.
 pub const FORMAT: u32 = 1;
-/// Bytes of a line: a log entry is at most 2 MiB, and JSON may take six for one.
+/// Maximum line length in bytes. A log entry is at most 2 MiB, and JSON escaping can expand one byte to six.
 const LINE_MAX: u64 = 16 << 20;
 
-/// What a file is of.
+/// The first line of an export: the source cluster and the range of entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Header {
-    /// [`FORMAT`].
+    /// Format version; see [`FORMAT`].
     pub format: u32,
-    /// The cluster's name.
     pub cluster: String,
-    /// Its identity.
     pub id: ClusterId,
-    /// When it was taken, by the clock of the node that answered.
+    /// Time of the export, by the responding node's clock.
     pub taken: WallTime,
-    /// Where the chain stood before the first entry here.
+    /// Chain position before the first exported entry.
     pub before: Position,
-    /// The last entry here, and the hash of the chain up to it.
+    /// The last exported entry, and the hash of the chain up to it.
     pub last: Position,
 }
 
 impl Header {
-    /// Number of the first entry.
+    /// Returns the sequence number of the first entry.
     pub fn first(&self) -> u64 {
         self.before.seq + 1
     }
 }
 
-/// One line.
+/// One line of an export file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
-    /// The first.
+    /// The header line.
     CryptorunAudit(Header),
-    /// The next entry.
     Entry(AuditEntry),
-    /// The last; [`crate::output::line_file`] writes it.
+    /// The trailer line, written by [`crate::output::line_file`].
     End {
-        /// Lines before this one.
+        /// Number of preceding lines.
         lines: u64,
-        /// Hash over them.
+        /// Hash of the preceding lines.
         hash: Hash,
     },
 }
 
-/// The first line that is not as it was written.
+/// The first damaged line of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Damage {
-    /// Number of the entry that is wrong or missing; none in the first and the last line.
+    /// Sequence number of the wrong or missing entry; `None` for the header and the trailer.
     pub entry: Option<u64>,
-    /// The line, counted from one.
+    /// Line number, starting at 1.
     pub line: u64,
-    /// What should stand there.
     pub expected: String,
-    /// What does.
     pub found: String,
 }
 
-/// Why reading stopped.
+/// An error that stops the reading of an export.
 #[derive(Debug)]
 pub enum ReadError {
-    /// It was not possible to look.
+    /// The file could not be read, or has an unsupported format version.
     Unread(Failure),
-    /// This does not hold.
+    /// The content failed verification.
     Damaged(Box<Damage>),
 }
 
-/// Reads a file front to back.
+/// Reads and verifies an export sequentially.
 pub struct Reader<R> {
     from: R,
     path: PathBuf,
@@ -101,7 +94,7 @@ pub struct Reader<R> {
     at: Position,
 }
 
-/// Opens a file and reads what it is of.
+/// Opens an export and reads its header.
 pub fn open(path: &Path) -> Result<Reader<BufReader<File>>, ReadError> {
     match File::open(path) {
         Ok(file) => Reader::new(BufReader::new(file), path),
@@ -110,7 +103,7 @@ pub fn open(path: &Path) -> Result<Reader<BufReader<File>>, ReadError> {
 }
 
 impl<R: BufRead> Reader<R> {
-    /// As [`open`], from bytes at hand; `path` is for messages.
+    /// Reads the header from `from`. `path` is used only in error messages.
     pub fn new(mut from: R, path: &Path) -> Result<Self, ReadError> {
         let mut chain = Chain::default();
         let expected = "the header line, {\"cryptorun_audit\":…}";
@@ -142,12 +135,11 @@ impl<R: BufRead> Reader<R> {
         Ok(Self { from, path: path.to_owned(), at: header.before, header, chain })
     }
 
-    /// What it is of.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// The next entry that holds; none once the file has ended as it should.
+    /// Returns the next verified entry, or `None` after a valid trailer.
     pub fn entry(&mut self) -> Result<Option<AuditEntry>, ReadError> {
         let (number, next) = (self.chain.lines + 1, self.at.seq.saturating_add(1));
         let over = self.at.seq == self.header.last.seq;
@@ -189,7 +181,7 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// The chain after an entry, if what stands there is what was chained.
+    /// Verifies the hash of `entry` and returns the chain position after it.
     fn holds(&self, entry: &AuditEntry, line: u64) -> Result<Position, ReadError> {
         let damage =
             |expected: String, found: String| damaged(Some(entry.seq), line, expected, found);
@@ -200,7 +192,7 @@ impl<R: BufRead> Reader<R> {
                 format!("hash {}", entry.hash),
             ));
         }
-        // Hashed is how an actor is written, and only one of them is written so.
+        // The hash covers only the actor's text form, so reject any actor that does not parse back from that text.
         if entry.actor.to_string().parse::<Actor>().as_ref() != Ok(&entry.actor) {
             return Err(damage(
                 format!("the actor that is written '{}'", entry.actor),
@@ -225,7 +217,7 @@ fn damaged(entry: Option<u64>, line: u64, expected: impl Into<String>, found: St
     ReadError::Damaged(Box::new(Damage { entry, line, expected: expected.into(), found }))
 }
 
-/// The next line without its end, or what stands there instead of one.
+/// Reads the next line without its newline. The inner error describes what was found instead of a complete line.
 fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>, ReadError> {
     let mut text = Vec::new();
     from.take(LINE_MAX)
@@ -239,7 +231,7 @@ fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>,
     })
 }
 
-/// A line that is written as an export writes it: nothing in it goes unchecked.
+/// Parses a line and requires its canonical encoding, so that no byte escapes verification.
 fn parsed(text: &[u8]) -> Result<Line, String> {
     let line: Line =
         serde_json::from_slice(text).map_err(|error| format!("unreadable content: {error}"))?;
@@ -249,13 +241,13 @@ fn parsed(text: &[u8]) -> Result<Line, String> {
     }
 }
 
-/// The layout that the first line of a file of ours names.
+/// Returns the format version in a header line.
 fn format_of(text: &[u8]) -> Option<u64> {
     let line: serde_json::Value = serde_json::from_slice(text).ok()?;
     line.get("cryptorun_audit")?.get("format")?.as_u64()
 }
 
-/// What `takes` lets through of an export; all of it is verified first to last.
+/// Verifies a whole export and returns the entries that match `predicate`.
 pub fn find_in(
     path: &Path,
     mut takes: impl FnMut(&AuditEntry) -> bool,
@@ -276,7 +268,7 @@ pub fn find_in(
     Ok(found)
 }
 
-/// Nothing is told from a file that does not hold.
+/// Returns the error for a damaged export. No results are shown from such a file.
 pub fn refused(path: &Path, damage: &Damage) -> Failure {
     Failure::Check {
         message: format!("{} is damaged: {damage}", path.display()),

@@ -1,4 +1,4 @@
-//! `audit list`: each change of authority or rules, each refusal.
+//! `audit list`: lists audit entries, which record changes of ownership or rules, and refused requests.
 
 use super::report_gaps;
 use crate::Ended;
@@ -49,7 +49,7 @@ pub async fn run(args: List, context: &mut Context) -> Ended {
     Ok(if report_gaps(&gaps, &mut context.screen) { Exit::CheckFailed } else { Exit::Done })
 }
 
-/// Returns the latest entries that match, however old they are.
+/// Searches the whole log, or from `--from` on, and returns the latest entries that match.
 async fn matching(
     filter: &Filter,
     args: &List,

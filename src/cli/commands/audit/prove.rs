@@ -1,8 +1,8 @@
-//! `audit prove`: that an entry is in the audit, for whoever has neither the audit nor the cluster.
+//! `audit prove`: proves that an entry is in the audit log, to a verifier without access to the log or the cluster.
 //!
-//! A node makes a short proof: the entry, some twenty hashes, and a checkpoint with its signature. To check it
-//! takes the authority's certificate. Without a signature an export does: the entry with every one that
-//! follows it, up to a head that somebody trusts.
+//! A node produces a short proof: the entry, about twenty hashes and a signed checkpoint. Verifying it requires the CA
+//! certificate. An export also serves as an unsigned proof, if it has the entry and all later ones up to a trusted head
+//! hash.
 
 use super::file::{Damage, ReadError, open};
 use crate::Ended;
@@ -43,29 +43,29 @@ pub struct Prove {
 }
 
 impl Prove {
-    /// Whether it speaks to no cluster.
+    /// Returns whether the command runs without contacting a cluster.
     pub fn is_offline(&self) -> bool {
         self.proof.is_some() || self.file.is_some()
     }
 }
 
-/// Whether an export proves it. Plain data.
+/// Result of proving an entry from an export.
 #[derive(Clone, Debug, Serialize)]
 pub struct Proof {
     pub file: PathBuf,
     pub seq: u64,
     pub head: Hash,
-    /// The entry, where the file holds it.
+    /// The entry to prove, if the file contains it.
     pub entry: Option<AuditEntry>,
-    /// Where the head stands in the file, where it does.
+    /// Position of the trusted head hash, if the file contains it.
     pub head_at: Option<Position>,
-    /// The entry is there, and the chain leads from it to the head.
+    /// Whether the entry is present and the chain leads from it to the head.
     pub proven: bool,
-    /// What does not hold on the way.
+    /// The first damaged line before the head, if any.
     pub damage: Option<Box<Damage>>,
 }
 
-/// By a node, and checked here.
+/// Fetches a proof from a node and verifies it locally.
 pub async fn run(args: Prove, context: &mut Context) -> Ended {
     let seq = args.seq;
     let proof: ShortProof = context.client.get(&format!("/v1/audit/{seq}/proof")).await?;
@@ -78,7 +78,7 @@ pub async fn run(args: Prove, context: &mut Context) -> Ended {
     judge(seq, &proof, ca.as_deref(), context.format, &mut context.screen)
 }
 
-/// Verbs that read a file.
+/// Verifies a saved proof, or proves the entry from an export.
 pub fn offline(args: Prove, client: &ClientArgs, screen: &mut Screen) -> Ended {
     let Prove { seq, file, head, proof, .. } = args;
     if let Some(path) = proof {
@@ -88,7 +88,7 @@ pub fn offline(args: Prove, client: &ClientArgs, screen: &mut Screen) -> Ended {
     by_export(seq, file.unwrap_or_default(), head.unwrap_or_default(), client.output, screen)
 }
 
-/// A file of JSON that another command of ours wrote.
+/// Reads a JSON file written by another `audit` command.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
     let failed = |why: String| Failure::usage(format!("cannot read {}: {why}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
@@ -115,7 +115,7 @@ fn judge(
     Ok(if wrong.is_none() { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// Which node signed, by the authorities that the caller trusts.
+/// Verifies a checkpoint's signature against the CAs in `ca` and returns the signing node.
 pub(super) fn signer(
     signed: &Signed,
     ca: Option<&Path>,
@@ -141,7 +141,7 @@ fn by_export(seq: u64, file: PathBuf, head: Hash, format: Format, screen: &mut S
     Ok(if proof.proven { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// Up to the head; what follows it in the file proves nothing and is not read.
+/// Reads the export up to the trusted head. Later entries prove nothing and are not read.
 fn follow(proof: &mut Proof) -> Result<(), ReadError> {
     let mut reader = open(&proof.file)?;
     while let Some(entry) = reader.entry()? {

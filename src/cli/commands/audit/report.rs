@@ -1,9 +1,8 @@
-//! `audit report`: one promotion from the request to its outcome, as the audit has it.
+//! `audit report`: shows one promotion from request to outcome, based on the audit log.
 //!
-//! The entries alone tell who asked, who agreed or refused and why, which token moved where, how it
-//! ended and how long each phase took; they are kept for two years and longer. While the cluster still keeps the
-//! promotion's record (its last thousand), the facts that approvals bound, each step and what was lost
-//! stand beside them.
+//! The entries, which are kept for at least two years, give the requester, approvals, denials, token grants, outcome
+//! and phase durations. While the cluster has the promotion's record (it keeps the last thousand), the report adds the
+//! facts that the approvals were bound to, each step, and the data loss.
 
 use super::file::find_in;
 use super::report_gaps;
@@ -37,40 +36,38 @@ pub struct ReportArgs {
     pub file: Option<PathBuf>,
 }
 
-/// Everything about one promotion. Plain data.
+/// The history of one promotion.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     pub promotion: PromotionId,
-    /// Who asked.
     pub requester: Option<Actor>,
-    /// When.
+    /// Time of the request.
     pub opened: Option<Stamp>,
-    /// For what and why, as the entry says; none where that entry is not to be had.
+    /// The request and its reason; `None` if that entry is unavailable.
     pub asked: Option<RequestSummary>,
-    /// The outcome's word, once it is over.
+    /// Name of the outcome, once the promotion has ended.
     pub outcome: Option<String>,
-    /// The sentence that goes with it.
+    /// Explanation of the outcome.
     pub why: Option<String>,
-    /// How long each part took, in LogTime.
+    /// Duration of each phase, in log time.
     pub phases: Vec<Phase>,
-    /// Every entry that is about it or names it, and what befell its scope meanwhile; oldest first.
+    /// Entries that mention the promotion, or concern its scope while it was open; oldest first.
     pub entries: Vec<AuditEntry>,
-    /// The record, while the cluster keeps it.
+    /// The promotion's record, if the cluster still has it.
     pub record: Option<PromotionStatus>,
-    /// Number of the first entry that was looked at.
+    /// Sequence number of the first entry searched.
     pub first: u64,
-    /// The last one.
+    /// Position of the last entry searched.
     pub end: Position,
-    /// What was not to be had.
+    /// Ranges of entries that were unavailable.
     pub gaps: Vec<Gap>,
 }
 
-/// From one moment of a promotion to the next.
+/// The interval between two milestones of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Phase {
-    /// The moment that ended it.
+    /// The milestone that ended the phase.
     pub until: &'static str,
-    /// How long it took.
     pub took: Millis,
 }
 
@@ -97,7 +94,7 @@ pub async fn run(args: ReportArgs, context: &mut Context) -> Ended {
     print(&report, context.format, &mut context.screen)
 }
 
-/// From an export: read twice, as its scope is known only once its request was found.
+/// Builds the report from an export. Reads the file twice, because the scope is known only after finding the request.
 pub fn offline(args: &ReportArgs, format: Format, screen: &mut Screen) -> Ended {
     let (id, file) = (args.id.to_string(), args.file.clone().unwrap_or_default());
     let named = find_in(&file, |entry| entry.names(&id))?;
@@ -118,7 +115,7 @@ fn print(report: &Report, format: Format, screen: &mut Screen) -> Ended {
     Ok(if report_gaps(&report.gaps, screen) { Exit::CheckFailed } else { Exit::Done })
 }
 
-/// Where a promotion was open: its scope, the entry that opened it, the one that ended it.
+/// A promotion's scope, and the sequence numbers of the entries that opened and ended it.
 struct PromotionReport {
     scope: String,
     from: u64,
@@ -174,7 +171,8 @@ impl Report {
     }
 }
 
-/// Between the moments that the audit names. LogTime never goes back; the clocks of leaders may.
+/// Returns the durations between a promotion's milestones. Uses log time, because leaders' wall clocks can go
+/// backwards.
 fn phases(id: &str, entries: &[AuditEntry]) -> Vec<Phase> {
     let own = || entries.iter().filter(|entry| entry.is_about(id));
     let first = |action: &str| own().find(|entry| entry.action == action);

@@ -1,5 +1,4 @@
-//! `audit verify`: the chain followed twice, by the node that holds it and here; or an export of it,
-//! without a server.
+//! `audit verify`: verifies the hash chain, first on the node and then locally, or verifies an export offline.
 
 use super::file::{Damage, Header, ReadError, open};
 use super::prove;
@@ -35,7 +34,7 @@ pub struct Verify {
 pub async fn run(args: Verify, context: &mut Context) -> Ended {
     let mut verdict: AuditVerdict = context.client.get("/v1/audit/verify").await?;
     if verdict.broken_at.is_none() {
-        // A node that edited its audit would not say so.
+        // Verify locally too: a node that tampered with its audit log would not report it.
         verdict.broken_at = follow_chain(verdict.start, verdict.end, &context.client).await?;
     }
     if let (Some(path), None) = (&args.checkpoint, verdict.broken_at) {
@@ -63,7 +62,8 @@ pub async fn run(args: Verify, context: &mut Context) -> Ended {
     Ok(if verdict.broken_at.is_some() { Exit::CheckFailed } else { Exit::Done })
 }
 
-/// Whether what the cluster has is what a checkpoint was signed over; else that entry, and a line that says so.
+/// Checks that the cluster's audit log extends a saved checkpoint. Returns the checkpoint's sequence number if the
+/// check fails, and a message in either case.
 async fn goes_on(
     path: &Path,
     start: Position,
@@ -95,23 +95,24 @@ async fn goes_on(
     })
 }
 
-/// What became of a file. Plain data.
+
+/// Result of verifying an export.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct FileVerdict {
     pub file: PathBuf,
-    /// What it says that it is of.
+    /// The file's header, if it was readable.
     pub of: Option<Header>,
-    /// Entries that hold.
+    /// Number of verified entries.
     pub checked: u64,
-    /// The head that was given.
+    /// The trusted hash given with `--head`.
     pub head: Option<Hash>,
-    /// Which entry has it.
+    /// Sequence number of the entry whose hash is `head`.
     pub head_at: Option<u64>,
-    /// The first thing that does not hold.
+    /// The first damaged line, if any.
     pub damage: Option<Box<Damage>>,
 }
 
-/// An export.
+/// Verifies an export file.
 pub fn offline(args: Verify, format: Format, screen: &mut Screen) -> Ended {
     let file = args.file.unwrap_or_default();
     let mut verdict = FileVerdict { head: args.head, ..FileVerdict::default() };

@@ -1,4 +1,4 @@
-//! `audit who`: everything an identity did or was refused.
+//! `audit who`: lists one identity's actions and refused requests.
 
 use super::file::find_in;
 use super::report_gaps;
@@ -37,21 +37,21 @@ pub struct Who {
     pub file: Option<PathBuf>,
 }
 
-/// What somebody did. Plain data.
+/// The audit entries of one identity.
 #[derive(Clone, Debug, Serialize)]
 pub struct Acts {
     pub who: Actor,
     pub since: Option<WallTime>,
     pub until: Option<WallTime>,
-    /// So many of them were refused.
+    /// Number of entries that record a refused request.
     pub refused: usize,
-    /// Oldest first.
+    /// Matching entries, oldest first.
     pub entries: Vec<AuditEntry>,
-    /// Number of the first entry that was looked at.
+    /// Sequence number of the first entry searched.
     pub first: u64,
-    /// The last one.
+    /// Position of the last entry searched.
     pub end: Position,
-    /// What was not to be had.
+    /// Ranges of entries that were unavailable.
     pub gaps: Vec<Gap>,
 }
 
@@ -77,7 +77,7 @@ pub async fn run(args: Who, context: &mut Context) -> Ended {
     print(&acts, context.format, &mut context.screen)
 }
 
-/// An identity by any of its names: the one that the audit writes, or the whole of a certificate's.
+/// Parses an identity, given as the audit log writes it or as a SPIFFE id.
 fn identity(text: &str) -> Result<Actor, String> {
     if !text.starts_with("spiffe://") {
         return text.parse();
@@ -93,7 +93,7 @@ fn identity(text: &str) -> Result<Actor, String> {
     }
 }
 
-/// That somebody of whom nothing is found is there at all: a name with a slip has done nothing, either.
+/// Fails for an unknown user, so that a mistyped name is not mistaken for a user without entries.
 async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
     let Actor::Person(typed) = &args.who else { return Ok(()) };
     let config: ClusterConfig = context.client.get("/v1/config").await?;
@@ -101,7 +101,7 @@ async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
     if people.clone().any(|id| id.0.eq_ignore_ascii_case(&typed.0)) {
         return Ok(());
     }
-    // Whoever left the table is known by what they did.
+    // A user who was removed from the configuration may have entries outside the requested period.
     let ever = Filter { by: Some(args.who.clone()), ..Filter::default() };
     let dated = args.since.is_some() || args.until.is_some();
     if dated && !find(&ever, 1, None, &context.client).await?.entries.is_empty() {
@@ -111,7 +111,7 @@ async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
     Err(Failure::usage(format!("unknown identity '{typed}'; known: {}", known.join(", "))))
 }
 
-/// From an export.
+/// Searches an export instead of the cluster's audit log.
 pub fn offline(args: Who, format: Format, screen: &mut Screen) -> Ended {
     let (filter, file) = (args.filter()?, args.file.clone().unwrap_or_default());
     let mut known = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! `cluster add`: a node with an empty disk joins as a learner, and votes once it has caught up.
+//! `cluster add`: adds a node with an empty disk as a learner, which becomes a voter once it has caught up.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -11,7 +11,7 @@ use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use std::time::Duration;
 
-/// It learns the whole state within one request.
+/// Request timeout. The new node receives the whole state within this one request.
 pub(super) const ATTEMPT: Duration = Duration::from_secs(110);
 
 #[derive(Clone, Debug, Args)]

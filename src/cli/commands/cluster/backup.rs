@@ -1,4 +1,4 @@
-//! `cluster snapshot`: the state written down, on a node's own disk or as a backup in a file.
+//! `cluster snapshot`: saves the cluster's state, as a snapshot on the node's disk or as a backup file.
 
 pub mod file;
 
@@ -17,7 +17,7 @@ use file::Line;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
-/// Audit entries in one answer.
+/// Audit entries fetched per request.
 const PAGE: u64 = 1000;
 
 #[derive(Clone, Debug, Args)]
@@ -27,7 +27,7 @@ pub struct Snapshot {
     to: Option<PathBuf>,
 }
 
-/// What was written. Plain data.
+/// Summary of a finished backup.
 #[derive(Clone, Debug, Serialize)]
 pub struct Written {
     pub file: PathBuf,
@@ -66,13 +66,13 @@ pub async fn run(args: Snapshot, context: &mut Context) -> Ended {
 /// Saves the cluster's state to a new file, as `cluster snapshot --to` does.
 ///
 /// # Errors
-/// The cluster does not answer or refuses, or the file cannot be written.
+/// Fails if the cluster is unreachable or refuses, or if the file cannot be written.
 pub async fn save_cluster_state(args: &ClientArgs, path: &Path) -> Result<(), Failure> {
     let client = cryptorun_view::client::connect(args)?;
     write(path, client.get("/v1/cluster/backup").await?, &client, "linearizable").await.map(drop)
 }
 
-/// Writes a backup with all of the audit that is kept before it.
+/// Writes `backup` to a file, fetching the older retained audit entries that it does not include.
 pub async fn write(
     path: &Path,
     mut backup: Backup,

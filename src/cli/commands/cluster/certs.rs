@@ -1,6 +1,7 @@
-//! `cluster certs`: who presents and trusts what. What one looks at between the steps of replacing an
-//! authority: an old one may go when nobody presents anything of it, a new one may sign when
-//! everybody trusts it.
+//! `cluster certs`: shows the certificates that each process presents and the CAs that it trusts.
+//!
+//! Used between the steps of a CA rotation: a new CA may sign once all processes trust it, and an old CA may be removed
+//! once none of its certificates is in use.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -23,33 +24,33 @@ pub struct Certs {
     check: Option<std::time::Duration>,
 }
 
-/// One process.
+/// The TLS credentials of one node or worker, or the reason why they are unavailable.
 #[derive(Clone, Debug, Serialize)]
 struct Process {
-    /// In words, or its SPIFFE id.
+    /// A description of the process, or its SPIFFE id.
     process: String,
     credentials: Option<Credentials>,
     cause: Option<String>,
 }
 
-/// One authority: what hangs on it.
+/// Usage of one CA across the cluster.
 #[derive(Clone, Debug, Default, Serialize)]
 struct AuthorityUse {
     authority: String,
     name: String,
     until: Option<WallTime>,
-    /// Processes that trust it.
+    /// Number of processes that trust the CA.
     trusted_by: usize,
-    /// Identities that present a certificate of it, as far as any process met them.
+    /// Identities that any process has seen presenting a certificate from this CA.
     presented_by: Vec<String>,
 }
 
-/// All of it.
+/// The output of `cluster certs`.
 #[derive(Clone, Debug, Serialize)]
 struct Picture {
     authorities: Vec<AuthorityUse>,
     processes: Vec<Process>,
-    /// What needs somebody, in sentences.
+    /// Problems that an operator must fix.
     findings: Vec<String>,
 }
 
@@ -67,7 +68,7 @@ pub async fn findings(context: &Context) -> Result<Vec<String>, cryptorun_view::
     Ok(picture(ask(context).await?, Millis::ZERO).findings)
 }
 
-/// Nodes through one of them, workers at the addresses that they gave.
+/// Fetches the credentials of all nodes through one node, and those of each worker from its advertised address.
 async fn ask(context: &Context) -> Result<Vec<Process>, cryptorun_view::failure::Failure> {
     let nodes: Vec<NodeCredentials> = context.client.get("/v1/cluster/certs").await?;
     let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
@@ -91,12 +92,12 @@ async fn ask(context: &Context) -> Result<Vec<Process>, cryptorun_view::failure:
     Ok(processes)
 }
 
-/// The newest that is known of what an identity presents.
+/// The latest certificate that an identity is known to present.
 struct Presents {
     at: WallTime,
     authority: String,
     until: WallTime,
-    /// A process's own word: it does so now. Else somebody met it at that time.
+    /// True if the process reported the certificate itself; false if a peer saw it at time `at`.
     itself: bool,
 }
 
@@ -169,8 +170,10 @@ fn authorities(
     authorities
 }
 
-/// That some do not trust what others come with. An authority that nobody trusts any more is gone:
-/// whoever was last met with a certificate of it brings another now, or is turned away.
+/// Returns a finding if a CA is in use but not trusted by all processes.
+///
+/// If no process trusts the CA, peers last seen with it are ignored: they have a new certificate by now, or are
+/// rejected.
 fn distrust(
     authority: &AuthorityUse,
     processes: usize,
@@ -194,7 +197,7 @@ fn distrust(
     })
 }
 
-/// That a process would let in whom an authority took back, because it was given no list of it.
+/// Returns a finding if a process would accept revoked certificates because it lacks a CA's revocation list.
 fn unlisted(one: &Credentials, presented: &BTreeMap<String, Presents>) -> Option<String> {
     if one.revocations.is_empty() {
         return Some(format!(
@@ -203,7 +206,7 @@ fn unlisted(one: &Credentials, presented: &BTreeMap<String, Presents>) -> Option
             one.process
         ));
     }
-    // Some authorities sign lists that do not say by which key.
+    // Some CAs issue revocation lists without a key id, so those lists cannot be matched to a CA.
     if one.revocations.iter().any(|list| list.authority == "-") {
         return None;
     }
@@ -288,7 +291,7 @@ mod tests {
         RevocationList { authority: authority.to_owned(), issued, next, revoked: 0 }
     }
 
-    /// Presents a certificate of the first it trusts, and has a list of each.
+    /// Builds a process with a certificate from the first CA in `trusts` and a revocation list for each CA.
     fn process(name: &str, trusts: &[&str], met: &[(&str, &str, u64)]) -> Process {
         let root = |authority: &&str| TrustedAuthority {
             authority: (*authority).to_owned(),
@@ -331,7 +334,7 @@ mod tests {
     fn a_person_last_met_with_an_authority_that_is_gone_is_no_finding() {
         let met = |authority| vec![process("a", &["new"], &[("ben", authority, 5)])];
         assert_eq!(findings(met("old"), 0), Vec::<String>::new());
-        // Others still trust it: here ben would be turned away.
+        // While another process trusts the old CA, ben may still use it, and process "a" would reject him.
         let mut some = met("old");
         some.push(process("b", &["new", "old"], &[]));
         assert_eq!(findings(some, 0).len(), 1);

@@ -1,4 +1,4 @@
-//! `cluster init`: sent once, to any node, which waits for the others and initializes the cluster.
+//! `cluster init`: initializes the cluster through any one node, which waits for the others.
 
 use crate::Ended;
 use crate::invocation::{Context, Host};
@@ -12,10 +12,10 @@ use cryptorun_view::render::status::problems;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// The nodes may still be starting; the server waits for them within one request.
+/// Request timeout. The server waits within this one request for nodes that are still starting.
 const ATTEMPT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive healthy polls: every worker has reported again in that time.
+/// Consecutive healthy polls required, enough for every worker to report again.
 const HEALTHY_POLLS: u32 = 5;
 
 #[derive(Clone, Debug, Args)]

@@ -1,4 +1,4 @@
-//! `cluster nodes`: what each node says of itself, and whether their states agree.
+//! `cluster nodes`: shows each node's own status, and whether the nodes' states agree.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -26,7 +26,7 @@ pub async fn run(args: Nodes, context: &mut Context) -> Ended {
     Ok(if args.check && !well { Exit::CheckFailed } else { Exit::Done })
 }
 
-/// What is wrong with it, as far as one line can say.
+/// Returns a one-line description of the node's problem, if it has one.
 fn cause(node: &NodeSeen) -> Option<String> {
     let Some(status) = &node.standing else { return node.cause.clone() };
     let condition = status.condition.map(|condition| format!("it {condition}"));
@@ -34,7 +34,7 @@ fn cause(node: &NodeSeen) -> Option<String> {
     status.no_space.clone().or(condition).or(no_quorum)
 }
 
-/// Also shown by `upgrade`.
+/// Renders the node table, which `cluster upgrade` also shows.
 pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["NODE", "REGION", "PROGRAM", "VERSIONS", "APPLIED", "STATE", "DISK"] {

@@ -1,4 +1,4 @@
-//! `cluster prefer-leader`: which regions' nodes shall lead.
+//! `cluster prefer-leader`: sets the regions that are preferred as Raft leader.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -1,9 +1,7 @@
-//! `cluster recover`: two of three nodes are gone for good. What the one that is left knows becomes a
-//! backup, from which a new cluster is made.
+//! `cluster recover`: saves a surviving node's state as a backup after a quorum is lost permanently.
 //!
-//! It asks every node by itself, refuses while a quorum answers, says what is known of each and which
-//! knows most, and writes that one's whole log down. Nothing is changed anywhere: the new cluster is
-//! `cluster restore`'s.
+//! The command refuses to run while a quorum responds. Otherwise it queries each node directly and backs up the whole
+//! log of the most advanced one. It changes no node; `cluster restore` creates the new cluster from the backup.
 
 use super::backup;
 use crate::Ended;
@@ -28,7 +26,7 @@ pub struct Recover {
     yes: bool,
 }
 
-/// What one endpoint said.
+/// One endpoint's status, or the reason why it is unavailable.
 #[derive(Clone, Debug, Serialize)]
 struct Asked {
     endpoint: String,
@@ -101,7 +99,7 @@ async fn ask_each(context: &Context) -> Vec<Asked> {
     asked
 }
 
-/// Whose log ends latest: what a quorum had, it has too, if anybody has.
+/// Returns the initialized node with the most up-to-date log, which has every committed entry that any survivor has.
 fn best(asked: &[Asked]) -> Option<&Asked> {
     let founded = |one: &&Asked| one.standing.as_ref().is_some_and(|s| s.cluster.is_some());
     asked

@@ -1,4 +1,4 @@
-//! `cluster remove`: a member leaves for good.
+//! `cluster remove`: removes a node from the cluster permanently.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -7,7 +7,7 @@ use cryptorun_client::api::transport::Method;
 use cryptorun_view::exit::Exit;
 use std::time::Duration;
 
-/// Two commits, and a leader that may have to be found.
+/// Request timeout. Allows for two commits and for finding the leader.
 const ATTEMPT: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Debug, Args)]

@@ -1,4 +1,4 @@
-//! `cluster replace`: another node, with an empty disk, in the place of one that is gone or wiped.
+//! `cluster replace`: replaces a lost or wiped node with a new one that has an empty disk.
 
 use super::add::ATTEMPT;
 use crate::Ended;
@@ -29,7 +29,7 @@ pub async fn run(args: Replace, context: &mut Context) -> Ended {
     let (old, node) = (args.old, args.node);
     let members: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
     let at = |number| members.iter().find(|member| member.node == number);
-    // Asked again after it was done, the new one stands where the old one did.
+    // If the command is repeated after it succeeded, only the new node is a member.
     let Some(there) = at(old).or_else(|| at(node)) else {
         let known: Vec<String> = members.iter().map(|member| member.node.to_string()).collect();
         return Err(Failure::usage_hint(

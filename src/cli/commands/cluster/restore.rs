@@ -1,4 +1,4 @@
-//! `cluster restore`: a cluster from a backup, sent once, to any of the new nodes.
+//! `cluster restore`: creates a cluster from a backup, through any one of the new nodes.
 
 use super::backup::file;
 use crate::Ended;
@@ -15,9 +15,9 @@ use cryptorun_view::failure::Failure;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The nodes may still be starting; the server waits for them within one request.
+/// Request timeout. The server waits within this one request for nodes that are still starting.
 const ATTEMPT: Duration = Duration::from_secs(90);
-/// What one part may weigh: half of what a node takes in one body, and a log entry in two.
+/// Target size of one uploaded part, well within a node's limits for a request body and a log entry.
 const PART_BYTES: usize = 400 << 10;
 
 #[derive(Clone, Debug, Args)]
@@ -80,7 +80,7 @@ pub async fn run(args: Restore, context: &mut Context) -> Ended {
     Ok(exit)
 }
 
-/// The part that the cluster wants next: not the first, where an earlier try was cut off.
+/// Returns the index of the part that the cluster expects next, which is above zero when resuming a restore.
 fn next_of(begun: &Accepted) -> Result<u32, Failure> {
     match begun.outcome {
         Outcome::Restoring { next } => Ok(next),
@@ -93,7 +93,7 @@ fn next_of(begun: &Accepted) -> Result<u32, Failure> {
 
 type Part = (Vec<AuditEntry>, Vec<String>);
 
-/// Cuts a backup the same way every time, so that a restore can be gone on with.
+/// Splits a backup deterministically, so that an interrupted restore can resume.
 fn parts(audit: Vec<AuditEntry>, records: Vec<String>) -> Vec<Part> {
     let mut parts: Vec<Part> = vec![Part::default()];
     let mut weight = 0;

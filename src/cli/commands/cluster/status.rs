@@ -1,4 +1,4 @@
-//! `cluster status`: members, leader, how far each has come.
+//! `cluster status`: shows the members, the leader and each member's replication progress.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -1,4 +1,4 @@
-//! `cluster transfer-leader`: before maintenance, without an election's pause.
+//! `cluster transfer-leader`: moves Raft leadership without waiting for an election timeout, e.g. before maintenance.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -1,4 +1,4 @@
-//! `cluster upgrade`: how far an upgrade has come, and finishing it.
+//! `cluster upgrade`: shows the progress of an upgrade, or finalizes it.
 
 use super::nodes;
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `cold export`: trades or candles as a CSV or Parquet file.
+//! `cold export`: writes trades or candles to a CSV or Parquet file.
 
 use crate::Ended;
 use crate::commands::selection::{CopyArgs, SourceArgs, times};
@@ -102,9 +102,9 @@ pub async fn run(args: Export, context: &mut Context) -> Ended {
 }
 
 enum Output {
-    /// Renamed when it is complete.
+    /// A temporary file, renamed to the target when the export is complete.
     Staged(NamedTempFile),
-    /// A device or a pipe.
+    /// A device or a pipe, written directly.
     Direct(std::fs::File),
 }
 

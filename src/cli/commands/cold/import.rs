@@ -1,8 +1,7 @@
-//! `cold import`: trades that somebody has in files, into the table that the writer of a scope keeps.
+//! `cold import`: imports trades from files into a cold scope's table, through the scope's holder.
 //!
-//! Files are read twice: to their end before anything is sent, so that one that is not understood changes nothing,
-//! and then in batches. The writer decides what of a batch is new, so whatever was cut off is done again by the same
-//! line.
+//! Each file is read twice: first in full, so that an unreadable file changes nothing, and then to send it in batches.
+//! The holder decides which rows are new, so running the same command again completes an interrupted import.
 
 mod reading;
 mod summary;
@@ -41,9 +40,9 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-/// Batches that are read before they are sent.
+/// Number of batches buffered ahead of the upload.
 const AHEAD: usize = 1;
-/// The file names that an import is listed with.
+/// Maximum number of file names recorded with an import.
 const NAMED_MAX: usize = 3;
 const DRAW_EVERY: Duration = Duration::from_millis(200);
 
@@ -104,11 +103,11 @@ fn separator(text: &str) -> Result<u8, String> {
     }
 }
 
-/// What came of an import, or would.
+/// Result of an import or a dry run.
 #[derive(Serialize)]
 struct Report {
     dry_run: bool,
-    /// `None` if nothing was stored.
+    /// The import's id; `None` if nothing was stored.
     id: Option<String>,
     files: Vec<FileReport>,
     sources: Vec<ImportedRows>,
@@ -214,7 +213,7 @@ fn parameters(args: &Import, id: &str) -> String {
     )
 }
 
-/// Sends a file's rows, batch by batch.
+/// Sends a file's rows in batches.
 async fn import(
     source: Source,
     said: &Arc<ImportOptions>,
@@ -261,7 +260,7 @@ fn bar(verb: &'static str, file: &std::path::Path, context: &Context) -> Progres
     ProgressBar::new(size).with_style(style).with_prefix(verb).with_message(name)
 }
 
-/// Waits for a thread that reads a file, and draws how far it is.
+/// Waits for a file-reading thread while updating the progress bar.
 async fn watched<T>(
     mut read: JoinHandle<T>,
     bar: &ProgressBar,
@@ -276,7 +275,7 @@ async fn watched<T>(
     }
 }
 
-/// The reader of Parquet panics on bytes that no writer wrote.
+/// Returns the error for a reading thread that panicked. The Parquet reader panics on corrupt input.
 fn damaged(path: &std::path::Path) -> Failure {
     Failure::usage(format!("{} is damaged", path.display()))
 }

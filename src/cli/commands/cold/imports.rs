@@ -1,4 +1,4 @@
-//! `cold imports` and `cold revert`.
+//! `cold imports` and `cold revert`: list and undo imports.
 
 use super::import::Writer;
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `cold rollback`: discards the table versions that a worker's restored state does not know.
+//! `cold rollback`: discards table versions that are newer than a worker's restored state.
 
 use crate::Ended;
 use crate::invocation::Context;

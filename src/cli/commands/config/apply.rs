@@ -1,4 +1,4 @@
-//! `config apply`: what a file changes is put before people.
+//! `config apply`: submits the changes in a file for approval.
 
 use super::{ask, edits};
 use crate::Ended;

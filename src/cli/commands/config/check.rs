@@ -1,4 +1,4 @@
-//! `config check`: all problems of all files at once.
+//! `config check`: validates settings files and reports all problems at once.
 
 use crate::Ended;
 use crate::commands::doctor::FindingLevel;
@@ -19,14 +19,14 @@ pub struct Check {
     paths: Vec<PathBuf>,
 }
 
-/// What was found in one file.
+/// Result of checking one file.
 #[derive(Serialize)]
 struct Checked {
     path: String,
     ok: bool,
     kind: Option<String>,
     problems: Vec<Problem>,
-    /// What another file says, and this one overrides.
+    /// Settings of other files that this file overrides.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     overrides: Vec<String>,
     /// Possible mistakes that do not fail the check.

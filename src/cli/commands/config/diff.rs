@@ -1,4 +1,4 @@
-//! `config diff`: a file beside what the cluster agreed on.
+//! `config diff`: compares a file with the replicated configuration.
 
 use super::{edits, lines};
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `config explain`: each timer in the order in which it matters to somebody whose region is gone.
+//! `config explain`: shows the timers that follow the loss of a scope's holder, in the order in which they expire.
 
 use super::fetch;
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `config history`: each change of the configuration, with who stood behind it.
+//! `config history`: lists configuration changes and their approvers.
 
 use super::lines;
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `config revert`: the same edits the other way round, put before people again.
+//! `config revert`: submits the inverse of an applied configuration change for approval.
 
 use super::ask;
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `config show`: the cluster's configuration, as the file that it would come from.
+//! `config show`: prints the replicated configuration in the format of `cluster.yaml`.
 
 use super::fetch;
 use crate::Ended;

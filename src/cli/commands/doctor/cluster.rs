@@ -1,4 +1,4 @@
-//! The checks of `doctor` that ask a running cluster.
+//! The `doctor` checks that query a running cluster.
 
 use super::{Finding, Probe};
 use crate::commands::cluster::certs;

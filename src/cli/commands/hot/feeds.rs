@@ -61,7 +61,7 @@ fn venues(feeds: &[HotFeed]) -> Table {
     table
 }
 
-/// One row per pair and cause, with the regions that it affects.
+/// Builds the table of set-aside pairs: one row per pair and cause, with the affected regions.
 fn set_aside(feeds: &[HotFeed]) -> Table {
     let mut pairs: BTreeMap<_, Vec<&RegionName>> = BTreeMap::new();
     for feed in feeds {

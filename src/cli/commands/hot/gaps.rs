@@ -1,4 +1,4 @@
-//! `hot gaps`: how far each region's trades are complete, and which are missing.
+//! `hot gaps`: shows up to when each region's trades are complete, and which trade ids are missing.
 
 use crate::Ended;
 use crate::commands::copies::{Regions, each_region};
@@ -12,7 +12,7 @@ use cryptorun_view::render::table::{Cell, Table, Tone};
 use cryptorun_view::render::text::{list, moment, or_none};
 use cryptorun_view::workers::Answers;
 
-/// Further ones are counted.
+/// Maximum number of missing id ranges printed; the rest are only counted.
 const SPANS_SHOWN: usize = 3;
 
 #[derive(Clone, Debug, Args)]
@@ -48,7 +48,7 @@ pub async fn run(args: Gaps, context: &mut Context) -> Ended {
         table.draw(&screen.facts)
     })?;
     let whole = streams.iter().all(|stream| stream.missing.is_empty());
-    // A region that hears nothing cannot know what it lacks.
+    // A region that receives no trades cannot know which ones it lacks.
     let deaf =
         streams.iter().filter(|stream| stream.lag.0 > Objective::HotLag.thresholds().critical);
     let deaf = deaf.map(|stream| (stream.region.clone(), format!("it is {} behind", stream.lag)));

@@ -1,4 +1,4 @@
-//! `hot pairs`: what venues trade now, to choose what to follow.
+//! `hot pairs`: lists the pairs that each venue trades, and marks those that are followed.
 
 use crate::Ended;
 use crate::commands::copies::one_region;

@@ -1,4 +1,4 @@
-//! `hot quotes`: what each symbol is bid and asked now, as each region has it.
+//! `hot quotes`: shows each symbol's current best bid and ask in each region.
 
 use crate::Ended;
 use crate::commands::copies::each_region;
@@ -31,7 +31,7 @@ pub async fn run(args: Quotes, context: &mut Context) -> Ended {
     for workers in each_region(args.region.as_ref(), context).await?.responding {
         quotes.extend(workers.ask(async |worker| worker.get(&path).await).await?);
     }
-    // Of the venues that have a pair the one to go by comes first, and stays there.
+    // Workers list a pair's preferred venue first, and the stable sort keeps that order.
     quotes.sort_by(|a, b| (&a.symbol, &a.region).cmp(&(&b.symbol, &b.region)));
     context.show(&quotes, |quotes, screen| {
         let mut table = Table::default();

@@ -1,4 +1,4 @@
-//! `hot reconcile`: what is on a region's disk, compared with every other region's.
+//! `hot reconcile`: compares a region's stored trades with those of every other region, and fills the gaps.
 
 use crate::Ended;
 use crate::commands::copies::one_region;
@@ -14,7 +14,6 @@ use cryptorun_view::render::table::{Cell, Table, Tone};
 use std::time::Duration;
 
 const PATH: &str = "/v1/hot/reconciliation";
-/// How often it is looked at.
 const LOOK: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
@@ -74,7 +73,7 @@ pub async fn run(args: Reconcile, context: &mut Context) -> Ended {
     Ok(if found.with.iter().all(well) { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// What the workers of one region compared.
+/// Merges the comparison results of one region's workers.
 fn together(region: &RegionName, all: Vec<HotReconciliation>) -> HotReconciliation {
     let ended: Option<Vec<WallTime>> = all.iter().map(|it| it.ended).collect();
     HotReconciliation {

@@ -1,4 +1,4 @@
-//! `hot tail`: a symbol's latest trades in one region, and those that follow.
+//! `hot tail`: prints a symbol's latest trades in one region, and optionally follows new ones.
 
 use crate::Ended;
 use crate::commands::copies::{one_region, responds};
@@ -16,9 +16,9 @@ use futures_util::StreamExt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Before a stream that ended is opened again.
+/// Delay before reopening a stream that ended.
 const AGAIN: Duration = Duration::from_secs(1);
-/// A stream that is silent for this long may come from a frozen worker.
+/// Silence after which the worker is probed, because it may be frozen.
 const PROBE_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Args)]
@@ -56,7 +56,7 @@ pub async fn run(args: Tail, context: &mut Context) -> Ended {
         return Ok(Exit::Done);
     }
     let (mut last, mut rows) = (first.rows.last().map(|row| row.id).or(args.after), first.rows);
-    // What lies between the first page and now.
+    // Page through the trades between the first page and the live stream.
     while args.after.is_some() && !rows.is_empty() {
         rows = worker.get::<HotStream>(&page(last)).await?.rows;
         rows.iter().try_for_each(|row| show_next(row, context))?;
@@ -79,7 +79,7 @@ pub async fn run(args: Tail, context: &mut Context) -> Ended {
             last = Some(row.id);
             show_next(&row, context)?;
         }
-        tokio::time::sleep(AGAIN).await; // The worker stopped, or the way to it is cut.
+        tokio::time::sleep(AGAIN).await; // The worker stopped or became unreachable.
         // Trade ids are the venue's, so the stream continues in any region.
         worker = connect(&page(last), args.region.as_ref(), context).await?.0;
     }
@@ -103,7 +103,7 @@ fn show_next(row: &HotTrade, context: &mut Context) -> Result<(), Failure> {
     }
 }
 
-/// Columns of one width: later lines stand below the first.
+/// Prints the first page. Columns have fixed widths so that streamed rows line up with it.
 fn show(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
     if context.format != Format::Table {
         return context.show(stream, |_, _| String::new());

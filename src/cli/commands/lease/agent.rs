@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A switchover is rolled back if its drain takes 30 s.
+/// Allowed range of `--max-validity`. A switchover is rolled back if its drain takes 30 s.
 const VALIDITY: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(25);
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -106,7 +106,8 @@ async fn publish(tenure: &Tenure, answers: &Answers) {
     }
 }
 
-/// An agent whose program has died would otherwise keep the scope from a region where the program runs.
+/// Reports the holder as degraded while no client queries the agent. Otherwise an agent whose program has died would
+/// keep the scope from a region where the program runs.
 async fn expect_clients(candidate: &Candidate, answers: &Answers, timeout: Duration) {
     loop {
         match (answers.unused_for() > timeout, candidate.has_failure()) {

@@ -1,6 +1,6 @@
 //! The agent's local HTTP endpoint: `GET /lease`, and `GET /watch` with one JSON object per line.
 //!
-//! Invariant: [`Answers::withdraw`] returns only after every validity that a client was given has passed.
+//! Invariant: [`LeaseResponder::withdraw`] returns only after every response given to a client has expired.
 
 use axum::Router;
 use axum::body::Body;
@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::watch;
 
-/// A watch repeats its answer this often within `--max-validity`.
+/// Number of times that `/watch` repeats its response within `--max-validity`.
 const REPEATS_PER_VALIDITY: u32 = 4;
 
 /// A loopback address or a Unix socket. The endpoint has no authentication.
@@ -38,14 +38,14 @@ pub enum Listener {
     Unix(UnixListener),
 }
 
-/// The lease that this region has.
+/// The fencing token and deadline of the lease that this region holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
     pub token: i64,
     pub until: BootTime,
 }
 
-/// Answers clients, and remembers what they were promised.
+/// Responds to clients, and tracks how long the responses remain valid.
 pub struct Answers {
     scope: ScopeId,
     max_validity: Duration,
@@ -128,7 +128,7 @@ impl Answers {
         Arc::new(Self { scope, max_validity, clock, state })
     }
 
-    /// Sets the lease that answers are based on. Watches are woken if its token changes.
+    /// Sets the lease that responses are based on. Wakes `/watch` streams if the token changes.
     pub fn set(&self, held: Option<Held>) {
         self.state.send_if_modified(|state| {
             let before = std::mem::replace(&mut state.held, held);
@@ -136,14 +136,14 @@ impl Answers {
         });
     }
 
-    /// Answers "not held" from now on, and waits until the earlier answers have expired.
+    /// Responds "not held" from now on, and waits until all earlier responses have expired.
     pub async fn withdraw(&self) {
         self.set(None);
         let left = self.state.borrow().promised_until - self.clock.boot();
         tokio::time::sleep(left).await;
     }
 
-    /// Returns the time since a client last got an answer.
+    /// Returns the time since the last response to a client.
     pub fn unused_for(&self) -> Duration {
         self.clock.boot() - self.state.borrow().asked_at
     }
@@ -171,7 +171,7 @@ async fn watch(State(answers): State<Arc<Answers>>) -> impl IntoResponse {
     let mut changes = answers.state.subscribe();
     changes.mark_changed();
     let lines = futures_util::stream::unfold((answers, changes), async |(answers, mut changes)| {
-        // After the timeout the answer is repeated with a new validity.
+        // On timeout, repeat the response with a fresh validity.
         drop(
             tokio::time::timeout(answers.max_validity / REPEATS_PER_VALIDITY, changes.changed())
                 .await,
@@ -196,7 +196,7 @@ mod tests {
         answers.set(Some(Held { token: 7, until: begun + Duration::from_secs(3) }));
         assert_eq!((answers.answer().token, answers.answer().valid_for_ms), (Some(7), 2_000));
         tokio::time::sleep(Duration::from_millis(1_500)).await;
-        assert_eq!(answers.answer().valid_for_ms, 1_500, "never beyond the lease");
+        assert_eq!(answers.answer().valid_for_ms, 1_500, "validity must not outlast the lease");
         answers.withdraw().await;
         assert_eq!(clock.boot() - begun, Duration::from_secs(3));
         assert_eq!((answers.answer().held, answers.answer().token), (false, None));

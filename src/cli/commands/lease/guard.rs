@@ -3,7 +3,7 @@
 //! The wrapper sends it each new deadline over a socket. The guard kills the program when the deadline passes or the
 //! socket closes, so the program outlives neither a frozen nor a killed wrapper.
 //!
-//! Invariant: the guard reports an [`Ending`] only when no descendant of the program is left.
+//! Invariant: the guard reports a [`ProgramExit`] only when no descendant of the program is left.
 
 use super::{cannot, processes};
 use clap::Args;
@@ -34,7 +34,7 @@ pub struct GuardArgs {
     program: Vec<OsString>,
 }
 
-/// A message from the wrapper.
+/// A command from the wrapper to the guard.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Order {
     /// Kill the program at this time on `CLOCK_BOOTTIME`.
@@ -50,7 +50,7 @@ pub enum Order {
 pub enum Ending {
     Exited(u8),
     Signalled(i32),
-    /// It was killed at the lease's deadline.
+    /// The program was killed at the lease's deadline.
     Expired,
 }
 
@@ -80,17 +80,17 @@ impl Guard {
         Ok(Self { process: tokio::process::Command::from(command).spawn()?, channel })
     }
 
-    /// Sends an order. If the guard is gone, [`Guard::reported`] shows that.
+    /// Sends a command to the guard. A dead guard is detected by [`Guard::wait_for_exit`], not here.
     pub async fn order(&mut self, order: Order) {
         drop(self.channel.send(&order).await);
     }
 
-    /// Waits for the guard's report, which is `None` if the guard died. Cancel safe.
+    /// Waits for the guard to report the program's exit. Returns `None` if the guard died. Cancel safe.
     pub async fn reported(&mut self) -> Option<Ending> {
         self.channel.receive().await
     }
 
-    /// Ends the guard. Without a report, kills every process that it has left.
+    /// Kills the guard. If it sent no report, also kills every process that it left behind.
     pub async fn finish(mut self, report: Option<Ending>) {
         drop(self.process.kill().await);
         while report.is_none() && processes::reap(|_, _| ()) {
@@ -139,14 +139,14 @@ pub async fn serve(args: GuardArgs) -> Result<u8, Failure> {
     let mut channel =
         socket.and_then(|fd| Channel::new(fd.into())).map_err(cannot("reach the wrapper"))?;
     let ending = supervise(&args, &mut channel).await.map_err(cannot("start the program"))?;
-    // The wrapper may be gone.
+    // Ignore errors: the wrapper may have exited.
     drop(channel.send(&ending).await);
     Ok(0)
 }
 
 async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending> {
     processes::adopt_orphans()?;
-    // A service manager signals all processes at once; the wrapper decides what follows.
+    // Ignore stop signals: a service manager sends them to all processes, and the wrapper handles them.
     let _ignored = [
         SignalKind::terminate(),
         SignalKind::interrupt(),
@@ -163,7 +163,7 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending
     command.arg(format!("--parent={}", std::process::id())).arg("--").args(&args.program);
     let program = Pid::from_child(&command.stdin(Stdio::null()).spawn()?);
     let send = |signal: i32| {
-        // The group may be empty by now.
+        // Ignore errors: the process group may already be empty.
         let _ = Signal::from_named_raw(signal).map(|signal| kill_process_group(program, signal));
     };
     let stop = |signal: i32| {

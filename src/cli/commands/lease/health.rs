@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The program is restarted after this many failed checks in a row.
 pub const FAILURES_MAX: u32 = 3;
 
-/// Returns the result of each check. Without a command, there is none.
+/// Returns a stream of health check results, which never yields if there is no command.
 pub fn checks(
     command: Option<OsString>,
     interval: Duration,

@@ -23,14 +23,15 @@ pub struct ExecArgs {
 
 /// Returns a command that runs a hidden `lease` subcommand of this executable, even if its file was replaced.
 ///
-/// Its name differs, so that `pkill cryptorun` leaves the guard to kill the program.
+/// The process gets a different name, so that the guard survives `pkill cryptorun` and can kill the program.
 pub fn helper(verb: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0(format!("lease-{verb}")).args(["lease", verb]).process_group(0);
     command
 }
 
-/// Becomes the program, which the kernel then kills if `parent` dies. Returns the exit code if that fails.
+/// Replaces this process with the program, which the kernel kills if `parent` dies. Returns only on failure, with the
+/// exit code.
 pub fn exec(ExecArgs { parent, program }: &ExecArgs) -> u8 {
     let Some((name, arguments)) = program.split_first() else { return NOT_FOUND };
     let is_watched = process::set_parent_process_death_signal(Some(Signal::KILL)).is_ok();
@@ -92,7 +93,7 @@ pub fn reap(mut exited: impl FnMut(Pid, WaitStatus)) -> bool {
 pub fn kill_children() {
     let own = process::getpid();
     for child in all_processes().iter().filter(|it| it.parent == Some(own)) {
-        // It may have exited since.
+        // Ignore errors: the child may already have exited.
         let _ = process::kill_process(child.pid, Signal::KILL);
     }
 }
@@ -124,7 +125,7 @@ fn all_processes() -> Vec<ProcessIds> {
         let pid = parse(entry.file_name().to_str()?)?;
         let stat = std::fs::read(entry.path().join("stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);
-        // The name before the state may contain anything.
+        // The command name in `stat` may contain any character, so split at the last `) `.
         let mut ids = stat.rsplit_once(") ")?.1.split(' ').skip(1).map(parse);
         Some(ProcessIds { pid, parent: ids.next()?, group: ids.next()? })
     };

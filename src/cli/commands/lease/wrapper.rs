@@ -21,17 +21,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A switchover is rolled back if its drain takes 30 s.
+/// Upper limit of `--grace`. A switchover is rolled back if its drain takes 30 s.
 const GRACE_MAX: Duration = Duration::from_secs(25);
 /// A program that has run this long has recovered from its earlier failures.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// From this many failures in a row, another region should try.
+/// Consecutive failures after which the holder is reported as degraded, so that another region can take over.
 const DEGRADED_AFTER_FAILURES: u32 = 3;
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// The program is killed when this share of the lease is left.
+/// The program is killed when the lease has its TTL divided by this value left.
 const KILL_MARGIN_PER_TTL: u32 = 100;
-/// These end the wrapper too.
+/// Signals that stop both the program and the wrapper.
 const STOP_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 const OTHER_SIGNALS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
@@ -65,15 +65,15 @@ pub struct Run {
     program: Vec<OsString>,
 }
 
-/// What follows a run of the program or the fence command.
+/// Why the program or the fence command stopped.
 enum Next {
-    /// It ended by itself.
+    /// The command exited on its own.
     Ended(Ending),
-    /// The health check made it stop, with this last result.
+    /// The health check stopped the program; holds the last check's error.
     Unhealthy(String),
-    /// The lease made it stop.
+    /// The lease ended or is being handed over.
     StandBy,
-    /// The wrapper was told to stop.
+    /// A signal stopped the wrapper; holds the exit code.
     Exit(u8),
 }
 
@@ -137,7 +137,7 @@ impl Wrapper {
         }
     }
 
-    /// Runs a job, unless another process runs it in this period. It is never restarted.
+    /// Runs a job, unless another process runs it in this period. A failed job is not restarted.
     async fn run_once(&mut self) -> Result<u8, Failure> {
         let (scope, wait) = (self.args.scope.clone(), self.args.wait);
         let turn = tokio::select! {
@@ -242,7 +242,7 @@ impl Wrapper {
                     }
                 }
                 () = &mut stable, if is_healthy && self.candidate.has_failure() => self.candidate.clear_failure(),
-                // The guard itself is frozen.
+                // The lease expired without a report, so the guard itself is frozen.
                 () = tokio::time::sleep(tenure.valid_for()) => if tenure.deadline().is_none() { break None },
             }
         };
@@ -263,7 +263,7 @@ impl Wrapper {
 }
 
 impl Next {
-    /// Returns a sentence about the end of `what`, and the wrapper's exit code for it.
+    /// Returns a message about how the command named `what` ended, and the wrapper's exit code.
     fn describe(&self, what: &str) -> (String, u8) {
         let failed = Exit::CheckFailed.code();
         match self {

@@ -1,4 +1,4 @@
-//! `region drain`: what would move, asking for it, and staying until the region is empty.
+//! `region drain`: previews or requests a drain, and can wait until the region is empty.
 
 use super::{fetch, is_empty, path, staying, until};
 use crate::Ended;
@@ -80,7 +80,7 @@ pub async fn run(args: Drain, context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
-/// How it stands, or what it would do.
+/// Describes the current drain, or the moves that a new drain would make.
 fn plan(status: &DrainStatus, span: Duration) -> String {
     let region = &status.region;
     let mut text = match &status.drain {

@@ -82,7 +82,7 @@ pub async fn run(args: Failover, context: &mut Context) -> Ended {
         false => promotions,
     };
     context.show(&promotions, |all, _| all.iter().map(|it| outcome(it) + "\n").collect())?;
-    // As for one approval: a promotion that runs needs nobody any more, unless the caller waits for its end.
+    // As in `approve`, a fully approved promotion counts as success, unless the caller waits for its end.
     let is_approved = |it: &PromotionStatus| {
         it.promotion.is_open() && it.people_missing == 0 && args.wait.timeout.is_none()
     };
@@ -99,7 +99,7 @@ fn movable(plan: &RegionFailover) -> impl Iterator<Item = (&ScopeFailover, &Fail
         .filter_map(|it| Some((it, it.target.as_ref()?)))
 }
 
-/// Hot scopes move by themselves, so the hash leaves them out.
+/// Returns the hash for `--plan`. It omits hot scopes, which fail over automatically.
 fn plan_hash(plan: &RegionFailover) -> String {
     let stored =
         movable(plan).filter(|(it, _)| it.scope.tier != cryptorun_core::model::scope::Tier::Hot);

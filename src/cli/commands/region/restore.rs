@@ -1,4 +1,4 @@
-//! `region restore`: what had left a region comes back.
+//! `region restore`: ends a drain and moves the region's scopes back.
 
 use super::{is_restored, path, until};
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `approve`: what waits for me, or my name under one of them.
+//! `approve`: lists the caller's pending approvals, or approves one request.
 
 use super::{follow, rules};
 use crate::Ended;
@@ -32,7 +32,7 @@ pub struct Approve {
     wait: WaitArgs,
 }
 
-/// One of the things that wait, as a program reads it.
+/// A pending approval, for machine-readable output.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Waiting<'a> {

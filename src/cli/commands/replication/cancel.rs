@@ -1,4 +1,4 @@
-//! `cancel`: taking back what one asked for or approved.
+//! `cancel`: cancels a request that the caller made or approved.
 
 use super::{follow, rules};
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `deny`: no, and why.
+//! `deny`: denies a promotion or a rule change, with a reason.
 
 use super::{follow, rules};
 use crate::Ended;

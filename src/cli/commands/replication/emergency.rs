@@ -1,4 +1,4 @@
-//! `emergency`: the primary is gone and what is missing is much, old or unknown.
+//! `emergency`: moves a scope from a lost holder when the possible loss is large, old or unknown.
 
 use super::request::{self, Request};
 use crate::Ended;

@@ -1,4 +1,4 @@
-//! `explain`: why, why not, and what to type.
+//! `explain`: shows why a scope can or cannot move, and which command to run.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -1,4 +1,4 @@
-//! `failover`: the spelling that was asked for. The state of the scope chooses the kind; `--kind` pins it.
+//! `failover`: requests a promotion. The scope's state determines the kind, unless `--kind` requires a specific one.
 
 use super::request::{self, Request};
 use crate::Ended;

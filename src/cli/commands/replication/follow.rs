@@ -1,6 +1,6 @@
-//! Following a promotion until it is over, somebody's patience ends, or Ctrl-C.
+//! Follows a promotion until it ends, the timeout expires, or the user presses Ctrl-C.
 //!
-//! What always holds: leaving never touches the promotion, and says how to come back or cancel it.
+//! Stopping early never affects the promotion, and prints the commands to check or cancel it.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -13,10 +13,9 @@ use cryptorun_view::render::text::visible;
 use indicatif::ProgressBar;
 use std::time::Duration;
 
-/// How often it is looked at.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Reads one promotion, at a log index or later.
+/// Reads one promotion, as of log index `index` or later.
 pub async fn fetch(
     id: PromotionId,
     index: Option<u64>,
@@ -26,7 +25,8 @@ pub async fn fetch(
     context.client.get(&format!("/v1/promotions/{id}{wait}")).await
 }
 
-/// Reads a promotion back after a change that stands, whatever becomes of the reading.
+/// Reads a promotion after a committed change. If no node is reachable, reports that the change was committed and
+/// returns `None`.
 pub async fn after(
     id: PromotionId,
     index: u64,
@@ -48,7 +48,7 @@ pub async fn after(
     }
 }
 
-/// What a new or approved request says of itself.
+/// Returns a promotion's summary and state, with the approval command if it is waiting.
 pub fn headline(status: &PromotionStatus) -> String {
     let p = &status.promotion;
     let mut text = format!("{} {} {} → {}\n{}", p.kind, p.scope, p.from, p.to, render::state(p));
@@ -58,14 +58,13 @@ pub fn headline(status: &PromotionStatus) -> String {
     text
 }
 
-/// How the waiting ended.
 enum Left {
     Over(Box<PromotionStatus>),
     TimedOut,
     Interrupted,
 }
 
-/// Stays until the promotion is over; first says where it stands.
+/// Prints the promotion's current state, then follows it until it ends.
 pub async fn until_ended(
     id: PromotionId,
     first: PromotionStatus,
@@ -106,7 +105,7 @@ pub async fn until_ended(
     }
 }
 
-/// Shows that something is under way, where somebody sees it.
+/// Returns a spinner if stderr is a terminal.
 pub fn spinner(context: &Context) -> Option<ProgressBar> {
     context.screen.facts.stderr_terminal.then(|| {
         let bar = ProgressBar::new_spinner();
@@ -139,14 +138,14 @@ async fn watch(
         tokio::time::sleep(LOOK).await;
         status = match fetch(id, None, context).await {
             Ok(status) => status,
-            // The promotion does not depend on who watches; a change of leader is waited out.
+            // Keep polling through a leader change; the promotion continues regardless.
             Err(Failure::Unreachable { .. }) => status,
             Err(failure) => return Err(failure),
         };
     }
 }
 
-/// What has been told already.
+/// The approvals and steps that have already been printed.
 #[derive(Default)]
 struct Seen {
     approvals: Vec<String>,
@@ -172,7 +171,7 @@ impl Seen {
     }
 }
 
-/// How it ended, for stdout.
+/// Formats the promotion's final state for stdout.
 fn outcome(p: &Promotion) -> String {
     format!("{}\n", render::state(p))
 }

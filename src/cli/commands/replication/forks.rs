@@ -1,4 +1,4 @@
-//! `forks`: records beyond where the next epoch starts, kept and counted.
+//! `forks`: lists forks, the records that an old holder wrote past the start of the next epoch.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -1,4 +1,4 @@
-//! `history`: every promotion, or one of them whole.
+//! `history`: lists promotions, or shows one promotion or rule change in detail.
 
 use super::{follow, rules};
 use crate::Ended;

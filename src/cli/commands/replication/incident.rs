@@ -1,4 +1,4 @@
-//! `incident`: a stretch of recorded time as a folder, to be replayed where there is no cluster.
+//! `incident`: exports a window of recorded history to a folder, for offline replay.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -52,7 +52,7 @@ fn write(recorded: &Recorded, out: &Path) -> std::io::Result<()> {
     let folder = out.join("history");
     private::create_folder(&folder)?;
     for (day, lines) in &recorded.days {
-        // It comes from a cluster and names a file.
+        // The server supplies `day`, so sanitize it before using it as a file name.
         let name: String = day.chars().filter(|c| c.is_ascii_digit() || *c == '-').collect();
         let text = lines.join("\n") + "\n";
         private::write(&folder.join(format!("{name}.jsonl")), text.as_bytes())?;

@@ -1,4 +1,4 @@
-//! `pause`: maintenance, with an owner, a reason and an end.
+//! `pause`: suspends a scope's automatic failover for a limited time.
 
 use crate::Ended;
 use crate::invocation::Context;

@@ -1,4 +1,4 @@
-//! `refusals`: why a scope that was not well did not move.
+//! `refusals`: explains why an unhealthy scope did not move.
 
 use crate::Ended;
 use crate::invocation::Context;

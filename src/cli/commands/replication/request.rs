@@ -1,6 +1,6 @@
-//! Asking for a promotion: the part that `failover`, `switchover` and `emergency` share.
+//! The promotion request that `failover`, `switchover` and `emergency` share.
 //!
-//! A dry run unless told otherwise: it prints the plan's hash and the line that does it.
+//! The default is a dry run, which prints the plan's hash and the command that executes it.
 
 use super::{follow, rules};
 use crate::Ended;
@@ -51,8 +51,8 @@ pub struct Request {
     wait: WaitArgs,
 }
 
-/// Asks under the verb's own name; `kind` pins what would otherwise be chosen.
-/// With `at`, people agree to it ahead of that time.
+/// Requests a promotion. `verb` is the command name to print, `kind` requires a specific kind, and `at` schedules the
+/// promotion, to be approved in advance.
 pub async fn run(
     verb: &str,
     kind: Option<Kind>,
@@ -109,8 +109,8 @@ pub async fn run(
     }
 }
 
-/// Does not even ask for data to leave the region that it may not leave. Where nobody says whether it may, the
-/// server decides alone.
+/// Refuses a move that would violate the scope's residency before it is requested. If the scope cannot be read, the
+/// check is left to the server.
 async fn stays(args: &Request, context: &Context) -> Result<(), Failure> {
     let id = args.scope.id();
     let path = format!("/v1/scopes/{}/{}", id.tier, query(&id.group));

@@ -1,4 +1,4 @@
-//! `resume`: a pause ends early.
+//! `resume`: ends a pause early.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -20,7 +20,7 @@ pub async fn run(args: Resume, context: &mut Context) -> Ended {
     let path = format!("/v1/pauses?{}", args.scope.query());
     let accepted = match context.client.change(Method::Delete, &path, &()).await {
         Ok(accepted) => accepted,
-        // Its time was over, or somebody was faster: it is as it was asked for.
+        // The pause expired or another user ended it, which is the requested result.
         Err(Failure::Refused(_)) if rests(&args.scope, context).await => {
             Accepted { index: 0, outcome: Outcome::Done }
         }
@@ -31,7 +31,7 @@ pub async fn run(args: Resume, context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
-/// Whether there is such a scope, and nobody pauses it.
+/// Returns whether the scope exists and is not paused.
 async fn rests(scope: &ScopeArgs, context: &Context) -> bool {
     let Ok(status) = context.client.get::<Status>("/v1/status").await else { return false };
     let known = scope.id().resolve(status.scopes.iter().map(|it| &it.scope));

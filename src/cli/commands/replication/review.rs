@@ -1,4 +1,4 @@
-//! `review`: somebody else looks at what one person moved alone.
+//! `review`: records a second approver's review of a break-glass promotion.
 
 use crate::Ended;
 use crate::invocation::Context;

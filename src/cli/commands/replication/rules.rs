@@ -1,5 +1,4 @@
-//! Rule changes under the verbs that promotions have: one looks at them, agrees, refuses and withdraws
-//! in the same way.
+//! Shows, approves, denies and cancels rule changes, through the same commands as promotions.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -13,7 +12,7 @@ use cryptorun_view::render::table::Table;
 use cryptorun_view::render::text::{NONE, moment, one_line};
 use cryptorun_view::terminal::TerminalInfo;
 
-/// Reads one, at a log index or later.
+/// Reads one rule change, as of log index `index` or later.
 pub async fn fetch(
     id: RuleId,
     index: Option<u64>,
@@ -23,7 +22,7 @@ pub async fn fetch(
     context.client.get(&format!("/v1/rules/{id}{wait}")).await
 }
 
-/// What a request for a rule change was given: its number, and how many people it still takes.
+/// Returns the id of a requested rule change and the number of approvals that it still needs.
 pub fn asked(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
     match accepted.outcome {
         cryptorun_core::model::command::Outcome::Rule { id, people_missing } => {
@@ -36,7 +35,7 @@ pub fn asked(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
     }
 }
 
-/// What somebody is told who asked for one: who must agree, or that it is so.
+/// Returns the message for the requester: `what`, with the approval command if approvals are missing.
 pub fn waits(id: RuleId, missing: u32, what: &str) -> String {
     match missing {
         0 => format!("{what}\n"),
@@ -47,14 +46,14 @@ pub fn waits(id: RuleId, missing: u32, what: &str) -> String {
     }
 }
 
-/// One whole.
+/// Prints one rule change in detail.
 pub async fn show(id: RuleId, context: &mut Context) -> Ended {
     let status = fetch(id, None, context).await?;
     context.show(&status, |status, _| whole(status))?;
     Ok(Exit::Done)
 }
 
-/// Agrees to it, after it was shown.
+/// Shows a rule change, asks for confirmation unless `yes` is set, and approves it.
 pub async fn approve(
     id: RuleId,
     yes: bool,
@@ -76,13 +75,11 @@ pub async fn approve(
     word(id, "approve", reason, context).await
 }
 
-/// Says no.
 pub async fn deny(id: RuleId, reason: Option<String>, context: &mut Context) -> Ended {
     let reason = super::reason_needed(reason, &format!("denying {id}"), context)?;
     word(id, "deny", Some(reason), context).await.map(|_| Exit::Done)
 }
 
-/// Takes it back.
 pub async fn cancel(id: RuleId, reason: Option<String>, context: &mut Context) -> Ended {
     word(id, "cancel", reason, context).await.map(|_| Exit::Done)
 }
@@ -99,7 +96,7 @@ async fn word(id: RuleId, verb: &str, reason: Option<String>, context: &mut Cont
     })
 }
 
-/// Those that wait for me, and how to agree.
+/// Renders the rule changes that await the caller's approval, with the commands to approve them.
 pub fn waiting(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["ID", "BY", "MISSING", "EXPIRES"] {
@@ -145,7 +142,7 @@ fn state(status: &RuleStatus) -> String {
     let id = status.rule.id;
     match &status.rule.state {
         State::Waiting => format!("{id} waits for {}", more_people(status.people_missing)),
-        // What people agreed to ahead of its time has not been done yet.
+        // A scheduled change is only approved at this point; it has not run yet.
         State::Ended(Outcome::Applied) if status.rule.change.is_ahead() => {
             format!("{id} agreed to: {}", status.what)
         }

@@ -1,4 +1,4 @@
-//! `simulate`: recorded reports through the code that decides.
+//! `simulate`: replays recorded reports through the controller's decision logic.
 
 use crate::Ended;
 use crate::commands::replication::follow::spinner;
@@ -42,7 +42,7 @@ pub struct Simulate {
 }
 
 impl Simulate {
-    /// Whether it speaks to no cluster.
+    /// Returns whether the command runs without contacting a cluster.
     pub fn is_offline(&self) -> bool {
         self.incident.is_some()
     }
@@ -77,7 +77,7 @@ pub async fn run(args: Simulate, host: &Host, context: &mut Context) -> Ended {
     print(&args, &found, context.format, &mut context.screen)
 }
 
-/// From a folder.
+/// Replays a folder exported by `replication incident`.
 pub fn offline(args: &Simulate, host: &Host, format: Format, screen: &mut Screen) -> Ended {
     let request = args.request(host)?;
     let folder = args.incident.as_deref().unwrap_or(Path::new("."));

@@ -1,4 +1,4 @@
-//! `status`: the incidents, then the table.
+//! `status`: shows the active incidents and the table of scopes.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -13,7 +13,7 @@ use cryptorun_view::render::incident;
 use cryptorun_view::render::status as render;
 use std::time::Duration;
 
-/// How often `--watch` looks.
+/// Refresh interval of `--watch`.
 const WATCH: Duration = Duration::from_secs(2);
 const LOCAL_VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -49,7 +49,7 @@ pub async fn run(args: Status, context: &mut Context) -> Ended {
         }
         match looked {
             Ok(_) => {}
-            // A watcher stays through an outage and says so.
+            // `--watch` reports an outage and keeps polling.
             Err(failure @ Failure::Unreachable { .. }) => context.screen.fail(&failure),
             Err(failure) => return Err(failure),
         }
@@ -89,7 +89,7 @@ async fn look(args: &Status, context: &mut Context) -> Ended {
     }
 }
 
-/// Says what a lost quorum means, if some node still responds. The scopes are not shown, because they are outdated.
+/// Prints the lost-quorum incident if any node still responds. Scopes are omitted because that node's view is stale.
 async fn show_lost_quorum(context: &mut Context) {
     let client = context.client.clone().within(LOCAL_VIEW_TIMEOUT);
     let Ok(mut view) = client.get::<Answer>("/v1/status?consistency=stale").await else { return };
@@ -100,7 +100,7 @@ async fn show_lost_quorum(context: &mut Context) {
     }
 }
 
-/// The region that was meant; aliases are the server's to know.
+/// Resolves a region name or alias. Only the server knows the aliases.
 async fn named(
     typed: &RegionName,
     answer: &Answer,

@@ -1,4 +1,4 @@
-//! `switchover`: the primary answers, so nothing is lost or it goes on.
+//! `switchover`: moves a scope from a healthy holder without loss, or leaves it with that holder.
 
 use super::request::{self, Request};
 use crate::Ended;

@@ -1,7 +1,7 @@
-//! `watch`: changes of leases, as the log has them, without a gap.
+//! `watch`: streams lease changes in log order, without gaps.
 //!
-//! A stream that breaks is opened again, at the next endpoint if need be, after the last index that
-//! was shown; where that is no longer kept, the whole state comes instead and says so.
+//! A broken stream is reopened after the last index shown, at another endpoint if necessary. If that index is no longer
+//! retained, the server sends the full state instead and labels it as such.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -15,7 +15,6 @@ use cryptorun_view::render::text::or_none;
 use futures_util::StreamExt;
 use std::time::Duration;
 
-/// Between two tries to open the stream again.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Args)]
@@ -38,7 +37,7 @@ pub async fn run(args: Watch, context: &mut Context) -> Ended {
         let query = from.map(|index| format!("?watch_from={index}")).unwrap_or_default();
         let mut events = match context.client.events(&format!("/v1/leases{query}")).await {
             Ok(events) => events,
-            // Once it has followed, it stays through an outage and says so.
+            // After the first successful connection, report outages and keep retrying.
             Err(failure @ Failure::Unreachable { .. }) if opened => {
                 context.screen.fail(&failure);
                 tokio::time::sleep(PAUSE).await;
@@ -66,7 +65,7 @@ pub async fn run(args: Watch, context: &mut Context) -> Ended {
     }
 }
 
-/// Shows an event and returns how many changes were in it.
+/// Prints an event. Returns 1 if it was a change that matches the filter, and otherwise 0.
 fn show(
     event: &Event,
     from: &mut Option<u64>,
@@ -88,7 +87,7 @@ fn show(
                 context.screen.line(line(read.index, &event.name, lease))?;
             }
         }
-        // One event a line or document, so that a reader need not wait for the end.
+        // Emit one JSON line or YAML document per event, so that consumers can read incrementally.
         Format::Json => {
             context.screen.line(crate::output::formats::json_line(&read)?)?;
         }

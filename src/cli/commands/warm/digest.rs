@@ -1,4 +1,4 @@
-//! `warm digest`: whether every region's copy is the same, row by row, at the same position.
+//! `warm digest`: checks that all regions' copies have identical rows at the same position.
 
 use crate::Ended;
 use crate::invocation::Context;
@@ -11,7 +11,7 @@ use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
 use std::time::{Duration, Instant};
 
-/// Copies that never stand at the same record for a moment are not level.
+/// How long to wait for all copies to reach the same position.
 const LEVEL_WITHIN: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(200);
 
@@ -62,7 +62,7 @@ pub async fn run(args: Digest, context: &mut Context) -> Ended {
     Ok(if equal { Exit::Done } else { Exit::CheckFailed })
 }
 
-/// Of every worker that keeps a copy.
+/// Fetches the digest of each region's copy.
 async fn fetch(scope: &ScopeId, context: &Context) -> Result<Vec<WarmDigest>, Failure> {
     let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
     let path = format!("/v1/warm/digest?scope={}", query(&scope.to_string()));
@@ -70,7 +70,7 @@ async fn fetch(scope: &ScopeId, context: &Context) -> Result<Vec<WarmDigest>, Fa
     for session in sessions.iter().filter(|session| !session.barred) {
         match context.client.at(&session.addresses.api).get::<WarmDigest>(&path).await {
             Ok(copy) => copies.push(copy),
-            Err(Failure::Refused(problem)) if problem.status == 421 => {} // It keeps none.
+            Err(Failure::Refused(problem)) if problem.status == 421 => {} // This worker has no copy of the scope.
             Err(failure) => return Err(failure),
         }
     }

@@ -1,4 +1,4 @@
-//! `warm get`: candles from a region's worker.
+//! `warm get`: reads candles from a region's worker.
 
 use crate::Ended;
 use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, times};
@@ -20,7 +20,7 @@ use futures_util::TryStreamExt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// How long a copy may take to reach `--min-position`: less than one attempt of the client.
+/// How long a copy may take to reach `--min-position`. Shorter than the client's request timeout.
 const WAIT: Duration = Duration::from_secs(8);
 const DEFAULT_LIMIT: u32 = 20;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -133,7 +133,7 @@ async fn read_whole(worker: &Client, path: &str) -> Result<DataCandles, Failure>
     serde_json::from_slice(&body).map_err(|error| incomplete(error.to_string()))
 }
 
-/// Returns the word for a row that is not complete. Workers before 0.4.0 give no reason.
+/// Returns the label for an incomplete row. Workers before 0.4.0 give no reason.
 pub(super) fn incomplete(reason: &str) -> String {
     if reason.is_empty() { "incomplete".to_owned() } else { format!("incomplete: {reason}") }
 }

@@ -1,4 +1,4 @@
-//! `warm scan`: the symbols that have moved most.
+//! `warm scan`: ranks symbols by their returns or another factor.
 
 use crate::Ended;
 use crate::commands::selection::{CopyArgs, SourceArgs, origin_line};
@@ -32,7 +32,7 @@ pub struct Scan {
     copy: CopyArgs,
 }
 
-/// Accepts the table's titles too. The worker knows which factors there are.
+/// Normalizes a factor name or column title. The worker validates the result.
 fn factor(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(match text.trim().to_lowercase().replace('-', "_") {
         name if name == "rvol" => "relative_volume".to_owned(),
@@ -50,7 +50,7 @@ pub async fn run(args: Scan, context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
-/// Returns whether a row is complete, or else the first of its reasons.
+/// Returns the INPUT cell: "complete", or the first reason why the row's input is incomplete.
 fn input(row: &FactorRow) -> Cell {
     let reason = match row.status.as_str() {
         _ if row.complete => return "complete".into(),

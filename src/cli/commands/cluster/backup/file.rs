@@ -1,8 +1,7 @@
-//! A backup as a file: a line of JSON that says what it is, one for each audit entry and each record,
-//! and one that says that this was all.
+//! The backup file: JSON lines with a header, the audit entries, the state records and a trailer.
 //!
-//! What always holds: reading one checks every line against the hash at its end before anything is
-//! believed of it. Writing is [`crate::output::line_file`]'.
+//! The reader checks all lines against the trailer's hash before it returns any data. [`crate::output::line_file`]
+//! writes the file.
 
 use crate::output::line_file::{Chain, file_error};
 use cryptorun_core::model::audit::AuditEntry;
@@ -14,44 +13,42 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-/// One line.
+/// One line of a backup file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
-    /// The first: what it is of. Its records and audit stand in lines of their own.
+    /// The header line. Its records and audit entries are stored in separate lines.
     CryptorunBackup(Box<Backup>),
-    /// An entry of the audit, from the first on.
+    /// An audit entry; the oldest comes first.
     Audit(AuditEntry),
-    /// A record, as the cluster stores it.
+    /// A state record, as the cluster stores it.
     Record(String),
-    /// The last.
+    /// The trailer line.
     End {
-        /// Lines before this one.
+        /// Number of preceding lines.
         lines: u64,
-        /// Hash over them.
+        /// Hash of the preceding lines.
         hash: Hash,
     },
 }
 
-/// A whole backup.
+/// The verified contents of a backup file.
 pub struct BackupFile {
-    /// What it is of; without records and audit.
+    /// The backup's metadata, without records and audit entries.
     pub header: Backup,
-    /// Every entry.
     pub audit: Vec<AuditEntry>,
-    /// Every record.
     pub records: Vec<String>,
-    /// Its name.
+    /// Hash of the file's lines, which identifies the backup.
     pub hash: Hash,
 }
 
-/// Reads a file and checks all of it.
+/// Reads and verifies a backup file.
 pub fn read(path: &Path) -> Result<BackupFile, Failure> {
     let file = File::open(path).map_err(|e| file_error("read", path, &e))?;
     read_from(BufReader::new(file), path)
 }
 
-/// As [`read`], from bytes at hand; `path` is for messages.
+/// Like [`read`], but reads from `from`. `path` is used only in error messages.
 pub fn read_from(from: impl BufRead, path: &Path) -> Result<BackupFile, Failure> {
     let damaged = |number: u64, why: &str| {
         Failure::usage_hint(
@@ -122,11 +119,11 @@ mod tests {
         for record in ["Yg==", "Yw=="] {
             writer.line(&Line::Record(record.to_owned())).unwrap();
         }
-        assert!(!path.exists(), "not before it is whole");
+        assert!(!path.exists(), "the file must not appear before it is complete");
         let hash = writer.finish().unwrap();
         let whole = read(&path).unwrap();
         assert_eq!((whole.hash, whole.records.len(), whole.header), (hash, 2, header()));
-        assert!(Writer::create(&path).is_err(), "never over another");
+        assert!(Writer::create(&path).is_err(), "an existing file must not be overwritten");
 
         let good = std::fs::read(&path).unwrap();
         let bad = dir.path().join("b.backup");

@@ -1,4 +1,4 @@
-//! Reads files: once to know them, and once to send what is in them.
+//! Reads import files: one pass to validate them, and a second to send their rows.
 
 use bytes::Bytes;
 use cryptorun_archive::file::SCALE;
@@ -16,15 +16,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 
-/// Rows that are named one by one; the others are counted.
+/// Maximum number of unreadable rows reported individually; the rest are only counted.
 const NAMED_MAX: usize = 10;
 /// Reading stops after this many unreadable rows, unless they are skipped.
 const UNREADABLE_MAX: u64 = 100_000;
 
-/// The parts of the input that are read.
+/// Selects the archive members and rows to import.
 #[derive(Clone)]
 pub struct Filter {
-    /// Members of archives; all if empty.
+    /// Patterns for the archive members to read; all members if empty.
     pub members: Vec<Pattern>,
     pub skips_unreadable: bool,
 }
@@ -39,7 +39,7 @@ impl Filter {
     }
 }
 
-/// What a file has, read to its end.
+/// Result of validating one file.
 #[derive(Clone, Debug, Serialize)]
 pub struct FileReport {
     pub file: String,
@@ -47,10 +47,10 @@ pub struct FileReport {
     pub source: Option<Source>,
     pub understood: Option<DetectedFormat>,
     pub rows: u64,
-    /// As the table has them.
+    /// The first row, as it would be stored.
     pub first: Option<Stored>,
     pub last: Option<Stored>,
-    /// Rows that cannot be read.
+    /// Number of unreadable rows.
     pub refused: u64,
     pub refusals: Vec<Refusal>,
     #[serde(skip)]
@@ -61,17 +61,17 @@ pub struct FileReport {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Refusal {
-    /// None where it is about the whole file.
+    /// Line number; `None` if the error concerns the whole file.
     pub line: Option<u64>,
     pub why: String,
     pub hint: Option<String>,
 }
 
-/// A row of the table.
+/// A trade as it would be stored in the table, formatted for display.
 #[derive(Clone, Debug, Serialize)]
 pub struct Stored {
     pub source: String,
-    /// None where it is made of the time.
+    /// The trade id; `None` if it is derived from the time.
     pub id: Option<u64>,
     pub time: String,
     pub price: String,
@@ -79,7 +79,7 @@ pub struct Stored {
     pub taker: &'static str,
 }
 
-/// What is left to be sent of a file.
+/// A validated file or archive member, ready to be sent.
 #[derive(Clone, Debug)]
 pub struct Source {
     path: PathBuf,
@@ -94,14 +94,14 @@ impl Source {
 }
 
 impl FileReport {
-    /// Whether it may be imported, without the rows that cannot be read where that was said.
+    /// Returns whether the file can be imported. With `skips`, unreadable rows are allowed if any row is readable.
     pub fn is_readable(&self, skips: bool) -> bool {
         self.refusals.iter().all(|it| skips && it.line.is_some() && self.rows > 0)
     }
 
     fn refuse(&mut self, refused: ImportError) {
         self.refused += u64::from(refused.line.is_some());
-        // What one option settles is said once.
+        // Report errors that the same option would fix only once.
         let is_said = self.refusals.iter().any(|it| it.hint.is_some() && it.hint == refused.hint);
         if refused.line.is_none() || self.refusals.len() < NAMED_MAX && !is_said {
             let ImportError { line, why, hint } = refused;
@@ -110,7 +110,7 @@ impl FileReport {
     }
 }
 
-/// Reads all that is in a file.
+/// Validates a file or its selected archive members, and collects the ranges of trade ids.
 pub fn check(
     path: &Path,
     said: &ImportOptions,
@@ -180,7 +180,7 @@ pub fn check(
     (all.into_iter().map(of).collect(), runs)
 }
 
-/// Reads rows to their end, and says which way they go where they have no numbers.
+/// Reads all rows into `report`. Returns their time order if they have no trade ids.
 fn look(
     mut rows: Rows<'_>,
     filter: &Filter,
@@ -232,7 +232,7 @@ fn look(
     .map_err(unfit)
 }
 
-/// Reads a file again and hands out its batches, until nobody takes them any more.
+/// Reads a file again and passes its batches to `to`, stopping early if `to` returns false.
 pub fn send(
     source: &Source,
     said: &ImportOptions,
@@ -247,7 +247,7 @@ pub fn send(
             let trade = match row {
                 Ok(Row { trade, .. }) => trade,
                 Err(refused) if refused.line.is_none() => return Err(refused),
-                Err(_) => continue, // Shown before.
+                Err(_) => continue, // Already reported by the validation pass.
             };
             if !out(collector.add(trade).map_err(unfit)?) {
                 return Ok(());
@@ -287,7 +287,7 @@ fn time(at_us: u64) -> String {
     }
 }
 
-/// Without the zeros that the column's scale adds.
+/// Formats an amount without trailing zeros.
 fn amount(value: i128) -> String {
     render(value, SCALE).trim_end_matches('0').trim_end_matches('.').to_owned()
 }

@@ -1,4 +1,4 @@
-//! What was understood, and what came of it, for people.
+//! Renders the detected file formats and the result of an import.
 
 use super::Report;
 use super::reading::{FileReport, Refusal, Stored};
@@ -105,7 +105,7 @@ fn refusal(Refusal { line, why, hint }: &Refusal) -> String {
     one_line(&format!("{line}{why}{hint}"))
 }
 
-/// Why nothing was sent.
+/// Returns the error that lists the unreadable files and rows that prevented the import.
 pub fn refused(files: &[FileReport], skips: bool) -> Failure {
     let mut text = String::new();
     let mut hint = None;

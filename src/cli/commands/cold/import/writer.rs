@@ -26,7 +26,7 @@ impl Writer {
         Self { scope, worker: None, has_answered: false }
     }
 
-    /// Posts to `/v1/cold/ROUTE` until its work is done.
+    /// Posts to `/v1/cold/ROUTE` repeatedly until the worker reports that the work is done.
     pub async fn repeat(
         &mut self,
         route: &str,
@@ -37,7 +37,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Posts a request that is safe to repeat.
+    /// Posts an idempotent request, retrying while the scope's holder changes.
     pub async fn post<T: DeserializeOwned>(
         &mut self,
         route: &str,
