@@ -1,4 +1,4 @@
-//! The worker as a program: its settings, assembly, reports, metrics and backups.
+//! The worker program: settings, assembly, reports, metrics and backups.
 
 pub mod assembly;
 pub mod assignment;

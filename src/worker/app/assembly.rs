@@ -1,6 +1,4 @@
-//! Puts a worker together from its settings and an [`Environment`], for the real process and for the simulator.
-//!
-//! Next: `warm.rs`, `cold.rs` and `hot/scope.rs` for each tier's constructor, `assembly/running.rs` for the tasks.
+//! Builds a worker from its settings and an [`Environment`], for both the real process and the simulator.
 
 mod running;
 #[cfg(test)]
@@ -55,20 +53,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// The event log's folder.
 const QUEUE: &str = "queue";
-/// Whoever waits for the cluster for longer says so.
+/// How long a venue waits for the cluster's upgrade before a warning is logged.
 const SAY_AFTER: Duration = Duration::from_secs(10);
-/// How long a venue without trades in the log waits to learn from another region whether it has restarted its ids.
+/// How long a venue with no logged trades waits for another region to report whether its trade ids were reset.
 const BRIEFING_MAX: Duration = Duration::from_secs(2);
-/// Batches between two scheduled validations: five minutes with the shipped interval.
+/// Batches between scheduled validations: five minutes at the default batch interval.
 const VALIDATE_EVERY_BATCHES: u32 = 15;
 
-/// How a worker reaches everything outside its [`Platform`].
+/// A worker's external dependencies, other than its [`Platform`].
 pub struct Environment {
-    /// The worker's id, as in its certificate.
+    /// The worker id from the certificate.
     pub id: String,
-    /// Tells this process from a copy of it.
+    /// Distinguishes this process from one started on a copy of its host or data folder.
     pub instance: u32,
     pub stores: StoreOptions,
     pub peers: Arc<dyn Peers>,
@@ -78,22 +75,22 @@ pub struct Environment {
     pub metrics: Metrics,
 }
 
-/// A worker that is put together; [`Worker::start`] runs it.
+/// An assembled worker. [`Worker::start`] runs it.
 pub struct Worker {
     pub shared: Shared,
     #[cfg(test)]
     reporter: Arc<Sources>,
     scopes: Vec<Job>,
-    /// Stopped together with the scopes, by name.
+    /// Named background jobs, which are stopped together with the scopes.
     jobs: Vec<(&'static str, Job)>,
     inputs: Option<(mpsc::Receiver<FeedEvent>, mpsc::UnboundedReceiver<ComparedTrades>)>,
 }
 
 impl Worker {
-    /// Opens what is on the disk and connects the parts. Blocks.
+    /// Opens the stored data and connects the worker's components. Blocks on disk I/O.
     ///
     /// # Errors
-    /// Stored data is unusable, or a venue's settings are.
+    /// Fails if the stored data or a venue's settings are unusable.
     pub fn open(
         settings: &WorkerSettings,
         platform: &Platform,
@@ -228,7 +225,7 @@ impl Worker {
                 ScopeHandle { sink: sink.clone(), rows, status, results, validator },
             );
         }
-        // Checks belong to scopes, and the hot scope stands for the event log.
+        // Check results are kept per scope, so the event log's results are reported under the hot scope.
         let hot_scope = handles.get(&ScopeId::new(Tier::Hot, region.as_str()));
         if let Some(handle) = hot_scope.or(handles.values().next()) {
             handle.results.watch(Check::EventLog, log.findings());
@@ -293,7 +290,7 @@ impl Worker {
         })
     }
 
-    /// Returns what answers other workers on the data port.
+    /// Returns the service that handles other workers' requests on the data port.
     pub fn data_service(&self) -> DataService {
         let Shared { handles, session, access, platform, hot, coverage, .. } = &self.shared;
         let sinks = handles.iter().map(|(id, handle)| (id.clone(), handle.sink.clone()));
@@ -354,8 +351,10 @@ fn open_log(
     Ok(log)
 }
 
-/// An older program cannot open a log with a venue that it does not know, so such a venue waits until the upgrade
-/// is finished, unless the log has its trades already.
+/// Returns the jobs that connect to a venue and monitor its progress.
+///
+/// Older releases cannot open an event log that contains an unknown venue. A new venue therefore connects only after
+/// the cluster's upgrade is finalized, unless the log already has its trades.
 fn venue_jobs(
     settings: &VenueSettings,
     OpenedVenue { feed, run, .. }: OpenedVenue,

@@ -1,7 +1,8 @@
-//! Follows the scopes and symbols that the cluster assigns to this worker's region.
+//! Tracks the scopes and symbols that the cluster assigns to this worker's region.
 //!
-//! The last assignment is saved, so a worker starts without the control plane. A change takes effect by a reload
-//! (`docs/adr/0015-workers-reload-on-a-new-assignment.md`). Regions reload in turn, so the others keep ingesting.
+//! The last assignment is saved, so that a worker can start without the control plane. A change takes effect through a
+//! reload (`docs/adr/0015-workers-reload-on-a-new-assignment.md`). Regions reload in turn, so the others keep
+//! ingesting.
 
 use crate::app::settings::WorkerSettings;
 use cryptorun_client::session::state::SessionState;
@@ -17,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// In the data folder.
+/// The file in the data folder that stores the last assignment.
 const FILE: &str = "assignment.json";
-/// Between the reloads of two regions: enough to stop, start and subscribe again.
+/// Delay between two regions' reloads: long enough to stop, start and subscribe again.
 const RELOAD_STAGGER: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
@@ -27,12 +28,12 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownAssignment {
     pub assignment: Assignment,
-    /// The last lists of assigned scopes that no longer have one, such as a retiring scope.
+    /// The last known symbol lists of scopes that are still assigned but have no list, such as a retiring scope.
     pub earlier: BTreeMap<ScopeId, Listing>,
 }
 
 impl KnownAssignment {
-    /// Combines a new assignment with the one before it.
+    /// Builds the state for a new assignment, keeping the previous symbol lists that are still needed.
     pub fn after(before: Option<&Self>, assignment: Assignment) -> Self {
         let lists =
             before.into_iter().flat_map(|it| it.earlier.iter().chain(&it.assignment.market.scopes));
@@ -46,7 +47,7 @@ impl KnownAssignment {
         Self { assignment, earlier }
     }
 
-    /// Reads the saved assignment. An unreadable one counts as none: the cluster sends it again.
+    /// Reads the saved assignment. Returns `None` if it is missing or unreadable; the cluster sends it again.
     pub fn load(disk: &dyn Disk) -> Option<Self> {
         let read = disk.read(Path::new(FILE));
         match read.and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)) {
@@ -68,9 +69,9 @@ impl KnownAssignment {
     }
 }
 
-/// Saves each new assignment, and returns when one needs a reload and it is this region's turn.
+/// Saves each new assignment. Returns when an assignment requires a reload and it is this region's turn.
 ///
-/// `can_start` checks that the worker would come up again; until it does, the worker keeps its current scopes.
+/// `can_start` checks that the worker could start again. Until it succeeds, the worker keeps its current scopes.
 pub(crate) async fn reload_due(
     settings: &WorkerSettings,
     mut known: Option<KnownAssignment>,

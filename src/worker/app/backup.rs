@@ -1,9 +1,7 @@
-//! Backups of a worker's data folder, taken while the worker runs (`docs/runbooks/lost-hosts.md`).
+//! Online backups of a worker's data folder (`docs/runbooks/lost-hosts.md`).
 //!
-//! A backup is a manifest that lists files as chunks. Chunks are named by their hash and shared between backups, so
-//! only changes are written. The manifest is written last: a backup is whole or absent.
-//!
-//! Blocking. Next: `backup/capture.rs` for the order that makes a copy consistent.
+//! A backup is a manifest that lists each file as chunks. Chunks are named by their hash and shared between backups, so
+//! only changes are written. The manifest is written last, which makes a backup atomic. All calls block.
 
 mod capture;
 mod repository;
@@ -27,17 +25,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-/// The cluster's state in a backup, and in a restored data folder.
+/// Name of the file that holds the cluster's state, in a backup and in a restored data folder.
 pub const CLUSTER_STATE: &str = "cluster.backup";
-/// Holds the start of the last complete backup.
+/// Name of the file that holds the start time of the last complete backup.
 const LAST_BACKUP: &str = "last-backup";
-/// In the data folder: the lock and the temporary files of a backup.
+/// Subfolder of the data folder for the backup lock and temporary files.
 const WORK: &str = ".backup";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSettings {
     pub destination: Option<Destination>,
-    /// The number of backups that are kept.
+    /// The number of backups to retain.
     pub keep: usize,
 }
 
@@ -47,7 +45,7 @@ pub enum Destination {
     Bucket(BucketSettings),
 }
 
-/// One worker's backups. Only one process at a time has them open.
+/// One worker's backups. A file lock limits access to one process at a time.
 pub struct Backups {
     data: PathBuf,
     repository: Repository,
@@ -58,14 +56,14 @@ impl Backups {
     /// Opens the backups of the worker `id`, whose data folder is `data`.
     ///
     /// # Errors
-    /// The destination cannot be used, or another backup command is running.
+    /// Fails if the destination is unusable or another backup command is running.
     pub fn open(data: &Path, destination: &Destination, id: &SpiffeId) -> io::Result<Self> {
         let (work, name) = (data.join(WORK), format!("{}.{}.{}", id.cluster, id.region, id.id));
         private::create_folder(&work).map_err(at(&work))?;
         let lock = locked(&work.join("lock"), "another backup command is running")?;
         let repository = match destination {
             Destination::Folder(folder) => {
-                // A missing folder is usually a volume that is not mounted.
+                // The folder is not created here: a missing folder usually means an unmounted volume.
                 if fs::canonicalize(folder)
                     .map_err(at(folder))?
                     .starts_with(fs::canonicalize(data)?)
@@ -95,10 +93,10 @@ impl Backups {
         self.repository.address()
     }
 
-    /// Returns a free path. If the cluster's state is saved there, the next backup includes it.
+    /// Returns the path at which to save the cluster's state so that the next backup includes it.
     ///
     /// # Errors
-    /// An older file cannot be removed.
+    /// Fails if a stale file at that path cannot be removed.
     pub fn cluster_state_file(&self) -> io::Result<PathBuf> {
         let path = self.data.join(WORK).join(CLUSTER_STATE);
         for stale in [path.clone(), path.with_extension("backup.part")] {
@@ -107,10 +105,10 @@ impl Backups {
         Ok(path)
     }
 
-    /// Writes a backup, and returns it with the number of bytes that were new. `progress` gets each file's path.
+    /// Writes a backup, calling `progress` with each file's path. Returns the manifest and the number of new bytes.
     ///
     /// # Errors
-    /// A file cannot be read or is damaged, or the destination cannot be written.
+    /// Fails if a file is unreadable or damaged, or the destination cannot be written.
     pub fn create(
         &mut self,
         now: WallTime,
@@ -123,10 +121,7 @@ impl Backups {
         Ok((manifest, new_bytes))
     }
 
-    /// Records a backup as the last complete one, and deletes all but the newest `keep`.
-    ///
-    /// # Errors
-    /// The data folder or the destination cannot be written.
+    /// Records a backup as the last complete one, and deletes all but the newest `keep` backups.
     pub fn complete(&self, manifest: &Manifest, keep: usize) -> io::Result<()> {
         disk::replace(
             &*host_disk(),
@@ -137,21 +132,17 @@ impl Backups {
     }
 
     /// Returns the backups' names, oldest first.
-    ///
-    /// # Errors
-    /// The destination cannot be read.
     pub fn names(&self) -> io::Result<Vec<String>> {
         self.repository.names()
     }
 
-    /// # Errors
-    /// There is no such backup, or its manifest is damaged.
+    /// Reads a backup's manifest. Fails if there is no such backup or the manifest is damaged.
     pub fn manifest(&self, name: &str) -> io::Result<Manifest> {
         self.repository.manifest(name)
     }
 }
 
-/// Exports the age of the last complete backup, if there is one or one is configured.
+/// Exports the age of the last complete backup. The age is infinite if backups are configured but none exists.
 pub(crate) fn export_age(metrics: &Metrics, settings: &WorkerSettings, clock: Arc<dyn Clock>) {
     let (path, region) = (settings.data.join(LAST_BACKUP), settings.region.clone());
     let never = settings.backup.destination.as_ref().map(|_| f64::INFINITY);
@@ -172,7 +163,7 @@ fn locked(path: &Path, in_use: &str) -> io::Result<Box<dyn DiskLock>> {
     })
 }
 
-/// Adds a path to an error.
+/// Returns a function that prefixes an I/O error with `path`.
 fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error + '_ {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

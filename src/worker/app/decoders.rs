@@ -1,4 +1,4 @@
-//! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
+//! The crate's decoders by name, used as fuzz targets by `chaos/fuzz`.
 
 use crate::app::settings::read_worker_text;
 use crate::ingest::decimal::parse_fixed;
@@ -51,7 +51,7 @@ fn read_import(bytes: &[u8]) {
     }
 }
 
-/// Entries as a log hands them out: kind, length, body.
+/// Splits the input into log entries (kind, length, body) and replays them.
 fn batch_log(bytes: &[u8]) {
     let mut entries = Vec::new();
     let mut rest = bytes;
@@ -96,7 +96,7 @@ fn btc() -> Instrument {
     Instrument { symbol, price_scale: 8, qty_scale: 8, status: PairStatus::Trading }
 }
 
-/// Frames of one session, a line each.
+/// Decodes each input line as a WebSocket frame of one venue session.
 fn stream(venue: VenueId, bytes: &[u8]) {
     let (mut venue, mut events) = (VenueSettings::of(venue).adapter(), Vec::new());
     venue.learn(btc());
@@ -110,7 +110,7 @@ fn stream(venue: VenueId, bytes: &[u8]) {
     }
 }
 
-/// Answers of one session, a line each.
+/// Decodes each input line as a REST response of one venue session.
 fn rest(venue: VenueId, bytes: &[u8]) {
     let (mut venue, btc) = (VenueSettings::of(venue).adapter(), btc());
     let symbol = btc.symbol.clone();

@@ -1,4 +1,4 @@
-//! What the metrics page says of a worker's data.
+//! Prometheus metrics for a worker's scopes, feeds and event log.
 
 use crate::ingest::feed::SetAsideCause;
 use crate::query::service_levels::missing_trades;
@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Keeps the figures of the metrics page current.
+/// Registers a callback that updates the worker's metrics on each scrape.
 pub fn export(worker: &Shared) {
     let known = worker.clone();
     let metrics = worker.metrics.clone();
     metrics.on_render(move |page| {
         let own = known.region.as_str();
-        // The source of a series changes with the primary; the old series must not linger.
+        // The source label changes with the primary, so remove the series of earlier primaries.
         page.replication_lag_seconds.clear();
         let (mut lags, mut lacks) = (BTreeMap::new(), BTreeMap::new());
         let mut ages: BTreeMap<(&str, String), Millis> = BTreeMap::new();
@@ -149,7 +149,8 @@ fn feeds(worker: &Shared, page: &Metrics) {
             labels,
             pairs().map(|pair| pair.ids_lost).sum::<u64>() + worker.hot.lost(venue),
         );
-        // A count that rose from zero at every start would look like newly halted pairs.
+        // Wait until every pair's status is known: a count that rose from zero at each start would look like newly
+        // halted pairs.
         if pairs().next().is_none() || !pairs().all(|pair| pair.is_listing_known) {
             continue;
         }
@@ -173,8 +174,8 @@ fn ratio(part: u64, all: u64) -> f64 {
 }
 
 impl Shared {
-    /// Returns, by tier and source, whether a link's delivery delay is above its `lag_threshold_ms`. The source is a
-    /// venue for the hot tier, and the holder's region for the others.
+    /// Returns, by tier and source, whether a link's delivery delay exceeds its `lag_threshold_ms`. The source is a
+    /// venue for the hot tier, and the holder's region for the other tiers.
     pub(crate) fn links(&self) -> BTreeMap<(Tier, String), bool> {
         let (mut links, (active_active, active_passive)) = (BTreeMap::new(), self.lag_thresholds);
         for source in self.hot.sources() {
@@ -191,7 +192,7 @@ impl Shared {
         links
     }
 
-    /// The region whose epoch is the last known one.
+    /// Returns the region of the scope's last known epoch, or this region if no epoch is known.
     pub(crate) fn primary_region(&self, scope: &ScopeId) -> String {
         self.session
             .directive(scope)

@@ -1,4 +1,4 @@
-//! What this worker says of itself with each renewal.
+//! The status report that a worker sends with each session renewal.
 
 use crate::ingest::feed::FeedReport;
 use crate::replication::peers::Regions;
@@ -20,23 +20,23 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// A disk that takes longer than this for one small record does not hold up the renewal; the queue
-/// times the record to its end, and says when it does not come.
+/// How long a renewal waits for the disk write probe. The event log keeps timing a slower probe, and reports the disk
+/// as unhealthy if the write does not finish.
 const PROVE_WITHIN: Duration = Duration::from_millis(250);
-/// The disk counts as full for this long after a "no space" error. Writers retry every second.
+/// How long the disk is reported as full after a "no space" error. Writers retry every second.
 const FULL_FOR: Duration = Duration::from_secs(5);
 
-/// Where reports come from.
+/// The worker components from which status reports are built.
 pub struct Sources {
     pub clock: Arc<dyn Clock>,
     pub spawn: Arc<dyn Spawn>,
     pub session: Arc<SessionState>,
     pub regions: Arc<Regions>,
     pub queue: EventLog,
-    /// Set once the scopes exist; they need the session client, which needs this.
+    /// Set after construction, because the scopes need the session client, which needs this struct.
     pub scopes: OnceLock<Arc<BTreeMap<ScopeId, ScopeHandle>>>,
     pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
-    /// A proof that the disk takes writes is under way.
+    /// Whether a disk write probe is in progress.
     pub proving: Arc<AtomicBool>,
     pub space: SpaceWatch,
 }
@@ -80,7 +80,7 @@ impl Sources {
     async fn scope_report(&self, handle: &ScopeHandle, now: BootTime) -> ScopeReport {
         let mut report = of(handle, now);
         handle.refresh_checks(&self.session, now);
-        // Older nodes would refuse a promotion for any failed check.
+        // Older nodes would reject a promotion because of any failed check.
         if self.session.has_cluster_version(CHECKS_SINCE) {
             handle.results.report(&mut report, &self.session);
         }
@@ -90,7 +90,8 @@ impl Sources {
         report
     }
 
-    /// One proof at a time: it is timed to its end, whoever has stopped waiting for it.
+    /// Probes the disk with a small write, one probe at a time. A probe runs to completion even after this call times
+    /// out.
     async fn prove(&self) {
         if self.proving.swap(true, Ordering::Relaxed) {
             return;
@@ -98,7 +99,7 @@ impl Sources {
         let (queue, proving) = (self.queue.clone(), Arc::clone(&self.proving));
         let (tell, told) = oneshot::channel();
         let proof = Box::pin(async move {
-            // A failed disk stops the process elsewhere; here it only shows.
+            // A disk failure stops the process elsewhere. Here it only needs to appear in the report.
             let _ = queue.prove().await;
             proving.store(false, Ordering::Relaxed);
             let _ = tell.send(());
@@ -113,8 +114,8 @@ fn of(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeRep
     let visible = sink.visible(status.token);
     let watermark =
         view.proofs.newest().or(view.last.map(|last| last.watermark)).unwrap_or_default();
-    // The state machine reads `input > watermark` as a stall, so only an overdue batch may cause it. The
-    // watermark itself stands still whenever the venues are down.
+    // The state machine treats `input > watermark` as a stall, so only an overdue batch may cause that. The watermark
+    // alone is no signal, because it stops whenever the venues are down.
     let due = status.due.filter(|(token, _)| *token >= view.highest);
     let late = due.map_or(0, |(_, due)| Millis::from(now - due).0);
     let sound = if view.degraded.is_none() { Verdict::Yes } else { Verdict::No };
@@ -133,7 +134,7 @@ fn of(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeRep
         forks: view.forks,
         checks: BTreeMap::from([("chain".to_owned(), sound)]),
         first_visible: visible.map(|(first, _)| first),
-        // A holder that stopped reports its last write after it follows another's token.
+        // A former holder keeps reporting its last write after it starts following a newer token.
         last_visible: sink.last_visible(),
         carried: status.carried,
     }

@@ -1,6 +1,6 @@
-//! The worker as a process: loads its certificate, locks its folder, binds its ports, and runs the assembly.
+//! The worker process: loads the certificate, locks the data folder, binds the ports and runs the worker.
 //!
-//! Order of stopping: scopes seal and release, the session ends, listeners close, files close.
+//! Shutdown order: scopes seal and release their leases, the session ends, listeners close, files close.
 
 use crate::api::{self, Api};
 use crate::app::assembly::{Environment, Worker};
@@ -34,9 +34,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Sealing, releasing and the last answers get this long.
+/// Time allowed at shutdown for sealing, releasing leases and sending the last responses.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
-/// Of that, what waits for a bucket: leases are given back after it.
+/// How long shutdown waits for bucket requests before cancelling them, which leaves time to release the leases.
 const TABLES_WITHIN: Duration = Duration::from_secs(2);
 
 /// The reason why a worker cannot start or continue.
@@ -64,13 +64,13 @@ pub enum StartError {
     Venue(String),
     #[error("{0}")]
     Duplicate(String),
-    /// Ran, and had to stop.
+    /// A fatal failure after a successful start.
     #[error("{what} failed: {why}")]
     Failed { what: &'static str, why: String },
 }
 
 impl StartError {
-    /// What a script may branch on (`docs/cli.md`).
+    /// Returns the process exit code, as documented in `docs/cli.md`.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Identity { .. } => 2,
@@ -79,18 +79,17 @@ impl StartError {
     }
 }
 
-/// Why a worker has stopped cleanly.
+/// The reason for a clean stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stopped {
-    /// It was told to.
     ForGood,
-    /// Its scopes or symbols have changed, and it must be started again.
+    /// The worker's scopes or symbols have changed, and it must be started again.
     ForReload,
 }
 
-/// Runs until told to stop, until a reload is due, or until the disk fails.
+/// Runs the worker until a shutdown is requested, a reload is due, or the disk fails.
 ///
-/// `settings` were read from `file`. `platform`'s disk has their data folder as its root.
+/// `settings` must come from `file`, and `platform`'s disk must be rooted at the data folder.
 #[boxed]
 pub async fn run(
     file: PathBuf,
@@ -203,7 +202,7 @@ fn environment(
     })
 }
 
-/// Makes the data folder ours.
+/// Creates the data folder if necessary, and locks it.
 fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartError> {
     let failed = |source| StartError::Data { path: path.to_owned(), source };
     platform.disk.create_dir_all(Path::new("")).map_err(failed)?;
@@ -213,7 +212,8 @@ fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartErr
     })
 }
 
-/// Identifies this host's boot and the locked data folder; a copy of either gives another value.
+/// Returns an id derived from the host's boot id and the lock file's inode. A cloned host or folder gets a different
+/// id.
 fn instance(data: &Path) -> u32 {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let lock = std::fs::metadata(data.join("lock")).map(|file| (file.dev(), file.ino())).ok();
@@ -221,7 +221,7 @@ fn instance(data: &Path) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
-/// A disk of another cluster or worker is not ours.
+/// Returns the owner tag that marks stored data as belonging to this cluster and worker.
 pub(crate) fn owner(cluster: &str, id: &str) -> Owner {
     let Hash(hash) = Hash::of(format!("worker {cluster}/{id}").as_bytes());
     let mut tag = [0; 16];

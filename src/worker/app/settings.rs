@@ -1,4 +1,4 @@
-//! `worker.yaml`: a worker's identity, paths, listeners and peers.
+//! Parses `worker.yaml`: a worker's identity, paths, listeners and peers.
 //!
 //! Scopes, symbols and users are replicated and arrive with the session; `scopes.rs` combines them with the file.
 
@@ -32,80 +32,79 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Three cuts fit the warm tier's target of a minute.
+/// Default warm batch interval. Three batches fit within the warm tier's one-minute lag target.
 const SEAL_EVERY: Duration = Duration::from_secs(20);
-/// Past a minute the tier would miss its own target by design.
+/// A longer batch interval would always miss the warm tier's one-minute lag target.
 const SEAL_EVERY_MAX: Duration = Duration::from_secs(60);
-/// Its tier's target is five minutes, with the time that copying takes.
+/// Default cold commit interval. Leaves time for copying within the cold tier's five-minute lag target.
 const COMMIT_EVERY: Duration = Duration::from_secs(180);
 const COMMIT_EVERY_MAX: Duration = Duration::from_secs(240);
-/// Readers may go back so far, and a region that was away for a while finds what it lacks.
+/// Default retention of replaced files, for time-travel reads and for regions that catch up after an outage.
 const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const KEEP_MIN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// Files are announced with their version; this finds what was lost later.
+/// Default file scan interval. New files are copied with their version; the scan finds files lost afterwards.
 const SYNC_EVERY: Duration = Duration::from_secs(300);
-/// A store with copies of its own loses none, and asks money for looking.
+/// Buckets are scanned less often, because they store files redundantly and charge for requests.
 const SYNC_EVERY_BUCKET: Duration = Duration::from_secs(60 * 60);
-/// Each scrub takes at most half a percent of a core, so a large store takes longer than this.
+/// Default scrub interval. A scrub uses at most 0.5% of a core, so scrubbing a large store takes longer.
 const SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
 const SCRUB_EVERY_BUCKET: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// Faster than this is a sync storm, not freshness.
+/// A shorter batch interval would only flood the disk with syncs.
 const SEAL_EVERY_MIN: Duration = Duration::from_millis(50);
 const COPY_RATE_MIN: u64 = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerSettings {
-    /// Must be the one in the certificate.
+    /// Must match the region in the certificate.
     pub region: RegionName,
-    /// What is logged: `info`, or `info,cryptorun_worker=debug`.
+    /// Log filter, such as `info` or `info,cryptorun_worker=debug`.
     pub log: String,
     pub log_json: bool,
     pub tls: TlsFiles,
     pub data: PathBuf,
     pub listen: Listen,
-    /// Where others reach this worker, as it tells the cluster.
+    /// The addresses that this worker advertises to the cluster.
     pub advertise: Advertise,
-    /// Control nodes' admin APIs as seen from here, own region's first.
+    /// Addresses of the control nodes' admin APIs, starting with this region's.
     pub control: Vec<String>,
-    /// Where a region's workers are reached from here, if not where they say; of several there one by its name,
-    /// `us-west-2/w2`.
+    /// Overrides for peers' advertised addresses, keyed by region or by region and worker, such as `us-west-2/w2`.
     pub peers: BTreeMap<String, PeerAddresses>,
-    /// The file's `scopes`. Without them the worker serves every scope of its region.
+    /// The `scopes` section of `worker.yaml`. If absent, the worker serves every scope of its region.
     pub declared: Option<BTreeMap<ScopeId, DeclaredScope>>,
-    /// The file's symbol maps.
+    /// The symbol maps from `worker.yaml`.
     declared_maps: SymbolMaps,
-    /// The file's settings of every venue, without symbols.
+    /// Every venue's settings from `worker.yaml`, without symbols.
     all_venues: Vec<VenueSettings>,
     /// The scopes to serve; see [`WorkerSettings::assigned`].
     pub scopes: BTreeMap<ScopeId, ScopeSettings>,
     /// The venues that `scopes` need.
     pub venues: Vec<VenueSettings>,
     pub symbol_map: Arc<SymbolMap>,
-    /// Between two batches of the warm tier.
+    /// Interval between warm tier batches.
     pub seal_every: Duration,
-    /// Between two versions of a cold table.
+    /// Interval between versions of a cold table.
     pub commit_every: Duration,
-    /// How long replaced files of a cold table stay.
+    /// How long replaced files of a cold table are retained.
     pub keep: Duration,
-    /// Where tables lie, if not in the data folder.
+    /// The bucket that stores the cold tables. If `None`, they are in the data folder.
     pub bucket: Option<BucketSettings>,
     pub backup: BackupSettings,
-    /// Between two looks at all files of the cold tier.
+    /// Interval between scans for missing cold tier files.
     pub sync_every: Duration,
-    /// From the start of one scrub of stored candles and history files to the start of the next.
+    /// Interval between the starts of consecutive scrubs of stored candles and history files.
     pub scrub_every: Duration,
     pub replication: ReplicationSettings,
-    /// Bytes a second of files of the cold tier that come from other regions, if there is a limit.
+    /// Rate limit for copying cold tier files from other regions, in bytes per second.
     pub copy_rate: Option<u64>,
     /// The Unix group that may read the history tables.
     pub read_group: Option<String>,
-    /// Whether a cold scope's holder keeps CSV copies of its trades.
+    /// Whether a cold scope's holder also writes CSV copies of its trades.
     pub csv: bool,
-    /// Between two comparisons of trades with another region.
+    /// Interval between comparisons of trades with another region.
     pub compare_every: Duration,
     pub queue_bytes: u64,
     pub queue_keep: Duration,
-    /// Message brokers that are to have the trades as well.
+    /// Message brokers to which trades are also published.
     pub fanout: Vec<Fanout>,
 }
 
@@ -128,23 +127,23 @@ pub struct PeerAddresses {
     pub data: String,
 }
 
-/// Reads and checks a file; every problem at once.
+/// Reads and validates a settings file, reporting all problems together.
 pub fn read_worker(path: &Path) -> Result<WorkerSettings, SettingsError> {
     Ok(worker_of(Reader::open(path)?, path)?)
 }
 
-/// The same from a file that is open already.
+/// Validates an already opened settings file. Relative paths are resolved against the folder of `path`.
 pub fn worker_of(file: Reader, path: &Path) -> Result<WorkerSettings, Problems> {
     let base = path.parent().unwrap_or(Path::new("")).to_owned();
     file.build(|r| check(r, &base))
 }
 
-/// As [`read_worker`], from text; relative paths stay as written.
+/// Parses settings from text. Unlike [`read_worker`], leaves relative paths unresolved.
 pub fn read_worker_text(file: &str, text: &str) -> Result<WorkerSettings, Problems> {
     Reader::parse(file, text)?.build(|r| check(r, Path::new("")))
 }
 
-/// `base`: the file's folder, which relative paths start from.
+/// Builds the settings, recording problems in `r`. Relative paths are resolved against `base`.
 fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let from_base = |path: Option<PathBuf>| path.map(|path| base.join(path));
     let region = r.string("region").example("us-east-1").required().map(RegionName::from);
@@ -217,7 +216,7 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
             (!fits).then(|| "must be between 50ms and 4m".to_owned())
         })
         .default(COMMIT_EVERY);
-    // Versions that come within seconds are a trial's, which does not wait for a week.
+    // A commit interval under a minute indicates a trial setup, which may retain files for less than a week.
     let is_trial = commit_every < Duration::from_secs(60);
     let keep = cold
         .duration("keep")
@@ -330,7 +329,8 @@ fn venues(r: &Reader) -> Vec<VenueSettings> {
     VenueId::ALL.into_iter().map(of).collect()
 }
 
-/// Each begins its connections so much more rarely: with a hundred nothing would ever be repaired.
+/// Maximum number of clients that share a venue's rate limit. Each gets a smaller share of the connection rate, so with
+/// a hundred no repair would ever run.
 const CLIENTS_MAX: u32 = 20;
 
 fn clients(venue: &Reader) -> u32 {
@@ -353,7 +353,7 @@ fn depth(venue: &Reader, name: &'static str, offered: &'static [u16], default: u
 }
 
 impl WorkerSettings {
-    /// What the cluster is told of where we are.
+    /// Returns the addresses that this worker advertises to the cluster.
     pub fn addresses(&self) -> cryptorun_core::model::session::WorkerAddresses {
         cryptorun_core::model::session::WorkerAddresses {
             api: self.advertise.api.clone(),

@@ -1,19 +1,16 @@
-//! The cold tier: history as tables that others can read, the same files in every region.
+//! The cold tier: history stored as Delta Lake tables, with identical files in every region.
 //!
-//! The holder of `cold/<group>` writes what the event log brings into files, and a version of the table that
-//! names them. Versions are the rows of the scope's fenced log, so a promotion, a fork and a late write are
-//! what they are in the warm tier. Other regions copy a version's files before they take its record.
+//! The holder of `cold/<group>` writes trades from the event log into files, and commits a table version that
+//! references them. Versions are the rows of the scope's fenced log, so promotions, forks and late writes work as in
+//! the warm tier. Other regions copy a version's files before they apply its record.
 //!
-//! What always holds:
-//!  1. readers see a version once its files are whole here and a second region has both;
-//!  2. a trade is in the table once, whoever wrote it: ids decide;
-//!  3. files never change; what is missing or damaged comes back from whoever has it.
+//! Invariants:
+//! 1. Readers see a version only when its files are complete here, and a second region has the version and its files.
+//! 2. Each trade is in the table once, regardless of the writer: trades are deduplicated by id.
+//! 3. Files are immutable. A missing or damaged file is fetched again from any region that has it.
 //!
-//! `writer.rs` makes versions: of trades, of candles that `closed.rs` brings and `rollup.rs` sums, and of `quotes.rs`.
-//! `merger.rs` makes few files of many, `versions.rs` keeps versions, `folder.rs` and `checkpoints.rs` are what
-//! readers open, `storage.rs` and `bucket.rs` where that lies, `copier.rs` brings files through `transfer.rs`,
-//! `replica.rs` shows versions, looks after files and cleans up, `lost.rs` gives up what nobody has,
-//! `import.rs` takes in what people have, `validator.rs` checks the copy and scrubs its files.
+//! `writer` creates versions, `versions` stores them, `copier` fetches their files, and `replica` publishes them in the
+//! `folder` that readers open.
 
 mod assemble;
 pub mod bucket;
@@ -54,26 +51,26 @@ use cryptorun_core::types::time::WallTime;
 
 /// All tables that a holder may write.
 const TABLES: [&str; 5] = [TRADES, CANDLES, INTERVALS, QUOTES, TRADES_CSV];
-/// Those whose files are compacted.
+/// The tables whose files are compacted.
 const PARQUET_TABLES: [&str; 4] = [TRADES, CANDLES, INTERVALS, QUOTES];
 
-/// The last record of a chain that a second region has too. Where its scope has one region there is nobody to
-/// wait for.
+/// Returns the sequence number of the last record that a second region also has. If the scope has only one member,
+/// returns that of the last local record.
 pub(crate) fn settled(sink: &Sink, session: &SessionState) -> u64 {
     let (view, directive) = (sink.view(), session.directive(sink.scope()));
-    // Who keeps the scope is not known before the cluster says it.
+    // The scope's members are unknown until a directive arrives, so assume that there are others.
     let alone = directive.is_some_and(|directive| !directive.has_other_members(sink.region()));
     if alone { view.end.seq } else { view.replicated.min(view.end.seq) }
 }
 
-/// The day that a time is in, as folders are named by it: `2026-01-10`.
+/// Returns the UTC date of `at` as used in partition names, such as `2026-01-10`.
 fn day(at: WallTime) -> String {
     let mut day = at.to_string();
     day.truncate(10);
     day
 }
 
-/// A number in the units of all tables; what is finer than those is cut.
+/// Converts a decimal to the tables' fixed scale, truncating extra digits.
 fn in_tables(mantissa: i128, scale: u8) -> i128 {
     let finer = 10_i128.checked_pow(scale.saturating_sub(SCALE).into());
     let cut = finer.map_or(0, |finer| mantissa / finer);

@@ -16,21 +16,21 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// A worker's tasks.
+/// Handles to a running worker's tasks.
 pub struct Running {
     client: Arc<SessionClient>,
-    /// Stops the scopes and what feeds them.
+    /// Stops the scopes and the background jobs that feed them.
     work: CancellationToken,
-    /// Stops what the scopes need in order to stop.
+    /// Stops the session and its support tasks, which the scopes need while they shut down.
     session: CancellationToken,
-    /// Awaited before the session ends.
+    /// Tasks that must finish before the session ends.
     working: Vec<Task>,
     renewing: Task,
     failures: mpsc::Receiver<StartError>,
 }
 
 impl Worker {
-    /// Starts every task; call it once.
+    /// Starts all tasks. Must be called only once.
     pub fn start(&mut self) -> Running {
         let Shared { platform, session: state, client, regions, hot, metrics, region, .. } =
             self.shared.clone();
@@ -119,7 +119,7 @@ impl Worker {
 }
 
 impl Running {
-    /// Returns why the worker cannot go on, once it cannot.
+    /// Waits for a fatal error and returns it.
     pub async fn failure(&mut self) -> StartError {
         tokio::select! {
             problem = self.client.rejected() => StartError::Duplicate(problem.detail),
@@ -127,7 +127,7 @@ impl Running {
         }
     }
 
-    /// Has the scopes seal and release, then ends the session.
+    /// Waits for the scopes to seal their last batch and release their leases, then ends the session.
     pub async fn stop(self) {
         self.work.cancel();
         for task in self.working {
@@ -139,7 +139,7 @@ impl Running {
     }
 }
 
-/// Learns other workers' addresses from every directive, whatever the scopes are busy with.
+/// Updates peer addresses from each directive. Runs as its own task, so that a busy scope cannot delay it.
 async fn learn_peers(worker: Shared, stop: CancellationToken) {
     let mut directives = worker.session.watch_directives();
     loop {

@@ -1,4 +1,4 @@
-//! Three assembled workers in one process, on paused time. The test plays the cluster and the venue.
+//! Test harness that runs three workers in one process on paused time, with a fake control plane and a fake venue.
 
 use super::{Environment, Running, Worker};
 use crate::app::settings::worker_of;
@@ -56,7 +56,7 @@ pub const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
 pub const EAST: &str = REGIONS[0];
 pub const WEST: &str = REGIONS[1];
 pub const EU: &str = REGIONS[2];
-/// A whole hour.
+/// Wall time at which tests start, aligned to an hour.
 pub const START_MS: u64 = 1_766_001_600_000;
 
 pub fn warm() -> ScopeId {
@@ -82,37 +82,37 @@ pub struct State {
     /// Every trade that the venue lists.
     pub listed: Vec<Trade>,
     pub is_history_down: bool,
-    /// The venue's streams carry no trades, while their connections live.
+    /// If set, the venue's streams stay connected but deliver no trades.
     pub is_stream_silent: bool,
-    /// No region reaches the venue.
+    /// If set, no region can reach the venue.
     pub is_venue_down: bool,
     /// Ids that the venue skips.
     pub not_issued: IdSet,
-    /// Today's, if absent.
+    /// The cluster version in directives; defaults to the current version.
     pub cluster_version: Option<u32>,
-    /// Regions that reach neither the venue nor other regions.
+    /// Regions that can reach neither the venue nor other regions.
     pub cut_off: BTreeSet<&'static str>,
-    /// Regions whose worker no node answers.
+    /// Regions whose workers get no response from the control plane.
     pub unanswered: BTreeSet<&'static str>,
     pub sites: BTreeMap<&'static str, Site>,
     pub running: BTreeMap<&'static str, Running>,
-    /// Further lines of `worker.yaml`.
+    /// Extra lines appended to `worker.yaml`.
     pub yaml: String,
-    /// Holds each region's SQLite files, which are in memory otherwise.
+    /// Folder for each region's SQLite files. If `None`, the stores are in memory.
     pub data: Option<tempfile::TempDir>,
-    /// The regions that keep the scopes; all three, if absent.
+    /// The scopes' member regions; defaults to all three.
     pub members: Option<Vec<&'static str>>,
-    /// Two seconds, if absent.
+    /// The `seal_every` setting; defaults to two seconds.
     pub seal_every: Option<&'static str>,
-    /// Ten seconds, if absent. Scrubs take most of a long test's time.
+    /// The `scrub_every` setting; defaults to ten seconds. Scrubs dominate the run time of long tests.
     pub scrub_every: Option<&'static str>,
     pub reconcile: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
     pub retention: BTreeMap<ScopeId, cryptorun_core::types::time::Millis>,
-    /// By scope, its epochs; the last one's region holds it.
+    /// Each scope's epochs. The region of the last epoch is the holder.
     epochs: BTreeMap<ScopeId, Vec<Epoch>>,
     services: BTreeMap<&'static str, Arc<DataService>>,
-    /// Each connection to the venue, with its region and symbols.
+    /// Open venue connections, each with its region and subscribed sources.
     feeds: Vec<(&'static str, Vec<Source>, mpsc::Sender<FeedEvent>)>,
     rev: u64,
 }
@@ -122,7 +122,7 @@ pub struct Site {
     pub shared: Shared,
     pub reporter: Arc<crate::app::report::Sources>,
     pub disk: SimDisk,
-    /// Added to its wall clock.
+    /// Offset added to this worker's wall clock.
     pub clock_offset_ms: Arc<AtomicI64>,
 }
 
@@ -147,12 +147,12 @@ impl Lab {
         Self { began: Instant::now(), state: Arc::default() }
     }
 
-    /// Starts three workers with these symbols; the east holds warm and cold.
+    /// Starts three workers with the given symbols, and grants the warm and cold scopes to `EAST`.
     pub fn three(symbols: [&str; 3]) -> Self {
         Self::new().with_three(symbols)
     }
 
-    /// The same, with the shipped interval between scrubs.
+    /// Starts three workers as [`Self::three`] does, but with the production scrub interval of one hour.
     pub fn seldom_scrubbed(symbols: [&str; 3]) -> Self {
         let lab = Self::new();
         lab.state().scrub_every = Some("1h");
@@ -247,13 +247,13 @@ impl Lab {
         worker
     }
 
-    /// Starts a worker on an empty disk, in the place of the one before.
+    /// Starts a worker on an empty disk, replacing the region's previous worker.
     pub fn start(&self, region: &'static str, symbols: &str) {
         self.kill(region);
         self.start_on(region, symbols, SimDisk::new());
     }
 
-    /// Stops a worker, lets `change` at its disk, and starts it again. It keeps its epochs.
+    /// Stops a worker, applies `change` to its disk, and starts it again. The worker keeps its epochs.
     pub async fn restart(
         &self,
         region: &'static str,
@@ -266,7 +266,7 @@ impl Lab {
         site.shared.close().await;
         site.disk.crash(cryptorun_platform::disk::Keep::Everything);
         let disk = site.disk.restarted();
-        // The old worker's tasks still refer to its stores, whose files must be closed.
+        // The old worker's tasks still hold its stores, so swap in empty ones to close the SQLite files.
         for handle in site.shared.handles.values() {
             match &handle.rows {
                 Rows::Candles(it) => it.with(|store| *store = SqliteStore::in_memory().unwrap()),
@@ -300,7 +300,7 @@ impl Lab {
         state.running.remove(region).map(|running| tokio::spawn(running.stop()));
     }
 
-    /// Begins an epoch at the longest chain.
+    /// Grants `scope` to `region` in a new epoch that starts at the end of the longest log.
     pub fn grant(&self, scope: &ScopeId, region: &str) {
         let mut state = self.state();
         let ends = state
@@ -317,7 +317,7 @@ impl Lab {
         epochs.push(epoch);
     }
 
-    /// Lets time pass. Each second the venue issues a trade of each symbol, and the cluster renews every lease.
+    /// Advances time. Each second, the venue issues one trade per symbol and the cluster renews every lease.
     pub async fn run(&self, seconds: u64, symbols: &[&str]) {
         for _ in 0..seconds {
             self.direct();
@@ -359,7 +359,7 @@ impl Lab {
             let (session, mut directives, mut extended) =
                 (&site.shared.session, Vec::new(), Vec::new());
             for (scope, epochs) in &state.epochs {
-                // As in a cluster, an epoch begins only when its holder has every earlier record.
+                // As in a real cluster, an epoch begins only when its holder has every earlier record.
                 let last = &epochs[epochs.len() - 1];
                 let sink = state
                     .sites
@@ -477,7 +477,7 @@ impl Clock for PausedClock {
     }
 }
 
-/// One worker's way to everything else.
+/// One worker's fake connections to its peers, the control plane and the venue.
 struct Edge {
     lab: Lab,
     region: &'static str,
@@ -506,7 +506,8 @@ impl Peers for Edge {
         service.call(&from, kind, body).await.map_err(|error| CallError::Refused(error.0))
     }
 
-    /// Only files: without live sharing, trades reach another region by the coverage repair alone.
+    /// Allows only file transfers and trade comparisons. Live trade sharing is off, so trades reach other regions only
+    /// through repair.
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let ((service, from), (own, other)) = (self.reach(to)?, Duplex::pair(4));
         if ![crate::tiers::cold::transfer::FILES, crate::tiers::hot::message::COMPARE]
@@ -591,7 +592,7 @@ impl History for Lab {
 }
 
 impl Lab {
-    /// Returns a region's closed candles of a symbol as a reader gets them, and the withheld open times.
+    /// Returns a symbol's closed candles as a region serves them, and the open times of withheld candles.
     pub async fn read(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
         let (site, source) = (self.site(region), source(symbol));
         let served =
@@ -608,7 +609,7 @@ impl Lab {
         (rows, withheld)
     }
 
-    /// Asserts that candles marked complete equal the venue's list; returns how many closed ones are not marked.
+    /// Asserts that candles marked complete match the venue's trades. Returns the number of incomplete closed candles.
     pub async fn incomplete_candles(&self, region: &str, symbol: &str) -> usize {
         let (rows, _) = self.read(region, symbol).await;
         assert!(!rows.is_empty(), "{region} has no closed candle of {symbol}");
@@ -621,11 +622,11 @@ impl Lab {
             let listed = Candle::with_trades(None, &trades, row.interval_us).unwrap().unwrap();
             assert!(listed.has_same_numbers(row), "{region}: {row:?} is not {listed:?}");
         }
-        // Nothing confirms what came before the first candle.
+        // Skip the first candle: there is no earlier trade to prove it complete.
         rows.iter().skip(1).filter(|row| !row.complete).count()
     }
 
-    /// Asserts that every region's candles and table hold exactly what the venue lists.
+    /// Asserts that every region's candles and trades table match the venue's trade list exactly.
     pub async fn assert_whole(&self, symbol: &str) {
         let mut listed = self.state().listed.clone();
         listed.retain(|trade| trade.source == source(symbol));
@@ -654,7 +655,7 @@ impl Lab {
         self.site(region).handle(scope).results.latest()[&check].clone()
     }
 
-    /// Returns how often a `check` label was counted in a region.
+    /// Returns a region's count of data consistency errors with the given `check` label.
     pub fn errors(&self, region: &str, label: &str) -> u64 {
         self.site(region).shared.metrics.data_consistency_errors_total.get([label])
     }

@@ -1,10 +1,10 @@
-//! Reads a running worker's folder in an order that gives a state which a crash could have left.
+//! Copies a running worker's data folder in an order that yields a crash-consistent state.
 //!
-//! 1. The event log comes before the scopes, so it has not acknowledged an event that their copies lack.
-//! 2. A scope's store is pinned before its log is read, so the log reaches at least as far.
-//! 3. A scope's table files come after its log, so they include every file that a version names.
+//! 1. The event log is copied before the scopes, so it has not acknowledged an event that their copies lack.
+//! 2. A scope's store is pinned before its log is read, so the log reaches at least as far as the store.
+//! 3. A scope's table files are copied after its log, so they include every file that a version references.
 //!
-//! The tables' Delta logs are left out. The worker writes them again from its store.
+//! The tables' Delta logs are skipped, because the worker regenerates them from its store.
 
 use super::repository::{Manifest, Repository, StoredFile};
 use super::{CLUSTER_STATE, LAST_BACKUP, WORK, at};
@@ -30,7 +30,7 @@ struct Capture<'a> {
     files: Vec<StoredFile>,
 }
 
-/// Stores the files of a data folder, and returns them.
+/// Stores the files of a data folder in the repository, and returns their manifest entries.
 pub(super) fn all(
     data: &Path,
     previous: Option<&Manifest>,
@@ -75,10 +75,10 @@ impl Capture<'_> {
         folders.iter().filter(|it| **it != log).try_for_each(|it| self.tree(it))
     }
 
-    /// Stores a log's segments, each up to its last written byte, and the file that says where the log starts.
+    /// Stores a log's segments, each up to its last written byte, and the file that records the log's start.
     fn log(&mut self, folder: &str, start: Option<&str>) -> io::Result<()> {
-        // An open segment stays readable when the worker deletes it. All ends are fixed before anything is copied,
-        // newest first: an older segment is complete once a newer one has data.
+        // An open segment stays readable even if the worker deletes it. All lengths are fixed before copying starts,
+        // newest first, because an older segment is complete once a newer one has data.
         let mut segments = Vec::new();
         for path in self.list(folder)?.0.into_iter().filter(|it| it.ends_with(".seg")).rev() {
             let Some(file) = self.open(&path)? else { break };
@@ -97,7 +97,7 @@ impl Capture<'_> {
         folders.iter().filter(|it| !it.ends_with("/_delta_log")).try_for_each(|it| self.tree(it))
     }
 
-    /// Stores a file that is only ever replaced whole. One that has been deleted meanwhile is not needed.
+    /// Stores a file that is never modified in place. Skips the file if it was deleted after it was listed.
     fn plain(&mut self, path: &str) -> io::Result<()> {
         let in_table = path.find("/date=").and_then(|at| DataFile::named(&path[at + 1..]));
         let known =
@@ -129,7 +129,7 @@ impl Capture<'_> {
         found(File::open(&path)).map_err(at(&path))
     }
 
-    /// Returns a folder's files and folders in order, without locks and temporary or damaged files.
+    /// Returns a folder's files and subfolders, sorted, excluding locks and temporary or damaged files.
     fn list(&self, folder: &str) -> io::Result<(Vec<String>, Vec<String>)> {
         let (mut files, mut folders, path) = (Vec::new(), Vec::new(), self.data.join(folder));
         for entry in found(fs::read_dir(&path)).map_err(at(&path))?.into_iter().flatten() {
@@ -150,11 +150,13 @@ impl Capture<'_> {
     }
 }
 
-/// An SQLite database with a read transaction open. SQLite then changes only pages of the file that the copied
-/// write-ahead log has too, so both together are consistent however long the copy takes. Unlike SQLite's own backup,
-/// this needs no room for a second database.
+/// An SQLite database with an open read transaction.
+///
+/// While the transaction is open, SQLite changes only pages that are also in the copied write-ahead log, so the file
+/// and the log together are consistent however long the copy takes. Unlike SQLite's backup API, this needs no space for
+/// a second database.
 struct PinnedStore {
-    /// Declared first: closing the file would release this process's locks on it.
+    /// Must be dropped before `file`, because closing the file releases this process's locks on it.
     _transaction: Snapshot,
     file: File,
     wal: Vec<u8>,
@@ -173,7 +175,7 @@ impl PinnedStore {
             log.read_to_end(&mut wal)?;
             log.rewind()?;
             (&log).take(WAL_HEADER_BYTES).read_to_end(&mut header)?;
-            // Another header means that the writer restarted the log while it was read.
+            // A changed header means that the writer restarted the write-ahead log during the read.
             if wal.starts_with(&header) {
                 return Ok(Self { _transaction: transaction, file, wal });
             }
@@ -182,7 +184,7 @@ impl PinnedStore {
     }
 }
 
-/// Returns the length of a segment without the zeros at its end. Only the last batch before that can be unfinished.
+/// Returns a segment's length without its trailing zeros. Only the last batch in that range can be incomplete.
 fn written_bytes(file: &File) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
     while end > 0 {

@@ -1,4 +1,4 @@
-//! The stored form of backups: `backups/NAME.json` and `chunks/HH/HASH`.
+//! The storage layout of backups: `backups/NAME.json` and `chunks/HH/HASH`.
 
 use super::{CLUSTER_STATE, at};
 use crate::tiers::cold::storage::{ChunkReader, PART_BYTES, Storage};
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 const FORMAT: u32 = 1;
 const MANIFESTS: &str = "backups";
 const CHUNKS: &str = "chunks";
-/// Daily backups read every chunk that they share once in this many days.
+/// With daily backups, every reused chunk is verified once in this many days.
 const VERIFY_DAYS: u64 = 7;
 const DAY_MS: u64 = 86_400_000;
 
@@ -21,16 +21,16 @@ const DAY_MS: u64 = 86_400_000;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Manifest {
     format: u32,
-    /// Its start. It has every trade that the worker had stored by then.
+    /// The backup's start time. The backup contains every trade that the worker had stored by then.
     pub at: WallTime,
     pub files: Vec<StoredFile>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredFile {
-    /// Relative to the data folder.
+    /// Path relative to the data folder.
     pub path: String,
-    /// Zeros follow the chunks up to this length.
+    /// File length. If the chunks are shorter, the rest is zeros.
     pub bytes: u64,
     pub chunks: Vec<Hash>,
 }
@@ -40,7 +40,7 @@ impl Manifest {
         Self { format: FORMAT, at, files }
     }
 
-    /// Returns its name, such as `20260110T030000Z`.
+    /// Returns the backup's name, such as `20260110T030000Z`.
     pub fn name(&self) -> String {
         WallTime(self.at.0 - self.at.0 % 1000).to_string().replace(['-', ':'], "")
     }
@@ -56,7 +56,7 @@ impl Manifest {
 
 pub(super) struct Repository {
     storage: Box<dyn Storage>,
-    /// A file from which the storage can take an object.
+    /// Local temporary file through which each object is written to the storage.
     staged: PathBuf,
     chunks: BTreeSet<String>,
     new_bytes: u64,
@@ -71,9 +71,10 @@ impl Repository {
         self.storage.address("").trim_end_matches('/').to_owned()
     }
 
-    /// Starts a backup, and returns the previous one if it is readable.
+    /// Starts a backup, and returns the previous manifest if it is readable.
     ///
-    /// Verifies the day's share of that backup's chunks. A bad one is written again, which repairs older backups too.
+    /// Verifies today's share of the previous backup's chunks. A bad chunk is rewritten, which repairs older backups
+    /// too.
     pub fn begin(&mut self, now: WallTime) -> io::Result<Option<Manifest>> {
         self.chunks = self.storage.list(CHUNKS)?.into_iter().map(|it| it.name).collect();
         self.new_bytes = 0;
@@ -94,7 +95,7 @@ impl Repository {
         file.chunks.iter().all(|hash| self.chunks.contains(&chunk_name(hash)))
     }
 
-    /// Stores a file's contents. Returns the file and the hash of all of it.
+    /// Stores a file's contents as chunks. Returns its manifest entry and the hash of the whole file.
     pub fn put(&mut self, path: &str, mut contents: impl Read) -> io::Result<(StoredFile, Hash)> {
         let mut file = StoredFile { path: path.to_owned(), bytes: 0, chunks: Vec::new() };
         let (mut chunk, mut whole) = (Vec::new(), blake3::Hasher::new());
@@ -112,7 +113,7 @@ impl Repository {
         Ok((file, Hash(*whole.finalize().as_bytes())))
     }
 
-    /// Writes a manifest: its JSON, then a line with that line's hash. Returns the size of the new chunks.
+    /// Writes a manifest as a line of JSON followed by that line's hash. Returns the total size of the new chunks.
     pub fn commit(&self, manifest: &Manifest) -> io::Result<u64> {
         let json = serde_json::to_string(manifest)?;
         let text = format!("{json}\n\"{}\"\n", Hash::of(json.as_bytes()));
@@ -146,16 +147,16 @@ impl Repository {
         }
     }
 
-    /// Returns a chunk after verifying it.
+    /// Reads a chunk and verifies its hash.
     pub fn chunk(&self, hash: &Hash) -> io::Result<Vec<u8>> {
         let bytes = self.read(&chunk_name(hash))?;
         if Hash::of(&bytes) == *hash { Ok(bytes) } else { Err(self.damaged(&chunk_name(hash))) }
     }
 
-    /// Deletes all but `keep` backups, which include `current`, and the chunks that only the others used.
+    /// Deletes all but `keep` backups, always retaining `current`, and then the unreferenced chunks.
     pub fn prune(&self, keep: usize, current: &str) -> io::Result<()> {
         let mut names = self.names()?;
-        // After a clock has gone back, the current one is not the last by name.
+        // If the clock was set back, the current backup does not sort last by name.
         names.sort_by_key(|name| name == current);
         let (old, kept) = names.split_at(names.len().saturating_sub(keep));
         let mut used = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Puts a backup's files into the data folder of a stopped worker.
+//! Restores a backup into the data folder of a stopped worker.
 
 use super::repository::{Manifest, StoredFile};
 use super::{Backups, WORK, at, locked};
@@ -11,10 +11,10 @@ use std::path::{Component, Path, PathBuf};
 
 impl Backups {
     /// Restores a backup. The data folder changes only after every file has been fetched and verified. Returns the
-    /// folder into which its earlier contents were moved, if it had any.
+    /// folder to which the previous contents were moved, if there were any.
     ///
     /// # Errors
-    /// The worker is running, the folder has data and `replace` is false, or the backup is damaged.
+    /// Fails if the worker is running, the folder has data and `replace` is false, or the backup is damaged.
     pub fn restore(
         &self,
         manifest: &Manifest,
@@ -66,7 +66,7 @@ impl Backups {
     }
 }
 
-/// Returns what a folder has besides its lock and hidden entries.
+/// Lists a folder's entries, excluding the lock, `lost+found` and hidden entries.
 fn contents(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(folder).map_err(at(folder))? {

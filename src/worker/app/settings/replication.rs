@@ -1,7 +1,7 @@
-//! The keys of `data_sources.yaml` that workers apply: conflict resolution and the lag thresholds of links.
+//! Parses the keys of `data_sources.yaml` that workers apply: conflict resolution and link lag thresholds.
 //!
-//! The file is the one that `data_sources` names, or else the one beside `worker.yaml`. `config check` validates
-//! its other keys.
+//! The `data_sources` setting gives the file's path; the default is next to `worker.yaml`. `config check` validates the
+//! other keys.
 
 use crate::tiers::hot::ConflictPolicy;
 use cryptorun_core::types::time::Millis;
@@ -15,7 +15,7 @@ pub struct ReplicationSettings {
     pub conflicts: ConflictPolicy,
     /// The delivery delay above which a hot link is reported as lagging.
     pub active_active_lag: Millis,
-    /// The same for a warm or cold replica's link.
+    /// The delivery delay above which a warm or cold replica's link is reported as lagging.
     pub active_passive_lag: Millis,
 }
 

@@ -1,4 +1,4 @@
-//! Decides which scopes and symbols a worker serves, from its file and the cluster's assignment.
+//! Decides which scopes and symbols a worker serves, from `worker.yaml` and the cluster's assignment.
 
 use super::WorkerSettings;
 use crate::app::assignment::KnownAssignment;
@@ -12,10 +12,10 @@ use cryptorun_platform::settings::{Reader, read_listing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// An entry of the file's `scopes`.
+/// An entry of `scopes` in `worker.yaml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeclaredScope {
-    /// Used only if the cluster has no list for the scope.
+    /// The scope's symbols and venues. Used only if the cluster has no list for the scope.
     pub listing: Option<Listing>,
     pub residency: Option<RegionName>,
 }
@@ -23,13 +23,13 @@ pub struct DeclaredScope {
 /// A scope that the worker serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScopeSettings {
-    /// Its pairs at each venue.
+    /// The venue and symbol pairs in the scope.
     pub sources: BTreeSet<Source>,
     /// Whether `sources` come from the cluster, and so are the same in every region.
     pub is_replicated: bool,
-    /// The region that its data may not leave, according to the file.
+    /// The region that the scope's data may not leave, according to `worker.yaml`.
     pub residency: Option<RegionName>,
-    /// Whether its tables also have the best bid and ask of each second.
+    /// Whether the scope's tables also store the best bid and ask of each second.
     pub quotes: bool,
 }
 
@@ -65,7 +65,7 @@ impl WorkerSettings {
                     .flat_map(sources)
                     .map(|it| symbol_map.follow(it))
                     .collect(),
-                // A retiring scope has its earlier list, and must not reload for that.
+                // A retiring scope that uses its last list still counts as replicated, so it causes no reload.
                 is_replicated: replicated.is_some() || own.is_none(),
                 residency,
                 quotes: listing.is_some_and(|listing| listing.quotes),

@@ -1,4 +1,4 @@
-//! The settings of outside services: an S3 bucket for history, and message brokers.
+//! Parses the settings of external services: S3 buckets, backups and message brokers.
 
 use crate::app::backup::{BackupSettings, Destination};
 use crate::tiers::cold::bucket::{BucketSettings, Credentials, HAS_S3};
@@ -12,10 +12,10 @@ use cryptorun_platform::settings::{Reader, parse_address};
 use std::path::Path;
 use std::str::FromStr;
 
-/// JetStream's own limit.
+/// The maximum that JetStream supports.
 const MAX_NATS_REPLICAS: u32 = 5;
 
-/// A key is also the name of the feature that it needs.
+/// Reports that `key` requires a Cargo feature, of the same name, that this build lacks.
 fn not_built_in(r: &Reader, key: &str) {
     r.problem(key, format!("needs a program that was built with `--features {key}`"), "");
 }
@@ -97,7 +97,7 @@ pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<F
     [to("nats", HAS_NATS, nats), to("kafka", HAS_KAFKA, kafka)].into_iter().flatten().collect()
 }
 
-/// Validates a topic name: no spaces or wildcards.
+/// Returns the problem with a topic name, if any. Spaces and wildcards are not allowed.
 fn broker_name(text: &str) -> Option<String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let fits = text.split('.').all(|part| !part.is_empty() && part.chars().all(fits));
@@ -173,7 +173,7 @@ fn kafka(kafka: &Reader, base: &Path) -> Option<Target> {
     }))
 }
 
-/// An address in a list.
+/// A validated `host:port` address in a settings list.
 pub(super) struct Reached(pub(super) String);
 
 impl FromStr for Reached {

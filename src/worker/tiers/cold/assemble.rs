@@ -1,4 +1,4 @@
-//! The constructor of a cold scope.
+//! Builds a cold scope from its components.
 
 use super::closed::ClosedCandles;
 use super::copier::Copier;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Assembles a cold scope. `opened` has the warm scope whose closed candles it keeps, if there is one.
+/// Assembles a cold scope. If `opened` has the warm scope of the same group, its closed candles are archived too.
 pub(crate) fn assemble(
     context: &ScopeContext<'_>,
     versions: &Versions,
@@ -69,7 +69,7 @@ pub(crate) fn assemble(
     .with_repairs(refilled, Arc::clone(session))
     .with_proofs(context.prover());
     if settings.csv {
-        // With the default interval, compaction comes first.
+        // At the default commit interval, this delay lets a day be compacted before it is copied to CSV.
         writer = writer.with_csv(settings.commit_every * 30);
     }
     let shown = Arc::clone(&replica);
@@ -105,7 +105,7 @@ pub(crate) fn assemble(
     })
 }
 
-/// Keeps a resident scope's tables out of a bucket in another region.
+/// Returns a check that keeps a resident scope's tables out of a bucket in another region.
 fn bucket_veto(context: &ScopeContext<'_>) -> impl Fn() -> Option<String> + Send + Sync + use<> {
     let (session, id) = (Arc::clone(context.session), context.id.clone());
     let bucket = context.settings.bucket_region.clone();
@@ -118,8 +118,8 @@ fn bucket_veto(context: &ScopeContext<'_>) -> impl Fn() -> Option<String> + Send
     }
 }
 
-/// Dates versions and quotes by the cluster's time, and never far ahead of the venues' time. A version dated in the
-/// future would push every later one there too, because their times only grow.
+/// The clock that dates versions and quotes: cluster time, capped so that it is never far ahead of the venues' time.
+/// Version times only increase, so one version dated in the future would shift all later ones.
 struct TableClock {
     host: Arc<dyn Clock>,
     session: Arc<SessionState>,

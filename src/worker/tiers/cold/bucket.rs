@@ -1,6 +1,4 @@
-//! A bucket of S3, or of a store that speaks like it, as the place of a region's tables (docs/history-on-s3.md).
-//!
-//! Next: `bucket/client.rs` for what is asked of the store.
+//! Settings for storing a region's tables in an S3-compatible bucket (`docs/history-on-s3.md`).
 
 #[cfg(feature = "s3")]
 mod client;
@@ -13,50 +11,47 @@ use cryptorun_platform::segments::Owner;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Whether this program can speak to one.
+/// Whether this build includes S3 support.
 pub const HAS_S3: bool = cfg!(feature = "s3");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketSettings {
     pub bucket: String,
-    /// What names in it begin with; may be empty.
+    /// Prefix of all object keys; may be empty.
     pub prefix: String,
-    /// As the store calls it.
+    /// The bucket's region, as the object store names it.
     pub region: String,
-    /// Amazon's own where none is named.
+    /// The object store's URL; defaults to Amazon S3.
     pub endpoint: Option<String>,
-    /// Authorities that signed the store's certificate, beside the system's.
+    /// A file with CA certificates to trust in addition to the system's.
     pub ca: Option<PathBuf>,
     pub credentials: Credentials,
-    /// The KMS key that encrypts new objects; the bucket's default encryption applies without one.
+    /// The KMS key that encrypts new objects. If `None`, the bucket's default encryption applies.
     pub kms_key: Option<String>,
-    /// Part of the claim on a folder, since workers of different regions may have the same name.
+    /// Stored in a folder's ownership marker, because workers in different regions may have the same name.
     pub worker_region: RegionName,
 }
 
-/// Where the keys come from.
+/// The source of the S3 access keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {
-    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and `AWS_SESSION_TOKEN` where there is one.
+    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and, if set, `AWS_SESSION_TOKEN`.
     Environment,
-    /// The profile `default` of a file as Amazon's tools write it. Read for each request: keys may change.
+    /// The `default` profile of an AWS credentials file. It is read for each request, so keys can be rotated.
     File(PathBuf),
-    /// The role of this machine, container or pod. Nothing else asks the cloud who we are.
+    /// The IAM role of this host, container or pod. Only this variant queries the cloud's metadata service.
     Instance,
 }
 
 impl BucketSettings {
-    /// As readers name a scope's folder.
+    /// Returns the `s3://` URL of a scope's folder.
     pub fn address(&self, folder: &Path) -> String {
         let parts = [self.bucket.as_str(), &self.prefix, &folder.display().to_string()];
         let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         format!("s3://{}", parts.join("/"))
     }
 
-    /// Checks that the bucket answers and accepts the keys.
-    ///
-    /// # Errors
-    /// It does not, or this program was built without the feature `s3`.
+    /// Checks that the bucket is reachable and accepts the credentials. Always fails without the `s3` feature.
     pub async fn check(&self) -> io::Result<()> {
         #[cfg(feature = "s3")]
         return client::check(self).await;
@@ -64,18 +59,17 @@ impl BucketSettings {
         Err(io::Error::other("this program was built without the feature `s3`"))
     }
 
-    /// A scope's folder in the bucket, for this worker alone. One that cannot be reached now is looked for again
-    /// with every request.
+    /// Opens a scope's folder in the bucket and claims it for this worker. If the bucket is unreachable, the claim is
+    /// retried on each request.
     ///
     /// # Errors
-    /// There are no keys, the store loses what two write at once, or the folder is another worker's.
+    /// Fails if credentials are missing, the store ignores conditional writes, or another worker owns the folder.
     #[cfg(feature = "s3")]
     pub fn open(&self, folder: &Path, owner: Owner) -> io::Result<Box<dyn Storage>> {
         Ok(Box::new(client::Bucket::open(self, folder, owner)?))
     }
 
-    /// # Errors
-    /// Always: settings that name a bucket are refused before.
+    /// Always fails. Without the `s3` feature, settings validation already rejects buckets.
     #[cfg(not(feature = "s3"))]
     pub fn open(&self, _: &Path, _: Owner) -> io::Result<Box<dyn Storage>> {
         Err(io::Error::other("this program was built without it"))

@@ -1,44 +1,43 @@
-//! Checkpoints of this region's tables: readers begin at the last one instead of at the first version.
+//! Delta checkpoints of this region's tables, which spare readers from replaying the log from the first version.
 //!
-//! Made of what the chain says here and never copied, so a damaged one is nobody else's. The file comes first
-//! and `_last_checkpoint`, which names it, last. Some older ones stay for readers who go back.
-//!
-//! Blocking, as `folder.rs`.
+//! Each region generates checkpoints from its own store and never copies them, so damage cannot spread. The checkpoint
+//! file is written before `_last_checkpoint`, which points to it. Some older checkpoints are retained for time-travel
+//! reads. All calls block.
 
 use crate::tiers::cold::folder::{Folder, entry_name, log_name, numbered};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// Versions between two checkpoints: a reader opens at most so many entries.
+/// Versions between checkpoints, and so the maximum number of log entries that a reader opens.
 pub const EVERY: u64 = 32;
-/// Between two of those that stay: one a day or so.
+/// Versions between the checkpoints that are retained long-term: about one a day.
 pub const KEPT_EVERY: u64 = 16 * EVERY;
 
 const POINTER: &str = "_last_checkpoint";
 const ENDING: &str = ".checkpoint.parquet";
 
-/// The version of the last checkpoint that a table with `count` versions should have.
+/// Returns the version of the latest checkpoint that a table with `count` versions should have.
 pub fn last(count: u64) -> Option<u64> {
     let last = count.checked_sub(1)?;
     Some(last - last % EVERY).filter(|last| *last > 0)
 }
 
-/// Those that should be there, where the table's log begins at `first`.
+/// Returns the checkpoint versions that a table should have if its log covers versions `first..count`.
 pub fn wanted(first: u64, count: u64) -> BTreeSet<u64> {
     let kept = first.next_multiple_of(KEPT_EVERY)..count;
     let kept = kept.step_by(usize::try_from(KEPT_EVERY).unwrap_or(usize::MAX));
     kept.filter(|number| *number > 0).chain(last(count)).collect()
 }
 
-/// The files in a table's log that readers interpret.
+/// The files in a table's Delta log that readers interpret.
 #[derive(Clone, Debug, Default)]
 pub struct LogListing {
     table: String,
-    /// The lengths of the entries, by version.
+    /// Entry lengths in bytes, by version.
     pub entries: BTreeMap<u64, u64>,
     pub checkpoints: BTreeSet<u64>,
     has_pointer: bool,
-    /// Entries and checkpoints under names that cryptorun never writes.
+    /// Entries and checkpoints with names that cryptorun never writes.
     foreign: Vec<String>,
 }
 
@@ -87,7 +86,7 @@ impl Folder {
         self.find(&pointer_name(table))
     }
 
-    /// Whether readers find the checkpoint of a version, and it is what was written.
+    /// Returns whether `_last_checkpoint` points to this version's checkpoint, and the checkpoint's hash matches.
     #[cfg(test)]
     pub fn has_checkpoint(&self, table: &str, number: u64) -> bool {
         let named = self
@@ -107,7 +106,8 @@ impl Folder {
         self.storage.replace(&staged, &name)
     }
 
-    /// Says that this is the last one, and lets go of the one before the one before it.
+    /// Points `_last_checkpoint` to version `number`. Deletes the checkpoint two intervals earlier, unless it is
+    /// retained long-term.
     pub fn point_to(&self, table: &str, number: u64, pointer: &[u8]) -> io::Result<()> {
         let staged = self.stage.join(format!("{table}{POINTER}"));
         self.write_staged(&staged, pointer)?;
@@ -118,7 +118,7 @@ impl Folder {
         }
     }
 
-    /// Takes a checkpoint away whose version is to go.
+    /// Deletes a version's checkpoint, if there is one, together with `_last_checkpoint`.
     pub(super) fn drop_checkpoint(&self, table: &str, number: u64) -> io::Result<()> {
         let name = checkpoint_name(table, number);
         if self.storage.len(&name)?.is_none() {
@@ -128,7 +128,8 @@ impl Folder {
         self.storage.remove(&name)
     }
 
-    /// Removes what a table's log has of versions before `first`. Its checkpoint is there.
+    /// Deletes the log entries and checkpoints before version `first`, whose checkpoint must exist. Returns their
+    /// count.
     pub fn cut_log(&self, table: &str, first: u64) -> io::Result<usize> {
         let mut removed = 0;
         for found in self.storage.list(&log_name(table))? {

@@ -1,6 +1,6 @@
-//! Lets one task at a time fetch a file.
+//! Per-file locks that allow only one task at a time to fetch a file.
 //!
-//! A file is staged under its hash, so two transfers of it would write into each other and both fail.
+//! A file is staged under its hash, so concurrent transfers would corrupt each other and both fail.
 
 use crate::lock;
 use cryptorun_core::types::position::Hash;
@@ -15,14 +15,14 @@ pub struct Claims {
     released: Notify,
 }
 
-/// Releases its files when it is dropped.
+/// A lock on a set of files, released on drop.
 pub struct Claim<'a> {
     claims: &'a Claims,
     files: BTreeSet<Hash>,
 }
 
 impl Claims {
-    /// Waits until all of these files are free and then takes them together, so two tasks cannot block each other.
+    /// Waits until all `files` are unclaimed, then claims them atomically, which prevents deadlocks.
     pub async fn claim(&self, files: BTreeSet<Hash>) -> Claim<'_> {
         loop {
             let released = self.released.notified();

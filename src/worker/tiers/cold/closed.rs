@@ -1,7 +1,8 @@
-//! Closed candles of the warm scope beside it, for the table `candles`.
+//! Reads closed candles from the warm scope of the same group, for the `candles` table.
 //!
-//! They come as that scope's records brought them, once no promotion takes the records back. The table says
-//! which ones it has, by number and token: after a cut a number may come again, but never under its old token.
+//! Candles are read from the warm scope's records once those are replicated, so that a promotion cannot roll them back.
+//! The table tracks archived records by token and sequence number: after a rollback a number may be reused, but never
+//! with the same token.
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Symbol};
@@ -22,30 +23,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Read at once; what is more comes with the next version.
+/// Maximum bytes of records read at once. The rest goes into the next table version.
 const RECORDS_BYTES: usize = 8 << 20;
 
-/// Numbers of records by their token.
+/// Sequence numbers of warm records, by fencing token.
 pub type Records = BTreeMap<String, IdSet>;
 
-/// What closed since the last version, or changed after that.
+/// Candles that closed or were revised since the last table version.
 pub struct Closed {
     pub rows: Vec<candles::TableCandle>,
-    /// The records that said so.
+    /// The warm records from which `rows` were read.
     pub records: Records,
     pub reach: ChainEnd,
 }
 
-/// How far records bring their chain.
+/// The state of the warm log after the records that were read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainEnd {
-    /// Whether nothing is missing between them and those that the table has.
+    /// Whether these records follow the already archived records without a gap.
     pub follows: bool,
     pub proofs: Proofs,
 }
 
 impl ChainEnd {
-    /// Returns the minute, since 1970, before which a pair's minutes have closed and no further one can appear.
+    /// Returns the minute (since the Unix epoch) before which all of a pair's candles are closed and no new one can
+    /// appear.
     pub fn settled_to(&self, pair: &str) -> u64 {
         let source = pair.split_once(':').and_then(|(venue, symbol)| {
             Some(Source { venue: venue.parse().ok()?, symbol: Symbol::exact(symbol).ok()? })
@@ -60,11 +62,11 @@ pub struct ClosedCandles {
     candles: Candles,
     session: Arc<SessionState>,
     sources: BTreeSet<Source>,
-    /// In the table, or about to be.
+    /// Records that are archived in the table, or about to be.
     known: Records,
-    /// Read since the last version.
+    /// Records read since the last table version.
     read: Records,
-    /// Whether all records behind those that are known were there.
+    /// Whether the records read since the last table version follow the archived records without a gap.
     follows: bool,
 }
 
@@ -79,18 +81,18 @@ impl ClosedCandles {
         Self { sink, candles, session, sources, known, read, follows: true }
     }
 
-    /// Goes on behind the records that the table has.
+    /// Resumes reading after the `known` records, which the table already has.
     pub fn begin(&mut self, known: Records) {
         (self.known, self.follows) = (known, true);
         self.read.clear();
     }
 
-    /// None where nothing closed or changed.
+    /// Returns the candles that closed or were revised since the last call, or `None` if there are none.
     pub async fn take(&mut self) -> Result<Option<Closed>, StoreError> {
         let (known, upto) = (self.known.clone(), settled(&self.sink, &self.session));
         let read = move |store: &mut CandleStore| {
             let after = last_known(store, &known)?;
-            // The table would sum the minutes around a quarantined one as if that had no trade.
+            // Read nothing while a candle is quarantined: rollups would treat its minute as having no trades.
             let upto = if store.quarantined(1)?.is_empty() { upto } else { after };
             let batches = batches(store, after, upto)?;
             let last =
@@ -121,8 +123,10 @@ impl ClosedCandles {
         }))
     }
 
-    /// Records are read once, so a symbol that this worker's cold scope omits would be missing for good. It is
-    /// left out only where keeping it could take it out of its region.
+    /// Returns whether to archive warm symbols that this worker's cold scope does not list.
+    ///
+    /// Each record is read only once, so a skipped symbol would be missing permanently. Symbols are skipped only if
+    /// archiving them could violate the warm scope's residency.
     fn keeps_every_symbol(&self) -> bool {
         let warm = self.sink.scope();
         let cold = ScopeId::new(Tier::Cold, warm.group.as_str());
@@ -133,14 +137,15 @@ impl ClosedCandles {
     }
 }
 
-/// The minutes that closed before a watermark.
+/// Returns the minute (since the Unix epoch) before which `watermark` has closed all candles.
 pub(crate) fn closed_to(watermark: WallTime) -> u64 {
     let CandleSettings { interval, lateness, .. } = CandleSettings::default();
     let closed = Duration::from_millis(watermark.0).saturating_sub(lateness);
     closed.as_secs() / interval.as_secs()
 }
 
-/// The last record of the chain that is known; earlier than the last number where some were cut off.
+/// Returns the last record of the warm log that is in `known`. After a rollback, it can be below the highest known
+/// number.
 fn last_known(store: &CandleStore, known: &Records) -> Result<u64, StoreError> {
     let last = known.values().filter_map(IdSet::last).max().unwrap_or(0);
     let mut seq = last.min(store.position().seq);
@@ -155,7 +160,7 @@ fn last_known(store: &CandleStore, known: &Records) -> Result<u64, StoreError> {
     Ok(seq)
 }
 
-/// Returns the first of the warm scope's records that are not among the `known`, and whether those are all.
+/// Returns the first warm batches that are not in `known`, and whether they reach the end of the log.
 pub(crate) fn unrecorded(
     store: &CandleStore,
     known: &Records,
@@ -202,7 +207,7 @@ mod tests {
     use crate::tiers::warm::batch::tests::{batch, row};
     use cryptorun_core::types::position::Position;
 
-    /// A record with one minute, and the next one open.
+    /// Writes a record with one closed minute and the next minute open.
     async fn write(sink: &Sink, epoch: u64, minute: u64, revision: u32) -> Position {
         let state = if revision == 0 { CandleState::Closed } else { CandleState::Revised };
         let closed = Candle { state, revision, ..row("BTC/USD", minute, 7) };
@@ -240,13 +245,13 @@ mod tests {
                 let of = known.entry(token).or_default();
                 more.ranges().for_each(|range| of.insert_range(range));
             }
-            // As another writer would.
+            // Resume from the table's state, as a new writer would.
             closed.begin(known.clone());
             rows.iter().map(|row| (row.open_us, row.revision)).collect()
         };
         begin(&sink, 1, "us-east-1").await;
         let first = write(&sink, 1, 1, 0).await;
-        assert_eq!(take(&mut closed).await, [], "a promotion may still take it back");
+        assert_eq!(take(&mut closed).await, [], "a promotion may still roll back the record");
         sink.is_elsewhere(first);
         assert_eq!(take(&mut closed).await, [of(1, 0)]);
         assert_eq!(take(&mut closed).await, []);
@@ -254,7 +259,7 @@ mod tests {
         sink.is_elsewhere(write(&sink, 1, 1, 1).await);
         assert_eq!(take(&mut closed).await, [of(1, 1), of(2, 0)]);
 
-        // Both are cut off all the same, and come again under the next token.
+        // Roll back both records despite their replication, and reuse their numbers under the next token.
         sink.seal(token(2)).await.unwrap();
         sink.acknowledge(vec![epoch_of(2, "us-east-1", first)]).await.unwrap();
         let make = |prev| batch(token(2), prev, Kind::EpochStart, Vec::new());

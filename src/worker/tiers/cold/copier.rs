@@ -1,7 +1,8 @@
-//! Brings files from other regions: before the records that name them, and whenever some are missing here.
+//! Fetches table files from other regions, before applying the records that reference them and whenever files are
+//! missing.
 //!
-//! A file goes on where it stopped, across restarts and from any region, because its name is its hash. All that
-//! is missing comes in one stream from the nearest region, and what that one lacks from the next.
+//! Files are named by their hash, so a partial transfer can resume after a restart and from any region. All missing
+//! files are requested in one stream from the nearest region, and the remainder from the next nearest.
 
 use crate::replication::follower::Blobs;
 use crate::replication::peers::Regions;
@@ -30,18 +31,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Between two parts of a file, across an ocean and beside everything else.
+/// Maximum wait for the next part of a file. Allows for a busy intercontinental link.
 const PART_WITHIN: Duration = Duration::from_secs(10);
 
-/// Bytes of small files that the disk is waited for once.
+/// Received bytes are buffered up to this size, so that small files share one disk sync.
 const WRITTEN_TOGETHER: usize = 8 << 20;
 
-/// A file that is not here.
+/// A table file that this region lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingFile {
     pub table: String,
     pub file: DataFile,
-    /// What each region said that was asked for it.
+    /// The error from each failed attempt to fetch the file.
     pub said: Vec<String>,
 }
 
@@ -59,20 +60,20 @@ impl MissingFile {
     }
 }
 
-/// Files that nobody gave, one at least.
+/// The files that no region could supply. Never empty.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.first().map(MissingFile::why).unwrap_or_default())]
 pub struct CopyError(pub Vec<MissingFile>);
 
-/// Why a file did not come.
+/// The reason why a file transfer failed.
 enum Failed {
-    /// The next one may.
+    /// Only this file failed; the stream can continue with the next.
     This(String),
-    /// Nothing more comes from there.
+    /// The stream failed, so all remaining files from this region fail too.
     All(String),
 }
 
-/// What is there of a file by now: whoever writes it is asked once for all of that.
+/// Consecutive parts of a file that are written to disk in one call.
 struct Came {
     parts: Vec<Bytes>,
     then: Then,
@@ -82,12 +83,12 @@ struct Came {
 enum Then {
     More,
     Over,
-    /// Something else than bytes.
+    /// The sender sent a status instead of data. `None` if the message could not be decoded.
     Said(Option<Part>),
 }
 
 impl Came {
-    /// Waits for the next part, and takes those that came meanwhile.
+    /// Waits for the next part, then also takes the parts that are already queued.
     async fn next(rx: &mut mpsc::Receiver<Bytes>) -> Result<Self, Failed> {
         let next = tokio::time::timeout(PART_WITHIN, rx.recv()).await;
         let next = next.map_err(|_| Failed::All("the transfer timed out".to_owned()))?;
@@ -117,7 +118,7 @@ impl Came {
 pub struct Copier {
     pub scope: ScopeId,
     pub folder: Arc<Folder>,
-    /// Whose threads disks are waited for on.
+    /// The version store, whose thread pool also runs blocking file I/O.
     pub versions: Versions,
     pub regions: Arc<Regions>,
     pub given_up: PendingLosses,
@@ -125,7 +126,7 @@ pub struct Copier {
     pub imports: Imports,
     claims: Claims,
     throttle: Throttle,
-    /// Returns why the tables may not lie where they do.
+    /// Returns the reason, if any, why the tables may not be stored in their configured location.
     veto: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
@@ -166,28 +167,27 @@ impl Copier {
         }
     }
 
-    /// Leaves the tables untouched while `veto` returns a reason.
+    /// Blocks all access to the tables' folder while `veto` returns a reason.
     pub fn unless(self, veto: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
         Self { veto: Box::new(veto), ..self }
     }
 
-    /// # Errors
-    /// Why the tables may not lie where they do.
+    /// Fails with the veto's reason if the tables may not be stored in their configured location.
     pub fn ensure_allowed(&self) -> io::Result<()> {
         (self.veto)()
             .map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::PermissionDenied, why)))
     }
 
-    /// With so many bytes a second at most, if any.
+    /// Limits fetching to `rate` bytes per second, if set.
     pub fn at_most(self, rate: Option<u64>) -> Self {
         Self { throttle: Throttle::new(rate), ..self }
     }
 
-    /// Brings those of these files that are not here from `first`, or else from the nearest region that has them;
-    /// none that merging replaced and that was cleaned up since.
+    /// Fetches the `files` that are missing locally, trying the region `first` and then the others, nearest first.
+    /// Skips files that the sender has cleaned up after compaction.
     ///
     /// # Errors
-    /// Nobody gave some of them, or the disk does not take them.
+    /// Returns the files that no region supplied or that could not be written.
     pub async fn fetch_missing(
         &self,
         files: Vec<MissingFile>,
@@ -217,7 +217,7 @@ impl Copier {
         here.await.map_err(|error| CopyError(failed(asked, &error.to_string())))
     }
 
-    /// Takes what a region has of these files; what is left did not come.
+    /// Fetches files from one region, and returns those that failed.
     async fn fetch(&self, mut wanted: Vec<MissingFile>, from: &RegionName) -> Vec<MissingFile> {
         let stream = self.regions.bulk(&self.scope, from, FILES).await;
         let Duplex { tx, mut rx } = match stream {
@@ -245,7 +245,7 @@ impl Copier {
         let ask = async {
             for files in asked.chunks(ASKED_TOGETHER) {
                 let (scope, files) = (self.scope.clone(), files.to_vec());
-                // Who is gone answers nothing either.
+                // Ignore send errors: the receiving side notices a closed stream.
                 drop(tx.send(protocol::ask(&FilesRequest { scope, files })).await);
             }
         };
@@ -279,11 +279,11 @@ impl Copier {
             left.extend(self.write(small).await);
             left
         };
-        // Both at once: who is asked for many files sends the first ones meanwhile.
+        // Request and receive concurrently, because the peer starts sending before all requests are out.
         tokio::join!(ask, take).1
     }
 
-    /// Writes files that came whole; none is left unless the disk does not take them.
+    /// Writes completely received files as one batch. Returns all of them as still missing if the write fails.
     async fn write(&self, files: Vec<(MissingFile, Bytes)>) -> Vec<MissingFile> {
         if files.is_empty() {
             return Vec::new();
@@ -296,8 +296,8 @@ impl Copier {
         written.map_or_else(|error| failed(missing, &error.to_string()), |()| Vec::new())
     }
 
-    /// Takes the file whose turn it is, of which the first `has` bytes are here. One that comes in a single part is
-    /// the caller's to write.
+    /// Receives the next file in the stream, of which the first `has` bytes are already staged. A file that arrives in
+    /// a single part is returned for the caller to write.
     async fn take(
         &self,
         MissingFile { table, file, .. }: &MissingFile,
@@ -334,7 +334,7 @@ impl Copier {
                 });
                 incoming = written.await.map_err(|error| match is_last {
                     true => Failed::This(error.to_string()),
-                    // What else comes of it has nowhere to go.
+                    // The file's remaining parts cannot be stored, so abandon the stream.
                     false => Failed::All(error.to_string()),
                 })?;
             }
@@ -352,7 +352,8 @@ impl Copier {
         }
     }
 
-    /// Sends another region a file from there on; false once nobody listens.
+    /// Sends a file to another region, starting at the requested offset. Returns `false` if the receiver has
+    /// disconnected.
     pub async fn send(&self, wanted: WantedFile, to: &mpsc::Sender<Bytes>) -> bool {
         let WantedFile { table, file, mut from } = wanted;
         loop {
@@ -378,7 +379,7 @@ impl Copier {
         }
     }
 
-    /// The next bytes of a file, fewer than [`READ_BYTES`] at its end, or what there is to say instead.
+    /// Reads up to [`READ_BYTES`] of a file from offset `from`. On failure, returns the status to send instead.
     async fn read(&self, table: &str, named: &str, from: u64) -> Result<Vec<u8>, Part> {
         let Some(file) = DataFile::named(named).filter(|_| is_table(table)) else {
             return Err(Part::Refused(format!("{table} has no file {named}")));
@@ -395,10 +396,7 @@ impl Copier {
         }
     }
 
-    /// What a region says when it is asked for a file's last byte.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Requests a file's last byte from `region`, to find out whether the region has the file.
     pub async fn probe(
         &self,
         table: &str,
@@ -414,10 +412,7 @@ impl Copier {
         answer.and_then(|part| Part::decode(&part)).ok_or(CallError::TimedOut)
     }
 
-    /// What is in a file that is here.
-    ///
-    /// # Errors
-    /// It cannot be read.
+    /// Reads all trades from a local file.
     pub async fn trades(&self, table: &str, file: &DataFile) -> io::Result<Vec<Trade>> {
         let max = usize::try_from(file.bytes).unwrap_or(usize::MAX);
         let (table, file) = (table.to_owned(), file.clone());
@@ -428,7 +423,7 @@ impl Copier {
         read.await
     }
 
-    /// Does something in the tables' folder, on a thread of its own.
+    /// Runs a blocking operation on the tables' folder, off the async runtime.
     pub async fn in_folder<T: Send + 'static>(
         &self,
         act: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,

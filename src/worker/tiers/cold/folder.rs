@@ -1,9 +1,8 @@
-//! The folder that readers open: a table's files, and the log that names them.
+//! The folder that readers open: each table's data files and its Delta log.
 //!
-//! Files and entries are made on this host's disk, under `.stage`, and get their names once they are whole.
-//! `storage.rs` says where those are.
+//! Files and log entries are written under `.stage` on the local disk, and moved to the [`Storage`] once complete.
 //!
-//! Blocking. A store that gives no answer is an error, and never means that a file is gone.
+//! All calls block. An unresponsive store causes an error, and is never taken to mean that a file is missing.
 
 use crate::tiers::cold::storage::{
     ChunkReader, DiskStorage, Storage, found, host_disk, side_by_side,
@@ -32,35 +31,29 @@ const MERGING: &str = "merging";
 /// A scope's tables in this region.
 pub struct Folder {
     pub(super) storage: Box<dyn Storage>,
-    /// Holds `stage`, and the tables unless they are remote.
+    /// The disk that holds `stage`, and also the tables unless they are remote.
     pub(super) disk: Arc<dyn Disk>,
     pub(super) stage: PathBuf,
-    /// Of this life: one that was called off may still be writing when the next one begins.
+    /// Counter for unique temporary file names: a cancelled compaction may still be writing when the next starts.
     merges: AtomicU64,
 }
 
 impl Folder {
-    /// Opens tables in a folder of the host's file system.
-    ///
-    /// # Errors
-    /// The folder cannot be created.
+    /// Opens tables in a folder of the host's file system, creating the folder if necessary.
     pub fn open(root: PathBuf) -> io::Result<Self> {
         Self::on_disk(host_disk(), root)
     }
 
-    /// Opens tables in the folder `root` of `disk`.
-    ///
-    /// # Errors
-    /// The folder cannot be created.
+    /// Opens tables in the folder `root` of `disk`, creating the folder if necessary.
     pub fn on_disk(disk: Arc<dyn Disk>, root: PathBuf) -> io::Result<Self> {
         let stage = root.join(STAGE);
         Self::new(disk.clone(), stage, Box::new(DiskStorage::new(disk, root)))
     }
 
-    /// As [`Folder::on_disk`], with tables that a Unix group may read.
+    /// Opens tables as [`Folder::on_disk`] does, and makes them readable by a Unix group.
     ///
     /// # Errors
-    /// The group is unknown, or the worker's user is not in it.
+    /// Fails if the group is unknown or the worker's user is not a member.
     pub fn shared(disk: Arc<dyn Disk>, root: PathBuf, group: &str) -> io::Result<Self> {
         disk.create_dir_all(&root)?;
         Self::new(
@@ -71,9 +64,6 @@ impl Folder {
     }
 
     /// Opens tables in `storage`, staging files below `root` in the host's file system.
-    ///
-    /// # Errors
-    /// The folder cannot be created.
     pub fn over(root: &Path, storage: Box<dyn Storage>) -> io::Result<Self> {
         Self::new(host_disk(), root.join(STAGE), storage)
     }
@@ -89,30 +79,30 @@ impl Folder {
         Ok(Self { storage, disk, stage, merges: AtomicU64::new(0) })
     }
 
-    /// Writes staged files through `disk`, which must show the host's file system.
+    /// Writes staged files through `disk`, which must be backed by the host's file system.
     #[must_use]
     pub fn staging_on(self, disk: Arc<dyn Disk>) -> Self {
         Self { disk, ..self }
     }
 
-    /// What a reader opens.
+    /// Returns the path or URL at which readers open a table.
     pub fn table(&self, table: &str) -> String {
         self.storage.address(table)
     }
 
-    /// Nobody waits for a store any more: the worker ends.
+    /// Cancels pending and future requests to remote storage. Called at shutdown.
     pub fn close(&self) {
         self.storage.close();
     }
 
-    /// Whether a file is there in its full length.
+    /// Returns whether a file exists with the expected length.
     pub fn has(&self, table: &str, file: &DataFile) -> io::Result<bool> {
         Ok(self.storage.len(&name(table, file))? == Some(file.bytes))
     }
 
-    /// Those of many files that are not there in their full length.
+    /// Returns the `files` that are absent or have the wrong length.
     pub fn missing(&self, table: &str, mut files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
-        // A bucket takes as much for one file as for the thousand of a list.
+        // List each day once: in a bucket, listing a thousand files costs about as much as checking one.
         let days: BTreeSet<&str> = files.iter().map(|file| file.date.as_str()).collect();
         let mut there = BTreeMap::new();
         for day in days {
@@ -123,21 +113,21 @@ impl Folder {
         Ok(files)
     }
 
-    /// Those of some files that are missing or not what was written: each is read to its end.
+    /// Reads each file completely, and returns those that are absent or fail their hash check.
     pub fn damaged(&self, table: &str, files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
         self.without(files, |file| self.verify_file(table, file))
     }
 
-    /// Writes a file of the own making.
+    /// Writes a data file that was created locally.
     pub fn put(&self, table: &str, file: &DataFile, bytes: &[u8]) -> io::Result<()> {
         let staged = self.staged(file);
         self.write_staged(&staged, bytes)?;
         self.place(&staged, table, file)
     }
 
-    /// The same for many, of any tables: they are waited for together.
+    /// Writes several data files, of any tables, as one batch.
     pub fn put_all(&self, files: &[(String, DataFile, Bytes)]) -> io::Result<()> {
-        // Once each: a staged file is gone when it has its name.
+        // Deduplicate, because a staged file can be moved into place only once.
         let mut named = BTreeSet::new();
         let files = files.iter().filter(|(table, file, _)| named.insert(name(table, file)));
         let files: Vec<_> = files.collect();
@@ -156,7 +146,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Makes one file of many, all of one day; they stay. Nothing is left where `is_off` calls it off.
+    /// Compacts files of one day into a new file, and keeps the originals. Leaves no output if `is_cancelled` aborts
+    /// it.
     pub fn merge(
         &self,
         table: &str,
@@ -193,7 +184,7 @@ impl Folder {
         done().inspect_err(|_| drop(self.disk.remove(&staged)))
     }
 
-    /// Writes the rows of a file of trades as a CSV file.
+    /// Writes a CSV copy of a trades file.
     pub fn copy_as_csv(&self, original: &DataFile) -> Result<DataFile, FileError> {
         let (mut scanner, staged) =
             (Scanner::open(self.open_file(TRADES, original)?)?, self.new_merging());
@@ -228,21 +219,21 @@ impl Folder {
         self.open_whole(table, file)?.ok_or(FileError::Damaged { hash: file.hash })
     }
 
-    /// Some bytes of a file that another region asks for; none behind its end.
+    /// Reads up to `max` bytes of a file from offset `from`. Returns no bytes past the end.
     pub fn read(&self, table: &str, file: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
         self.storage.read(&format!("{table}/{file}"), from, max)
     }
 
-    /// Reads all of a file. One that is not what it was is moved out of readers' way.
+    /// Returns whether a file exists and matches its hash. Moves a damaged file to `.stage`.
     pub fn verify_file(&self, table: &str, file: &DataFile) -> io::Result<bool> {
         let name = name(table, file);
         self.judge(&name, file, hash(self.parts(&name)))
     }
 
-    /// Shows a version to readers, whose files are all there.
+    /// Publishes a version to readers by writing its log entry. All of the version's files must be present.
     ///
     /// # Errors
-    /// Readers see another one under its number, which stays.
+    /// Fails if a different entry with the same number exists. That entry is kept.
     pub fn show(&self, entry: &Entry) -> io::Result<()> {
         let (staged, name) =
             (self.stage_entry(entry)?, entry_name(&entry.table, entry.version.number));
@@ -256,13 +247,13 @@ impl Folder {
         }
     }
 
-    /// Writes a version's entry over whatever has its name.
+    /// Writes a version's log entry, overwriting any existing entry with that number.
     pub fn republish(&self, entry: &Entry) -> io::Result<()> {
         let name = entry_name(&entry.table, entry.version.number);
         self.storage.replace(&self.stage_entry(entry)?, &name)
     }
 
-    /// Returns the bytes that readers find for a version.
+    /// Reads a version's log entry as readers see it.
     pub fn read_entry(&self, table: &str, number: u64) -> io::Result<Option<Vec<u8>>> {
         self.find(&entry_name(table, number))
     }
@@ -271,7 +262,7 @@ impl Folder {
         self.storage.address(&entry_name(&entry.table, entry.version.number))
     }
 
-    /// Takes a file that does not belong in a table's log from readers. It stays under `.stage`.
+    /// Moves a file that does not belong in a table's log to `.stage`.
     pub fn set_stray_aside(&self, name: &str) -> io::Result<()> {
         self.set_aside(name, &format!("{}.stray", name.replace('/', ".")))
     }
@@ -281,8 +272,8 @@ impl Folder {
         self.storage.path("").is_some()
     }
 
-    /// How many versions of a table readers see, of some `count`. They are shown in their order, so the last one
-    /// is looked for from there on, however many there are before it.
+    /// Returns the number of published versions of a table. Versions are published in order, so the search starts at
+    /// the expected `count` and is usually independent of the log's length.
     pub fn shown(&self, table: &str, count: u64) -> io::Result<u64> {
         let is_shown =
             |number| Ok::<_, io::Error>(self.storage.len(&entry_name(table, number))?.is_some());
@@ -296,7 +287,7 @@ impl Folder {
         Ok(self.entries(table)?.range(..shown).next_back().map_or(0, |(last, _)| last + 1))
     }
 
-    /// Files of a table that are not among `needed` and were written before that moment.
+    /// Returns a table's data files that are not in `needed` and were written before `before`.
     pub fn others(
         &self,
         table: &str,
@@ -314,36 +305,36 @@ impl Folder {
         self.storage.remove(&name(table, file))
     }
 
-    /// The versions whose entries are there, with their lengths.
+    /// Returns the lengths of a table's log entries, by version.
     pub fn entries(&self, table: &str) -> io::Result<BTreeMap<u64, u64>> {
         Ok(self.list_log(table)?.entries)
     }
 
-    /// Takes a version from readers: it is no part of the chain any more. It stays under `.stage`.
+    /// Unpublishes a version that was rolled back, by moving its log entry to `.stage`.
     pub fn hide(&self, table: &str, number: u64) -> io::Result<()> {
         self.drop_checkpoint(table, number)?;
         self.set_aside(&entry_name(table, number), &format!("{table}.{number}.cut"))
     }
 
-    /// Where an entry lies on this host's disk.
+    /// Returns the local path of a version's log entry.
     #[cfg(test)]
     pub(super) fn entry(&self, table: &str, number: u64) -> PathBuf {
         self.storage.path(&entry_name(table, number)).unwrap()
     }
 
-    /// A file of any length as a stream.
+    /// Returns a streaming reader for a file of any size.
     pub(super) fn parts<'a>(&'a self, name: &'a str) -> ChunkReader<'a> {
         ChunkReader::of(&*self.storage, name)
     }
 
-    /// A small file as a whole; none where there is none.
+    /// Reads a small file completely. Returns `None` if it does not exist.
     pub(super) fn find(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let mut bytes = Vec::new();
         let read = self.parts(name).read_to_end(&mut bytes);
         Ok(found(read)?.map(|_| bytes))
     }
 
-    /// Whether readers see a version, byte for byte.
+    /// Returns whether the published log entry is byte-identical to `entry`.
     pub(super) fn shows(&self, entry: &Entry) -> io::Result<bool> {
         let found = self.read_entry(&entry.table, entry.version.number)?;
         Ok(found.is_some_and(|found| found == entry.bytes))
@@ -356,7 +347,7 @@ impl Folder {
     fn stage_entry(&self, entry: &Entry) -> io::Result<PathBuf> {
         let staged = self.stage.join(format!("{}.{}", entry.table, entry.version.number));
         self.write_staged(&staged, &entry.bytes)?;
-        // Some readers go by the file's time where they are asked for a moment.
+        // Some Delta readers use the entry's modification time for time travel.
         self.disk.set_modified(&staged, entry.version.at)?;
         Ok(staged)
     }
@@ -366,7 +357,7 @@ impl Folder {
         self.stage.join(format!("{number}.{MERGING}"))
     }
 
-    /// Gives a whole file its name. One that is there and whole stays; a damaged one makes way.
+    /// Moves a staged file into its table. An existing intact copy is kept, and a damaged copy is replaced.
     pub(super) fn place(&self, staged: &Path, table: &str, file: &DataFile) -> io::Result<()> {
         let name = name(table, file);
         for _ in 0..2 {
@@ -388,7 +379,7 @@ impl Folder {
         io::Error::new(io::ErrorKind::AlreadyExists, text)
     }
 
-    /// Opens a file that is what was written; none as [`Folder::verify_file`] says.
+    /// Opens a file if it passes the same check as [`Folder::verify_file`], and otherwise returns `None`.
     fn open_whole(&self, table: &str, file: &DataFile) -> io::Result<Option<InputFile>> {
         let name = name(table, file);
         let (read, opened) = match self.open_here(&name) {
@@ -399,7 +390,7 @@ impl Folder {
         Ok(opened.filter(|_| is_whole))
     }
 
-    /// Opens a local file, or an unnamed copy of a remote one.
+    /// Opens a local file, or downloads a remote file into an unlinked temporary file.
     fn open_here(&self, name: &str) -> io::Result<InputFile> {
         if let Some(path) = self.storage.path(name) {
             return self.open_input(&path);
@@ -423,12 +414,12 @@ impl Folder {
         disk::overwrite(&*self.disk, path).map(FileStream::new)
     }
 
-    /// Writes a whole file without syncing it: the storage syncs it when it gets its name.
+    /// Writes a staged file without syncing it. The storage syncs the file when it is moved into place.
     pub(super) fn write_staged(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         disk::overwrite(&*self.disk, path)?.write_at(bytes, 0)
     }
 
-    /// Whether that is what was written, as it was read of a file. If not, it goes out of readers' way.
+    /// Returns whether the hash and length in `read` match `file`. Moves a mismatching file to `.stage`.
     fn judge(
         &self,
         name: &str,
@@ -442,7 +433,7 @@ impl Folder {
         }
     }
 
-    /// Takes a file from readers and keeps it under `.stage`.
+    /// Moves a file out of its table and into `.stage`.
     fn set_aside(&self, name: &str, to: &str) -> io::Result<()> {
         let to = self.stage.join(to);
         if let Some(path) = self.storage.path(name) {
@@ -453,7 +444,7 @@ impl Folder {
         self.storage.remove(name)
     }
 
-    /// What is left of many where those are left out that `is_so` is true of.
+    /// Returns the items for which `predicate` is false.
     pub(super) fn without<T: Sync>(
         &self,
         mut of: Vec<T>,
@@ -464,7 +455,7 @@ impl Folder {
         Ok(of)
     }
 
-    /// Does the same for many, some of them side by side where the tables lie elsewhere.
+    /// Applies `act` to each item, in parallel if the storage is remote.
     fn each<T: Sync, A: Send>(
         &self,
         of: &[T],
@@ -489,12 +480,12 @@ pub(super) fn entry_name(table: &str, number: u64) -> String {
     format!("{table}/{LOG}/{number:020}.json")
 }
 
-/// The version that a file of a log is named by.
+/// Parses the version number from the name of a log file with the given suffix.
 pub(super) fn numbered(name: &str, ending: &str) -> Option<u64> {
     name.rsplit('/').next()?.strip_suffix(ending)?.parse().ok()
 }
 
-/// Of all that is read, with its length.
+/// Returns the hash and length of a reader's contents.
 pub(super) fn hash(of: impl Read) -> io::Result<(Hash, u64)> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(of)?;
@@ -512,7 +503,7 @@ mod tests {
     use cryptorun_platform::clock::SystemClock;
     use cryptorun_platform::disk::{Fault, Keep, SimDisk};
 
-    /// On both disks, and in a bucket where this program was built for one.
+    /// Runs `test` on a real disk, on a simulated disk and, with the `s3` feature, in a bucket.
     fn everywhere(test: impl Fn(&Folder)) {
         let dir = tempfile::tempdir().unwrap();
         test(&Folder::open(dir.path().join("cold-global")).unwrap());
@@ -523,7 +514,7 @@ mod tests {
         crate::tiers::cold::bucket::tests::with_folder(test);
     }
 
-    /// Past everything that looks after what is there.
+    /// Overwrites a file directly, bypassing the folder's integrity checks.
     fn write(folder: &Folder, name: &str, bytes: &[u8]) {
         let staged = folder.stage.join("written");
         folder.write_staged(&staged, bytes).unwrap();
@@ -592,7 +583,7 @@ mod tests {
             };
             folder.put("trades", &file(b"two"), b"two").unwrap();
             folder.put("trades", &file(b"three"), b"three").unwrap();
-            // Of the same length, and not what was written.
+            // Corrupt the file without changing its length.
             folder.write_staged(&folder.stage.join("bent"), b"thrxx").unwrap();
             let bent = format!("trades/{}", file(b"three").path());
             folder.storage.replace(&folder.stage.join("bent"), &bent).unwrap();
@@ -634,11 +625,11 @@ mod tests {
             write(folder, &name("trades", &good), b"one twx");
             write(folder, &name("trades", &short), b"thr");
             let missing = folder.missing("trades", all.clone()).unwrap();
-            assert_eq!(missing, [short.clone(), gone.clone()], "a length tells not all");
+            assert_eq!(missing, [short.clone(), gone.clone()], "a length check misses same-length corruption");
             folder.put("trades", &short, b"three").unwrap();
             assert_eq!(folder.damaged("trades", all).unwrap(), [good.clone(), gone]);
             assert!(!folder.has("trades", &good).unwrap());
-            assert!(!folder.verify_file("trades", &good).unwrap(), "missing is not whole either");
+            assert!(!folder.verify_file("trades", &good).unwrap(), "a missing file fails verification");
             let kept =
                 folder.disk.read(&folder.stage.join(format!("{}.damaged", good.hash))).unwrap();
             assert_eq!(kept, b"one twx");

@@ -1,6 +1,4 @@
-//! Hands imports and reverts from the API to the table's writer, and waits until two regions have the result.
-//!
-//! `writer/imported.rs` does the work.
+//! Passes import and revert jobs from the API to the table writer, and waits until two regions have the result.
 
 use crate::lock;
 use crate::storage::fenced_log::fence::Sink;
@@ -18,16 +16,16 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-/// Jobs that may wait for the writer.
+/// Maximum number of jobs queued for the writer.
 const WAITING_MAX: usize = 4;
-/// Acts that are remembered as audited.
+/// How many recent imports and reverts are remembered, to avoid duplicate audit entries.
 const AUDITED_MAX: usize = 64;
-/// A lease may expire without a notification.
+/// How often a waiting job checks the lease, which can expire without a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Within the time that the API allows a request.
+/// How long a job waits for a second region. Must be shorter than the API's request timeout.
 const SECOND_COPY_WITHIN: Duration = Duration::from_secs(90);
 
-/// The reason why a job is not done. It is safe to repeat.
+/// The reason why an import job failed. The job is safe to retry.
 #[derive(Debug, thiserror::Error)]
 pub enum BatchImportError {
     #[error("other imports are in progress")]
@@ -67,7 +65,7 @@ pub enum Work {
 #[derive(Default)]
 pub struct ImportBatch {
     pub groups: Vec<Group>,
-    /// `None` until the cluster's version lets every worker track imports.
+    /// The import's id and metadata. `None` until the cluster version supports tracking imports.
     pub note: Option<ImportNote>,
     pub is_dry: bool,
     pub skips_conflicts: bool,
@@ -87,7 +85,7 @@ pub type Answer = oneshot::Sender<Result<Reply, BatchImportError>>;
 #[derive(Default)]
 pub struct Imports {
     waiting: Mutex<VecDeque<(Work, Answer)>>,
-    /// Wakes the writer.
+    /// Wakes the writer when there is import work to do.
     pub come: Arc<Notify>,
     audited: Mutex<VecDeque<(String, String, bool)>>,
 }
@@ -112,12 +110,12 @@ impl Imports {
         next
     }
 
-    /// Drops the waiting jobs, whose clients then ask the next writer.
+    /// Drops the queued jobs. Their clients then retry with the next writer.
     pub fn clear(&self) {
         lock(&self.waiting).clear();
     }
 
-    /// Runs `audit` unless this user's import or revert has its entry already.
+    /// Runs `audit`, unless this user's import or revert already has an audit entry.
     async fn audit_once(
         &self,
         note: Option<&ImportNote>,
@@ -136,7 +134,7 @@ impl Imports {
 }
 
 impl Copier {
-    /// Has the writer do a job, and returns once a second region has the result. `audit` runs before any change.
+    /// Submits a job to the writer, and returns once a second region has the result. `audit` runs before any change.
     pub async fn submit(
         &self,
         sink: &Sink,

@@ -1,5 +1,6 @@
-//! A file that comes from another region in parts: hashed as it is written, and synced beside that, so that its end
-//! is not waited for twice.
+//! Stages a file that arrives in parts from another region.
+//!
+//! The file is hashed while it is written and synced in the background, so little work is left after the last part.
 
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::storage::found;
@@ -11,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-/// Bytes between background syncs. Smaller files, which include all simulated ones, never start a thread.
+/// Bytes between background syncs. Smaller files, including all files in the simulator, never start a thread.
 const SYNC_EVERY: u64 = 32 << 20;
 
 pub struct Incoming {
@@ -38,7 +39,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// A disk says only once that it failed, and only there.
+    /// Waits for the background sync and returns its result. The disk reports a sync error only once, so it must not be
+    /// lost.
     fn synced(&mut self) -> io::Result<()> {
         let ended = self.syncing.take().map(JoinHandle::join);
         ended.unwrap_or(Ok(Ok(()))).unwrap_or_else(|_| Err(io::Error::other("a thread failed")))
@@ -46,12 +48,12 @@ impl Incoming {
 }
 
 impl Folder {
-    /// How much of a file has come from elsewhere, across restarts.
+    /// Returns how many bytes of a file have been received, including before a restart.
     pub fn arrived(&self, file: &DataFile) -> u64 {
         self.disk.file_info(&self.staged(file)).map_or(0, |info| info.bytes)
     }
 
-    /// Goes on with a file of which so much has come, or begins with it.
+    /// Starts receiving a file, or resumes a partial transfer.
     pub fn incoming(&self, file: &DataFile) -> io::Result<Incoming> {
         let path = self.staged(file);
         let mut file = FileStream::new(match found(self.disk.open(&path, Open::Write))? {
@@ -59,12 +61,12 @@ impl Folder {
             None => self.disk.open(&path, Open::Create)?,
         });
         let mut hasher = blake3::Hasher::new();
-        // Leaves the stream at the end, where the next part goes.
+        // Hashing leaves the stream at its end, ready for the next part.
         hasher.update_reader(&mut file)?;
         Ok(Incoming { disk: self.disk.clone(), path, file, hasher, unsynced: 0, syncing: None })
     }
 
-    /// Gives a file that has come its name, if it is what was asked for; else lets go of it.
+    /// Moves a received file into its table if its hash and length match. Otherwise deletes it and fails.
     pub fn take(&self, table: &str, file: &DataFile, mut came: Incoming) -> io::Result<()> {
         came.synced()?;
         if (Hash(*came.hasher.finalize().as_bytes()), came.hasher.count())

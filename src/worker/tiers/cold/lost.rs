@@ -1,5 +1,6 @@
-//! Files that no region has any more, and a person's word that they are gone for good: the next version leaves
-//! them out, so that the rest of the table can be read and written on.
+//! Marks files that no region has as permanently lost, at an operator's request.
+//!
+//! The next version omits those files, so that the rest of the table stays readable and writable.
 
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::copier::Copier;
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// Why a file is not given up.
+/// The reason why a file cannot be marked as lost.
 #[derive(Debug, thiserror::Error)]
 pub enum MarkLostError {
     #[error("no table has a file {0} now")]
@@ -35,7 +36,7 @@ pub enum MarkLostError {
     Folder(#[from] std::io::Error),
 }
 
-/// What was given up and no version says yet, by table.
+/// Files that are marked as lost but not yet removed by a version, by table.
 #[derive(Default)]
 pub struct PendingLosses(Mutex<BTreeMap<String, BTreeSet<DataFile>>>);
 
@@ -44,7 +45,7 @@ impl PendingLosses {
         self.all().entry(table.to_owned()).or_default().insert(file);
     }
 
-    /// Those of a table that it still has; others need no version.
+    /// Returns a table's pending losses that are still in `live`, and forgets the others.
     pub fn of(&self, table: &str, live: &BTreeSet<DataFile>) -> Vec<DataFile> {
         let mut all = self.all();
         let Some(files) = all.get_mut(table) else { return Vec::new() };
@@ -56,7 +57,7 @@ impl PendingLosses {
         self.all().values().all(BTreeSet::is_empty)
     }
 
-    /// Somebody else writes: who gives up a file tells them.
+    /// Discards all pending losses when this worker stops writing. They must be reported again to the next holder.
     pub fn clear(&self) {
         self.all().clear();
     }
@@ -67,10 +68,11 @@ impl PendingLosses {
 }
 
 impl TableReplica {
-    /// Confirms that no region has a file, named by its path in its table. [`PendingLosses::add`] then gives it up.
+    /// Confirms that no region has the file at `path`, relative to its table. [`PendingLosses::add`] then marks it as
+    /// lost.
     ///
     /// # Errors
-    /// Somebody has it, or may have it.
+    /// Fails if any region has the file or may have it.
     pub async fn confirm_lost(&self, path: &str) -> Result<(String, DataFile), MarkLostError> {
         let copier = &self.copier;
         let of = path.to_owned();
@@ -93,14 +95,14 @@ impl TableReplica {
                 Ok(Part::Lacking | Part::Cleaned) => {}
                 Ok(Part::More(_) | Part::Last(_)) => return Err(MarkLostError::There(region)),
                 Ok(Part::Refused(why)) => return Err(MarkLostError::Refused { region, why }),
-                // No word is no no.
+                // A region that does not respond may still have the file.
                 Err(_) => return Err(MarkLostError::Unheard(region)),
             }
         }
         Ok((table, file))
     }
 
-    /// What a region says of a file. One that was just restarted is connected a moment later.
+    /// Probes a region for a file, retrying briefly because a restarted worker takes a moment to connect.
     async fn hear_of(
         &self,
         table: &str,
@@ -118,7 +120,7 @@ impl TableReplica {
 }
 
 impl Copier {
-    /// Files that the next version of a table leaves out.
+    /// Returns the lost files that the table's next version must remove.
     pub async fn lost(&self, table: &'static str) -> Result<Vec<DataFile>, StoreError> {
         if self.given_up.is_empty() {
             return Ok(Vec::new());

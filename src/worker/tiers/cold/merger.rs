@@ -1,11 +1,10 @@
-//! Few files instead of many: what a cold scope's holder makes of a day's small ones.
+//! Compaction: the holder of a cold scope merges each day's small files into a few large ones.
 //!
-//! A day that goes on has its small files merged whenever there are some dozens, and once more when it is over.
-//! So each row is written about three times, and a reader opens some dozens of files of today and one or a few
-//! of each day before.
+//! The current day is compacted whenever it has a few dozen small files, and once more after it ends. Each row is
+//! therefore written about three times, and a reader opens a few dozen files for today and a few for each earlier day.
 //!
-//! Merging goes on beside everything else. What comes of it is a version like any other, under the holder's
-//! token; until that is written, nothing is replaced, and a merge that was cut off is done again.
+//! Compaction runs in the background. Its result is an ordinary version under the holder's token. No file is replaced
+//! until that version is written, and an interrupted compaction is repeated.
 
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::copier::Copier;
@@ -20,36 +19,36 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Small files of a day that are merged at once: an hour and a half of them.
+/// The number of small files in one day that triggers compaction: about 90 minutes of commits.
 const MANY: usize = 32;
-/// Read side by side.
+/// Maximum number of input files per merge, which are all open at the same time.
 const FILES_MAX: usize = 48;
-/// What one version may bring of merged rows. Other regions copy it before they take what comes behind it, and
-/// readers like files of that size.
+/// Maximum size of the compacted files in one version. Other regions must copy them before applying later records, and
+/// this size suits readers.
 const BYTES_MAX: u64 = 64 << 20;
-/// Files that one version may bring: each names those that it replaces, and a version is one record.
+/// Maximum number of compacted files per version. The version lists every replaced file and must fit in one record.
 const MERGED_MAX: usize = 20;
-/// A day that is over may get trades that a venue's history brings later.
+/// How long a past day must be unchanged before its final compaction, because backfills can add late trades.
 const QUIET: Duration = Duration::from_secs(60 * 60);
 
-/// Files of one day, and the one that has their rows.
+/// A compacted file, and the files of one day that it replaces.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Merged {
     pub replaced: Vec<DataFile>,
     pub file: DataFile,
 }
 
-/// Merges one table after the other while a lease is held here.
+/// Compacts the tables in turn while this worker holds the lease.
 pub struct Merger {
     copier: Arc<Copier>,
-    /// Of `PARQUET_TABLES`.
+    /// Index of the current table in `PARQUET_TABLES`.
     table: usize,
     running: Option<Running>,
 }
 
 struct Running {
     done: oneshot::Receiver<Result<Vec<Merged>, FileError>>,
-    /// Calls it off once nobody waits for it.
+    /// Cancels the compaction on drop.
     _stop: DropGuard,
 }
 
@@ -62,7 +61,8 @@ impl Merger {
         self.running = None;
     }
 
-    /// What was merged since the last time, and of which table. Begins with the next one.
+    /// Returns the finished compaction's table and files, and starts on the next table. Returns no files while a
+    /// compaction is running.
     pub async fn next(&mut self, now: WallTime) -> Result<(&'static str, Vec<Merged>), StoreError> {
         let (table, mut merged) = (PARQUET_TABLES[self.table], Vec::new());
         if let Some(running) = &mut self.running {
@@ -84,7 +84,7 @@ impl Merger {
     }
 }
 
-/// Merges files of a table, the most urgent first, as many as one version may bring.
+/// Compacts a table's files, oldest day first, up to the limits of one version.
 fn merge(
     folder: &Folder,
     table: &str,
@@ -103,15 +103,15 @@ fn merge(
                 merged.push(Merged { replaced, file });
             }
             Err(FileError::CalledOff) => return Err(FileError::CalledOff),
-            // One that is damaged comes back from another region. Other days do not wait for it.
+            // A damaged file is repaired from another region. Continue with the other days meanwhile.
             Err(error) => tracing::warn!(table, %error, "compaction failed"),
         }
     }
     Ok(merged)
 }
 
-/// Files of one day that are to become one, with at most `room` bytes; none where readers have few already.
-/// `files` are in the order of their days, and of their rows' time.
+/// Selects files of one day to merge, totaling at most `room` bytes. Returns `None` if no day needs compaction. `files`
+/// must be sorted by day and then by row time.
 fn plan(files: &[TableFile], now: WallTime, room: u64) -> Option<Vec<DataFile>> {
     let (today, quiet) = (day(now), now.0.saturating_sub(QUIET.as_millis() as u64));
     files.chunk_by(|a, b| a.file.date == b.file.date).find_map(|day| {
@@ -156,7 +156,8 @@ mod tests {
         TableFile { file, since: WallTime(at), merged, until: None }
     }
 
-    /// Days of commits every three minutes, merged as planned; the most files that any day had at once.
+    /// Simulates `count` days of commits every three minutes, with compaction. Returns the final files, the peak file
+    /// count of any day, and the bytes rewritten.
     fn days(count: u64, bytes: u64) -> (Vec<TableFile>, usize, u64) {
         let (mut files, mut most, mut written) = (Vec::<TableFile>::new(), 0, 0);
         let begin = NOON - 12 * 60 * MINUTE;

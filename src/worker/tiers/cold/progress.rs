@@ -1,9 +1,9 @@
-//! How much is still on its way here, by table: what people see of a long copy.
+//! Tracks the files and bytes still to be copied for each table, so that users can see a long copy's progress.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Files that are asked for and not here yet, and what is left of them.
+/// The number of requested files that have not arrived yet, and their remaining bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PendingFiles {
     pub files: u64,
@@ -18,7 +18,7 @@ impl CopyProgress {
         self.all().get(table).copied().unwrap_or_default()
     }
 
-    /// Counts files as on their way for as long as the answer lives.
+    /// Starts tracking a transfer. Its files count as pending until the returned guard is dropped.
     pub fn begin(&self) -> CopyGuard<'_> {
         CopyGuard { progress: self, left: BTreeMap::new() }
     }
@@ -28,7 +28,7 @@ impl CopyProgress {
     }
 }
 
-/// One copy's part in it.
+/// One transfer's share of [`CopyProgress`], which is subtracted on drop.
 pub struct CopyGuard<'a> {
     progress: &'a CopyProgress,
     left: BTreeMap<String, PendingFiles>,
@@ -46,7 +46,7 @@ impl CopyGuard<'_> {
         self.count(table, |it| it.bytes = it.bytes.saturating_sub(bytes));
     }
 
-    /// Its turn is over, whether it is here or not.
+    /// Marks one file as finished, whether or not its transfer succeeded.
     pub fn done(&mut self, table: &str) {
         self.count(table, |it| it.files = it.files.saturating_sub(1));
     }

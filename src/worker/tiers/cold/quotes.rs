@@ -1,8 +1,8 @@
-//! Best bids and asks for the table `quotes`: one for each second and pair.
+//! Samples each pair's best bid and ask once a second, for the `quotes` table.
 //!
-//! Venues say a price once, and the event log does not keep it. So every worker of the scope remembers the last half
-//! hour, and whoever writes goes on behind the last second that the table has of a pair. A second in which that worker
-//! knew no price that it would show has no row.
+//! Venues do not resend quotes, and the event log does not store them. Every worker of the scope therefore buffers the
+//! last 30 minutes, and the holder resumes after the table's last second for each pair. A second in which the holder
+//! had no fresh quote has no row.
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Level, Quote, Source};
@@ -15,21 +15,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// In seconds: long enough for people to be called and to move the scope.
+/// How long quotes are buffered: long enough to page approvers and move the scope.
 const KEPT: u64 = 30 * 60;
-/// Seconds of a pair in one version; the next ones bring the others.
+/// Maximum seconds of one pair's quotes per version. The rest goes into later versions.
 const SECONDS_MAX: u64 = 10 * 60;
 
-/// By pair, the seconds that a table has.
+/// The seconds that the `quotes` table covers, by pair.
 pub type Seconds = BTreeMap<String, IdSet>;
 
-/// What this worker knew of late.
+/// This worker's buffer of recently sampled quotes.
 pub struct RecentQuotes {
     sources: BTreeSet<Source>,
     stretches: Mutex<BTreeMap<Source, VecDeque<Stretch>>>,
 }
 
-/// Seconds in a row with the same prices.
+/// A run of consecutive seconds with the same quote.
 struct Stretch {
     seconds: IdRange,
     quote: Quote,
@@ -40,7 +40,7 @@ impl RecentQuotes {
         Self { sources, stretches: Mutex::default() }
     }
 
-    /// Looks once a second.
+    /// Samples the hot tier's quotes once a second until stopped.
     pub async fn watch(
         self: Arc<Self>,
         hot: Arc<Hot>,
@@ -65,7 +65,7 @@ impl RecentQuotes {
 
     fn remember(&self, second: u64, quote: impl Fn(&Source) -> Option<Quote>) {
         for source in &self.sources {
-            // When the book last changed matters to nobody here.
+            // Clear the update time, so that quotes with equal prices and quantities compare equal.
             let quote = quote(source).map(|quote| Quote { at_us: 0, ..quote });
             let mut all = self.stretches();
             let stretches = all.entry(source.clone()).or_default();
@@ -87,7 +87,7 @@ impl RecentQuotes {
         }
     }
 
-    /// Of a pair, behind that second.
+    /// Returns a pair's buffered quotes after the second `after`, spanning at most [`SECONDS_MAX`].
     fn behind(&self, source: &Source, after: u64) -> Vec<(u64, Quote)> {
         let all = self.stretches();
         let seconds =
@@ -104,10 +104,10 @@ impl RecentQuotes {
     }
 }
 
-/// What the table lacks, while this worker writes it.
+/// The holder's cursor over the buffered quotes that are not yet in the table.
 pub struct NewQuotes {
     recent: Arc<RecentQuotes>,
-    /// By pair, the last second that the table has.
+    /// The last second that the table has, by pair.
     last: BTreeMap<String, u64>,
 }
 
@@ -121,7 +121,7 @@ impl NewQuotes {
         self.last = last.collect();
     }
 
-    /// Rows in the table's order, and up to which second it has each pair with them.
+    /// Returns the new rows in table order, and the seconds that they cover for each pair.
     pub fn take(&mut self) -> Option<(Vec<quotes::Quote>, Seconds)> {
         let (mut rows, mut gained) = (Vec::new(), Seconds::new());
         for source in &self.recent.sources {
@@ -129,7 +129,7 @@ impl NewQuotes {
             let before = self.last.get(&pair).copied();
             let new = self.recent.behind(source, before.unwrap_or(0));
             let (Some((first, _)), Some((last, _))) = (new.first(), new.last()) else { continue };
-            // One run, however often there was no price: the table never goes back.
+            // Record one range even across seconds without a quote, because gaps are never filled later.
             let seconds = IdRange { first: before.unwrap_or(*first), last: *last };
             gained.entry(pair.clone()).or_default().insert_range(seconds);
             self.last.insert(pair, *last);
@@ -168,7 +168,7 @@ mod tests {
         Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
     }
 
-    /// Seconds and bids of the next version.
+    /// Returns the seconds and bids of the next version's rows.
     fn next(new: &mut NewQuotes) -> Vec<(u64, i128)> {
         let rows = new.take().map(|(rows, _)| rows).unwrap_or_default();
         rows.iter().map(|row| (row.at_us / 1_000_000, row.bid / 10_i128.pow(17))).collect()
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(table["kraken:BTC/USD"].span_count(), 1);
         assert_eq!(first.take(), None, "each second once");
 
-        // What the first one took and could not write, the next one has.
+        // The second writer still has the quotes that the first writer took but never committed.
         hear(110, Some(40));
         assert_eq!(next(&mut first), [(110, 40)]);
         hear(111, None);

@@ -1,15 +1,12 @@
-//! Shows versions to readers once they may see them, and keeps every file of the table here.
+//! This region's copy of a cold scope's tables: publishes versions to readers and keeps all files present.
 //!
-//! A version may be seen when a second region has it, with its files: of three sealed sinks any two then have
-//! one that knows it, so nothing that readers saw is taken back by a promotion. Where a scope has one region
-//! there is nobody to wait for.
+//! A version is published once a second region has it and its files. Any two of three sealed sinks then include one
+//! that has the version, so a promotion never rolls back data that readers saw. A scope with one member publishes
+//! immediately.
 //!
-//! Every file is looked for at the start, at intervals, and when somebody asks. One that is missing or cut short
-//! comes from another region; what nobody has is named, and stays named until it is there. Files that merging
-//! replaced are looked for as long as readers may go back to them, and counted no more.
-//!
-//! Next: `replica/publish.rs` for what readers see of it, `replica/log_scrub.rs` for keeping that intact,
-//! `replica/cleaner.rs` for what is deleted and when.
+//! All files are scanned at startup, periodically and on request. A missing or truncated file is fetched from another
+//! region; a file that no region has is reported until it is restored. Files replaced by compaction are scanned while
+//! time-travel reads may need them, but are excluded from the totals.
 
 mod cleaner;
 pub mod damage;
@@ -41,15 +38,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Versions looked at in one go.
+/// The number of versions or files processed in one batch.
 const PAGE: usize = 256;
-/// Before what nobody gave is asked for again: at the start nobody is known yet.
+/// Delay before missing files are requested again. Short, because no peers are known yet at startup.
 const AGAIN: Duration = Duration::from_secs(30);
-/// Bytes of missing files that are asked for at once: a look that is to end soon does not wait for a year of them.
+/// Bytes of missing files fetched in one batch, so that a time-limited scan does not wait for a large backlog.
 const TOGETHER: u64 = 64 << 20;
-/// A part takes so long, and to the end of a day: well within the time of an answer.
+/// A partial scan stops at the next day boundary after this time, well within the API's request timeout.
 const PART: Duration = Duration::from_secs(20);
-/// Files that are named one by one; the others are counted.
+/// Maximum number of missing files that are listed by name. The rest are only counted.
 const NAMED_MAX: usize = 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -64,43 +61,43 @@ pub enum ReplicaError {
     Missing(#[from] CopyError),
 }
 
-/// How tables are looked at. Plain data.
+/// Options for [`TableReplica::scan`].
 #[derive(Clone, Debug, Default)]
 pub struct ScanOptions {
-    /// Each file to its end.
+    /// Whether to read each file and verify its hash, instead of checking only its length.
     pub read: bool,
-    /// Without versions after that moment.
+    /// Ignores versions after this time.
     pub until: Option<WallTime>,
-    /// For a while alone, from a table and a day on; both empty at first.
+    /// Requests a time-limited partial scan from this table and day. Empty strings start at the beginning.
     pub from: Option<(String, String)>,
 }
 
-/// What there is of a table, as it was last looked at.
+/// The state of a table as of the last scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// Shown to readers.
+    /// The number of versions published to readers.
     pub versions: u64,
     pub head: Hash,
     pub at: WallTime,
     pub files: u64,
     pub rows: u64,
     pub bytes: u64,
-    /// Files of an earlier version that merged ones have replaced for good since.
+    /// Files of the scanned version that compaction has since replaced and that are past their retention.
     pub cleaned: u64,
-    /// The day to go on with, where only a part was looked at.
+    /// The day at which to resume after a partial scan.
     pub next: Option<String>,
-    /// Files that came back when it was looked at.
+    /// Files that the scan fetched from other regions.
     pub fetched: u64,
-    /// Not here, and nobody gave them.
+    /// Files that are missing locally and that no other region supplied.
     pub missing: u64,
-    /// Recently found damaged or gone, whether or not they are repaired.
+    /// Files recently found damaged or missing, including those already repaired.
     pub damaged: u64,
-    /// Readers see this many versions beyond those that this worker's state knows.
+    /// The number of published versions beyond the last version in this worker's store.
     pub ahead: u64,
     pub named: Vec<String>,
-    /// The first version that does not follow from the one before it.
+    /// The first version whose previous hash does not match its predecessor.
     pub breaks_at: Option<u64>,
-    /// How many versions were followed, and the head behind them.
+    /// The number of versions whose hash chain is verified, and the head hash after them.
     followed: Option<(u64, Hash)>,
 }
 
@@ -124,16 +121,15 @@ pub struct TableReplica {
     pub copier: Arc<Copier>,
     session: Arc<SessionState>,
     clock: Arc<dyn Clock>,
-    /// Between two looks at all files.
     every: Duration,
     seen: Mutex<BTreeMap<String, Inventory>>,
-    /// One at a time shows versions, and one looks for files: new versions do not wait for a long look.
-    /// The flag says whether the folder has been searched for tables that the state does not know.
+    /// Serializes publishing. Separate from `scan_lock`, so that new versions do not wait for a long scan. The flag
+    /// records whether the folder has been searched for tables that the store does not know.
     showing: tokio::sync::Mutex<bool>,
     looking: tokio::sync::Mutex<()>,
-    /// By table and version, the checkpoints that this process has written or verified.
+    /// The checkpoints that this process has written or verified, by table and version.
     checkpoints: Mutex<BTreeMap<(String, u64), WrittenCheckpoint>>,
-    /// By table, the version before which entries were left out in order to show the newest first.
+    /// For each table, the version below which log entries were skipped in order to publish the newest first.
     skipped: Mutex<BTreeMap<String, u64>>,
     pub damage: DamageLog,
 }
@@ -202,7 +198,7 @@ impl TableReplica {
         }
     }
 
-    /// What there was when it was last looked at, by table.
+    /// Returns each table's state as of the last scan.
     pub fn inventory(&self) -> BTreeMap<String, Inventory> {
         let mut tables = self.seen().clone();
         for (table, inventory) in &mut tables {
@@ -211,13 +207,13 @@ impl TableReplica {
         tables
     }
 
-    /// Looks for every file, and brings what is missing.
+    /// Checks every file, and fetches the missing ones from other regions.
     pub async fn scan(
         &self,
         look: ScanOptions,
     ) -> Result<BTreeMap<String, Inventory>, ReplicaError> {
         let ScanOptions { read, until, .. } = look;
-        // A version whose files are not there is not shown, nor are later ones.
+        // A version with missing files blocks its own publication and that of all later versions.
         let held_up = match self.show().await {
             Err(ReplicaError::Missing(CopyError(files))) => files,
             shown => shown.map(|_| Vec::new())?,
@@ -240,7 +236,7 @@ impl TableReplica {
                 let files = store.files(&of, now.version.at.min(reach.since))?;
                 Ok(Some((now, reach, files)))
             });
-            // Named once, however many parts are looked at.
+            // Report files that block publication only in the first part of a partial scan.
             let is_first = day.is_empty();
             let held_up = held_up.iter().filter(|it| is_first && it.table == table);
             let held_up = held_up.map(|it| it.file.path());
@@ -292,7 +288,7 @@ impl TableReplica {
         Ok(found)
     }
 
-    /// Keeps what came of looking for all files. How many versions are shown says who shows them.
+    /// Saves the results of a full scan. The version count is left unchanged, because publishing maintains it.
     fn keep_found(&self, table: &str, now: &Inventory) {
         let mut seen = self.seen();
         let seen = seen.entry(table.to_owned()).or_default();
@@ -301,7 +297,7 @@ impl TableReplica {
         seen.named.clone_from(&now.named);
     }
 
-    /// Follows the chain of entries, of those that nobody has followed yet or of all.
+    /// Verifies the hash chain of a table's versions, resuming from `now.verified_chain` if it is set.
     async fn follow_chain(
         &self,
         table: &str,
@@ -330,7 +326,7 @@ impl TableReplica {
         Ok(())
     }
 
-    /// Looks for all files that readers may ask for, or for those alone that an earlier version is made of.
+    /// Checks all files that readers may request or, if `until` is set, only the files of that version.
     async fn look_at_files(
         &self,
         table: &str,
@@ -357,7 +353,7 @@ impl TableReplica {
             }
         }
         let (mut day, mut missing) = (None, Vec::new());
-        // Read side by side, or looked for by the hundred.
+        // Hashing uses small parallel batches; length checks use large batches.
         for page in needed.chunks(if read { AT_ONCE } else { PAGE }) {
             let next = page.first().map(|file| file.date.clone());
             if day.is_some() && day != next && ends.is_some_and(|ends| Instant::now() >= ends) {
@@ -381,19 +377,19 @@ impl TableReplica {
         Ok(())
     }
 
-    /// Brings files that are missing here, and counts what came of it.
+    /// Fetches missing files, and records the outcome in the inventory.
     async fn bring(&self, table: &str, files: Vec<DataFile>, now: &mut Inventory) {
         let (asked, missing) = (files.len(), self.repair(table, files).await);
         now.fetched += (asked - missing.len()) as u64;
         missing.into_iter().for_each(|file| now.lacks(file.path()));
     }
 
-    /// Fetches files that readers could see and that are gone or were set aside; returns those that nobody gave.
+    /// Fetches published files that are missing or were set aside as damaged. Returns those that no region supplied.
     pub async fn repair(&self, table: &str, files: Vec<DataFile>) -> Vec<DataFile> {
         if files.is_empty() {
             return files;
         }
-        // A replaced file may never have been here: a region that was far behind fetches those last.
+        // Only live files count as damage. A region that was far behind may not have fetched replaced files yet.
         let of = table.to_owned();
         let live =
             self.copier.versions.ask(move |store| store.live_files(&of)).await.unwrap_or_default();

@@ -1,15 +1,15 @@
-//! Candles of longer intervals, summed from those of one minute.
+//! Aggregates one-minute candles into candles of longer intervals.
 //!
-//! They are made of the minutes that the table `candles` has, and of those that are about to go into it. So both
-//! tables agree whoever wrote them, and whatever was cut off in between.
+//! The inputs are the minutes in the `candles` table and those about to be written to it. The two tables therefore
+//! agree across holder changes and rollbacks.
 //!
-//! A longer candle comes once its time is over for its pair: its last minute has closed, or a later one has, or the
-//! pair is proven up to its end. Where a minute changes, it comes again.
+//! A longer candle is written once its interval has ended for its pair: its last minute or a later one has closed, or
+//! the pair is proven up to its end. It is written again if one of its minutes changes.
 //!
-//! What always holds:
-//!  1. a longer candle is in the record that brings the minutes behind it: a cut takes both or none;
-//!  2. its revision grows with each minute that is new or changed, so it needs no look at what was there before;
-//!  3. files are read of those days alone in which something ended or changed.
+//! Invariants:
+//! 1. A longer candle is in the same record as the minutes that triggered it, so a rollback removes both or neither.
+//! 2. Its revision grows with each new or changed minute, so the previous longer candle need not be read.
+//! 3. Files are read only for days in which an interval ended or a minute changed.
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
@@ -30,10 +30,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 const MINUTE_US: u64 = 60_000_000;
-/// In minutes, as all times here: since 1970.
+/// All times in this module are in minutes since the Unix epoch.
 const DAY: u64 = 24 * 60;
 
-/// By pair, the minutes of which the table has all candles that there are.
+/// For each pair, the minutes for which the table is missing no candle.
 pub type CompleteMinutes = BTreeMap<String, IdSet>;
 
 #[derive(Default)]
@@ -41,26 +41,27 @@ pub struct Rollup {
     whole: CompleteMinutes,
 }
 
-/// What is to be written.
+/// The rows to write after a rollup.
 #[derive(Default)]
 pub struct RollupOutput {
-    /// Under revisions above those that the table has.
+    /// New one-minute candles. Each changed candle has a higher revision than the stored one.
     pub minutes: Vec<TableCandle>,
     pub longer: Vec<(Interval, TableCandle)>,
-    /// What the table is whole of with them and was not before.
+    /// The minutes that become complete once these rows are written.
     pub whole: CompleteMinutes,
 }
 
 impl Rollup {
-    /// Goes on behind what the table has.
+    /// Resumes from the table's complete minutes.
     pub fn begin(&mut self, whole: CompleteMinutes) {
         self.whole = whole;
     }
 
-    /// Takes new minutes in. `imported` has, by pair, the minutes that have imported trades or are near them.
+    /// Adds new one-minute candles, and returns the rows to write. `imported` has each pair's minutes at or near
+    /// imported trades.
     ///
     /// # Errors
-    /// A file that it takes cannot be read. Then it must begin again.
+    /// Fails if a required file cannot be read. The caller must then call [`Self::resume`] again.
     pub async fn take(
         &mut self,
         minutes: Vec<TableCandle>,
@@ -96,7 +97,7 @@ impl Rollup {
         Ok(summed)
     }
 
-    /// What to do for each day, and what the table is whole of afterwards.
+    /// Returns the work for each day, and the minutes that become complete.
     fn plan(
         &mut self,
         minutes: Vec<TableCandle>,
@@ -104,7 +105,7 @@ impl Rollup {
         imported: &IdsBySource,
     ) -> (BTreeMap<u64, Work>, CompleteMinutes) {
         let (mut days, mut gained) = (BTreeMap::<u64, Work>::new(), CompleteMinutes::new());
-        // Pairs without new minutes may have candles whose time is over.
+        // Include pairs without new minutes, because their intervals may have ended.
         let mut new: BTreeMap<String, BTreeSet<u64>> =
             self.whole.keys().map(|pair| (pair.clone(), BTreeSet::new())).collect();
         for candle in minutes {
@@ -118,7 +119,8 @@ impl Rollup {
             let Some(last) = before.max(minutes.last().copied()) else { continue };
             let settled_to = reach.settled_to(&pair);
             let over = settled_to.max(last + 1);
-            // What was over before is there. Of the others, only the candle of the last minute can have trades.
+            // Intervals that ended earlier are already written. Of the rest, only those containing the last minute have
+            // trades.
             let open = before.map(|last| (last, last + 1));
             let changed = minutes.iter().map(|minute| (*minute, 0));
             let candles = changed.chain(open).flat_map(|(minute, behind)| {
@@ -137,7 +139,7 @@ impl Rollup {
             }
             let near_import =
                 |minute: &u64| imported.get(&pair).is_some_and(|it| it.contains(*minute));
-            // If imports are near the first live minute, the flags of the minutes up to it show what is missing.
+            // If imports adjoin the first live minute, earlier gaps are shown by each minute's `complete` flag instead.
             let seam = whole.first().filter(near_import);
             for (interval, first) in due {
                 let end = first + interval.minutes();
@@ -147,7 +149,7 @@ impl Rollup {
                 work.read(first..end);
                 work.due.entry(pair.clone()).or_default().insert((interval, first), is_whole);
             }
-            // A new row needs a revision above the stored one, which may also come from an import.
+            // A new row needs a higher revision than the stored row, which may come from an import.
             for minute in minutes.into_iter().filter(|it| Some(*it) <= before || near_import(it)) {
                 days.entry(minute / DAY).or_default().read(minute..minute + 1);
             }
@@ -156,7 +158,7 @@ impl Rollup {
     }
 }
 
-/// Minutes of a pair, up to `last`, of which the table is whole from now on.
+/// Returns the range of a pair's minutes, up to `last`, that becomes complete.
 fn gain(
     before: Option<u64>,
     new: &BTreeSet<u64>,
@@ -169,7 +171,7 @@ fn gain(
     let gained = match (before.filter(|_| follows), new) {
         (Some(before), _) => IdRange { first: before, last },
         (None, Some(new)) => IdRange { first: new, last },
-        // Nobody knows what there was in between: what comes next must not join what was before.
+        // Records were skipped, so start a separate range that later minutes can extend without bridging the gap.
         (None, None) => {
             let closed = to.checked_sub(1).filter(|closed| *closed > behind)?;
             IdRange { first: closed, last: closed }
@@ -178,17 +180,17 @@ fn gain(
     (gained.last >= behind).then_some(gained)
 }
 
-/// Of one day.
+/// The rollup work for one day.
 #[derive(Default)]
 struct Work {
     new: Vec<TableCandle>,
-    /// What to sum, by pair.
+    /// The longer candles to compute, by pair.
     due: BTreeMap<String, Due>,
-    /// What the table has of these minutes counts as well.
+    /// The range of stored minutes that must be read as input.
     read: Range<u64>,
 }
 
-/// Longer candles by their first minute, and whether the table has all of it.
+/// Maps a longer candle's interval and first minute to whether the table has all of its minutes.
 type Due = BTreeMap<(Interval, u64), bool>;
 
 impl Work {
@@ -199,7 +201,7 @@ impl Work {
         };
     }
 
-    /// Minutes that were in a lost file are in no sum.
+    /// Marks the longer candles that overlap a lost file as incomplete.
     fn lack(&mut self, lost: &DataFile) {
         let (first, last) = (lost.first_us / MINUTE_US, lost.last_us / MINUTE_US);
         for ((interval, begin), is_whole) in self.due.values_mut().flatten() {
@@ -207,7 +209,7 @@ impl Work {
         }
     }
 
-    /// The new minutes, and the candles that were due.
+    /// Merges the new minutes with the stored ones. Returns the new minutes and the longer candles that are due.
     fn sum(self, files: Vec<InputFile>) -> Result<RollupOutput, WriterError> {
         let Self { mut new, due, read } = self;
         new.sort_by(in_order);
@@ -225,21 +227,21 @@ impl Work {
     }
 }
 
-/// Sums minutes that come in the table's order.
+/// Aggregates one-minute candles that arrive in table order.
 #[derive(Default)]
 struct Sums {
     due: BTreeMap<String, Due>,
-    /// The last minute, which another revision may still take the place of.
+    /// The latest minute, held back because a higher revision may still replace it.
     last: Option<TableCandle>,
-    /// What its pair has to have, and what that comes to so far.
+    /// The longer candles due for the current pair. `sums` has their running totals.
     wanted: Due,
     sums: BTreeMap<(Interval, u64), TableCandle>,
     done: RollupOutput,
 }
 
 impl Sums {
-    /// One that the table does not have yet. After a cut of the warm chain it may have another one under the same
-    /// revision, and readers must take this one.
+    /// Adds a candle that is not yet in the table. After a rollback of the warm log, the table may have a different
+    /// candle with the same revision, so the revision is raised to supersede it.
     fn write(&mut self, mut candle: TableCandle) {
         if let Some(last) = self.last.as_ref().filter(|last| in_order(last, &candle).is_eq())
             && (TableCandle { revision: candle.revision, ..last.clone() }) != candle
@@ -264,7 +266,7 @@ impl Sums {
         }
     }
 
-    /// Nothing else comes of that minute.
+    /// Adds a minute's final revision to the running totals.
     fn add(&mut self, minute: Option<TableCandle>) {
         let Some(minute) = minute else {
             return self.turn();
@@ -291,7 +293,7 @@ impl Sums {
         }
     }
 
-    /// To the next pair.
+    /// Emits the current pair's candles, and moves to the next pair.
     fn turn(&mut self) {
         let sums = std::mem::take(&mut self.sums).into_iter();
         self.done.longer.extend(sums.map(|((interval, _), candle)| (interval, candle)));
@@ -306,7 +308,7 @@ impl Sums {
     }
 }
 
-/// As the table is sorted, whatever the revision.
+/// Compares candles by the table's sort key, ignoring the revision.
 fn in_order(a: &TableCandle, b: &TableCandle) -> Ordering {
     a.key().cmp(&b.key())
 }

@@ -1,4 +1,4 @@
-//! Lets a Unix group read a scope's tables, and nothing else of the worker's data.
+//! Grants a Unix group read access to a scope's tables, but not to the worker's other data.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -12,7 +12,7 @@ pub struct Sharing {
 }
 
 impl Sharing {
-    /// Shares the tables that exist. `group` is a name in `/etc/group`, or a number.
+    /// Shares the existing tables with `group`, which is a name in `/etc/group` or a numeric id.
     pub fn start(root: PathBuf, group: &str) -> io::Result<Self> {
         let sharing = Self { root, gid: group_id(group)? };
         let explain = |error: io::Error| {
@@ -20,7 +20,7 @@ impl Sharing {
                 "cold.read_group: cannot share the tables ({error}); is the worker's user in group {group}?"
             ))
         };
-        // The group may pass through these folders, but not list them.
+        // The group may traverse these folders, but not list them.
         sharing.grant(&sharing.root, 0o710).map_err(explain)?;
         if let Some(data) = sharing.root.parent() {
             fs::set_permissions(data, Permissions::from_mode(data.metadata()?.mode() | 0o001))?;
@@ -34,12 +34,12 @@ impl Sharing {
         Ok(sharing)
     }
 
-    /// Shares a staged file before it gets its name.
+    /// Shares a staged file before it is moved into its table.
     pub fn share_file(&self, path: &Path) -> io::Result<()> {
         self.grant(path, 0o640)
     }
 
-    /// Shares a folder and those above it in its table.
+    /// Shares a folder and its ancestors within the table.
     pub fn share_folder(&self, folder: &Path) -> io::Result<()> {
         let in_table = |path: &&Path| path.starts_with(&self.root) && *path != self.root;
         folder.ancestors().take_while(in_table).try_for_each(|folder| self.grant(folder, 0o750))
@@ -63,10 +63,7 @@ impl Sharing {
     }
 }
 
-/// Returns the id of the group in `cold.read_group`.
-///
-/// # Errors
-/// This host has no such group.
+/// Resolves the group in `cold.read_group` to its id. Fails if this host has no such group.
 pub fn group_id(group: &str) -> io::Result<u32> {
     let gid = group.parse().ok().or_else(|| gid_in(&fs::read_to_string("/etc/group").ok()?, group));
     gid.ok_or_else(|| {

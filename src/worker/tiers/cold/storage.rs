@@ -1,9 +1,8 @@
-//! Where a scope's tables lie: in a folder on this host's disk, or in a bucket.
+//! The storage interface for a scope's tables, and its implementation for a local disk. `bucket.rs` implements it for
+//! S3.
 //!
-//! A name is a path in that folder, `trades/date=2026-01-10/….parquet`. A file is made elsewhere and gets its name
-//! once it is whole, so a reader, and a power cut, find it whole or not at all.
-//!
-//! Blocking. `bucket.rs` has the other kind.
+//! An object's name is its path in the scope's folder, such as `trades/date=2026-01-10/….parquet`. Files are staged and
+//! then moved into place, so readers never see a partial file, even after a power loss. All calls block.
 
 use super::sharing::Sharing;
 use crate::lock;
@@ -15,50 +14,49 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// What is in memory of a file that is read, or on its way to a bucket.
+/// Bytes of a file that are held in memory while it is read or uploaded.
 pub const PART_BYTES: usize = 8 << 20;
 
-/// Files that are asked for side by side where each answer comes over a network.
+/// Maximum number of concurrent requests to remote storage.
 pub const AT_ONCE: usize = 8;
 
 pub struct ObjectInfo {
     pub name: String,
     pub bytes: u64,
-    /// When it was written.
     pub at: WallTime,
 }
 
 pub trait Storage: Send + Sync {
-    /// What a reader opens.
+    /// Returns the path or URL at which readers open `name`.
     fn address(&self, name: &str) -> String;
 
     /// Returns the file's path on the disk that holds the staged files, or `None` for remote storage.
     fn path(&self, name: &str) -> Option<PathBuf>;
 
-    /// Of a file; none where there is none.
+    /// Returns a file's length, or `None` if it does not exist.
     fn len(&self, name: &str) -> io::Result<Option<u64>>;
 
-    /// At most so many bytes from there on; none behind the end.
+    /// Reads up to `max` bytes from offset `from`. Returns no bytes past the end.
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>>;
 
-    /// All files in a folder and those below it.
+    /// Lists all files under `folder`, recursively.
     fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>>;
 
-    /// Moves a file from this host's disk to a name that nothing has. False, and it stays, where something has it.
+    /// Moves a staged file to `name`. If `name` exists, returns `false` and leaves both files in place.
     fn create(&self, staged: &Path, name: &str) -> io::Result<bool>;
 
-    /// The same for many.
+    /// Moves several staged files as [`Storage::create`] does, and returns the result for each.
     fn create_all(&self, files: &[(PathBuf, String)]) -> io::Result<Vec<bool>> {
         side_by_side(files, |(staged, name)| self.create(staged, name))
     }
 
-    /// The same, whatever has that name.
+    /// Moves a staged file to `name`, overwriting any existing file.
     fn replace(&self, staged: &Path, name: &str) -> io::Result<()>;
 
-    /// Whether it was there or not.
+    /// Deletes a file. Succeeds if the file does not exist.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Calls it off for good that somebody waits for an answer.
+    /// Cancels pending and future remote requests.
     fn close(&self);
 }
 
@@ -67,7 +65,7 @@ pub struct DiskStorage {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     sharing: Option<Sharing>,
-    /// Folders in which publishing failed: a file that is visible there may not survive a crash yet.
+    /// Folders in which publishing failed. Files that are visible there may not be durable yet.
     unsynced: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -76,12 +74,12 @@ impl DiskStorage {
         Self { disk, root, sharing: None, unsynced: Mutex::default() }
     }
 
-    /// Lets a Unix group read the tables. The disk must be the host's.
+    /// Lets a Unix group read the tables. The disk must be backed by the host's file system.
     pub fn shared_with(self, group: &str) -> io::Result<Self> {
         Ok(Self { sharing: Some(Sharing::start(self.disk.show(&self.root), group)?), ..self })
     }
 
-    /// Gives staged files their names, durably.
+    /// Durably moves staged files to their final paths.
     fn publish(&self, files: &BTreeMap<PathBuf, &Path>) -> io::Result<()> {
         self.sync_after_failures()?;
         self.rename_all(files).inspect_err(|_| {
@@ -90,7 +88,7 @@ impl DiskStorage {
         })
     }
 
-    /// Syncs the folders in which publishing failed, and those above them, which may be new too.
+    /// Syncs the folders in which publishing failed, and their ancestors, which may also be new.
     fn sync_after_failures(&self) -> io::Result<()> {
         let mut unsynced = lock(&self.unsynced);
         for folder in unsynced.iter().flat_map(|it| it.ancestors()) {
@@ -133,7 +131,7 @@ impl Storage for DiskStorage {
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
         let path = self.root.join(name);
         let bytes = found(self.disk.file_info(&path))?.map(|info| info.bytes);
-        // A caller that finds a file does not write it again.
+        // A caller that finds the file will not write it again, so make it durable first.
         if bytes.is_some() && path.parent().is_some_and(|it| lock(&self.unsynced).contains(it)) {
             self.sync_after_failures()?;
         }
@@ -166,7 +164,7 @@ impl Storage for DiskStorage {
     }
 
     fn create(&self, staged: &Path, name: &str) -> io::Result<bool> {
-        // Nobody else writes here: the data folder is locked.
+        // This check cannot race with another process, because the data folder is locked.
         let is_free = self.len(name)?.is_none();
         if is_free {
             self.replace(staged, name)?;
@@ -185,7 +183,7 @@ impl Storage for DiskStorage {
         Ok(created)
     }
 
-    /// Durable on return.
+    /// Replaces the file, which is durable when the call returns.
     fn replace(&self, staged: &Path, name: &str) -> io::Result<()> {
         self.publish(&BTreeMap::from([(self.root.join(name), staged)]))
     }
@@ -208,12 +206,12 @@ impl LocalStorage {
     }
 }
 
-/// Returns the host's file system, with paths taken as they are.
+/// Returns the host's file system, without a root prefix.
 pub(crate) fn host_disk() -> Arc<dyn Disk> {
     Arc::new(RealDisk::new(""))
 }
 
-/// Does the same for many, some of them side by side: each answer comes over a network.
+/// Applies `act` to each item on up to [`MAX_CONCURRENT_REQUESTS`] threads, to hide network latency.
 pub fn side_by_side<T: Sync, A: Send>(
     of: &[T],
     act: impl Fn(&T) -> io::Result<A> + Sync,
@@ -232,7 +230,7 @@ pub fn side_by_side<T: Sync, A: Send>(
     Ok(done)
 }
 
-/// None where there is no such file.
+/// Converts a `NotFound` error to `None`.
 pub fn found<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -240,7 +238,7 @@ pub fn found<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// A file of any length as a stream: a part of it at a time is in memory.
+/// A streaming reader for a stored file, which holds one chunk in memory at a time.
 pub struct ChunkReader<'a> {
     storage: &'a dyn Storage,
     name: &'a str,

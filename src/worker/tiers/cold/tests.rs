@@ -1,4 +1,4 @@
-//! Two regions with a table, without a network between them.
+//! Cold tier tests with two regions that are connected in memory.
 
 mod assembled;
 mod datasets;
@@ -59,13 +59,13 @@ const EAST: &str = "us-east-1";
 const NOBODY: &str = "nobody";
 const WEST: &str = "us-west-2";
 
-/// Calls go straight to the other region's service, once there is one.
+/// Fake transport that calls the other region's data service directly, once that is set.
 struct Other {
     from: &'static str,
     service: OnceLock<Arc<DataService>>,
-    /// Bytes of files that came from there.
+    /// The number of file bytes received from the other region.
     sent: Arc<AtomicUsize>,
-    /// Everything that did.
+    /// All bytes received from the other region.
     wire: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -120,7 +120,7 @@ struct Site {
     session: Arc<SessionState>,
     queue: EventLog,
     other: Arc<Other>,
-    /// That its folder still takes.
+    /// The number of writes that the table storage accepts before it reports a full disk.
     steps: Arc<AtomicUsize>,
 }
 
@@ -187,7 +187,7 @@ fn replica(
 }
 
 impl TableReplica {
-    /// As the API does, without the audit entry in between.
+    /// Marks a file as lost, as the API does, but without an audit entry.
     async fn give_up(
         &self,
         path: &str,
@@ -199,12 +199,12 @@ impl TableReplica {
 }
 
 impl Site {
-    /// As after a restart.
+    /// Creates a replica with no in-memory state, as after a restart.
     fn new_replica(&self) -> Arc<TableReplica> {
         replica(&self.sink, &self.copier, &self.session, &self.clock)
     }
 
-    /// What another region reaches.
+    /// Returns the data service that the region `other` connects to.
     fn service(&self, other: &str) -> Arc<DataService> {
         self.service_as(told(other))
     }
@@ -235,7 +235,7 @@ impl Site {
         self.queue.append(&events).await.unwrap();
     }
 
-    /// Writes what has come; says how many versions that made.
+    /// Commits the ingested trades, and returns the number of versions written.
     async fn commit(&self, writer: &mut TableWriter) -> u32 {
         writer.drain_input().await.unwrap();
         let ready = writer.drain(WallTime(0), token(1)).await.unwrap();
@@ -260,7 +260,7 @@ impl Site {
         count
     }
 
-    /// Writes the next version that only merges.
+    /// Waits for the next compaction and commits its version.
     async fn merge(&self, writer: &mut TableWriter) {
         loop {
             let ready = writer.tidy(token(1)).await.unwrap();
@@ -272,12 +272,12 @@ impl Site {
         }
     }
 
-    /// How many files readers of the last version open.
+    /// Returns the number of files in the latest version of `trades`.
     async fn live(&self) -> u64 {
         self.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap().len() as u64
     }
 
-    /// The ids of all trades of the last version.
+    /// Returns the ids of all trades in the latest version.
     async fn ids(&self) -> Vec<u64> {
         let mut ids = Vec::new();
         for kept in self.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap() {
@@ -299,7 +299,7 @@ impl Site {
         files
     }
 
-    /// Versions that readers see, and the files that came and are missing.
+    /// Scans `trades`, and returns the numbers of published versions, fetched files and missing files.
     async fn look(&self, read: bool) -> (u64, u64, u64) {
         let found = self
             .replica
@@ -317,12 +317,12 @@ fn source() -> Source {
     Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() }
 }
 
-/// Two regions, the writer in the first one, and what brings its records to the second.
+/// Returns two regions, a writer for the first and a follower for the second.
 async fn pair() -> (Site, Site, TableWriter, Follower) {
     pair_where(None).await
 }
 
-/// The same where the first one's tables may not leave a region.
+/// Returns the same as [`pair`], with the first region's tables restricted to the region `home`.
 async fn pair_where(home: Option<&str>) -> (Site, Site, TableWriter, Follower) {
     let (east, west) = (site(EAST, WEST), site(WEST, EAST));
     east.other.service.set(west.service(EAST)).ok().unwrap();
@@ -342,7 +342,7 @@ async fn pair_where(home: Option<&str>) -> (Site, Site, TableWriter, Follower) {
     (east, west, writer, follower)
 }
 
-/// Until both regions have all records, and know it.
+/// Replicates until both regions have all records and the holder has the acknowledgement.
 async fn level(follower: &mut Follower) {
     while follower.step(&told(EAST), Some(&EAST.into())).await != Step::Level {}
 }
@@ -350,19 +350,19 @@ async fn level(follower: &mut Follower) {
 #[tokio::test]
 async fn a_version_is_seen_once_two_regions_have_it_and_lost_files_come_back() {
     let (east, west, mut writer, mut follower) = pair().await;
-    east.hear(1..20).await; // Over midnight: two files.
+    east.hear(1..20).await; // The trades span midnight, so they fill two files.
     assert_eq!(east.commit(&mut writer).await, 1);
-    assert_eq!(east.look(false).await, (0, 0, 0), "nobody else has it");
+    assert_eq!(east.look(false).await, (0, 0, 0), "no second region has the version");
 
     let directive = told(EAST);
     let step = follower.step(&directive, Some(&EAST.into())).await;
     assert_eq!(step, Step::Applied { count: 1, turning: true });
     assert_eq!(west.look(false).await, (1, 0, 0));
-    assert_eq!(east.look(false).await, (0, 0, 0), "it has not heard yet that the west has it");
+    assert_eq!(east.look(false).await, (0, 0, 0), "east has not received west's acknowledgement");
     follower.step(&directive, Some(&EAST.into())).await;
     assert_eq!(east.look(false).await, (1, 0, 0));
 
-    // Read again, as after a takeover: nothing is new.
+    // Reread the event log, as after a takeover. No trade is written twice.
     writer.end();
     writer.begin().await.unwrap();
     assert_eq!(east.commit(&mut writer).await, 0);
@@ -391,7 +391,7 @@ async fn a_version_is_seen_once_two_regions_have_it_and_lost_files_come_back() {
     for site in [&east, &west] {
         std::fs::remove_file(&site.files()[0]).unwrap();
     }
-    assert_eq!(west.look(false).await, (2, 0, 1), "nobody has it");
+    assert_eq!(west.look(false).await, (2, 0, 1), "no region has the file");
     assert_eq!(west.replica.inventory()[TRADES].named.len(), 1);
 }
 
@@ -431,7 +431,7 @@ async fn history_that_stays_in_its_region_is_on_no_wire() {
 #[tokio::test]
 async fn a_file_that_nobody_has_is_left_out_once_somebody_says_so() {
     let (east, west, mut writer, mut follower) = pair().await;
-    east.hear(1..20).await; // Over midnight: two files.
+    east.hear(1..20).await; // The trades span midnight, so they fill two files.
     east.commit(&mut writer).await;
     level(&mut follower).await;
     assert_eq!(east.look(false).await, (1, 0, 0));
@@ -454,7 +454,7 @@ async fn a_file_that_nobody_has_is_left_out_once_somebody_says_so() {
 
     let (table, file) = east.replica.give_up(&path).await.unwrap();
     assert_eq!((table.as_str(), file.path()), (TRADES, path));
-    // Looking at a time before the table changes nothing of what is known of it.
+    // Scanning a time before the first version must not change the saved inventory.
     let before = ScanOptions { until: Some(WallTime(1)), ..ScanOptions::default() };
     assert_eq!(east.replica.scan(before).await.unwrap()[TRADES].versions, 0);
     let known = east.replica.inventory()[TRADES].clone();
@@ -467,14 +467,14 @@ async fn a_file_that_nobody_has_is_left_out_once_somebody_says_so() {
         assert_eq!(site.look(false).await, (2, 0, 0));
         assert_eq!(site.ids().await.len() as u64, rest);
     }
-    // Who lacks the versions before gets them without it.
+    // A new replica catches up on the earlier versions without the lost file.
     let new = site(WEST, EAST);
     new.other.service.set(east.service(WEST)).ok().unwrap();
     new.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
     let blobs = Some(new.copier.clone() as Arc<dyn Blobs>);
     level(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
     assert_eq!((new.look(true).await, new.ids().await.len() as u64), ((2, 0, 0), rest));
-    // The next version has it no more either, and nothing is left to be said.
+    // The next version also omits the file, and no loss is pending.
     east.hear(20..22).await;
     east.commit(&mut writer).await;
     assert_eq!(writer.tidy(token(1)).await.unwrap().count, 0);
@@ -487,11 +487,11 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
     let sites = [&east, &west];
     let versions = checkpoints::EVERY;
     for id in 0..versions {
-        east.hear(100 + id..101 + id).await; // After midnight.
+        east.hear(100 + id..101 + id).await; // All trades are after midnight.
         assert_eq!(east.commit(&mut writer).await, 1);
         east.clock.advance(Duration::from_secs(180));
     }
-    // Called off: nothing is replaced, and the next one does it again.
+    // A cancelled compaction replaces nothing, and the next writer repeats it.
     assert_eq!(writer.tidy(token(1)).await.unwrap().count, 0);
     writer.end();
     writer.begin().await.unwrap();
@@ -502,11 +502,11 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
         assert_eq!(site.look(false).await, (versions + 1, 0, 0));
         let found = site.replica.inventory()[TRADES].clone();
         assert_eq!((found.files, found.rows), (1, versions));
-        assert_eq!(site.files().len() as u64, versions + 1, "readers may go back");
+        assert_eq!(site.files().len() as u64, versions + 1, "replaced files are kept for time travel");
         assert!(site.copier.folder.has_checkpoint(TRADES, versions));
     }
 
-    // A checkpoint that is damaged or lost is made again, the same in each region.
+    // A damaged or lost checkpoint is regenerated, identically in each region.
     let checkpoint = |site: &Site| {
         let name = format!("_delta_log/{versions:020}.checkpoint.parquet");
         site.folder.path().join(TRADES).join(name)
@@ -520,7 +520,7 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
         assert_eq!(std::fs::read(checkpoint(site)).unwrap(), whole);
     }
 
-    // A crash left a file that no version names, and the time that readers were promised passes.
+    // Simulate an unreferenced file left by a crash, then let the retention period pass.
     let replaced = east.files();
     std::fs::copy(&replaced[0], replaced[0].with_file_name(format!("{}.parquet", "a".repeat(64))))
         .unwrap();
@@ -554,7 +554,7 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
     assert_eq!(told.count(), 1, "the table is described once");
     let [a, b] = sites.map(|site| site.replica.inventory()[TRADES].clone());
     assert_eq!(a, b);
-    // As it stood before the merge: what was cleaned up is neither missing nor fetched.
+    // When a version from before the compaction is scanned, cleaned-up files are neither missing nor fetched.
     let before = WallTime(1_766_000_000_000 + (versions - 1) * 180_000);
     let then = west
         .replica
@@ -565,7 +565,7 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
         .unwrap();
     assert_eq!((then.versions, then.cleaned, then.missing), (versions, versions, 0));
 
-    // Who lost everything takes every record again, also those whose files are gone.
+    // An empty replica applies every record, including those whose files were cleaned up.
     let new = site(WEST, EAST);
     new.other.service.set(east.service(WEST)).ok().unwrap();
     new.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
@@ -586,13 +586,13 @@ async fn a_merge_that_a_promotion_cuts_off_has_replaced_nothing() {
     let known = east.sink.view().end;
     east.merge(&mut writer).await;
     assert_eq!(east.copier.versions.ask(|it| it.live_files(TRADES)).await.unwrap().len(), 1);
-    // The other region goes on without having heard of it.
+    // The other region takes over without the compaction's record.
     for site in [&east, &west] {
         site.sink.seal(token(2)).await.unwrap();
         site.sink.acknowledge(vec![epoch_of(2, WEST, known)]).await.unwrap();
         assert_eq!(site.ids().await, (100..132).collect::<Vec<_>>());
     }
-    // What it wrote is a fork's, and stays as long as that.
+    // The compacted file belongs to a fork, and is kept as long as the fork exists.
     let merged = east.files().len();
     east.files().iter().for_each(|file| {
         std::fs::File::open(file).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();

@@ -1,15 +1,15 @@
-//! How fast files may come from other regions, where somebody set a limit (`cold.copy_rate`).
+//! Rate limiter for files copied from other regions (`cold.copy_rate`).
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bytes a second, for everything that is copied at once.
+/// A rate limit that is shared by all concurrent transfers.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    /// None where files may come as fast as they can.
+    /// Bytes per second, or `None` for no limit.
     rate: Option<u64>,
-    /// When what came so far is paid for.
+    /// The time at which the rate allows more bytes to be received.
     paid_at: Mutex<Option<Instant>>,
 }
 
@@ -18,7 +18,7 @@ impl Throttle {
         Self { rate, paid_at: Mutex::default() }
     }
 
-    /// Waits until more may come. The sender stops meanwhile, because nobody reads.
+    /// Accounts for `bytes` and waits until the rate allows more. Backpressure pauses the sender meanwhile.
     pub async fn consume(&self, bytes: usize) {
         let Some(rate) = self.rate else { return };
         let until = {

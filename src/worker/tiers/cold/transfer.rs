@@ -1,7 +1,7 @@
-//! Files of tables on their way between regions: one stream for as many as are missing.
+//! The protocol for transferring table files between regions, with many files in one stream.
 //!
-//! The asker names files, and from which byte on it lacks each. The other side sends them in that order, one
-//! behind the other: a small one costs no round trip of its own, and a large one goes on where it stopped.
+//! The client lists files, each with a start offset. The server sends them back to back in that order, so a small file
+//! needs no round trip of its own and a large file can be resumed.
 
 use super::copier::Copier;
 use crate::replication::protocol;
@@ -14,16 +14,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Of the kinds of streams, beside those of `hot/message.rs`.
+/// The stream kind for file transfers. Must differ from the kinds in `hot/message.rs`.
 pub const FILES: u8 = 13;
-/// Files that one question names.
+/// Maximum number of files in one request.
 pub const ASKED_TOGETHER: usize = 256;
-/// Of a file at once, on its way out.
+/// Bytes that the sender reads from a file at once.
 pub const READ_BYTES: usize = 4 << 20;
-/// A reader that is slower than the network has some dozens of these in memory.
+/// Maximum size of one part. A receiver that is slower than the network buffers a few dozen parts.
 pub const PART_BYTES: usize = 256 << 10;
 
-/// Some of the files that are asked for; more questions may follow on the same stream.
+/// A request for files. More requests may follow on the same stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FilesRequest {
@@ -35,24 +35,24 @@ pub struct FilesRequest {
 #[serde(deny_unknown_fields)]
 pub struct WantedFile {
     pub table: String,
-    /// In the table's folder.
+    /// Path relative to the table's folder.
     pub file: String,
-    /// The bytes before are there.
+    /// The offset at which to start. The client already has the earlier bytes.
     pub from: u64,
 }
 
-/// What comes next of the file whose turn it is.
+/// The next response message for the file that is being transferred.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Bytes; more of it follow.
+    /// File data, with more to follow.
     More(Bytes),
-    /// Its last bytes.
+    /// The file's final bytes.
     Last(Bytes),
-    /// It was cleaned up: nobody needs it any more.
+    /// The file was cleaned up, and is no longer needed.
     Cleaned,
-    /// It is not there, and should be.
+    /// The sender should have the file, but does not.
     Lacking,
-    /// It is not given, and that is why.
+    /// The sender rejected the request or could not read the file, for the given reason.
     Refused(String),
 }
 
@@ -71,7 +71,7 @@ impl Part {
         out.into()
     }
 
-    /// None where it is none.
+    /// Decodes a part. Returns `None` if the message is empty or has an unknown tag.
     pub fn decode(part: &Bytes) -> Option<Self> {
         let (tag, body) = (*part.first()?, part.slice(1..));
         Some(match tag {

@@ -1,4 +1,4 @@
-//! The validation checks of a cold scope's copy, and the scrub of its files.
+//! Validation checks and file scrubbing for this region's copy of a cold scope.
 
 use crate::scope::validation::{Answer, CheckResults, Others, Validator};
 use crate::storage::codec::encode;
@@ -23,15 +23,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The newest files of each table that every validation reads; the scrub reads the others.
+/// How many of each table's newest files every validation reads. The scrub covers the rest.
 const RECENT_FILES_MAX: usize = 8;
 const RECENT_FILE_BYTES_MAX: u64 = 4 << 20;
-/// A renewal does not wait longer for the store.
+/// How long a renewal report waits for the store.
 const REPORT_WAIT: Duration = Duration::from_millis(200);
-/// With more damaged versions than this, the store is rebuilt.
+/// Maximum number of damaged versions to restore individually. With more, the store is rebuilt.
 const RESTORED_VERSIONS_MAX: u32 = 1_000;
 
-/// By table, the number and the head of its last version.
+/// The number and head hash of each table's last version.
 type Heads = BTreeMap<String, (u64, Hash)>;
 
 pub struct TableValidator {
@@ -43,7 +43,7 @@ pub struct TableValidator {
 }
 
 impl TableValidator {
-    /// Returns the files that readers see of each table, newest first.
+    /// Returns each table's published files, newest first.
     async fn shown_files(&self) -> Result<Vec<(String, Vec<DataFile>)>, StoreError> {
         let mut tables = Vec::new();
         for (table, shown) in self.replica.inventory() {
@@ -61,7 +61,7 @@ impl TableValidator {
         Ok(tables)
     }
 
-    /// Reads files to their end, and fetches the damaged ones again. Returns whether all are here now.
+    /// Verifies the files' hashes, and fetches damaged files again. Returns whether all are now intact.
     async fn verify(&self, table: &str, files: Vec<DataFile>) -> Result<bool, ReplicaError> {
         let of = table.to_owned();
         let damaged =
@@ -117,7 +117,8 @@ impl TableValidator {
         Ok(())
     }
 
-    /// Returns the result, and whether a region answered from another position instead.
+    /// Compares table heads with other regions. Returns the result, and whether it is inconclusive because a region was
+    /// at a different log position.
     async fn compare_heads(&self) -> Result<(CheckResult, bool), StoreError> {
         let (at, own) = self.replica.copier.versions.ask(|store| heads(store)).await?;
         let (mut differs, mut is_catching_up) = (None, false);
@@ -167,7 +168,7 @@ impl Validator for TableValidator {
     }
 
     async fn scrub(&self) {
-        // The inventory is empty until the first look at the tables has ended.
+        // The inventory is empty until the first scan has finished.
         tokio::time::sleep(Duration::from_secs(2)).await;
         if let Err(error) = self.replica.scrub_logs(LogDepth::Paced).await {
             tracing::warn!(scope = %self.others.scope, %error, "cannot scrub the tables' logs");
@@ -184,7 +185,7 @@ impl Validator for TableValidator {
         }
     }
 
-    /// A version's entry is in the table's log as well.
+    /// Restores damaged versions in the store from their copies in the Delta log.
     async fn restore_rows(&self) -> bool {
         let (copier, mut is_restored) = (&self.replica.copier, false);
         let damaged =
@@ -210,7 +211,7 @@ impl Validator for TableValidator {
         heads.map(|heads| encode(&heads)).map_err(|error| error.to_string())
     }
 
-    /// A chain's rows are versions, and users count trades.
+    /// Reports row counts in trades, which users expect, instead of in table versions, which the log counts.
     async fn amend(&self, report: &mut ScopeReport) {
         if !self.others.session.has_cluster_version(CHECKS_SINCE) {
             if self.replica.inventory().values().any(|table| table.missing > 0) {
@@ -221,14 +222,14 @@ impl Validator for TableValidator {
         let versions = &self.replica.copier.versions;
         report.rows = match versions.watch().added() {
             Some(added) => added,
-            // Too few is safe: the possible loss of a move to this region is then overstated.
+            // Underreporting is safe: it overstates the possible loss of a promotion to this region.
             None => timeout(REPORT_WAIT, versions.ask(|it| it.trades_added()))
                 .await
                 .ok()
                 .and_then(Result::ok)
                 .unwrap_or(0),
         };
-        // The plan and the merge name the forks by a digest of these numbers, and take them from the sink too.
+        // Update the counts in the sink, because the merge plan and the merge identify forks by a digest of them.
         drop(timeout(REPORT_WAIT, self.sink.count_fork_rows_with(trades_in)).await);
         report.forks = self.sink.view().forks;
     }

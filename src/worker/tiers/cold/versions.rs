@@ -1,7 +1,4 @@
-//! Versions of a scope's tables as its chain has them, the files that they are made of, and the ids of the
-//! trades that are in them.
-//!
-//! Next: `versions/files.rs` for the files, `fenced_log/sqlite.rs` for the store beneath.
+//! The SQLite store of a cold scope: the table versions from its log, their files, and the ids of their trades.
 
 mod files;
 mod ids;
@@ -27,12 +24,12 @@ use regions::regions;
 use rusqlite::{Connection, OptionalExtension, Transaction, params};
 use std::collections::BTreeMap;
 
-/// Longer names are nobody's.
+/// Maximum length of a table name.
 const NAME_MAX: usize = 64;
-/// Before a source's name in the table `ids`: the record released these ids. It sorts before any name.
+/// Prefix of a source name in the `ids` table, marking ids that the record removed. Sorts before all source names.
 const RELEASED: char = '-';
 
-/// A version with the bytes of its entry, which are the same everywhere.
+/// A table version with the bytes of its Delta log entry, which are identical in every region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub table: String,
@@ -46,18 +43,18 @@ impl Entry {
         Self { table: table.to_owned(), version, bytes }
     }
 
-    /// The same of a table whose log is to say these columns, where the version says them.
+    /// Creates an entry that declares `schema`, if the version includes table settings.
     pub fn with_schema(table: &str, version: Version, schema: &str) -> Self {
         let bytes = version.render_with(table, schema);
         Self { table: table.to_owned(), version, bytes }
     }
 
-    /// The head of its table's log behind it.
+    /// Returns the head hash of the table's log after this entry.
     pub fn head(&self) -> Hash {
         self.version.head(&self.bytes)
     }
 
-    /// A row of a record.
+    /// Encodes the entry as one row of a log record.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.bytes.len() + self.table.len() + 16);
         out.push(u8::try_from(self.table.len()).unwrap_or(0)); // At most `NAME_MAX`.
@@ -82,13 +79,13 @@ impl Entry {
     }
 }
 
-/// Whether a table may be called that: it becomes the name of a folder.
+/// Returns whether `name` is a valid table name. The name is used as a folder name.
 pub fn is_table(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
     !name.is_empty() && name.len() <= NAME_MAX && name.bytes().all(plain)
 }
 
-/// The versions in a record, with its header.
+/// Decodes a log record into its header and table versions.
 pub fn entries(record: &[u8]) -> Result<(Header, Vec<Entry>), RecordError> {
     let mut take = FieldReader { bytes: record, at: 0 };
     let header = take_header(&mut take)?;
@@ -98,7 +95,7 @@ pub fn entries(record: &[u8]) -> Result<(Header, Vec<Entry>), RecordError> {
     Ok((header, entries))
 }
 
-/// Whether a record's rows are versions of tables.
+/// Checks that a record's rows are valid table versions.
 pub fn check(record: &[u8]) -> Result<(), RecordError> {
     entries(record).map(drop)
 }
@@ -108,8 +105,8 @@ pub struct VersionTable;
 pub type VersionStore = SqliteStore<VersionTable>;
 pub type Versions = SharedStore<VersionTable>;
 
-/// Versions by table and number, and the ids of their trades: what each record brought, and in row 0 all that
-/// cannot be taken back any more.
+/// SQL that creates the `version` and `ids` tables. `ids` has each record's trade ids, and under `seq` 0 the union of
+/// those that can no longer be rolled back.
 macro_rules! tables {
     ($before:literal) => {
         concat!(
@@ -125,7 +122,7 @@ macro_rules! tables {
     };
 }
 
-/// The columns that [`entry`] reads. A version that an earlier program has just staged has no checksum.
+/// The `SELECT` clause that [`read_entry_row`] expects. Versions staged by an older release have no checksum.
 macro_rules! selected {
     () => {
         "SELECT name, number, entry, coalesce(sum = checksum(name, number, seq, entry), 1)"
@@ -168,7 +165,7 @@ impl Table for VersionTable {
         recovery::walk(db, "staged_", |_, _| Ok(()))
     }
 
-    /// All versions or none: a table with a gap would lose track of files that readers need.
+    /// Salvages all versions or none, because a gap would lose track of files that readers need.
     fn salvage(
         db: &Connection,
         _: Position,
@@ -219,7 +216,7 @@ impl Table for VersionTable {
         Ok(())
     }
 
-    /// A cursor is the last row's key, such as `trades 17`.
+    /// Returns a page of versions. The cursor is the last row's key, such as `trades 17`.
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page> {
         let (name, number) = after.and_then(|key| key.split_once(' ')).unwrap_or_default();
         let number: i64 = number.parse().unwrap_or(-1);
@@ -243,7 +240,7 @@ impl Table for VersionTable {
     }
 }
 
-/// Reads a row of [`selected`].
+/// Reads a row of [`selected`] and verifies its checksum.
 fn entry(row: &rusqlite::Row<'_>) -> rusqlite::Result<Entry> {
     let (table, number, bytes): (String, i64, Vec<u8>) = (row.get(0)?, row.get(1)?, row.get(2)?);
     match Version::parse(number.cast_unsigned(), &bytes) {
@@ -283,7 +280,7 @@ fn add_ids(
     (name, source): (&str, &str),
     more: impl Iterator<Item = IdRange>,
 ) -> rusqlite::Result<()> {
-    // Row 0 has the sum of all that is settled, so released ids leave it.
+    // `seq` 0 holds the union of all settled records, so released ids are subtracted from it.
     let released = source.strip_prefix(RELEASED).filter(|_| seq == 0);
     let source = released.unwrap_or(source);
     let known: Option<Vec<u8>> = tx
@@ -313,7 +310,7 @@ fn decode_ids(bytes: &[u8]) -> impl Iterator<Item = IdRange> + '_ {
 }
 
 impl SqliteStore<VersionTable> {
-    /// Versions of a table from a number on, of records up to `seq`, at most `limit`.
+    /// Returns up to `limit` versions of a table, starting at number `from`, from records up to `seq`.
     pub fn versions(
         &self,
         table: &str,
@@ -332,7 +329,7 @@ impl SqliteStore<VersionTable> {
         self.last_of(table, u64::MAX)
     }
 
-    /// The last version of records up to `seq`.
+    /// Returns a table's last version among the records up to `seq`.
     pub fn last_of(&self, table: &str, seq: u64) -> Result<Option<Entry>, StoreError> {
         let last = self.select(
             concat!(
@@ -344,7 +341,7 @@ impl SqliteStore<VersionTable> {
         Ok(last?.pop())
     }
 
-    /// The last version of the first `count` that was there at a moment: versions never go back in time.
+    /// Returns the last of the first `count` versions that existed at `at`. Relies on version times only increasing.
     pub fn last_at(
         &self,
         table: &str,
@@ -365,7 +362,7 @@ impl SqliteStore<VersionTable> {
         Ok(found)
     }
 
-    /// The lengths of entries, by version, from `from` on and before `to`.
+    /// Returns the entry lengths of versions `from..to`, by version.
     pub fn lengths(
         &self,
         table: &str,
@@ -389,7 +386,7 @@ impl SqliteStore<VersionTable> {
     }
 
     pub fn tables(&self) -> Result<Vec<String>, StoreError> {
-        // A seek each, however many versions there are.
+        // One index seek per table, regardless of the number of versions.
         let read = || -> rusqlite::Result<Vec<String>> {
             let next = "SELECT min(name) FROM version WHERE name > ?1";
             let (mut query, mut names) = (self.connection().prepare_cached(next)?, Vec::new());
@@ -436,7 +433,7 @@ pub(crate) mod tests {
             ..DataFile::default()
         };
         let (at, files) = (WallTime(number + 1), vec![file(number)]);
-        // Each tenth one merges.
+        // Every tenth version is a compaction.
         let replaced = if number % 10 == 9 { number - 9..number } else { 0..0 };
         let replaced = replaced.map(file).collect();
         let settings = (number == 0).then_some(TableSettings { created: at, keep_s: 9 });
@@ -455,7 +452,7 @@ pub(crate) mod tests {
         Entry::new("trades", version)
     }
 
-    /// A chain with a version a record, each with ten trades.
+    /// Returns a log with one version per record, each with ten trades.
     fn chain(len: u64) -> Vec<(Vec<u8>, Position)> {
         let (mut end, mut head) = (Position::START, Hash::ZERO);
         (0..len)
@@ -478,7 +475,7 @@ pub(crate) mod tests {
             .collect()
     }
 
-    /// Every file that a table had, since when and until when.
+    /// Returns every file that `trades` ever had, with its lifetime.
     fn files(store: &VersionStore) -> Vec<TableFile> {
         store.files("trades", WallTime(0)).unwrap()
     }
@@ -525,7 +522,7 @@ pub(crate) mod tests {
             store.apply(bytes, end.hash).unwrap();
         }
         assert_eq!(spans(&store), [IdRange { first: 0, last: 699 }]);
-        // What cannot be taken back any more is kept together.
+        // Ids that can no longer be rolled back are merged into one row.
         let tx = store.connection().unchecked_transaction().unwrap();
         VersionTable::settle(&tx, 50).unwrap();
         let count = |seq: &str| -> i64 {

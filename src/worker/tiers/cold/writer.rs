@@ -1,10 +1,7 @@
-//! From the event log to versions of tables: what a cold scope's holder writes.
+//! The writer of a cold scope's holder, which turns the event log into table versions.
 //!
-//! Trades that came since the last version go into one file for each day, and a version that names them. Ids
-//! decide what is new, so a trade that is read again, or that an earlier holder wrote, is not written twice.
-//!
-//! Next: `writer/datasets.rs` for the other tables, `writer/imported.rs`, `removal.rs` and `rebuild.rs` for imports,
-//! `writer/repairs.rs` for lost files and corrections.
+//! Trades received since the last version are written to one file per day, and a new version references the files.
+//! Trades are deduplicated by id, so a trade that is reread or that an earlier holder wrote is not written twice.
 
 mod csv_copies;
 mod datasets;
@@ -65,9 +62,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
-/// Read from the event log at once.
+/// Bytes read from the event log at once.
 const READ_BYTES: usize = 256 << 10;
-/// Trades in one version, and in memory on the way there.
+/// Maximum number of trades buffered for one version.
 const TRADES_MAX: usize = 500_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -102,53 +99,54 @@ pub struct TableWriter {
     sources: BTreeSet<Source>,
     copier: Arc<Copier>,
     clock: Arc<dyn Clock>,
-    /// Where this region keeps them.
+    /// Reader of the warm scope's closed candles, if this worker has that scope.
     closed: Option<ClosedCandles>,
     longer: Rollup,
-    /// Where they are asked for.
+    /// Source of quote rows, if quotes are enabled for the scope.
     quotes: Option<NewQuotes>,
     merger: Merger,
-    /// How long readers may go back.
+    /// How long replaced files are retained for time-travel reads.
     keep: Duration,
-    /// How long a past day must be unchanged to get CSV copies, if they are kept.
+    /// How long a past day must be unchanged before it gets CSV copies. `None` disables CSV copies.
     csv_after: Option<Duration>,
-    /// While it writes.
+    /// State that exists only while this worker is the scope's writer.
     writing: Option<Writing>,
-    /// Of the import that is being written.
+    /// The result of the current import job, which is sent once its version is written.
     asked: Option<(Answer, Reply)>,
     watermarks: BTreeMap<Source, u64>,
     refills: Option<mpsc::Receiver<Refill>>,
-    /// Payloads that count, whose rows are still to be compared.
+    /// Resolved conflicts whose winning payload still has to be checked against the stored row.
     corrections: Vec<Conflict>,
-    /// Tells about the cluster's version and this host's clock.
+    /// Provides the cluster version and this host's clock offset.
     session: Option<Arc<SessionState>>,
     prover: Option<Prover>,
 }
 
 #[derive(Default)]
 struct Writing {
-    /// Of trades that are in the table, or about to be.
+    /// Ids of the trades that are in the table or about to be written, by source.
     ids: BTreeMap<String, IdSet>,
     new: Vec<Trade>,
-    /// Times of which it has all imported rows then, by source.
+    /// Time ranges that the pending imported rows without ids cover, by source.
     covers: BTreeMap<String, IdSet>,
     /// The ids that imports own.
     imported: IdsBySource,
     /// Live trades that wait until the imported rows with their ids are removed.
     displacing: BTreeMap<(String, u64), Trade>,
     removal: Option<Removal>,
-    /// Whether a batch has come since the last version of live trades.
+    /// Whether an import batch has arrived since the last version of live trades.
     is_importing: bool,
-    /// Batches of imports that a merge of forks has taken; `Some` until a version of live trades has followed them.
+    /// Import batches from a fork merge that are still to be written. `Some` until a version of live trades follows
+    /// them.
     merged_imports: Option<VecDeque<ForkedVersion>>,
-    /// By source, the id and time of the last trade of the latest batch.
+    /// The id and time of the last trade in the latest import batch, by source.
     last_imported: BTreeMap<String, (u64, u64)>,
-    /// Minutes beside imported trades whose candle the warm tier has just supplied without them.
+    /// Minutes near imported trades whose candles came from the warm tier without those trades, and must be rebuilt.
     seams: IdsBySource,
 }
 
 impl Writing {
-    /// A live trade always wins over an imported row.
+    /// Adds a live trade. If an imported row has the same id, the live trade replaces it.
     fn add_live(&mut self, trade: &model::Trade) {
         let source = trade.source.to_string();
         if self.imported.get(&source).is_some_and(|ids| ids.contains(trade.id)) {
@@ -158,7 +156,7 @@ impl Writing {
         }
     }
 
-    /// Forgets ids whose rows have left the table.
+    /// Forgets the ids of removed rows, and adds the live trades that were waiting for those ids.
     fn release(&mut self, released: &IdsBySource) {
         for (source, released) in released {
             for ids in
@@ -175,7 +173,7 @@ impl Writing {
         }
     }
 
-    /// Whether it was new.
+    /// Buffers a trade unless its id is known. Returns whether the trade was new.
     fn add(&mut self, source: &str, trade: Trade) -> bool {
         if !self.ids.contains_key(source) {
             self.ids.insert(source.to_owned(), IdSet::new());
@@ -187,7 +185,7 @@ impl Writing {
         is_new
     }
 
-    /// Rows that a version had and that have no numbers are known by the times from the first to the last.
+    /// Records, for each source, the time range spanned by the `trades` that have no ids.
     fn cover(&mut self, trades: &[Trade]) {
         let mut times = BTreeMap::<String, IdRange>::new();
         for trade in trades.iter().filter(|trade| is_timed(trade.id)) {
@@ -233,19 +231,19 @@ impl TableWriter {
         }
     }
 
-    /// Takes refills and corrections as well, and flags versions that are written under clock drift.
+    /// Enables refills and corrections, and flags versions that are written under clock drift.
     #[must_use]
     pub fn with_repairs(self, refills: mpsc::Receiver<Refill>, session: Arc<SessionState>) -> Self {
         Self { refills: Some(refills), session: Some(session), ..self }
     }
 
-    /// Writes into each record how far the table's trades are proven.
+    /// Enables completeness proofs: each record states how far the table's trades are proven.
     #[must_use]
     pub fn with_proofs(self, prover: Prover) -> Self {
         Self { prover: Some(prover), ..self }
     }
 
-    /// Refuses to write where readers see versions that this worker's state does not know.
+    /// Fails if a table has published versions that this worker's store does not know.
     async fn ensure_not_behind_tables(&self) -> Result<(), WriterError> {
         for table in TABLES {
             let last = self.versions().ask(move |store| store.last(table)).await?;
@@ -287,14 +285,14 @@ impl TableWriter {
         self.writing.as_ref().is_some_and(|writing| writing.new.len() >= TRADES_MAX)
     }
 
-    /// Everything at or below it has been taken in, of every source.
+    /// Returns the time up to which all sources' events have been processed.
     fn watermark(&self) -> WallTime {
         let of = |source| self.watermarks.get(source).copied();
         let marks: Option<Vec<u64>> = self.sources.iter().map(of).collect();
         WallTime(marks.and_then(|marks| marks.into_iter().min()).unwrap_or(0) / 1000)
     }
 
-    /// Writes files, and the version of `table` that names them and those that they replace.
+    /// Writes data files with `write`, and returns the next version of `table`, which adds them and removes `replaced`.
     async fn make(
         &self,
         table: &'static str,
@@ -320,7 +318,7 @@ impl TableWriter {
         let replaces = !replaced.is_empty();
         let told = self.versions().ask(move |store| {
             if replaces {
-                store.verify_files(table)?; // Else a damaged row would reach every region's log.
+                store.verify_files(table)?; // Otherwise a damaged row would spread to every region's log.
             }
             let now = WallTime(u64::MAX);
             Ok((
@@ -332,7 +330,8 @@ impl TableWriter {
         });
         let (last, settings, stated, ownership) = told.await?;
         if let Some(ownership) = ownership {
-            // Ids that are released, or lie within an earlier import's range of times, leave that import.
+            // An earlier import loses ownership of ids that are released, or that this version adds within its time
+            // range.
             let mut changed = ids.clone();
             for (source, released) in &notes.released {
                 let released = released.iter().map(|it| IdRange { first: it.first, last: it.last });
@@ -368,7 +367,7 @@ impl TableWriter {
         self.versions().run(write).await.unwrap_or(Err(WriterError::Stopped))
     }
 
-    /// `ids` begins with the times that rows without numbers cover.
+    /// Builds a version that adds `trades`. `ids` initially holds the time ranges covered by rows without ids.
     async fn trades(
         &self,
         trades: Vec<Trade>,
@@ -381,7 +380,7 @@ impl TableWriter {
         self.make(TRADES, token, ids, Vec::new(), move |folder| write_trades(folder, trades)).await
     }
 
-    /// The version that names merged files, where some are ready.
+    /// Returns a version for the finished compaction, if there is one and its input files are still live.
     async fn merged(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {
         let (table, merged) = self.merger.next(self.clock.wall()).await?;
         let files: Vec<DataFile> = merged.iter().map(|it| it.file.clone()).collect();
@@ -403,14 +402,14 @@ impl TableWriter {
 }
 
 fn write_trades(folder: &Folder, mut trades: Vec<Trade>) -> Result<Vec<DataFile>, WriterError> {
-    // As the column has them, with a sign.
+    // Sort ids as signed integers, to match the Parquet column's type.
     trades.sort_unstable_by(|a, b| {
         (&a.venue, &a.symbol, a.id.cast_signed()).cmp(&(&b.venue, &b.symbol, b.id.cast_signed()))
     });
     days(folder, TRADES, trades, |trade| trade.at_us, trades::write)
 }
 
-/// One file for each day, its rows in the order given.
+/// Writes one file per day, preserving the order of rows within each day.
 fn days<R>(
     folder: &Folder,
     table: &str,
@@ -499,7 +498,7 @@ impl Tier for TableWriter {
         self.advance_expiry();
         let Some(writing) = &mut self.writing else { return Ok(ready) };
         if !writing.displacing.is_empty() {
-            ready.upto = LogOffset::default(); // The event log keeps these trades until they are written.
+            ready.upto = LogOffset::default(); // Do not acknowledge the events until these trades are written.
         }
         let held =
             |source: &Source| writing.ids.get(&source.to_string()).cloned().unwrap_or_default();
@@ -535,7 +534,7 @@ impl Tier for TableWriter {
 impl EventReader for TableWriter {
     async fn next(&mut self) -> Result<Input, TierError> {
         if self.is_full() {
-            return std::future::pending().await; // The next version makes room.
+            return std::future::pending().await; // Reading resumes after the next version empties the buffer.
         }
         let refill = OptionFuture::from(self.refills.as_mut().map(mpsc::Receiver::recv));
         tokio::select! {
@@ -573,7 +572,7 @@ impl EventReader for TableWriter {
         self.is_full() || self.writing.as_ref().is_some_and(|it| it.merged_imports.is_some())
     }
 
-    /// The event logs of all regions have those trades.
+    /// Returns `None`, because every region's event log has the unwritten trades.
     fn in_flight(&mut self, _: WallTime) -> Option<PendingWrite> {
         None
     }
@@ -597,7 +596,7 @@ impl EventReader for TableWriter {
 impl Upkeep for TableWriter {
     async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError> {
         if let Some(writing) = &mut self.writing {
-            // Imports may have left work behind. Candles wait while batches keep coming.
+            // Wake the writer for leftover import work. Candle rebuilds wait while import batches keep arriving.
             if !std::mem::take(&mut writing.is_importing) || !writing.displacing.is_empty() {
                 self.copier.imports.come.notify_one();
             }

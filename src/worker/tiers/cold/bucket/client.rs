@@ -1,11 +1,11 @@
-//! What is asked of the store.
+//! Blocking S3 client that implements [`Storage`].
 //!
-//! What always holds:
-//!  1. every question ends within a time that is named here, or when the worker stops;
-//!  2. a name that something has is written again only where that is asked for;
-//!  3. nothing else is asked before the store has shown that it refuses to.
+//! Invariants:
+//! 1. Every request ends within one of the timeouts below, or when the worker stops.
+//! 2. An existing object is overwritten only if the caller requests it.
+//! 3. No other request is sent until the store has been shown to honor conditional writes.
 //!
-//! Questions run on a thread of their own: what is signed and encrypted for them holds up no lease.
+//! Requests run on a dedicated thread, so that signing and encryption cannot delay lease renewals.
 
 use super::{BucketSettings, Credentials};
 use crate::tiers::cold::storage::{ObjectInfo, PART_BYTES, Storage, found};
@@ -31,39 +31,39 @@ use tracing::instrument::WithSubscriber;
 use tracing::subscriber::NoSubscriber;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// The slowest link that uploads still succeed on, about 0.5 Mbit/s. The client reports no upload progress.
+/// The slowest link on which uploads still succeed, about 0.5 Mbit/s. The S3 client reports no upload progress.
 const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 64 << 10;
-/// What is worth another try is tried again so long.
+/// How long transient errors are retried.
 const RETRY_WITHIN: Duration = Duration::from_secs(5);
 const RETRIES_MAX: usize = 3;
-/// A question with all its tries.
+/// Timeout of one request, including its retries.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// A list comes by the thousand.
+/// Timeout of a listing, which needs one request per thousand objects.
 const LIST_WITHIN: Duration = Duration::from_secs(120);
-/// The worker waits so long when it starts: other tiers do not need the store.
+/// How long startup waits for the bucket. Short, because the other tiers do not need it.
 const START_WITHIN: Duration = Duration::from_secs(3);
 
-/// Names the worker that writes in a folder; nobody else may.
+/// Name of the object that identifies the only worker allowed to write to a folder.
 const OWNER: &str = "owner";
-/// Names that worker's region. A separate object, because older versions compare `owner` byte for byte.
+/// Name of the object that holds the owner's region. Separate because older releases compare `owner` byte for byte.
 const OWNER_REGION: &str = "owner-region";
 
 pub struct Bucket {
     store: AmazonS3,
     address: String,
-    /// What the names of a scope's objects begin with.
+    /// Key prefix of the scope's objects.
     root: String,
     owner: String,
     owner_region: String,
     is_proven: AtomicBool,
-    /// None while it is dropped.
+    /// `None` only during drop.
     runtime: Option<Runtime>,
     stop: CancellationToken,
 }
 
 impl Drop for Bucket {
     fn drop(&mut self) {
-        // Whoever drops it may be a task, which must not wait.
+        // The bucket may be dropped in an async task, which must not block.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -99,12 +99,13 @@ impl Bucket {
         Ok(bucket)
     }
 
-    /// Whether the store keeps what is there when somebody else writes, and nobody else writes here.
+    /// Verifies that the store honors conditional writes, and claims the folder for this worker. Caches success.
     fn prove(&self, within: Duration) -> io::Result<()> {
         if self.is_proven.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // The same bytes twice: nothing is lost where the second are taken.
+        // Create the marker up to twice: a correct store rejects the second attempt. The bytes are the same, so an
+        // overwrite is harmless.
         for _ in 0..2 {
             if self.put(self.owner.clone().into(), OWNER, PutMode::Create, within)? {
                 continue;
@@ -133,7 +134,7 @@ impl Bucket {
         Err(io::Error::new(io::ErrorKind::ResourceBusy, text))
     }
 
-    /// What is asked for a name, once nothing speaks against this store.
+    /// Returns the client and the key for `name`, after ensuring that the folder is claimed.
     fn object(&self, name: &str) -> io::Result<(AmazonS3, Key)> {
         self.prove(ANSWER_WITHIN)?;
         Ok((self.store.clone(), self.key(name)))
@@ -143,7 +144,7 @@ impl Bucket {
         Key::from(format!("{}/{name}", self.root))
     }
 
-    /// Waits for an answer, from wherever it is asked.
+    /// Runs a request on the S3 thread, and blocks until it finishes, times out or is cancelled.
     fn ask<T: Send + 'static>(
         &self,
         within: Duration,
@@ -154,7 +155,7 @@ impl Bucket {
             let answer = async { tokio::time::timeout(within, question).await };
             let _ = tell.send(stop.run_until_cancelled(answer).await);
         };
-        // Each try would be a line; what comes of them is said by whoever asked.
+        // Suppress the library's log line for each retry; the caller reports the outcome.
         let bounded = bounded.with_subscriber(NoSubscriber::default());
         if let Some(runtime) = &self.runtime {
             runtime.spawn(bounded);
@@ -169,7 +170,7 @@ impl Bucket {
         }
     }
 
-    /// False where something has that name and was to stay.
+    /// Writes an object. Returns `false` if it already exists and `mode` forbids overwriting.
     fn put(&self, bytes: Vec<u8>, name: &str, mode: PutMode, within: Duration) -> io::Result<bool> {
         let (store, key) = (self.store.clone(), self.key(name));
         self.ask(within + upload_time(bytes.len()), async move {
@@ -185,7 +186,7 @@ impl Bucket {
         let how = GetOptions { range, ..GetOptions::default() };
         let mut body =
             self.ask(within, async move { store.get_opts(&key, how).await })?.into_stream();
-        // The deadline applies to each chunk, so that a slow link is not mistaken for a stalled one.
+        // The timeout applies to each chunk, so that a slow link is not mistaken for a stalled one.
         let mut bytes = Vec::new();
         loop {
             let next = async move { Ok((body.try_next().await?, body)) };
@@ -202,8 +203,8 @@ impl Bucket {
         } else if mode == PutMode::Create && self.len(name)?.is_some() {
             false
         } else {
-            // In parts there is no such condition. Files of that size are named by their hash, and nobody else
-            // writes here.
+            // This multipart upload is unconditional. That is safe, because files this large are named by their hash
+            // and only this worker writes to the folder.
             self.upload_parts(File::open(staged)?, name)?;
             true
         };
@@ -231,7 +232,7 @@ impl Bucket {
                 true => upload.complete().await.map(drop),
                 false => Ok(()),
             };
-            // Parts that belong to nothing are paid for.
+            // Abort a failed upload, because the store charges for orphaned parts.
             if sent.is_err() || ended.is_err() {
                 let _ = upload.abort().await;
             }
@@ -260,7 +261,7 @@ impl Storage for Bucket {
         self.prove(ANSWER_WITHIN)?;
         let range = GetRange::Bounded(from..from.saturating_add(max as u64));
         match self.get(name, Some(range), ANSWER_WITHIN) {
-            // A range that begins behind the end is refused.
+            // S3 rejects a range that starts at or after the end of the object.
             Err(error) if error.kind() == io::ErrorKind::Other => match self.len(name)? {
                 Some(len) if len <= from => Ok(Vec::new()),
                 _ => Err(error),
@@ -298,7 +299,7 @@ impl Storage for Bucket {
     }
 }
 
-/// Lists the top of the worker's prefix, which needs valid keys and writes nothing.
+/// Lists the top level of the worker's prefix, which tests the credentials without writing.
 pub async fn check(settings: &BucketSettings) -> io::Result<()> {
     let (store, prefix) = (client(settings)?, Key::from(settings.prefix.as_str()));
     tokio::time::timeout(START_WITHIN, store.list_with_delimiter(Some(&prefix))).await??;
@@ -309,20 +310,20 @@ fn upload_time(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 / MIN_UPLOAD_BYTES_PER_SECOND)
 }
 
-/// Whether it stays like that until somebody changes a setting, or the store.
+/// Returns whether the error persists until an operator changes the settings or the store.
 fn is_final(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::ResourceBusy)
 }
 
 fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
-    // Refused where somebody chose one before, which is as good.
+    // This fails only if a crypto provider is already installed, which is fine.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let endpoint = endpoint(settings, |name| std::env::var(name).ok());
     let is_plain = endpoint.as_ref().is_some_and(|it| it.url.starts_with("http://"));
     let mut options = ClientOptions::new()
         .with_allow_http(is_plain)
         .with_connect_timeout(CONNECT_WITHIN)
-        // `Bucket::ask` bounds each request according to its size.
+        // `Bucket::run_request` sets each request's timeout according to its size.
         .with_timeout_disabled();
     if let Some(path) = &settings.ca {
         let read = fs::read(path).map_err(|error| named(path, error))?;
@@ -331,7 +332,7 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
         }
     }
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
-    // Keys first: without any, the library asks the cloud for this machine's.
+    // Always set credentials explicitly: without any, the library queries the instance metadata service.
     let with_keys = match &settings.credentials {
         Credentials::Instance => AmazonS3Builder::from_env(),
         Credentials::Environment => {
@@ -355,27 +356,27 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
         .with_region(&settings.region)
         .with_client_options(options)
         .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_WITHIN })
-        // Not every store can delete many at once.
+        // Not every S3-compatible store supports bulk deletes.
         .with_disable_bulk_delete(true);
     if let Some(key) = &settings.kms_key {
         builder = builder.with_sse_kms_encryption(key);
     }
     builder = match endpoint {
-        // This key takes precedence over whatever `from_env` has read.
+        // This key takes precedence over any endpoint that `from_env` has read.
         Some(Endpoint { url, has_bucket }) => builder
             .with_config(AmazonS3ConfigKey::S3Endpoint, url)
             .with_virtual_hosted_style_request(has_bucket),
-        // No certificate is for names with another dot.
+        // Amazon's wildcard certificate does not cover bucket names that contain a dot.
         None => builder.with_virtual_hosted_style_request(!settings.bucket.contains('.')),
     };
     Ok(builder.build()?)
 }
 
-/// A store other than Amazon's default for the region.
+/// A custom endpoint, used instead of Amazon's default for the region.
 #[derive(Debug, PartialEq, Eq)]
 struct Endpoint {
     url: String,
-    /// The host name begins with the bucket, so paths must not.
+    /// Whether the host name begins with the bucket name, in which case paths must omit it.
     has_bucket: bool,
 }
 
@@ -393,7 +394,7 @@ fn endpoint(
     Some(Endpoint { has_bucket: url.contains(&format!("://{}.", settings.bucket)), url })
 }
 
-/// A file with keys, whose content may change.
+/// An AWS credentials file, which is reread for each request.
 #[derive(Debug)]
 struct KeyFile(PathBuf);
 
@@ -430,7 +431,7 @@ impl CredentialProvider for KeyFile {
     }
 }
 
-/// None where a name that is needed has no value.
+/// Builds credentials from named values. Returns `None` if the key id or the secret is missing.
 fn keys_of(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
     let value = |name: &str| value(name).filter(|value| !value.is_empty());
     Some(AwsCredential {

@@ -1,4 +1,4 @@
-//! Tests against a fake store and against `moto_server`, which must be on the PATH.
+//! Bucket tests against a fake store and against `moto_server`, which must be on the PATH.
 
 mod fake_store;
 
@@ -31,7 +31,7 @@ impl Drop for Server {
     }
 }
 
-/// Starts a server with an empty bucket.
+/// Starts `moto_server` with an empty bucket.
 fn serve() -> Server {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let mut command = Command::new("moto_server");
@@ -45,7 +45,7 @@ fn serve() -> Server {
     let mut stream = loop {
         match TcpStream::connect(("127.0.0.1", port)) {
             Ok(stream) => break stream,
-            Err(_) => assert!(server.child.try_wait().unwrap().is_none(), "it ended"),
+            Err(_) => assert!(server.child.try_wait().unwrap().is_none(), "moto_server exited"),
         }
         thread::sleep(Duration::from_millis(20));
     };
@@ -57,7 +57,7 @@ fn serve() -> Server {
     server
 }
 
-/// Keys that are no secret, and a store on this host: nothing else is ever asked.
+/// Returns settings with dummy credentials and a loopback endpoint, so that tests contact no other host.
 fn settings(dir: &Path, port: u16) -> BucketSettings {
     let keys = dir.join("keys");
     let text = "[other]\naws_access_key_id = x\n[default]\naws_access_key_id = trial\n\
@@ -80,7 +80,7 @@ fn open(dir: &TempDir, port: u16, owner: Owner) -> io::Result<Folder> {
     Folder::over(dir.path(), storage)
 }
 
-/// An empty folder in a bucket, for tests that hold wherever tables lie.
+/// Runs `test` on an empty folder in a bucket, for tests that apply to every storage backend.
 pub fn with_folder(test: impl Fn(&Folder)) {
     let server = serve();
     let dir = tempfile::tempdir().unwrap();
@@ -94,7 +94,7 @@ fn files_of_many_parts_come_and_go_whole_and_nobody_else_writes_beside_them() {
     let dir = tempfile::tempdir().unwrap();
     let folder = open(&dir, server.port, OWN).unwrap();
     assert_eq!(folder.table("trades"), "s3://history/trial/east/cold-global/trades");
-    // Two parts and a bit, and two parts to the byte.
+    // Test a size slightly over two upload parts, and exactly two parts.
     for len in [(16 << 20) + 5, 16 << 20] {
         let bytes: Vec<u8> = (0..len).map(|at: u32| (at / 3) as u8).collect();
         let file = DataFile {
@@ -132,7 +132,7 @@ fn a_store_that_overwrites_what_is_there_is_refused_by_its_cause() {
 #[test]
 fn no_answer_is_no_word_that_a_file_is_gone_and_holds_up_no_end() {
     let dir = tempfile::tempdir().unwrap();
-    // Connections wait there for ever.
+    // This listener never accepts, so requests to it hang.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let folder = open(&dir, silent.local_addr().unwrap().port(), OWN).unwrap();
     let (date, hash) = ("2026-01-10".to_owned(), Hash::of(b"x"));
@@ -158,7 +158,7 @@ fn keys_that_are_not_there_are_named_at_the_start() {
 #[test]
 fn a_worker_with_the_same_name_in_another_region_is_refused() {
     let (dir, store) = (tempfile::tempdir().unwrap(), FakeStore::start(Behaviour::Correct));
-    // The claim of a version that did not record the region.
+    // Simulate the ownership marker of an older release, which did not record the region.
     let (owner, claim) =
         ("/history/trial/east/cold-global/owner", format!("{}\n", "07".repeat(16)));
     store.objects.lock().unwrap().entry(owner.to_owned()).or_default().body = claim.clone().into();

@@ -1,11 +1,12 @@
-//! Deletes what no reader and no region needs any more: files that merging replaced longer ago than the table
-//! promises to keep them, the entries of versions that were made of those, and files that no version names.
+//! Garbage collection for tables: deletes replaced files past their retention, the log entries of expired versions, and
+//! files that no version references.
 //!
-//! What always holds:
-//!  1. nothing goes that a version of the promised time is made of, as every region has that version;
-//!  2. nothing goes while a file of the table is missing here, or a region is away that may still need it;
-//!  3. of the versions' time and this host's the earlier one counts: a wrong clock makes nothing go early;
-//!  4. where far more would go than merging explains, nothing does: what says so is more likely wrong.
+//! Invariants:
+//! 1. Files of versions within the retention period are kept. The period is measured from a version that every region
+//!    has.
+//! 2. Nothing is deleted while a file is missing locally, or while an absent region may still need it.
+//! 3. The earlier of version time and host time is used, so a wrong clock cannot cause early deletion.
+//! 4. An implausibly large set of unreferenced files is kept, because the file list is more likely to be wrong.
 
 use super::{ReplicaError, TableReplica};
 use crate::replication::protocol::{self, POSITION, PositionRequest};
@@ -20,16 +21,17 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What was written later may be on its way into a version, where readers are promised as much.
+/// Newer files are not deleted, because a pending version may reference them. A shorter retention overrides this.
 const GUARD: Duration = Duration::from_secs(24 * 60 * 60);
-/// Files that no version names, as crashes leave them; more than that and more than half of all are no accident.
+/// Crashes leave a few unreferenced files. If they exceed both this number and half of the needed files, none is
+/// deleted.
 const STRAYS_MAX: usize = 100;
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 impl TableReplica {
     pub(in crate::tiers::cold) async fn clean(&self) -> Result<(), ReplicaError> {
         let Some(seq) = self.everywhere().await? else { return Ok(()) };
-        // Forks are taken back in with their files.
+        // Keep the files of forks, which are needed to merge them.
         let records = self.sink.cut_off().await;
         let forked = records.iter().filter_map(|record| entries(record).ok());
         let forked: BTreeSet<String> = forked
@@ -102,7 +104,7 @@ impl TableReplica {
         Ok(())
     }
 
-    /// The last record that everybody has who keeps the scope; none while somebody does not say so.
+    /// Returns the last record that every member has, or `None` if any member's position is unknown or diverges.
     async fn everywhere(&self) -> Result<Option<u64>, ReplicaError> {
         let scope = self.sink.scope().clone();
         let Some(others) = self.live_members() else { return Ok(None) };
@@ -118,7 +120,7 @@ impl TableReplica {
             };
             let known = self.copier.versions.ask(move |store| store.hash_at(end.seq)).await?;
             if end.seq > 0 && known != Some(end.hash) {
-                return Ok(None); // Ahead, or on a chain that is about to be cut.
+                return Ok(None); // The peer is ahead, or on a fork that will be rolled back.
             }
             seq = seq.min(end.seq);
         }
@@ -126,14 +128,14 @@ impl TableReplica {
         Ok(known.iter().all(|region| others.contains(region)).then_some(seq))
     }
 
-    /// Regions where somebody else keeps the scope now; none before the cluster has said so.
+    /// Returns the regions of the scope's current peers, or `None` before the first directive.
     fn live_members(&self) -> Option<Vec<RegionName>> {
         let directive = self.session.directive(self.sink.scope())?;
         Some(directive.peers.into_iter().map(|peer| peer.region).collect())
     }
 
-    /// Remembers the other regions of these, and says which kept the scope within the time that one may be away.
-    /// Who is away for longer gets the tables as they stand, and so does a new worker of this region.
+    /// Records the `live` regions as members, and returns the other regions that were members within [`RECORDS_KEPT`].
+    /// A region that is absent for longer gets a snapshot of the tables, as does a new worker in this region.
     async fn known_members(
         &self,
         mut live: Vec<RegionName>,
@@ -147,7 +149,7 @@ impl TableReplica {
         known.await
     }
 
-    /// Every region that may have something of the tables.
+    /// Returns every region in which another worker may have files of these tables.
     pub(in crate::tiers::cold) async fn members(&self) -> Result<Vec<RegionName>, StoreError> {
         let live = self.live_members().unwrap_or_default();
         let mut members = self.known_members(live.clone()).await?;

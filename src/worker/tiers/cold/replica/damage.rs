@@ -1,4 +1,4 @@
-//! History files that were found damaged or gone, and their repair: logged, counted, and kept for the SLO.
+//! Tracks damaged or missing history files and their repair, for logs, metrics and the integrity SLO.
 
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::model::scope::ScopeId;
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Damage counts against the integrity SLO for this many looks at the files: an hour with the shipped interval.
+/// Damage counts against the integrity SLO for this many scan intervals: one hour by default.
 const LOOKS_COUNTED: u32 = 12;
 
 pub struct DamageLog {
@@ -22,14 +22,14 @@ pub struct DamageLog {
 
 #[derive(Default)]
 struct State {
-    /// By table and path: when it was found, and whether it is repaired.
+    /// When each damaged file was found and whether it is repaired, by table and path.
     files: BTreeMap<(String, String), (BootTime, bool)>,
     totals: DamageTotals,
-    /// The newest finding that validation has not seen.
+    /// Description of the newest damage that validation has not yet reported.
     unreported: Option<String>,
 }
 
-/// Files since the start.
+/// The numbers of damaged and repaired files since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DamageTotals {
     pub damaged: u64,
@@ -49,7 +49,7 @@ impl DamageLog {
         }
     }
 
-    /// Records damage, unless the file is known to be still unrepaired.
+    /// Records a damaged file. A file that is already awaiting repair is not logged or counted again.
     pub fn found(&self, table: &str, file: &DataFile) {
         let (mut state, path) = (self.state(), file.path());
         let known =
@@ -62,7 +62,7 @@ impl DamageLog {
         }
     }
 
-    /// Returns whether the file was known to be damaged.
+    /// Marks a file as repaired. Returns whether it was awaiting repair.
     pub fn repaired(&self, table: &str, file: &DataFile) -> bool {
         let (mut state, path) = (self.state(), file.path());
         let known = state.files.get_mut(&(table.to_owned(), path.clone()));
@@ -90,12 +90,12 @@ impl DamageLog {
         self.state().unreported.take()
     }
 
-    /// Returns once further damage has been found.
+    /// Waits until new damage is found.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// Has all files looked for now, so that the inventory shows what is missing.
+    /// Requests an immediate scan, so that the inventory shows the missing files.
     pub fn rescan(&self) {
         self.rescan.notify_one();
     }

@@ -1,7 +1,7 @@
-//! Keeps each table's `_delta_log` equal to the versions in the store: entries, checkpoints and `_last_checkpoint`.
+//! Verifies and repairs each table's `_delta_log` against the store: entries, checkpoints and `_last_checkpoint`.
 //!
-//! Everything is restored from the store, which verifies each version that it returns. A log that continues beyond the
-//! store's last version is newer than this worker's state, and is left alone.
+//! Repairs use the store, which verifies each version that it returns. A log that continues beyond the store's last
+//! version is newer than this worker's state, and is left unchanged.
 
 use super::{ReplicaError, TableReplica};
 use crate::storage::findings::StoredPart;
@@ -16,18 +16,18 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-/// Between two scrubs of the newest entries in a folder. A bucket charges for requests, and uses `cold.sync_every`.
+/// Interval between scrubs of a local log's newest entries. Buckets charge for requests, so they use `cold.sync_every`.
 const FOLDER_INTERVAL: Duration = Duration::from_secs(20);
-/// Unknown entries that are read to decide whether they continue the log.
+/// Maximum number of unknown entries that are read to decide whether they continue the log.
 const UNKNOWN_READ_MAX: usize = 8;
 
-/// How much of a log is read. Names and lengths are always compared for all of it.
+/// How much of a Delta log a scrub reads. File names and lengths are always checked for the whole log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogDepth {
-    /// The last checkpoint and the entries after it, which a reader of the newest version opens.
+    /// The last checkpoint and the entries after it, which readers of the newest version open.
     Newest,
     All,
-    /// All of it, at the scrub's pace.
+    /// The whole log, with pauses that limit CPU use.
     Paced,
 }
 
@@ -40,7 +40,7 @@ impl TableReplica {
                 .await;
             let is_damaged = parts.iter().any(|part| self.sink.findings().damage(*part).is_some());
             if !is_local && !is_damaged {
-                continue; // The periodic scan has done it.
+                continue; // For a bucket, the periodic scan already scrubs the log.
             }
             match self.scrub_logs(if is_damaged { LogDepth::All } else { LogDepth::Newest }).await {
                 Ok(()) if is_damaged => {
@@ -82,7 +82,7 @@ impl TableReplica {
             *number >= compared_from || listing.entries.get(number) != Some(len)
         };
         let suspects: Vec<u64> = lengths.into_iter().filter(is_suspect).map(|it| it.0).collect();
-        // Newest first, and in parts that do not hold up new versions for long.
+        // Restore the newest entries first, in small batches so that publishing is not blocked for long.
         for numbers in suspects.rchunks(checkpoints::EVERY as usize) {
             self.paced(depth, self.restore_entries(table, numbers, shown)).await?;
         }
@@ -118,7 +118,7 @@ impl TableReplica {
         Ok(())
     }
 
-    /// Returns the versions below `shown` whose entries readers must find now.
+    /// Returns the range of versions below `shown` whose log entries must exist.
     async fn retained(
         &self,
         table: &str,
@@ -146,7 +146,7 @@ impl TableReplica {
             (self.sink.findings().clone(), self.skipped().get(table).copied().unwrap_or(0));
         let restore = move |folder: &Folder| {
             for entry in folder.without(entries, |entry| folder.shows(entry))? {
-                // A region that was far behind shows the newest versions first, and the others here.
+                // Entries that a lagging region skipped to publish the newest versions first are not damage.
                 let is_damage = entry.version.number >= skipped;
                 if is_damage {
                     let cause = format!("{} is damaged or missing", folder.entry_address(&entry));
@@ -170,7 +170,7 @@ impl TableReplica {
     ) -> Result<(), ReplicaError> {
         let retained = self.retained(table, shown).await?;
         let shown = self.seen().get(table).map_or(0, |seen| seen.versions);
-        // One that nothing requires may have been removed since it was listed.
+        // An optional checkpoint may have been deleted since it was listed.
         let (of, is_wanted) =
             (table.to_owned(), checkpoints::wanted(retained.start, shown).contains(&number));
         let exists =
@@ -181,8 +181,8 @@ impl TableReplica {
         Ok(())
     }
 
-    /// Sets aside the files that belong to no version. Returns how many versions readers see then, or `None` if the log
-    /// continues beyond them.
+    /// Moves log files that belong to no version to `.stage`. Returns the number of published versions, or `None` if
+    /// the log validly continues beyond them.
     async fn remove_strays(
         &self,
         table: &str,
@@ -219,7 +219,7 @@ impl TableReplica {
         if let Some(seen) = self.seen().get_mut(table).filter(|seen| seen.versions > shown) {
             (seen.versions, seen.ahead, seen.at) = (shown, 0, WallTime::default());
         }
-        // A stray entry may have kept a version from being shown.
+        // A stray entry may have blocked the publication of a version.
         if has_strays {
             self.damage.rescan();
         }
@@ -227,7 +227,7 @@ impl TableReplica {
     }
 }
 
-/// Returns whether an entry in the folder names the head of the entry before it, in the folder or in the store.
+/// Returns whether log entry `number` chains to its predecessor, either in the folder or in the store (`known`).
 fn continues_log(
     folder: &Folder,
     table: &str,

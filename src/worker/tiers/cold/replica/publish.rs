@@ -1,5 +1,5 @@
-//! What readers see of a table: its versions in their order, and checkpoints, so that opening a table takes as
-//! long after years as on its first day.
+//! Publishes table versions to readers in order, and writes checkpoints so that a table opens quickly however old it
+//! is.
 
 use super::{Inventory, ReplicaError, TOGETHER, TableReplica};
 use crate::storage::findings::StoredPart;
@@ -16,21 +16,21 @@ use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// A checkpoint as this process knows it to be right.
+/// A checkpoint that this process has written or verified.
 #[derive(Clone)]
 pub(super) struct WrittenCheckpoint {
     hash: Hash,
-    /// The `_last_checkpoint` that names it, once that has been written.
+    /// The contents of the `_last_checkpoint` file that points to this checkpoint, once written.
     pointer: Option<Vec<u8>>,
 }
 
 impl TableReplica {
-    /// Shows what may be seen now and is not yet; takes away what left the chain. Whether versions in between
-    /// are still to be shown, which [`TableReplica::scan`] does.
+    /// Publishes newly replicated versions, and unpublishes rolled-back ones. Returns whether older log entries were
+    /// skipped, which [`TableReplica::scan`] then writes.
     pub(super) async fn show(&self) -> Result<bool, ReplicaError> {
         let mut has_read_folder = self.showing.lock().await;
         let (upto, mut has_gaps) = (settled(&self.sink, &self.session), false);
-        // A fork can take every version of a table from the state, while readers still see them.
+        // A fork can remove all of a table's versions from the store while they are still published.
         let mut tables: BTreeSet<String> = self.seen().keys().cloned().collect();
         tables.extend(self.copier.versions.ask(|store| store.tables()).await?);
         if !*has_read_folder {
@@ -78,8 +78,8 @@ impl TableReplica {
         Ok(has_gaps)
     }
 
-    /// Returns whether a version left the chain as part of a fork. Any other version that this worker's state does
-    /// not know is newer than that state, and stays.
+    /// Returns whether a version was rolled back into a fork. Any other published version that the store lacks is newer
+    /// than this worker's state, and stays published.
     async fn was_cut(&self, table: &str, number: u64) -> bool {
         let forked =
             self.sink.cut_off().await.into_iter().filter_map(|record| entries(&record).ok());
@@ -100,7 +100,7 @@ impl TableReplica {
         }
     }
 
-    /// Returns, by table, the versions that readers see beyond those that this worker's state knows.
+    /// Returns, by table, the published versions beyond the last version in this worker's store.
     pub async fn versions_ahead(&self) -> Result<BTreeMap<&'static str, Range<u64>>, ReplicaError> {
         let mut ahead = BTreeMap::new();
         for table in TABLES {
@@ -112,7 +112,7 @@ impl TableReplica {
         Ok(ahead)
     }
 
-    /// Takes those versions from readers. Their entries are kept under `.stage`.
+    /// Unpublishes the versions returned by [`Self::versions_ahead`]. Their entries are moved to `.stage`.
     pub async fn roll_back(&self) -> Result<(), ReplicaError> {
         let one = self.showing.lock().await;
         for (table, versions) in self.versions_ahead().await? {
@@ -135,7 +135,7 @@ impl TableReplica {
         upto: u64,
     ) -> Result<bool, ReplicaError> {
         let mut has_gaps = false;
-        // Far behind: readers get the newest versions first, for which a checkpoint is enough.
+        // When far behind, publish the newest versions first. With a checkpoint, readers need no earlier entries.
         let begins = checkpoints::last(last + 1).filter(|it| *it >= *shown + checkpoints::EVERY);
         if let Some(number) = begins
             && let Some(entry) = self.version(table, number).await?
@@ -173,7 +173,7 @@ impl TableReplica {
         }
     }
 
-    /// Brings what versions name that are next, and shows them up to the first one that lacks something.
+    /// Fetches `files`, then publishes `entries` in order, stopping at the first entry with a missing file.
     async fn show_whole(
         &self,
         shown: &mut u64,
@@ -193,7 +193,7 @@ impl TableReplica {
         missing.map_or(Ok(()), |missing| Err(missing.into()))
     }
 
-    /// Counts what a table has now that so many versions are shown.
+    /// Recomputes a table's inventory totals for `shown` published versions.
     async fn count(&self, table: &str, shown: u64) -> Result<(), ReplicaError> {
         let mut now = Inventory { versions: shown, ..Inventory::default() };
         if let Some(number) = shown.checked_sub(1)
@@ -210,7 +210,7 @@ impl TableReplica {
         Ok(())
     }
 
-    /// What a version is made of, each file with the time that it came.
+    /// Returns the files of a version, each with the time at which it was added.
     async fn files_of(&self, entry: &Entry) -> Result<Vec<(DataFile, WallTime)>, ReplicaError> {
         let (table, at) = (entry.table.clone(), entry.version.at);
         let files = self.copier.versions.ask(move |store| store.files(&table, at)).await?;
@@ -218,7 +218,7 @@ impl TableReplica {
         Ok(files.map(|kept| (kept.file, kept.since)).collect())
     }
 
-    /// Makes the checkpoint of a version as it should be, and leads readers to it where it is the last one.
+    /// Writes or repairs a version's checkpoint. If `is_last`, also points `_last_checkpoint` to it.
     pub(super) async fn ensure_checkpoint(
         &self,
         table: &str,
@@ -247,7 +247,7 @@ impl TableReplica {
             (None, Some(found)) => !is_equal && !self.is_outdated(table, found).await?,
             (None, None) => false,
         };
-        // A crash may have come before the pointer was moved.
+        // A pointer to an older checkpoint is not damage: the worker may have crashed before updating it.
         let is_pointer_damaged = is_last
             && match known.and_then(|known| known.pointer) {
                 Some(written) => Some(written) != found_pointer,
@@ -286,7 +286,7 @@ impl TableReplica {
         Ok(())
     }
 
-    /// Returns whether a checkpoint was right when it was written: by another release, or before a file was lost.
+    /// Returns whether a checkpoint differs only because another release wrote it or one of its files was later lost.
     async fn is_outdated(&self, table: &str, found: Bytes) -> Result<bool, ReplicaError> {
         if checkpoint::is_of_other_release(found.clone()) {
             return Ok(true);
@@ -295,7 +295,7 @@ impl TableReplica {
         Ok(self.copier.versions.ask(move |store| store.is_any_lost(&of, &files)).await?)
     }
 
-    /// Returns the checkpoint of a version and the pointer to it.
+    /// Builds the contents of a version's checkpoint and of the `_last_checkpoint` file that points to it.
     async fn render_checkpoint(
         &self,
         table: &str,

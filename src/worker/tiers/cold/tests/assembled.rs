@@ -1,4 +1,4 @@
-//! Cold scopes of whole workers.
+//! Cold tier tests on fully assembled workers.
 
 use crate::app::assembly::testkit::{EAST, EU, Lab, WEST, cold};
 use crate::app::run::StartError;

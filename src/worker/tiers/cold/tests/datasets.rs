@@ -1,4 +1,4 @@
-//! Longer candles beside the minutes that they are made of, from seeds; tables of other programs.
+//! Seeded tests that compare longer candles with their minutes, and tests of tables written by other releases.
 
 use super::*;
 use crate::storage::fenced_log::fence::tests::{Host, Kept};
@@ -12,25 +12,25 @@ use parquet::record::Field;
 use std::collections::BTreeSet;
 
 const SYMBOLS: [&str; 2] = ["BTC/USD", "XRP/USD"];
-/// By name, in minutes.
+/// Each interval's name and length in minutes.
 const INTERVALS_OF: [(&str, u64); 5] =
     [("5m", 5), ("15m", 15), ("1h", 60), ("4h", 240), ("1d", 1440)];
-/// Two hours before midnight.
+/// The start time in minutes since the Unix epoch: two hours before midnight.
 const BEGIN: u64 = 29_433_600 - 120;
 
-/// By symbol and minute.
+/// Candles by symbol and minute.
 type Minutes = BTreeMap<(&'static str, u64), Candle>;
 
-/// The warm scope, as somebody may have written it.
+/// A warm scope that is filled with random candles.
 struct Market {
     random: SeededRandom,
     warm: Kept,
     epoch: u64,
     now: u64,
     minutes: Minutes,
-    /// What it was behind earlier records.
+    /// The log position, time and candles after each record, used for rollbacks.
     before: Vec<(Position, u64, Minutes)>,
-    /// Some pair is never heard.
+    /// If false, the watermark stays at zero, as when one pair never receives data.
     has_watermark: bool,
 }
 
@@ -76,7 +76,7 @@ impl Market {
         self.before.push((self.warm.view().end, self.now, self.minutes.clone()));
     }
 
-    /// Each minute up to that one has trades of one pair.
+    /// Writes a complete candle of the first symbol for each minute before `minute`.
     async fn trade_until(&mut self, minute: u64) {
         let candle = |minute| Candle { complete: true, ..self.candle(SYMBOLS[0], minute, 0) };
         let rows = (self.now..minute).map(candle).collect();
@@ -85,7 +85,7 @@ impl Market {
         self.warm.is_elsewhere(self.warm.view().end);
     }
 
-    /// What makes history of it.
+    /// Returns a table writer that archives this warm scope's candles.
     fn writer(&self, site: &Site) -> TableWriter {
         let sources = SYMBOLS.map(|symbol| row(symbol, 0, 0).source).into();
         let Kept { sink, candles } = &self.warm;
@@ -95,7 +95,7 @@ impl Market {
         TableWriter::new(consumer, [source()].into(), copier, clock, Some(minutes), KEEP)
     }
 
-    /// Some minutes pass, a late trade changes one, or another region goes on from before.
+    /// Takes a random step: advances time, revises a candle for a late trade, or rolls back to an earlier record.
     async fn go_on(&mut self) {
         let mut rows = Vec::new();
         match self.random.below(20) {
@@ -138,9 +138,9 @@ impl Market {
     }
 }
 
-/// A row of a candle as any reader sees it: open, high, low, close, volume, what was paid, trades, complete.
+/// A candle's values: open, high, low, close, volume and quote volume; the trade count; and the `complete` flag.
 type Numbers = ([i128; 6], i64, bool);
-/// By symbol, interval and first minute, the row that counts.
+/// The highest revision of each candle, by symbol, interval and first minute.
 type Rows = BTreeMap<(String, String, u64), (i32, Numbers)>;
 
 impl Site {
@@ -175,7 +175,7 @@ impl Site {
                 let new = (*revision, (numbers, *trades, *complete));
                 let key = (text("symbol"), text("interval"), at.cast_unsigned() / 60_000_000);
                 match rows.get(&key) {
-                    Some(old) if old.0 == new.0 => assert_eq!(*old, new, "{key:?}: which counts?"),
+                    Some(old) if old.0 == new.0 => assert_eq!(*old, new, "{key:?}: rows with the same revision differ"),
                     Some(old) if old.0 > new.0 => {}
                     _ => drop(rows.insert(key, new)),
                 }
@@ -184,8 +184,9 @@ impl Site {
         rows
     }
 
-    /// Holds every longer candle against the minutes in its time. `closed` is up to when everything has closed by the
-    /// last version, and was at most. How many candles there were.
+    /// Asserts that every longer candle equals the aggregate of its minutes, and returns the number of longer candles.
+    /// `closed` is the minute up to which candles had closed at the last version, and the highest value that it has
+    /// reached.
     async fn compare(&self, closed: (u64, u64)) -> usize {
         let (all, mut longer) = (self.rows(CANDLES).await, self.rows(INTERVALS).await);
         let mut found = 0;
@@ -225,7 +226,7 @@ impl Site {
                         "{name}"
                     );
                     let whole = parts.iter().all(|part| part.2) && begin >= *first;
-                    // The first minute of a pair that is seldom traded may have come after others.
+                    // For a rarely traded pair, the table cannot prove that its first minute had no predecessors.
                     assert!(complete == whole || !complete && symbol != SYMBOLS[0], "{name}");
                     found += 1;
                 }
@@ -261,7 +262,7 @@ async fn longer_candles_are_the_sum_of_their_minutes_whoever_wrote_them() {
             }
             site.clock.advance(Duration::from_secs(180));
             if market.random.below(12) == 0 {
-                // Another holder, which may lack what the last records brought.
+                // Switch to a new holder, which may lack the last few records.
                 let seq = site.sink.view().end.seq.saturating_sub(market.random.below(5));
                 let hash = site.copier.versions.ask(move |store| store.hash_at(seq)).await;
                 let start = Position { seq, hash: hash.unwrap().unwrap() };
@@ -291,7 +292,7 @@ async fn candles_wait_for_a_lost_file_until_it_is_given_up_and_say_that_minutes_
             let files = site.copier.versions.ask(|store| store.live_files(CANDLES)).await.unwrap();
             let path = files[0].file.path();
             std::fs::remove_file(site.folder.path().join(CANDLES).join(&path)).unwrap();
-            assert_eq!(site.commit(&mut writer).await, 0, "they wait");
+            assert_eq!(site.commit(&mut writer).await, 0, "candles wait for the missing file");
             site.replica.give_up(&path).await.unwrap();
             let ready = writer.tidy(token(1)).await.unwrap();
             assert_eq!(site.write(ready).await, 1);
@@ -303,7 +304,8 @@ async fn candles_wait_for_a_lost_file_until_it_is_given_up_and_say_that_minutes_
     }
 }
 
-/// Writes two versions after another program's first one, and asserts that the first of them states the settings.
+/// Writes two versions after a first version from another release, and asserts that only the first of the two restates
+/// the settings.
 async fn continue_table(first: impl FnOnce(Version) -> Entry) -> (Site, WallTime) {
     let site = site(EAST, NOBODY);
     site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
@@ -335,7 +337,7 @@ async fn continue_table(first: impl FnOnce(Version) -> Entry) -> (Site, WallTime
     }
     let entries = site.copier.versions.ask(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
     let told = entries.unwrap().into_iter().map(|entry| entry.version.settings.is_some());
-    assert_eq!(told.collect::<Vec<_>>(), [true, true, false], "said once");
+    assert_eq!(told.collect::<Vec<_>>(), [true, true, false], "settings are restated once");
     (site, at)
 }
 
@@ -345,7 +347,7 @@ async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lac
     let old = format!(r#"{{"fields":[{},{}]}}"#, field("venue"), field("fee"));
     let (site, at) = continue_table(|version| Entry::with_schema(TRADES, version, &old)).await;
     let said = |at| site.copier.versions.ask(move |store| store.schema(TRADES, at));
-    assert_eq!(said(at).await.unwrap(), Some(old), "checkpoints say what the log said then");
+    assert_eq!(said(at).await.unwrap(), Some(old), "checkpoints use the schema of their version");
     let now = said(WallTime(u64::MAX)).await.unwrap().unwrap();
     assert!(["venue", "fee", "price", "comment"].iter().all(|word| now.contains(word)), "{now}");
 }

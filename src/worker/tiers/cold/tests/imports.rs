@@ -1,4 +1,4 @@
-//! Imports and reverts, while live trades are written.
+//! Tests of imports and reverts that run alongside live trades.
 
 use super::*;
 use crate::query::history::History;
@@ -14,7 +14,7 @@ use cryptorun_platform::segments;
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
-/// The trades that `Site::hear` brings, as a download has them.
+/// Returns an import group with the same trades that `Site::ingest_trades` produces.
 pub(crate) fn numbered(ids: impl IntoIterator<Item = u64>) -> Group {
     let row = |id: u64| Row {
         venue: "kraken".into(),
@@ -29,7 +29,7 @@ pub(crate) fn numbered(ids: impl IntoIterator<Item = u64>) -> Group {
     Group { venue, symbol, covers: Vec::new(), trades: ids.into_iter().map(row).collect() }
 }
 
-/// The same in a download without ids.
+/// Returns an import group whose trades have no ids, and are identified by time.
 fn timed(ids: impl IntoIterator<Item = u64>) -> Group {
     let mut group = numbered(ids);
     group
@@ -48,7 +48,7 @@ pub(crate) fn batch(import: u64, group: Group) -> ImportBatch {
     ImportBatch { groups: vec![group], note: Some(note(import)), ..ImportBatch::default() }
 }
 
-/// A writer in its epoch.
+/// A table writer with its region and fencing token.
 struct Holder<'a> {
     site: &'a Site,
     writer: TableWriter,
@@ -129,7 +129,7 @@ async fn each_trade_is_stored_once_whoever_brings_it_and_whoever_writes() {
     assert_eq!(holder.import(2, timed(40..60)).await, (20, 0, 0));
     level(&mut follower).await;
 
-    // These are on one disk alone when the other region takes over, so they were never acknowledged.
+    // Only one region has these imports when the other takes over, so clients never got an acknowledgement.
     assert_eq!(holder.import(3, numbered(80..90)).await, (10, 0, 0));
     assert_eq!(holder.import(4, timed(50..70)).await, (10, 10, 0));
     let known = west.sink.view().end;
@@ -204,7 +204,7 @@ async fn a_day_that_is_rebuilt_in_parts_never_has_a_partial_candle_marked_comple
         candles.unwrap().iter().map(|it| (it.trades, it.complete)).collect::<Vec<_>>()
     };
     east.clock.advance(Duration::from_secs(24 * 60 * 60));
-    // Id 10 opens a day. The second import fills a hole, so its last part changes no minute.
+    // Id 10 is the first trade of a day. The second import fills a hole, so its last rebuild step changes no minute.
     let first = vec![numbered((5..200).chain(210..250)), numbered(250..500), numbered(500..750)];
     for (import, groups) in [(1, first), (2, vec![numbered(200..210)])] {
         for group in groups {
@@ -266,7 +266,7 @@ async fn csv_copies_follow_the_trades_into_every_region() {
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(24) })]
 
-    /// The rows span two days, overlap, and sometimes contradict each other.
+    /// The generated rows span two days, overlap, and sometimes conflict.
     #[test]
     fn every_row_is_accounted_for_and_a_revert_restores_the_earlier_rows(
         files in prop::collection::vec((prop::collection::btree_set(0_u64..150, 1..40), any::<bool>(), 0_i128..2), 1..5),

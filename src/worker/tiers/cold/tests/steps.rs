@@ -1,12 +1,12 @@
-//! A disk that is full, or a worker that is killed, after any number of steps: readers never see a version without
-//! its files, and no file is sent twice.
+//! Tests that fail the disk and restart the worker after each possible number of writes. Readers must never see a
+//! version without its files, and no file may be sent twice.
 
 use super::*;
 use crate::tiers::cold::storage::{LocalStorage, ObjectInfo, Storage};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A folder that takes so many more changes.
+/// Storage that reports a full disk after `left` more writes.
 pub(super) struct Ending {
     pub disk: LocalStorage,
     pub left: Arc<AtomicUsize>,
@@ -63,7 +63,7 @@ impl Storage for Ending {
     fn close(&self) {}
 }
 
-/// What readers find: each version has its files.
+/// Asserts that every published version's files exist with the right length.
 fn is_whole(site: &Site) {
     let table = site.folder.path().join(TRADES);
     for entry in table.join("_delta_log").read_dir().into_iter().flatten() {
@@ -74,11 +74,11 @@ fn is_whole(site: &Site) {
     }
 }
 
-/// Before files are merged.
+/// The number of versions written before compaction.
 const VERSIONS: u64 = 3;
 const DAYS: u64 = 2;
 
-/// Makes one file of each day, once all are over; false where the disk takes none.
+/// Advances the clock past all days, and compacts each into one file. Returns `false` if the disk fails.
 async fn merge(site: &Site, writer: &mut TableWriter) -> bool {
     site.clock.advance(Duration::from_secs(DAYS * 24 * 60 * 60));
     while site.live().await > DAYS {
@@ -93,7 +93,7 @@ async fn merge(site: &Site, writer: &mut TableWriter) -> bool {
     true
 }
 
-/// Writes, copies and shows versions of two days each and merges them, as far as the disks take it.
+/// Writes, replicates, publishes and compacts versions that each span two days. Returns `false` if a disk fails.
 async fn work(
     sites: [&Site; 2],
     writer: &mut TableWriter,
@@ -125,7 +125,7 @@ async fn work(
         if *heard == VERSIONS {
             return true;
         }
-        // Midnight is at 10.
+        // Trade id 10 is at midnight.
         sites[0].hear(8 - *heard..9 - *heard).await;
         sites[0].hear(20 + *heard..21 + *heard).await;
         *heard += 1;
@@ -141,7 +141,7 @@ async fn whatever_step_a_disk_ends_at_readers_see_whole_versions_and_no_file_com
             left.store(steps, Ordering::Relaxed);
             let (mut heard, mut has_ended) = (0, false);
             while !work([&east, &west], &mut writer, &mut follower, &mut heard).await {
-                assert!(!has_ended, "it has room again");
+                assert!(!has_ended, "a write failed after the disk recovered");
                 has_ended = true;
                 left.store(usize::MAX, Ordering::Relaxed);
                 for site in [&mut east, &mut west] {
@@ -156,7 +156,7 @@ async fn whatever_step_a_disk_ends_at_readers_see_whole_versions_and_no_file_com
             for site in [&east, &west] {
                 is_whole(site);
                 let (versions, fetched, missing) = site.look(true).await;
-                assert!(versions > VERSIONS, "merging makes one");
+                assert!(versions > VERSIONS, "compaction adds a version");
                 assert_eq!((fetched, missing), (0, 0), "ended after {steps}");
                 assert_eq!(site.live().await, DAYS);
                 let mut ids = site.ids().await;

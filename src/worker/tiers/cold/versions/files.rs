@@ -1,8 +1,7 @@
-//! Which files a table has had, since when and until when: what readers need at any moment is found without
-//! reading versions.
+//! An index of each table's files and their lifetimes, which finds the files of any version without reading versions.
 //!
-//! Times are those of versions, which only grow. So the files of a version are those that came at its time or
-//! before and were not replaced by then.
+//! Lifetimes use version times, which only increase. A version's files are therefore those added at or before its time
+//! and not replaced by then.
 
 use super::recovery::{self, SETTINGS};
 use super::{Entry, VersionTable, selected};
@@ -17,10 +16,11 @@ use cryptorun_core::types::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
 use std::ops::Range;
 
-/// Of a file that nothing has replaced.
+/// The `until` value of a file that has not been replaced.
 const NEVER: i64 = i64::MAX;
 
-/// `since` and `until` in ms, `lost` where nothing took its place; `settings` are those that each version may bring.
+/// SQL that creates the `file` and `settings` tables. `since` and `until` are in milliseconds. `lost` marks a file that
+/// was removed without a replacement. `settings` has the table settings that versions declare.
 macro_rules! files {
     ($before:literal) => {
         concat!(
@@ -39,7 +39,8 @@ macro_rules! files {
     };
 }
 
-/// An index takes the name of no other when its table does, so it is made behind that.
+/// SQL that creates the index on `until`. Renaming a table does not rename its indexes, so this runs after the staged
+/// table is renamed.
 macro_rules! files_by_end {
     () => {
         "CREATE INDEX IF NOT EXISTS file_until ON file (name, until);"
@@ -48,42 +49,42 @@ macro_rules! files_by_end {
 
 pub(super) use {files, files_by_end};
 
-/// A file as a table had or has it.
+/// A current or former file of a table, with its lifetime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableFile {
     pub file: DataFile,
-    /// When it came.
+    /// The time of the version that added the file.
     pub since: WallTime,
-    /// Whether it was made of others.
+    /// Whether the file was produced by compaction.
     pub merged: bool,
-    /// When another took its place.
+    /// The time of the version that replaced the file, if any.
     pub until: Option<WallTime>,
 }
 
 /// How far back a table can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetainedRange {
-    /// What was replaced by then is nobody's any more.
+    /// Files replaced at or before this time are no longer needed.
     pub since: WallTime,
-    /// Where its log begins for readers: a version with a checkpoint, or the first of all.
+    /// The first version that the Delta log must retain: a version with a checkpoint, or version 0.
     pub first: u64,
 }
 
 impl TableFile {
-    /// Whether the version of that moment has it.
+    /// Returns whether the file belongs to the table as of `at`.
     pub fn is_in(&self, at: WallTime) -> bool {
         self.since <= at && self.until.is_none_or(|until| until > at)
     }
 }
 
-/// Makes the tables, from versions that an earlier program stored without them.
+/// Creates the `file` and `settings` tables, or migrates a store written by an older release.
 pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
     let exists = |db: &Connection, name: &str| -> rusqlite::Result<bool> {
         let found = "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ?1";
         db.query_row(found, [name], |row| row.get(0))
     };
     let tx = db.transaction()?;
-    // Earlier programs ignore these columns and leave them empty.
+    // Older releases ignore these columns and leave them empty.
     for table in ["file", "staged_file"] {
         if exists(&tx, table)? && !tx.column_exists(None, table, "csv_of")? {
             for column in ["min_symbol TEXT", "max_symbol TEXT", "csv_of BLOB"] {
@@ -93,10 +94,10 @@ pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
     }
     if !exists(&tx, "file")? {
         tx.execute_batch(concat!(files!(""), files_by_end!()))?;
-        // The store then computes all derived tables.
+        // Without checksums, the store recomputes all derived tables.
         tx.execute_batch("DELETE FROM checksum")?;
     }
-    // A copy of another region's rows may have been on its way.
+    // An older release may have been staging a snapshot from another region.
     if exists(&tx, "staged_version")? && !exists(&tx, "staged_file")? {
         tx.execute_batch(files!("staged_"))?;
         recovery::walk(&tx, "staged_", |_, entry| put(&tx, "staged_", entry))?;
@@ -115,7 +116,7 @@ pub(super) fn put(tx: &Transaction<'_>, before: &str, entry: &Entry) -> rusqlite
         let with = params![table, at, created.0.cast_signed(), keep_s.cast_signed()];
         tx.prepare_cached(&put)?.execute(with)?;
     }
-    // One that is named again takes its own place.
+    // A file that is added again ends its own earlier lifetime.
     for DataFile { date, hash, .. } in replaced.iter().chain(files) {
         let end = format!(
             "UPDATE {before}file SET until = ?4, lost = ?5
@@ -157,12 +158,12 @@ pub(super) fn put(tx: &Transaction<'_>, before: &str, entry: &Entry) -> rusqlite
     Ok(())
 }
 
-/// Takes back what versions of records behind `to` did.
+/// Undoes the changes made by the records after `to`.
 pub(super) fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
     let mut tables = tx.prepare_cached("SELECT DISTINCT name FROM settings")?;
     let tables: rusqlite::Result<Vec<String>> = tables.query_map([], |row| row.get(0))?.collect();
     for table in tables? {
-        // From the end: a table may have many versions, and few are taken back.
+        // Search from the end: a table may have many versions, but few are rolled back.
         let mut last = tx.prepare_cached(concat!(
             selected!(),
             " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
@@ -181,7 +182,7 @@ pub(super) fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
 }
 
 impl SqliteStore<VersionTable> {
-    /// The files that a table had at `at` or later, up to now. Lost ones no version has had.
+    /// Returns the files that a table had at any time since `at`, excluding lost files.
     pub fn files(&self, table: &str, at: WallTime) -> Result<Vec<TableFile>, StoreError> {
         self.query(
             "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
@@ -191,12 +192,12 @@ impl SqliteStore<VersionTable> {
         )
     }
 
-    /// The files that nothing has replaced.
+    /// Returns a table's current files.
     pub fn live_files(&self, table: &str) -> Result<Vec<TableFile>, StoreError> {
         self.files(table, WallTime(NEVER.cast_unsigned() - 1))
     }
 
-    /// Those of one day.
+    /// Returns a table's current files for one day.
     pub fn live_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
         self.query(
             "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
@@ -206,14 +207,14 @@ impl SqliteStore<VersionTable> {
         )
     }
 
-    /// Returns the files of the version of `at` that may have rows of these times, in the order of time.
+    /// Returns the files, as of `at`, that may have rows within `times_us`, sorted by time.
     pub fn files_during(
         &self,
         table: &str,
         at: WallTime,
         times_us: &Range<u64>,
     ) -> Result<Vec<DataFile>, StoreError> {
-        /// In the year 2255.
+        /// Upper bound for query times, in the year 2255.
         const LATEST_US: u64 = 1 << 53;
         let [start, end] = [times_us.start, times_us.end].map(|it| it.min(LATEST_US));
         let (first_day, last_day) = (day(WallTime(start / 1000)), day(WallTime(end / 1000)));
@@ -228,7 +229,7 @@ impl SqliteStore<VersionTable> {
         Ok(files?.into_iter().map(|kept| kept.file).collect())
     }
 
-    /// Returns the start of the first day that a table has had rows of, in microseconds.
+    /// Returns the start of the first day for which a table ever had rows, in microseconds.
     pub fn first_time(&self, table: &str) -> Result<Option<u64>, StoreError> {
         let first = "SELECT min(date) FROM file WHERE name = ?1";
         let first: Option<String> = self
@@ -240,7 +241,7 @@ impl SqliteStore<VersionTable> {
             .map(|at| at.0 * 1000))
     }
 
-    /// The files of one day that were given up.
+    /// Returns one day's files that were marked as lost.
     pub fn lost_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
         self.query(
             "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
@@ -250,7 +251,7 @@ impl SqliteStore<VersionTable> {
         )
     }
 
-    /// The files that this version brought and readers may still ask for.
+    /// Returns the files added by this version that readers may still request.
     pub fn needed(&self, entry: &Entry) -> Result<Vec<DataFile>, StoreError> {
         let mut needed = Vec::new();
         for file in &entry.version.files {
@@ -261,7 +262,7 @@ impl SqliteStore<VersionTable> {
         Ok(needed)
     }
 
-    /// Whether no reader may ask for a file: it was replaced long ago, or is lost.
+    /// Returns whether a file is no longer needed, because it is lost or was replaced before the retention period.
     pub fn is_over(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
         match (self.end_of(table, file)?, self.last(table)?) {
             (Some((_, true)), _) => Ok(true),
@@ -272,18 +273,19 @@ impl SqliteStore<VersionTable> {
         }
     }
 
-    /// Returns whether one of these files has been given up.
+    /// Returns whether any of `files` was marked as lost.
     pub fn is_any_lost(&self, table: &str, files: &[DataFile]) -> Result<bool, StoreError> {
         let is_lost = |file| Ok(self.end_of(table, file)?.is_some_and(|(_, is_lost)| is_lost));
         files.iter().try_fold(false, |any, file| Ok(any || is_lost(file)?))
     }
 
-    /// Whether some version names a file.
+    /// Returns whether any version references the file.
     pub fn is_named(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
         Ok(self.end_of(table, file)?.is_some())
     }
 
-    /// Until when versions had a file, the end of time for one that is live, and whether it is lost.
+    /// Returns when a file was removed ([`NEVER`] for a live file) and whether it is lost, or `None` for an unknown
+    /// file.
     fn end_of(&self, table: &str, file: &DataFile) -> Result<Option<(WallTime, bool)>, StoreError> {
         let last = "SELECT until, lost FROM file WHERE name = ?1 AND date = ?2 AND hash = ?3
                     ORDER BY until DESC LIMIT 1";
@@ -295,7 +297,7 @@ impl SqliteStore<VersionTable> {
         found.map_err(|source| self.failed(source))
     }
 
-    /// What a table told its readers at a moment.
+    /// Returns the table settings that were in effect at `at`.
     pub fn settings(&self, table: &str, at: WallTime) -> Result<Option<TableSettings>, StoreError> {
         let read = |row: &Row<'_>| {
             let created = WallTime(row.get::<_, i64>(0)?.cast_unsigned());
@@ -310,12 +312,12 @@ impl SqliteStore<VersionTable> {
         found.map_err(|source| self.failed(source))
     }
 
-    /// What a table's log said of its columns at a moment.
+    /// Returns the table schema that was in effect at `at`.
     pub fn schema(&self, table: &str, at: WallTime) -> Result<Option<String>, StoreError> {
         Ok(self.settings_entry(table, at)?.and_then(|entry| schema::from_entry(&entry.bytes)))
     }
 
-    /// Returns the version whose settings and columns were in force at a moment.
+    /// Returns the version that declared the settings and schema in effect at `at`.
     pub fn settings_entry(&self, table: &str, at: WallTime) -> Result<Option<Entry>, StoreError> {
         let last = "SELECT since FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
@@ -329,7 +331,7 @@ impl SqliteStore<VersionTable> {
         self.last_at(table, last.version.number + 1, WallTime(since.cast_unsigned()))
     }
 
-    /// How far readers may go back from `now` in a table whose last version this is.
+    /// Returns how far back from `now` readers can go in the table whose last version is `last`.
     pub fn reach(&self, last: &Entry, now: WallTime) -> Result<RetainedRange, StoreError> {
         let Version { at, number, .. } = last.version;
         let keep_s = self.settings(&last.table, at)?.map_or(u64::MAX, |it| it.keep_s);

@@ -1,4 +1,4 @@
-//! The ids that a table holds. Those of the trades are kept in memory once read: coverage asks for them often.
+//! Queries for the ids that a table holds. Trade ids are cached in memory, because coverage checks read them often.
 
 use super::{Entry, RELEASED, VersionStore, Versions, decode_ids};
 use crate::ingest::ids::IdSet;
@@ -14,19 +14,19 @@ use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What is known of the table of trades; `None` until it is read from the store, under the store's lock.
+/// Cached ids and row count of the `trades` table. Each is `None` until loaded under the store's lock.
 #[derive(Clone, Default)]
 pub struct TradeTotals(Arc<Mutex<Totals>>);
 
 #[derive(Default)]
 struct Totals {
     ids: Option<BTreeMap<String, IdSet>>,
-    /// Rows that versions have ever added.
+    /// The total number of trades that versions have added.
     added: Option<u64>,
 }
 
 impl TradeTotals {
-    /// Returns how many trades versions have added, if that is in memory.
+    /// Returns the total number of trades that versions have added, if it is cached.
     pub fn added(&self) -> Option<u64> {
         self.totals().added
     }
@@ -77,7 +77,7 @@ impl VersionStore {
             return Ok(ids.clone());
         }
         let read = || -> rusqlite::Result<_> {
-            // A writer drops every trade whose id is listed here.
+            // Verify the checksum first, because the writer drops every trade whose id is listed here.
             super::recovery::IDS.verify(self.connection(), Some(table))?;
             let all = "SELECT source, ids FROM ids WHERE name = ?1 ORDER BY seq, name, source";
             let mut query = self.connection().prepare_cached(all)?;
@@ -101,7 +101,7 @@ impl VersionStore {
         Ok(ids)
     }
 
-    /// Returns how many trades versions have ever added.
+    /// Returns the total number of trades that versions have added.
     pub fn trades_added(&self) -> Result<u64, StoreError> {
         let sum = "SELECT coalesce(sum(rows), 0) FROM file WHERE name = ?1 AND merged = 0";
         let added = self.connection().query_row(sum, [TRADES], |row| row.get::<_, i64>(0));
@@ -110,7 +110,7 @@ impl VersionStore {
         Ok(added)
     }
 
-    /// Returns the versions that added trades of a day.
+    /// Returns the versions that added trades for a day.
     pub fn writers_of(&self, date: &str) -> Result<Vec<Entry>, StoreError> {
         let read = || -> rusqlite::Result<Vec<i64>> {
             let since =
@@ -130,7 +130,7 @@ impl VersionStore {
 #[async_trait::async_trait]
 impl StoredIds for Versions {
     async fn stored_ids(&self) -> Result<SourceIds, StoreError> {
-        // Imports may name venues that no feed has.
+        // Skip unknown venues, which can come from imports.
         let live = |(name, ids): (String, IdSet)| {
             let (venue, symbol) = name.split_once(':')?;
             Some((Source { venue: venue.parse().ok()?, symbol: Symbol::exact(symbol).ok()? }, ids))

@@ -1,7 +1,7 @@
-//! Which rows belong to which import, and which candles must be rebuilt from them.
+//! Tracks which rows belong to which import, and which candles must be rebuilt.
 //!
-//! These are sets of numbers in the table `ids`, under names that no history table has. So they are undone,
-//! settled and copied with the versions that changed them.
+//! This state is stored as id sets in the `ids` table, under names that no history table can have. It is therefore
+//! rolled back, settled and copied together with the versions that changed it.
 
 use super::{Entry, RELEASED, VersionStore, add_ids, ids::ranges};
 use crate::ingest::ids::IdSet;
@@ -13,13 +13,13 @@ use cryptorun_archive::version::VersionNotes;
 use rusqlite::Transaction;
 use std::collections::BTreeMap;
 
-/// The trade ids that an import owns, under `ID SOURCE`.
+/// Name of the set of trade ids that each import owns, keyed by `"IMPORT_ID SOURCE"`.
 const OWNED: &str = "import.ids";
-/// The table versions of an import, under its id.
+/// Name of the set of table versions that each import wrote, keyed by import id.
 const VERSIONS: &str = "import.versions";
-/// By source, the minutes whose candles must be rebuilt.
+/// Name of the set of minutes whose candles must be rebuilt, keyed by source.
 pub const STALE_MINUTES: &str = "import.stale";
-/// By source, a superset of the minutes with imported trades.
+/// Name of a superset of the minutes with imported trades, keyed by source.
 pub const IMPORTED_MINUTES: &str = "import.minutes";
 
 pub type IdsBySource = BTreeMap<String, IdSet>;
@@ -29,7 +29,7 @@ pub type IdsBySource = BTreeMap<String, IdSet>;
 pub struct Ownership(IdsBySource);
 
 impl Ownership {
-    /// Returns the ids of one import, or of all.
+    /// Returns the ids that one import owns, or that all imports own if `import` is `None`.
     pub fn of(&self, import: Option<&str>) -> IdsBySource {
         let mut all = IdsBySource::new();
         for (_, source, ids) in self.parts().filter(|(id, ..)| import.is_none_or(|it| it == *id)) {
@@ -38,7 +38,7 @@ impl Ownership {
         all
     }
 
-    /// Returns the owned part of some ids, under `ID SOURCE`.
+    /// Returns the subset of `ids` that imports own, keyed by `"IMPORT_ID SOURCE"`.
     pub fn within(&self, ids: &IdsBySource) -> IdsBySource {
         let shared = |(import, source, owned): (&str, &str, &IdSet)| {
             let shared = owned.within(ids.get(source)?);
@@ -47,7 +47,7 @@ impl Ownership {
         self.parts().filter_map(shared).collect()
     }
 
-    /// Returns the imports that own some of these ids.
+    /// Returns the imports that own any of `ids`.
     pub fn owners(&self, ids: &IdsBySource) -> Vec<String> {
         self.within(ids).keys().filter_map(|key| Some(key.split_once(' ')?.0.to_owned())).collect()
     }
@@ -95,7 +95,7 @@ impl VersionStore {
         self.ids(OWNED).map(Ownership)
     }
 
-    /// Returns the stale minutes, with those that the `latest` versions have rebuilt.
+    /// Returns the minutes that are stale, plus those that the `latest` versions rebuilt.
     pub fn stale_before(&self, latest: &[Entry]) -> Result<IdsBySource, StoreError> {
         let mut stale = self.ids(STALE_MINUTES)?;
         for (source, rebuilt) in latest.iter().flat_map(|it| &it.version.notes.rebuilt) {

@@ -1,4 +1,4 @@
-//! Verifies the stored versions against their hash chain, and computes the other tables from them.
+//! Verifies the stored versions against their hash chain, and rebuilds the derived SQLite tables from them.
 
 use super::{Entry, VersionStore, entry, put_derived, selected};
 use crate::storage::fenced_log::sqlite::{self, Checksummed, UNDO_KEPT, corrupt};
@@ -13,7 +13,7 @@ pub(super) const SETTINGS: Checksummed = Checksummed { table: "settings", partit
 const REGION: Checksummed = Checksummed { table: "region", partition: None };
 pub(super) const CHECKSUMMED: &[Checksummed] = &[VERSION, IDS, FILE, SETTINGS, REGION];
 
-/// Passes on every version with the number of its record; fails unless each follows the one before it.
+/// Calls `visit` with every version and its record's sequence number. Fails if the hash chain is broken.
 pub(super) fn walk(
     db: &Connection,
     prefix: &str,
@@ -54,12 +54,12 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
 }
 
 impl VersionStore {
-    /// Fails unless the list of a table's files is intact. Call it before acting on the list for good.
+    /// Verifies the checksum of a table's file list. Call this before any irreversible action based on the list.
     pub fn verify_files(&self, table: &str) -> Result<(), StoreError> {
         FILE.verify(self.connection(), Some(table)).map_err(|source| self.failed(source))
     }
 
-    /// Returns the tables and numbers of some versions that do not match their checksums.
+    /// Returns the table and number of up to `limit` versions that fail their checksums.
     pub fn damaged_versions(&self, limit: u32) -> Result<Vec<(String, u64)>, StoreError> {
         let read = || -> rusqlite::Result<_> {
             let damaged = "SELECT name, number FROM version WHERE sum != checksum(name, number, seq, entry) LIMIT ?1";
@@ -70,7 +70,7 @@ impl VersionStore {
         read().map_err(|source| self.failed(source))
     }
 
-    /// Puts an entry back if it matches the version's checksum; returns whether it did.
+    /// Restores a version from `entry` if that matches the stored checksum. Returns whether it was restored.
     pub fn restore_version(
         &self,
         table: &str,
@@ -79,7 +79,7 @@ impl VersionStore {
     ) -> Result<bool, StoreError> {
         let restore = || {
             let tx = self.connection().unchecked_transaction()?;
-            // The running checksum still counts the row as it was written.
+            // Suspend checksum tracking: the table's running checksum already reflects the undamaged row.
             VERSION.untrack(&tx)?;
             let put = "UPDATE version SET entry = ?3
                        WHERE name = ?1 AND number = ?2 AND sum = checksum(name, number, seq, ?3)";

@@ -1,5 +1,6 @@
-//! The regions that keep this scope as well, beside the chain: one that is away must be known after a restart
-//! too, or what it still needs would be cleaned up.
+//! Records the scope's other member regions, outside the replicated log.
+//!
+//! The list survives restarts, so that cleanup does not delete files that an absent region still needs.
 
 use super::VersionTable;
 use crate::storage::fenced_log::sqlite::SqliteStore;
@@ -17,7 +18,7 @@ macro_rules! regions {
 pub(super) use regions;
 
 impl SqliteStore<VersionTable> {
-    /// These regions keep the scope, as of now.
+    /// Records that `regions` are members of the scope at `now`.
     pub fn heard_of(&self, regions: &[RegionName], now: WallTime) -> Result<(), StoreError> {
         let put = "INSERT OR REPLACE INTO region (name, heard) VALUES (?1, ?2)";
         let put = |region: &RegionName| {
@@ -28,7 +29,7 @@ impl SqliteStore<VersionTable> {
         done.map_err(|source| self.failed(source))
     }
 
-    /// Regions that kept the scope at some time after that.
+    /// Returns the regions that were members at any time after `at`.
     pub fn heard_since(&self, at: WallTime) -> Result<Vec<RegionName>, StoreError> {
         let read = || -> rusqlite::Result<Vec<RegionName>> {
             let mut query =

@@ -1,6 +1,6 @@
-//! Keeps a CSV copy of each file of trades, for the days that are over.
+//! Maintains a CSV copy of each trades file of past days.
 //!
-//! The copies are the files of a table of their own, so they are replicated, verified and repaired like any other.
+//! The copies form a separate table, so they are replicated, verified and repaired like other files.
 
 use super::{TableWriter, WriterError};
 use crate::tiers::cold::versions::{Entry, IdsBySource, TableFile};
@@ -12,14 +12,14 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A replaced copy is deleted soon, because readers of CSV take every file in a folder.
+/// Retention of replaced CSV copies. Short, because CSV readers load every file in a folder.
 pub(super) const KEEP: Duration = Duration::from_secs(60);
-/// Live trades wait while copies are written.
+/// Limits the work per step, because live trades wait while copies are written.
 const ROWS_PER_STEP: u64 = 1_000_000;
 const FILES_PER_STEP: usize = 100;
 
 impl TableWriter {
-    /// Keeps CSV copies of the days that have not changed for `quiet`.
+    /// Enables CSV copies of past days that have not changed for `quiet`.
     #[must_use]
     pub fn with_csv(self, quiet: Duration) -> Self {
         Self { csv_after: Some(quiet), ..self }

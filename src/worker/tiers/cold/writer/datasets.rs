@@ -1,4 +1,4 @@
-//! Versions of the tables beside that of trades: candles of all intervals, and quotes.
+//! Builds versions of the tables other than `trades`: candles of all intervals, and quotes.
 
 use super::{TableWriter, WriterError, days};
 use crate::tiers::cold::closed::Closed;
@@ -15,14 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl TableWriter {
-    /// Keeps quotes as well.
+    /// Enables writing the `quotes` table.
     #[must_use]
     pub fn with_quotes(mut self, recent: Arc<RecentQuotes>) -> Self {
         self.quotes = Some(NewQuotes::new(recent));
         self
     }
 
-    /// Goes on behind what these tables have.
+    /// Resumes the candle and quote readers from the tables' current contents.
     pub(super) async fn begin_datasets(&mut self) -> Result<(), WriterError> {
         self.begin_candles().await?;
         if let Some(quotes) = &mut self.quotes {
@@ -41,7 +41,7 @@ impl TableWriter {
         Ok(())
     }
 
-    /// What these tables have to have beside new trades.
+    /// Builds the pending versions of the candle and quote tables.
     pub(super) async fn datasets(&mut self, token: Token) -> Result<Vec<Entry>, WriterError> {
         let mut made = self.candles(token).await?;
         made.extend(self.quotes(token).await?);
@@ -56,7 +56,7 @@ impl TableWriter {
         let imported = self.copier.versions.ask(|store| store.ids(IMPORTED_MINUTES)).await?;
         let summed = match self.longer.take(rows, reach, &imported, &self.copier).await {
             Ok(summed) => summed,
-            // Other tables go on. The warm scope keeps what closed, for a week.
+            // Retry later and let the other tables proceed. The warm scope retains its records for a week.
             Err(
                 error @ (WriterError::Missing(_) | WriterError::File(_) | WriterError::Folder(_)),
             ) => {
@@ -83,7 +83,7 @@ impl TableWriter {
         Ok(made)
     }
 
-    /// Has the incomplete minutes near imported trades rebuilt, because the warm tier does not know those trades.
+    /// Marks incomplete minutes near imported trades for a rebuild, because the warm tier does not have those trades.
     fn note_seams(&mut self, minutes: &[TableCandle], imported: &IdsBySource) {
         let Some(writing) = &mut self.writing else { return };
         for candle in minutes.iter().filter(|it| !it.complete) {

@@ -1,6 +1,6 @@
-//! Removes the days that are older than the scope's retention from the tables.
+//! Removes days that are older than the scope's retention from the tables.
 //!
-//! A record states the limit before any version applies it, so coverage never takes the removed trades for a hole.
+//! A record announces the cutoff before any version applies it, so coverage never reports the removed trades as a hole.
 
 use super::{TableWriter, WriterError, spans};
 use crate::ingest::ids::IdSet;
@@ -11,11 +11,11 @@ use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 
-/// Live trades wait while the ids of these days are collected.
+/// Limits the work per step, because live trades wait while the expired ids are collected.
 const DAYS_PER_STEP: usize = 7;
 
 impl TableWriter {
-    /// Has the next record state the first day that is kept.
+    /// Makes the next record announce the first retained day.
     pub(super) fn advance_expiry(&mut self) {
         if let Some((first_day, prover)) = self.first_retained_day().zip(self.prover.as_mut()) {
             prover.expire_before(first_day);
@@ -67,7 +67,7 @@ impl TableWriter {
         Some(WallTime(Interval::Day.floor(from.0 * 1000) / 1000))
     }
 
-    /// Returns, by source, the minutes that the warm tier has supplied up to the end of a time's day.
+    /// Returns, by source, the minutes that the warm tier has supplied up to the end of the day containing `at_us`.
     async fn minutes_up_to(&self, at_us: u64) -> Result<IdsBySource, WriterError> {
         let end = Interval::Day.floor(at_us) / Interval::Minute.micros() + Interval::Day.minutes();
         let mut all = self.versions().ask(|store| store.ids(CANDLES)).await?;

@@ -1,5 +1,7 @@
-//! Merges the trades of versions that were cut off. An import stays an import, so that its candles are rebuilt and it
-//! can be reverted. Candles of live trades come from the warm scope's own forks.
+//! Merges the trades of forked table versions back into the table.
+//!
+//! Imported trades remain part of their import, so that their candles are rebuilt and they can be reverted. Candles of
+//! live trades come from the warm scope's own forks.
 
 use super::imported::stale_minutes;
 use super::{TableWriter, WriterError, Writing, spans, write_trades};
@@ -22,10 +24,10 @@ use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A version that was cut off.
+/// A table version that was rolled back into a fork.
 #[derive(Clone)]
 pub struct ForkedVersion {
-    /// Empty if the table has them all.
+    /// The version's trades. Empty if the table already has all of them.
     trades: Vec<Trade>,
     ids: IdsBySource,
     import: Option<ImportNote>,
@@ -84,7 +86,7 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
 }
 
 impl Writing {
-    /// Returns how many trades were new.
+    /// Buffers the forked trades that the table lacks, and returns their number.
     fn merge_trades(&mut self, trades: &[Trade]) -> u64 {
         let gained = trades.iter().filter(|it| self.add(&it.source(), (*it).clone())).count();
         if gained > 0 {
@@ -113,7 +115,7 @@ impl Writing {
 }
 
 impl TableWriter {
-    /// Returns the version for the next merged batch of an import. Each is a record of its own.
+    /// Returns the version for the next import batch from a fork merge. Each batch gets its own record.
     pub(super) async fn merged_import(
         &mut self,
         token: Token,
@@ -135,12 +137,12 @@ impl TableWriter {
             (import.map(|note| ImportNote { rows, ..note }), spans(stale.collect()));
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
-        self.copier.imports.come.notify_one(); // Its candles follow.
+        self.copier.imports.come.notify_one(); // Trigger the rebuild of the batch's candles.
         self.make_noted(TRADES, token, (ids, notes), Vec::new(), write).await.map(Some)
     }
 }
 
-/// Returns what merging these records would give.
+/// Returns the result that merging these forked records would have, without merging them.
 pub fn compare(known: &IdsBySource, records: &[(RegionName, Bytes)]) -> ForkMergeResult {
     let mut taken = ForkMergeResult::default();
     lacking_trades(known, BTreeSet::new(), records)
@@ -149,8 +151,8 @@ pub fn compare(known: &IdsBySource, records: &[(RegionName, Bytes)]) -> ForkMerg
     taken
 }
 
-/// Returns each version of the trades with the number of its trades that are not `known`. Those of an import that is
-/// `reverted`, or that the fork itself reverts, do not count.
+/// Returns each forked version of `trades` with the number of its trades that are not in `known`. The number is zero
+/// for an import that is in `reverted` or that the fork itself reverts.
 fn lacking_trades<'a>(
     known: &IdsBySource,
     mut reverted: BTreeSet<String>,
@@ -170,7 +172,7 @@ fn lacking_trades<'a>(
             entry.version.notes.import.as_ref().is_some_and(|it| reverted.contains(&it.id));
         let ids =
             entry.ids().map(|(source, ids)| count(ids.without(known.get(source).unwrap_or(&none))));
-        // Ids that stand for times are more than there are rows.
+        // Cap at the row count, because a range of time-based ids is larger than its number of rows.
         let lacking = ids.fold(0, u64::saturating_add).min(entry.new_trades());
         (region, entry, if is_reverted { 0 } else { lacking })
     };

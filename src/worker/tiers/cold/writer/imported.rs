@@ -1,4 +1,4 @@
-//! Turns a batch of imported rows into a table version, and runs the other jobs of imports.
+//! Runs import jobs, and turns each batch of imported rows into a table version.
 //!
 //! Rows are compared and encoded on a blocking thread. A failed job changes nothing and does not stop the writer.
 
@@ -23,14 +23,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A step of longer work takes on no more after this time, because live trades and the lease wait for it.
+/// Time budget for one step of a long job, because live trades and the lease wait for each step.
 pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
-/// A version lists every run of ids that it adds.
+/// Maximum number of id ranges in one batch, because the version must list every range that it adds.
 const RUNS_MAX: usize = 20_000;
-/// Minutes this close to a changed trade count as changed too, which keeps the ranges of sparse trades few.
+/// Minutes this close to a changed trade are also marked stale, so that sparse trades produce few ranges.
 const MARGIN_MINUTES: u64 = 60;
 
-/// What a batch adds to the table.
+/// The rows and ids that an import batch adds to the table.
 #[derive(Default)]
 struct Additions {
     trades: Vec<Trade>,
@@ -40,7 +40,7 @@ struct Additions {
 }
 
 impl TableWriter {
-    /// Does the next waiting job, or else a step of background work.
+    /// Runs the next queued job or, if there is none, one step of background work.
     pub(super) async fn import_next(&mut self, token: Token) -> Result<PendingWrite, WriterError> {
         if self.writing.is_none() {
             return Ok(PendingWrite::default());
@@ -58,7 +58,7 @@ impl TableWriter {
                         self.asked = Some((answer, reply));
                         made
                     }
-                    // A client that has gone asks again.
+                    // Nothing was written, so reply now. A disconnected client will retry.
                     unchanged => answer
                         .send(unchanged.map(|(_, reply)| reply))
                         .map(|()| Vec::new())
@@ -76,7 +76,8 @@ impl TableWriter {
         }
     }
 
-    /// Makes room for live trades, and finishes the candles of an import whose client has gone.
+    /// Removes imported rows that live trades displace, or rebuilds the candles of an import whose client has
+    /// disconnected.
     async fn background_step(&mut self, token: Token) -> Vec<Entry> {
         let step = match &self.writing {
             Some(writing) if !writing.displacing.is_empty() => self.displace_step(token).await,
@@ -118,7 +119,7 @@ impl TableWriter {
         let own = note.as_ref().map(|note| ownership.of(Some(&note.id))).unwrap_or_default();
         let folder = Arc::clone(&self.copier.folder);
         let sift = move || {
-            // Without an id of these sources the table has none of their rows.
+            // If the table has no ids of these sources, it has none of their rows, so no file needs to be read.
             let files = if stored_ids.is_empty() { &[] } else { &files[..] };
             let nearby = read_nearby(&folder, files, &selection, &batch.groups, unwritten)?;
             additions(batch, nearby, &stored_ids, &own)
@@ -233,7 +234,7 @@ fn additions(
     Ok(all)
 }
 
-/// Returns the minutes of trades at these times, and some around them.
+/// Returns the minutes that contain the given times, extended by [`MARGIN_MINUTES`] on both sides.
 pub(super) fn stale_minutes(times_us: impl Iterator<Item = u64>) -> IdSet {
     let (mut minutes, mut previous) = (IdSet::new(), None);
     for minute in times_us.map(|at_us| at_us / Interval::Minute.micros()) {

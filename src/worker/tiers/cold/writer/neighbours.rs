@@ -1,6 +1,6 @@
-//! Finds the trades on either side of those that an import adds or a revert removes.
+//! Finds the stored trades adjacent to those that an import adds or a revert removes.
 //!
-//! A candle is complete only with the trades before and after it, and those may be any time away.
+//! A candle's completeness depends on the trades just before and after it, which can be arbitrarily far away in time.
 
 use super::{TableWriter, WriterError};
 use crate::ingest::ids::IdSet;
@@ -16,7 +16,7 @@ use cryptorun_core::types::time::WallTime;
 use std::sync::Arc;
 
 impl TableWriter {
-    /// Adds to `stale`, the minutes of the `changed` trades, those of the stored trades whose ids are next to them.
+    /// Extends `stale`, the minutes of the `changed` trades, with the minutes of stored trades that have adjacent ids.
     pub(super) async fn add_neighbours(
         &self,
         changed: &IdsBySource,
@@ -70,7 +70,7 @@ impl TableWriter {
     }
 }
 
-/// Returns the minutes of the wanted trades. Reads the files in their order until it has them all.
+/// Returns the minutes of the `wanted` trades. Reads `files` in order until all are found.
 fn find(
     folder: &Folder,
     files: &[DataFile],

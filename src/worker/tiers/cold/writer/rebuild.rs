@@ -1,7 +1,7 @@
-//! Keeps the candle tables equal to the imported trades, after an import or a revert.
+//! Rebuilds the candle tables from the stored trades after an import or a revert.
 //!
-//! Minutes with live trades come from the warm tier. They are rebuilt only where imported trades join them, and only
-//! once the table is proven to have all of their live trades.
+//! Minutes with live trades come from the warm tier. They are rebuilt only if they contain or adjoin imported trades,
+//! and only once the table is proven to have all of their live trades.
 
 use super::imported::STEP_TIME;
 use super::{TableWriter, WriterError, days, spans};
@@ -27,18 +27,18 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A day with more trades is rebuilt in parts.
+/// Row budget for one step. A day with more trades is rebuilt in parts.
 const ROWS_PER_STEP: u64 = if cfg!(test) { 200 } else { 2_000_000 };
 const DAYS_PER_STEP: usize = 100;
 const MINUTE_US: u64 = 60_000_000;
 
-/// An interval, a source and an open time.
+/// Identifies a longer candle by interval, source and open time.
 type IntervalKey = (Interval, String, u64);
 
-/// The stale minutes of one day, or of a part of it.
+/// The stale minutes of one day, or of part of a day, with the files needed to rebuild them.
 struct Day {
     stale: IdsBySource,
-    /// The stale minutes of the day's later parts.
+    /// Stale minutes of the same day that are left to later parts.
     postponed: IdsBySource,
     times: Range<u64>,
     trades: Vec<DataFile>,
@@ -53,12 +53,12 @@ struct Step {
     imported: IdsBySource,
     /// The minutes that the warm tier has supplied.
     live: IdsBySource,
-    /// For each source that is followed live: how far the table is proven, and the ids that were not issued.
+    /// For each source with a live feed: how far the table is proven, and the ids that the venue never issued.
     proofs: BTreeMap<String, (WallTime, IdSet)>,
     now_us: u64,
 }
 
-/// A minute as the table's trades make it.
+/// One minute's aggregate of the stored trades.
 struct Summed {
     sum: MinuteSum,
     has_live: bool,
@@ -124,7 +124,7 @@ impl TableWriter {
                 );
             }
         }
-        // In the table of trades, so that it keeps its order with the versions that made minutes stale.
+        // Record this in the `trades` table, to keep it ordered with the versions that marked the minutes stale.
         let notes = VersionNotes { rebuilt: spans(rebuilt), ..VersionNotes::default() };
         made.push(
             self.make_noted(TRADES, token, (IdsBySource::new(), notes), Vec::new(), |_| {
@@ -190,7 +190,7 @@ impl Step {
         Ok(Some(Self { days, has_more: next.is_some(), stored, imported, live, proofs, now_us }))
     }
 
-    /// Rebuilds days until its time is up. Returns the changes, the rebuilt minutes and whether any are left.
+    /// Rebuilds days until the time budget is spent. Returns the changes, the rebuilt minutes and whether work remains.
     fn run(&self, folder: &Folder) -> Result<([Change; 2], IdsBySource, bool), WriterError> {
         let (mut changes, mut rebuilt, begun) =
             (Default::default(), IdsBySource::new(), Instant::now());
@@ -207,7 +207,8 @@ impl Step {
         Ok((changes, rebuilt, self.has_more))
     }
 
-    /// Returns the minutes that must wait until the table is proven to have their live trades.
+    /// Rebuilds one day's stale candles. Returns the minutes that must wait until their live trades are proven
+    /// complete.
     fn rebuild(
         &self,
         folder: &Folder,
@@ -227,7 +228,7 @@ impl Step {
             files.iter().flat_map(|(_, rows)| rows.iter().cloned()).collect();
         series::keep_latest(&mut stored);
         let (mut new, mut waiting) = (Vec::new(), IdsBySource::new());
-        // Of the minutes that the warm tier supplies, only those that are joined here are replaced.
+        // Candles from the warm tier are replaced only for the minutes in `joined`.
         let (mut with_live, mut joined) = (IdsBySource::new(), IdsBySource::new());
         for ((source, minute), summed) in
             self.sum_trades(folder, day, &selection.during(day.times.clone()))?
@@ -302,7 +303,8 @@ impl Step {
         let mut rows = Vec::new();
         for interval in Interval::LONGER {
             for sum in series::roll_up(interval, minutes) {
-                // The finished candle must have a higher revision, even if no minute is added.
+                // Lower an unfinished candle's revision, so that the finished one supersedes it even if no minute is
+                // added.
                 let unfinished =
                     TableCandle { complete: false, revision: sum.revision - 1, ..sum.clone() };
                 let (key, is_finished) =
@@ -329,7 +331,7 @@ impl Step {
         Ok(())
     }
 
-    /// Returns whether a longer candle's time is over and none of its minutes is left to a later part.
+    /// Returns whether a longer candle's interval has ended and none of its minutes is postponed.
     fn is_finished(&self, day: &Day, interval: Interval, sum: &TableCandle) -> bool {
         let (source, first) = (sum.source(), sum.open_us / MINUTE_US);
         let minutes = IdRange { first, last: first + interval.minutes() - 1 };
@@ -338,7 +340,8 @@ impl Step {
             && !day.postponed.get(&source).is_some_and(|it| it.contains_any(minutes))
     }
 
-    /// Decides about a minute with live trades; `None` if imports neither touch it nor have touched it.
+    /// Rebuilds a minute with live trades, or defers it until it is proven. Returns `None` if no import affects or
+    /// affected it.
     fn join(
         &self,
         source: &str,
@@ -411,7 +414,7 @@ impl Step {
     }
 }
 
-/// Returns the key of the longer candle that holds a candle's open time.
+/// Returns the key of the `interval` candle that contains `candle`'s open time.
 fn key(interval: Interval, candle: &TableCandle) -> IntervalKey {
     (interval, candle.source(), interval.floor(candle.open_us))
 }

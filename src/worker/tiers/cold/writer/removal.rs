@@ -1,6 +1,7 @@
-//! Removes imported rows from the table: all rows of a reverted import, and those whose ids live trades claim.
+//! Removes imported rows from the table: all rows of a reverted import, and rows that live trades with the same ids
+//! replace.
 //!
-//! The work is done in steps of bounded size. Each step is one version, so another writer can continue it.
+//! The work is done in bounded steps. Each step is one version, so another writer can continue it.
 
 use super::imported::{STEP_TIME, stale_minutes};
 use super::{TableWriter, WriterError, spans};
@@ -20,10 +21,10 @@ use std::time::Instant;
 
 /// A removal in progress.
 pub(super) struct Removal {
-    /// The import that is reverted; `None` if live trades displace the rows.
+    /// The import being reverted, or `None` if live trades displace the rows.
     import: Option<String>,
     ids: IdsBySource,
-    /// Files that have none of these rows.
+    /// Files already known to contain none of the rows to remove.
     checked: BTreeSet<Hash>,
 }
 
@@ -125,7 +126,7 @@ impl TableWriter {
             .await?;
         if let Some(writing) = &mut self.writing {
             writing.release(&released);
-            // A live trade may have taken a released id's place by the next step.
+            // Exclude released ids from later steps, because live trades may have reused them by then.
             removal.ids.iter_mut().for_each(|(source, ids)| {
                 *ids = released.get(source).map_or(ids.clone(), |it| ids.without(it))
             });
@@ -136,7 +137,7 @@ impl TableWriter {
 }
 
 impl Removed {
-    /// Rewrites files until its time is up.
+    /// Rewrites `files` without the rows in `ids`, until the step's time budget is spent.
     fn from_files(
         folder: &Folder,
         files: Vec<DataFile>,
@@ -178,7 +179,7 @@ impl Removed {
                     .entry(source.clone())
                     .or_default()
                     .insert_all(&stale_minutes(found.iter().map(|it| it.at_us)));
-                // Ids that stand for times are released as whole ranges, by the last step.
+                // Time-based ids are released as whole ranges in the last step.
                 let released = self.ids.entry(source).or_default();
                 found
                     .iter()

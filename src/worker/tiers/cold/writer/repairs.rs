@@ -1,4 +1,4 @@
-//! Versions that change rows which the table has: lost files are left out, and corrected trades are replaced.
+//! Builds versions that change existing rows, by removing lost files or replacing corrected trades.
 
 use super::{TableWriter, WriterError, days, row, spans};
 use crate::ingest::ids::IdSet;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 type Ids = BTreeMap<String, IdSet>;
 
 impl TableWriter {
-    /// Returns the version that leaves out the files that were marked lost, and releases their trades' ids.
+    /// Returns the version that removes the files marked as lost, and releases their trade ids.
     pub(super) async fn without_lost(
         &mut self,
         token: Token,
@@ -32,7 +32,7 @@ impl TableWriter {
             if lost.is_empty() {
                 continue;
             }
-            // Older programs would go on counting released ids.
+            // Older releases would still count released ids as present.
             let releases = table == TRADES
                 && self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
             let released = if releases { self.ids_only_in(&lost).await? } else { Ids::new() };
@@ -46,7 +46,7 @@ impl TableWriter {
         Ok(None)
     }
 
-    /// Returns the ids that the versions of these files' days added and that no remaining file holds.
+    /// Returns the ids that were added for the days of the `lost` files and that no remaining file contains.
     pub(super) async fn ids_only_in(&self, lost: &[DataFile]) -> Result<Ids, WriterError> {
         let lost: BTreeSet<DataFile> = lost.iter().cloned().collect();
         let read = self.versions().ask(move |store| {
@@ -66,7 +66,7 @@ impl TableWriter {
         let subtract = move || {
             let mut ids = ids_of(writers.iter());
             for file in remaining {
-                // A file that is missing as well may hold any id of the versions around its time.
+                // If this file is unreadable too, assume that it has every id of the versions that overlap it in time.
                 let overlaps =
                     |it: &DataFile| it.first_us <= file.last_us && file.first_us <= it.last_us;
                 let held = ids_in(&folder, &file).unwrap_or_else(|_| {
@@ -82,7 +82,7 @@ impl TableWriter {
         self.versions().run(subtract).await.ok_or(WriterError::Stopped)
     }
 
-    /// Returns the version that replaces the next row whose payload lost a conflict.
+    /// Returns the version that replaces the next stored row whose payload lost a conflict.
     pub(super) async fn corrected(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {
         while let Some(Conflict { kept, other, .. }) = self.corrections.last().cloned() {
             let times = [kept.at_us, other.at_us];
@@ -110,7 +110,7 @@ impl TableWriter {
                 Ok(Some((wrong, files))) => {
                     tracing::info!(source = %kept.source, id = kept.id, "trade corrected in its table");
                     let notes = VersionNotes { corrects: true, ..VersionNotes::default() };
-                    // It stays on the list until a comparison finds the table right.
+                    // The correction stays queued until a later pass finds the stored row correct.
                     return self
                         .make_noted(TRADES, token, (Ids::new(), notes), vec![wrong], |_| Ok(files))
                         .await
@@ -126,7 +126,7 @@ impl TableWriter {
     }
 }
 
-/// If `file` holds another payload under the id of `right`, writes the files that replace it.
+/// If `file` has a different trade with the id of `right`, writes replacement files. Returns the old and new files.
 fn rewrite(
     folder: &Folder,
     file: DataFile,
@@ -163,7 +163,7 @@ fn ids_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Ids {
     all
 }
 
-/// Imported rows without ids stand for the whole time from the first to the last.
+/// Returns the trade ids in a file. Imported rows without ids cover the whole time range from the first to the last.
 fn ids_in(folder: &Folder, file: &DataFile) -> Result<Ids, FileError> {
     let mut all = Ids::new();
     trades::read_in_parts(read(folder, file)?, file.hash, |trades| {

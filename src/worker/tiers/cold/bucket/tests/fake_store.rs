@@ -1,4 +1,4 @@
-//! An in-memory S3 server with `PUT` and `GET` of whole objects, for faults that a real server does not have.
+//! An in-memory S3 server that supports `PUT` and `GET` of whole objects, and can simulate faults.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 const CHUNK_BYTES: usize = 64 << 10;
-/// About 3 Mbit/s: 8 MiB take 22 seconds.
+/// Delay per chunk for about 3 Mbit/s, so that 8 MiB take 22 seconds.
 const SLOW_CHUNK_DELAY: Duration = Duration::from_millis(170);
 
 #[derive(Clone, Copy, PartialEq)]
@@ -21,7 +21,7 @@ pub enum Behaviour {
 
 #[derive(Default)]
 pub struct Object {
-    /// Of the request that stored it.
+    /// Headers of the request that stored the object.
     pub headers: BTreeMap<String, String>,
     pub body: Vec<u8>,
 }
@@ -29,7 +29,7 @@ pub struct Object {
 #[derive(Clone)]
 pub struct FakeStore {
     pub port: u16,
-    /// By the path of their URL.
+    /// Objects by URL path.
     pub objects: Arc<Mutex<BTreeMap<String, Object>>>,
     behaviour: Behaviour,
 }
