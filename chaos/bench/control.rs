@@ -1,5 +1,5 @@
-//! The control plane beside etcd: both alive together, one after the other in each round, the order
-//! turned from round to round.
+//! Benchmarks the control plane against etcd. Both clusters run at the same time; each round loads one and then the
+//! other, and the order alternates between rounds.
 
 use crate::BenchError;
 use crate::etcd::{self, Etcd};
@@ -12,30 +12,29 @@ use cryptorun_lab::demo::RegionLinks;
 use std::time::Duration;
 
 const CLIENTS: [usize; 3] = [1, 16, 64];
-/// Round trips between the regions, in ms; the first is the leader's nearest.
+/// Round-trip times between the regions, in ms. The first is to the leader's nearest peer.
 const WIDE: [u64; 3] = [70, 130, 140];
-/// Clients that share a connection where connections carry many requests.
+/// Number of clients that share one HTTP/2 connection.
 const STREAMS: usize = 16;
 
-/// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Output {
     Table,
     Json,
 }
 
-/// A part of the table.
+/// A group of benchmarks that `--rows` can select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Rows {
     /// Committed writes on loopback.
     Write,
     /// Linearizable reads on loopback, confirmed by a quorum.
     Read,
-    /// The same within the leader's lease.
+    /// Linearizable reads on loopback, served under the leader's lease.
     LeaseRead,
-    /// Writes and both kinds of reads over HTTP/2, beside gRPC.
+    /// Writes and quorum reads over HTTP/2, compared with etcd's gRPC.
     Streams,
-    /// Committed writes over wide links.
+    /// Committed writes over simulated WAN links.
     Wan,
 }
 
@@ -43,19 +42,18 @@ impl Rows {
     const ALL: [Self; 5] = [Self::Write, Self::Read, Self::LeaseRead, Self::Streams, Self::Wan];
 }
 
-/// What to measure and where.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Times each system is measured with each load
+    /// Number of measurements of each system under each load
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Seconds of each
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 4)]
     secs: u64,
-    /// Client counts
+    /// Numbers of concurrent clients to measure
     #[arg(long, value_delimiter = ',', default_values_t = CLIENTS)]
     clients: Vec<usize>,
-    /// Which rows
+    /// Benchmarks to run
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Rows::ALL)]
     rows: Vec<Rows>,
     #[command(flatten)]
@@ -64,10 +62,7 @@ pub struct Options {
     output: Output,
 }
 
-/// Measures and prints; false when a floor was missed.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Runs the selected benchmarks and prints the report. Returns false if a threshold was missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     std::fs::create_dir_all(&options.place.data)
         .map_err(|e| BenchError::cannot(&options.place.data.display().to_string(), e))?;
@@ -104,7 +99,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     Ok(report.holds())
 }
 
-/// One kind of load on one system.
+/// Builds the given number of clients for one workload on one system.
 type Load<'a> = Box<dyn Fn(usize) -> Vec<Client> + 'a>;
 
 struct Kind<'a> {
@@ -202,7 +197,7 @@ async fn beside(options: &Options, ours: &Ours) -> Result<Vec<Row>, BenchError> 
     Ok(rows)
 }
 
-/// Commits over wide links: the client stands beside the leader, a quorum needs the nearest peer.
+/// Measures commits over WAN links. The clients are in the leader's region, so a commit waits for the nearest peer.
 async fn wide(options: &Options) -> Result<Vec<Row>, BenchError> {
     let ours = start(options, "wide", WIDE).await?;
     let measured = across(options, &ours).await;
@@ -242,7 +237,7 @@ async fn start(options: &Options, name: &str, rtt_ms: [u64; 3]) -> Result<Ours, 
     .await
 }
 
-/// A line as soon as it is known: a run takes minutes.
+/// Prints a result to stderr as progress, because the whole run takes minutes.
 fn print_row(row: Option<&Row>) {
     if let Some(row) = row {
         let ratio = row.ratios.map_or(String::new(), |r| {

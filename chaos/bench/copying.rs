@@ -1,4 +1,5 @@
-//! Files of history on their way between two regions, beside a plain rsync daemon, and across an ocean.
+//! Benchmarks copying cold table files between two regions: on loopback against a plain rsync daemon, and over a
+//! simulated WAN link.
 
 use crate::BenchError;
 use crate::machine::load;
@@ -47,29 +48,26 @@ const FAR: &str = "eu-west-1";
 const SMALL: usize = 2_000;
 const SMALL_BYTES: usize = 30_000;
 const LARGE_BYTES: usize = 1 << 30;
-/// Across an ocean.
+/// Number of files copied over the WAN link.
 const MANY: usize = 10_000;
 const MANY_BYTES: usize = 3_000;
 const OCEAN: Duration = Duration::from_millis(150);
-/// Of those that are asked for one by one; the others would take as long each.
+/// Number of files fetched one at a time. Their median time is extrapolated to the other files.
 const ONE_BY_ONE: usize = 20;
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Rounds, each with every way of copying
+    /// Number of rounds; each round runs every copy method
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Where files are written; emptied before
+    /// Working directory; emptied first
     #[arg(long, default_value = "target/copying")]
     data: PathBuf,
 }
 
-/// Measures and prints; false when a bound (docs/performance.md) is missed.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Runs the benchmark and prints the results. Returns false if a threshold in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
-    // Two regions are two processes elsewhere: here they share threads, as many as there are cores.
+    // In production each region is its own process. Here both share a runtime with one thread per core.
     let measured = std::thread::spawn(move || -> Result<bool, Failed> {
         tokio::runtime::Runtime::new()?.block_on(measure(&options))
     });
@@ -102,7 +100,7 @@ async fn measure(options: &Options) -> Result<bool, Failed> {
     }
     let far = world.region(FAR, NEAR).await?;
     far.reach(&near, world.ocean(near.addr).await?);
-    far.bring(&many[..1]).await?; // The connection is there.
+    far.bring(&many[..1]).await?; // Establishes the connection before timing starts.
     let (singly, together) = many[1..].split_at(ONE_BY_ONE);
     let mut one = Vec::new();
     for file in singly {
@@ -134,7 +132,7 @@ async fn measure(options: &Options) -> Result<bool, Failed> {
     Ok(bounds.iter().all(|bound| bound.holds || bound.reached.is_nan()))
 }
 
-/// What both regions have in common.
+/// The data directory and CA that both regions share.
 struct World {
     data: PathBuf,
     authority: Authority,
@@ -157,7 +155,7 @@ impl World {
         Ok(Self { data: data.to_owned(), authority: Authority::new(DOMAIN, CLUSTER)? })
     }
 
-    /// A region with nothing in its tables, that gives what it has to another one.
+    /// Starts a region with empty tables that serves its files to the region `other`.
     async fn region(&self, name: &'static str, other: &str) -> Result<Region, Failed> {
         let data = self.data.join(name);
         std::fs::create_dir_all(&data)?;
@@ -201,7 +199,7 @@ impl World {
         Ok(Region { name, data, addr, copier, stop })
     }
 
-    /// The way to an address across an ocean.
+    /// Starts a simulated WAN link to `to` and returns the address to connect to.
     async fn ocean(&self, to: SocketAddr) -> Result<SocketAddr, Failed> {
         let route = RouteSettings {
             from: FAR.to_owned(),
@@ -246,7 +244,7 @@ fn told(other: &str, data: String) -> Directive {
 }
 
 impl Region {
-    /// Writes files of noise: nothing of them can be packed.
+    /// Writes incompressible pseudo-random files of the given sizes.
     fn make(
         &self,
         date: &str,
@@ -283,7 +281,7 @@ impl Region {
         self.copier.regions.learn(&told(other.name, at.to_string()));
     }
 
-    /// Seconds until all are here.
+    /// Fetches `files` from the peer and returns the elapsed seconds.
     async fn bring(&self, files: &[DataFile]) -> Result<f64, Failed> {
         let files = files.iter().map(|file| MissingFile::new(TRADES, file.clone())).collect();
         let begun = SystemClock.boot();
@@ -291,7 +289,7 @@ impl Region {
         Ok((SystemClock.boot() - begun).as_secs_f64())
     }
 
-    /// Seconds until all were found to be whole.
+    /// Checks `files` against their hashes and returns the elapsed seconds.
     fn read_all(&self, files: &[DataFile]) -> Result<f64, Failed> {
         let begun = SystemClock.boot();
         let damaged = self.copier.folder.damaged(TRADES, files.to_vec())?;
@@ -305,14 +303,14 @@ impl Region {
     }
 }
 
-/// rsync's own daemon, which serves a region's folder.
+/// An rsync daemon that serves a region's trade files.
 struct Rsync {
     child: Child,
     port: u16,
 }
 
 impl Rsync {
-    /// None where rsync is not installed.
+    /// Starts the daemon. Returns `None` if rsync is not installed.
     fn start(region: &Path) -> Result<Option<Self>, Failed> {
         let known = Command::new("rsync").arg("--version").stdout(Stdio::null()).status();
         if !known.is_ok_and(|status| status.success()) {
@@ -322,7 +320,7 @@ impl Rsync {
         let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
         let settings = region.join("rsyncd.conf");
         let tables = region.join("cold-global").join(TRADES);
-        // As whom it runs otherwise, where root starts it, may read nothing of a worker's.
+        // When started by root, rsync switches to an unprivileged user that may be unable to read a worker's files.
         let own = std::fs::metadata(region)?.uid();
         let as_root = if own == 0 { "uid = 0\ngid = 0\n" } else { "" };
         let text = format!("use chroot = no\n{as_root}[trades]\npath = {}\n", tables.display());
@@ -331,11 +329,11 @@ impl Rsync {
         let port_is = format!("--port={port}");
         let listens = ["--daemon", "--no-detach", "--address=127.0.0.1", &port_is, &config];
         let child = Command::new("rsync").args(listens).spawn()?;
-        std::thread::sleep(Duration::from_millis(500)); // It says nothing once it listens.
+        std::thread::sleep(Duration::from_millis(500)); // rsync does not signal when it is listening.
         Ok(Some(Self { child, port }))
     }
 
-    /// Seconds until a day's files are there.
+    /// Copies one day's files and returns the elapsed seconds.
     fn copy(&self, day: &str, to: &Path) -> Result<f64, Failed> {
         let from = format!("rsync://127.0.0.1:{}/trades/date={day}/", self.port);
         let begun = SystemClock.boot();

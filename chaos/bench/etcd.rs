@@ -1,4 +1,5 @@
-//! Three members of etcd on loopback, as it comes: defaults, plain HTTP, its JSON gateway.
+//! Runs a three-member etcd cluster on loopback with default settings and no TLS, and builds load clients for its JSON
+//! gateway and gRPC API.
 
 use crate::BenchError;
 use crate::failover::{ATTEMPT, Probe};
@@ -21,31 +22,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Keys that are written in turn, as the leases of a large installation would be.
+/// Number of keys that the clients cycle through, comparable to the leases of a large installation.
 const KEYS: u64 = 10_000;
 const ELECTED_WITHIN: Duration = Duration::from_secs(30);
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
-/// The members, found by who leads.
+/// A running etcd cluster and the address of its leader.
 pub struct Etcd {
     pub pids: Vec<i32>,
     leader: SocketAddr,
-    /// Processes by their clients' addresses.
+    /// Process name and client address of each member.
     members: Vec<(String, SocketAddr)>,
 }
 
-/// The version that is installed, or none.
+/// Returns the installed etcd version, or `None` if etcd is not installed.
 pub fn installed() -> Option<String> {
     let output = Command::new("etcd").arg("--version").output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     text.lines().next()?.strip_prefix("etcd Version: ").map(str::to_owned)
 }
 
-/// The lab's block of 64, then the peer's.
+/// Offset of etcd's ports from the base port. The lab uses the first 64.
 const PORTS_BEHIND: u16 = 64;
 
 impl Etcd {
-    /// Three members in a lab, on ports behind its own; none where etcd is not installed.
+    /// Starts three members under the lab's supervisor. Returns `None` if etcd is not installed.
     pub async fn beside(lab: &Lab, base_port: u16) -> Result<Option<Self>, BenchError> {
         if installed().is_none() {
             return Ok(None);
@@ -55,7 +56,7 @@ impl Etcd {
         Self::start(&lab.supervisor, &lab.folder.join("etcd"), &mut ports).await.map(Some)
     }
 
-    /// Starts three members under `supervisor` and waits until they have elected.
+    /// Starts three members under `supervisor` and waits until they have elected a leader.
     async fn start(
         supervisor: &Supervisor,
         folder: &Path,
@@ -84,7 +85,7 @@ impl Etcd {
         })
     }
 
-    /// Who leads, and who puts something at each of the others until it is acknowledged.
+    /// Returns the leader's process name, and for each follower a probe that retries a put until it is acknowledged.
     pub fn before_the_loss(&self) -> (String, Vec<Probe>) {
         let is_leader = |addr: &SocketAddr| *addr == self.leader;
         let leading = self.members.iter().find(|(_, addr)| is_leader(addr));
@@ -93,7 +94,7 @@ impl Etcd {
         (leading.map(|(name, _)| name.clone()).unwrap_or_default(), probes)
     }
 
-    /// Waits until all are there again and have a leader.
+    /// Waits until all members respond again and have a leader.
     pub async fn lead_again(&mut self) -> Result<(), BenchError> {
         for (_, addr) in &self.members {
             let there = async {
@@ -109,13 +110,13 @@ impl Etcd {
         Ok(())
     }
 
-    /// Clients that put `value` bytes under one key after the other.
+    /// Returns clients that cycle through the keys, putting `value` bytes under each.
     pub fn writers(&self, count: usize, value: usize) -> Vec<Client> {
         let value = base64(&vec![b'v'; value]);
         self.clients(count, "/v3/kv/put", move |key| json!({"key": key, "value": value}))
     }
 
-    /// Clients that read one key after the other, linearizably.
+    /// Returns clients that cycle through the keys with linearizable reads.
     pub fn readers(&self, count: usize) -> Vec<Client> {
         self.clients(count, "/v3/kv/range", |key| json!({"key": key}))
     }
@@ -140,13 +141,13 @@ impl Etcd {
             .collect()
     }
 
-    /// The same writers over gRPC, so many a connection.
+    /// Like [`Self::writers`], but over gRPC with `each` clients per connection.
     pub fn grpc_writers(&self, count: usize, value: usize, each: usize) -> Vec<Client> {
         let value = vec![b'v'; value];
         self.grpc(count, each, "/etcdserverpb.KV/Put", move |key| grpc(&[key, &value]))
     }
 
-    /// The same readers over gRPC.
+    /// Like [`Self::readers`], but over gRPC with `each` clients per connection.
     pub fn grpc_readers(&self, count: usize, each: usize) -> Vec<Client> {
         self.grpc(count, each, "/etcdserverpb.KV/Range", |key| grpc(&[key]))
     }
@@ -215,7 +216,7 @@ fn member(
     }
 }
 
-/// Who leads, once they have agreed.
+/// Waits for an election and returns the leader's client address.
 async fn elected(members: &[(String, SocketAddr)]) -> Result<SocketAddr, BenchError> {
     let search = async {
         loop {
@@ -263,7 +264,7 @@ async fn post(
     Ok(serde_json::from_slice(&body)?)
 }
 
-/// What etcd's JSON carries keys and values in.
+/// Encodes `bytes` as base64, which etcd's JSON gateway requires for keys and values.
 fn base64(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);

@@ -1,4 +1,4 @@
-//! What live trades cost: the event log alone, and three workers that hear a busy market.
+//! Benchmarks the cost of live trades: first the event log alone, then three workers that ingest a busy market.
 
 use crate::BenchError;
 use crate::machine::{cpu_us, load, resident_mib};
@@ -18,35 +18,31 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Through the event log alone: an hour of a busy market, and more.
+/// Number of events in the event log benchmark: more than an hour of a busy market.
 const EVENTS: u64 = 2_000_000;
-/// What comes in a minute of it.
 const A_MINUTE: u64 = EVENTS / 60;
-/// Handed over together: what a feed has while one sync is under way.
+/// Events per append, about as many as a feed receives during one disk sync.
 const TOGETHER: u64 = 1_024;
 const READ_BYTES: usize = 1 << 20;
 const HOUR: f64 = 3600.0;
-/// All books of a worker, from its start.
+/// Time allowed for the workers to load their order books after starting.
 const PRICED_WITHIN: Duration = Duration::from_secs(180);
-/// Trades a second that are stored in so many bytes an hour.
+/// The trade rate, per second, at which a worker stores about 100 MB an hour.
 const A_HUNDRED_MB: u32 = 620;
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Trades a second for what is sent between regions, about
+    /// Approximate trades per second while traffic between regions is measured
     #[arg(long, default_value_t = 1_000)]
     trades: u32,
-    /// Seconds that workers are watched
+    /// How long to measure the workers, in seconds
     #[arg(long, default_value_t = 30)]
     secs: u64,
     #[command(flatten)]
     place: Place,
 }
 
-/// Measures and prints; false when a bound (docs/performance.md) is missed.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Runs the benchmark and prints the results. Returns false if a threshold in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = load();
     let log = options.place.data.join("events");
@@ -78,11 +74,10 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     Ok(bounds.iter().all(|bound| bound.holds))
 }
 
-/// The event log alone.
 struct Log {
-    /// Events that are stored, read and let go of in a second of CPU time.
+    /// Events appended, read and acknowledged per second of CPU time.
     per_core: f64,
-    /// Milliseconds until it is open with a minute of them, and with all.
+    /// Time to open the log with one minute of events, and with all events.
     opened: [f64; 2],
 }
 
@@ -100,7 +95,7 @@ async fn through_the_log(folder: &Path) -> Result<Log, Box<dyn std::error::Error
                 (first..ids.end.min(first + TOGETHER)).map(trade).collect();
             queue.append(&events).await?;
             let read = read_all(&mut consumer)?;
-            assert_eq!(read, events.len(), "what is stored is read");
+            assert_eq!(read, events.len(), "every appended event is read");
         }
         took += cpu_us(&[own]) - begun;
         queue.close().await?;
@@ -148,28 +143,29 @@ fn trade(id: u64) -> FeedEvent {
     FeedEvent::Trade(trade, Via::Feed)
 }
 
-/// A second of it.
+/// Resource use of the workers while they ingest the simulated market.
 pub struct Market {
-    /// Bytes that a worker stores.
+    /// Average over the workers.
     pub stored: f64,
-    /// Bytes between two regions.
+    /// Bytes sent per second between one pair of regions, in both directions.
     pub between: f64,
-    /// Cores that a worker takes.
+    /// Average number of CPU cores that a worker uses.
     pub cores: f64,
-    /// Memory of the worker that has the most, in MiB.
+    /// Resident memory of the largest worker.
     pub resident: f64,
-    /// Sources of which a region has a trade, and lacks none.
+    /// Number of sources for which the first region has at least one trade and no gap.
     pub whole: usize,
 }
 
 async fn market(options: &Options, trades: u32) -> Result<Market, BenchError> {
-    let usual = 8; // Both pairs together.
+    let usual = 8; // Default trades per second of both pairs together.
     let busy = (trades / usual).max(1);
     let lab = DemoOptions { busy, pairs: 2, ..options.place.lab("market") };
     watched(lab, Duration::from_secs(options.secs)).await
 }
 
-/// On the times of a cluster in use: short ones are mostly renewals.
+/// Starts a lab and measures its workers for `span`. Does not use the fast timers, with which most of the work would be
+/// lease renewals.
 pub async fn watched(lab: DemoOptions, span: Duration) -> Result<Market, BenchError> {
     let lab = ours::at_work(DemoOptions { fast: false, ..lab }).await?;
     let watched = watch(&lab, span).await;
@@ -177,7 +173,8 @@ pub async fn watched(lab: DemoOptions, span: Duration) -> Result<Market, BenchEr
     watched
 }
 
-/// Waits until each region has loaded its books. Pairs that their venue has suspended stay stale.
+/// Waits until each region has loaded its order books: over 80% are fresh and the count is stable. Pairs that the venue
+/// has suspended stay stale.
 async fn until_priced(lab: &Lab, ana: &Operator) -> Result<(), BenchError> {
     let priced = async {
         for site in &lab.sites {
@@ -204,7 +201,7 @@ async fn watch(lab: &Lab, span: Duration) -> Result<Market, BenchError> {
     let workers: Vec<i32> =
         children.filter(|it| it.role == "worker").filter_map(|it| it.pid).collect();
     until_priced(lab, &ana).await?;
-    tokio::time::sleep(Duration::from_secs(10)).await; // The rest of what a start brings.
+    tokio::time::sleep(Duration::from_secs(10)).await; // Lets the remaining startup work finish.
     let look = async || (tiers::traffic(lab, &ana).await, cpu_us(&workers), SystemClock.boot());
     let ((stored, sent), cpu, begun) = look().await;
     tokio::time::sleep(span).await;
@@ -214,7 +211,7 @@ async fn watch(lab: &Lab, span: Duration) -> Result<Market, BenchError> {
     let streams = streams.map_err(|why| BenchError::answer("a worker", why))?;
     let whole = streams.iter().filter(|it| it.last.is_some() && it.missing.is_empty()).count();
     let (secs, count) = ((ended - begun).as_secs_f64(), workers.len().max(1) as f64);
-    // As many pairs as regions, being three.
+    // Three regions form three pairs, so `count` is also the number of region pairs.
     Ok(Market {
         stored: (stored_after - stored) as f64 / secs / count,
         between: (sent_after - sent) as f64 / secs / count,

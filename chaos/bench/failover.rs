@@ -1,8 +1,8 @@
-//! Losses: a leader is killed and something is committed again, beside etcd's; a region is lost and
-//! another one has the right to write, and then serves fresh candles.
+//! Benchmarks recovery times: from killing the leader to the next commit (compared with etcd), from losing a region to
+//! the next grant, and from that grant to fresh candles.
 //!
-//! The first acknowledged write counts. Each survivor is asked by a client of its own, which gives an
-//! attempt so long and asks again: both systems hold a request back while they have no leader.
+//! After a leader is killed, the clock stops at the first acknowledged write. Each surviving node has its own client,
+//! which retries after a short timeout because both systems hold requests while they have no leader.
 
 mod fresh;
 
@@ -19,37 +19,33 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// What one attempt is given.
+/// Timeout of one write attempt by a [`Probe`].
 pub const ATTEMPT: Duration = Duration::from_millis(120);
-/// A cluster that does not come back by then will not.
+/// Time after which a cluster without a new leader is considered broken.
 const BACK_WITHIN: Duration = Duration::from_secs(60);
 
-/// What to lose, and how often.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Times each leader is killed, in turn
+    /// Number of times to kill the leader of each system
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Times a region is lost: each takes half a minute
+    /// Number of region losses; each takes half a minute
     #[arg(long, default_value_t = 3)]
     regions: usize,
-    /// Failovers with shipped timers, timed from the grant to fresh candles: each takes two minutes
+    /// Number of failovers with production timers, timed from the grant to fresh candles; each takes two minutes
     #[arg(long, default_value_t = 3)]
     fresh: usize,
-    /// An earlier program to measure as well, for --fresh
+    /// An older cryptorun binary to compare with, for --fresh
     #[arg(long, value_name = "FILE")]
     older: Option<PathBuf>,
     #[command(flatten)]
     place: Place,
 }
 
-/// One attempt after the other at one survivor, until it is acknowledged.
+/// A future that retries a write on one surviving node until it is acknowledged.
 pub type Probe = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Measures and prints; false when an aim (docs/performance.md) is missed.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Runs the benchmarks and prints the results. Returns false if a target in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = machine::load();
     let mut held = true;
@@ -105,7 +101,7 @@ async fn kill_leaders(options: &Options, ours: &Ours) -> Result<(Times, Times), 
     Ok((own, others))
 }
 
-/// Kills a process and says how long nobody acknowledged anything; then it may come back.
+/// Kills `process`, returns the time until the first probe succeeds, and restarts the process.
 async fn lose(
     supervisor: &cryptorun_lab::supervisor::Supervisor,
     process: &str,
@@ -118,10 +114,10 @@ async fn lose(
     let first = tokio::time::timeout(BACK_WITHIN, select_all(probes)).await;
     let took = SystemClock.boot() - lost;
     supervisor.start_again(process).map_err(broken)?;
-    first.map(|_| took).map_err(|_| BenchError::answer(process, "nobody took its place"))
+    first.map(|_| took).map_err(|_| BenchError::answer(process, "no new leader took over"))
 }
 
-/// A region is lost with everything in it, its leader too; detection at its minimum, mode `auto`.
+/// Measures failover after the loss of the leader's whole region, in mode `auto` with the minimum detection time.
 async fn regions(options: &Options) -> Result<bool, BenchError> {
     let mut took = Vec::new();
     for _ in 0..options.regions {
@@ -130,7 +126,8 @@ async fn regions(options: &Options) -> Result<bool, BenchError> {
     Ok(shown("region lost to new authority, profile near, auto, detection 5 s", &took) <= 7_000.0)
 }
 
-/// The two programs take turns, so that both meet the same load.
+/// Measures the time from a grant to fresh candles. The current and the older binary alternate, so that both see the
+/// same host load.
 async fn fresh_candles(options: &Options) -> Result<bool, BenchError> {
     let (mut own, mut older) = (Vec::new(), Vec::new());
     for _ in 0..options.fresh {
@@ -147,7 +144,7 @@ async fn fresh_candles(options: &Options) -> Result<bool, BenchError> {
     Ok(own <= 3_000.0)
 }
 
-/// Prints and returns the median in ms.
+/// Prints the median and range of `took`, and returns the median in ms.
 fn shown(what: &str, took: &[Duration]) -> f64 {
     let mut ms: Vec<f64> = took.iter().map(|took| took.as_secs_f64() * 1e3).collect();
     ms.sort_by(f64::total_cmp);

@@ -1,5 +1,7 @@
-//! What a venue's frames cost on one core: decoded, counted, put into a book and proven by its checksum; beside
-//! `serde_json` into structs with fixed-point numbers, which does no more than read them.
+//! Benchmarks venue frame processing on one core: decoding, counting, updating the order book and verifying its
+//! checksum. The baseline only parses the same frames into fixed-point structs with `serde_json`.
+//!
+//! Also measures workers that follow many pairs at four venues.
 
 use crate::BenchError;
 use crate::events::{self, Market};
@@ -24,9 +26,9 @@ use serde_json::value::RawValue;
 use std::hint::black_box;
 use std::time::Duration;
 
-/// Frames of a round; one in ten is a trade, as in a busy market.
+/// Frames per round. One in ten is a trade, as in a busy market.
 const FRAMES: u64 = 300_000;
-/// Levels of each side, and how they are written.
+/// Price levels on each side of the order book.
 const DEPTH: usize = 10;
 const PRICE_SCALE: u8 = 1;
 const QTY_SCALE: u8 = 8;
@@ -36,23 +38,20 @@ const BEST_BID: i64 = 871_230;
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Measurements of each, by turns
+    /// Number of rounds; each measures the intake and the baseline
     #[arg(long, default_value_t = 7)]
     rounds: usize,
-    /// Pairs that workers follow at each of four venues
+    /// Number of pairs that workers follow at each of four venues
     #[arg(long, default_value_t = 200)]
     pairs: u16,
-    /// Seconds that workers are watched
+    /// How long to measure the workers, in seconds
     #[arg(long, default_value_t = 30)]
     secs: u64,
     #[command(flatten)]
     place: Place,
 }
 
-/// Measures and prints; false when a bound (docs/performance.md) is missed.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Runs the benchmark and prints the results. Returns false if a threshold in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = load();
     let frames = frames();
@@ -127,7 +126,7 @@ fn through_the_intake(frames: &[String]) -> FeedReport {
     intake.report(now)
 }
 
-/// As Kraken writes them, each with the checksum of the book after it.
+/// Generates frames in Kraken's format. Each book frame carries the checksum of the resulting book.
 fn frames() -> Vec<String> {
     let (random, mut book) = (SeededRandom::new(7), Book::new(DEPTH));
     let levels = |from: i64, step: i64| -> Vec<Level> {
@@ -186,7 +185,7 @@ struct Frame<'a> {
     data: Vec<Entry<'a>>,
 }
 
-/// Either kind's.
+/// The `data` element of either a book frame or a trade frame.
 #[derive(Deserialize)]
 struct Entry<'a> {
     #[serde(borrow)]
@@ -210,7 +209,7 @@ struct Priced<'a> {
     qty: &'a RawValue,
 }
 
-/// All numbers of a frame.
+/// Parses every number in a frame with `serde_json`, as the baseline.
 fn read(frame: &str) -> Option<(usize, i64, u32)> {
     let frame: Frame<'_> = serde_json::from_str(frame).ok()?;
     let (mut symbols, mut numbers, mut sum) = (0, 0i64, 0);

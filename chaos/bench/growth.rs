@@ -1,7 +1,7 @@
-//! What years of use cost: each figure at a usual size and at ten times that, in one run.
+//! Benchmarks how costs grow with history: each metric is measured at a typical size and at ten times that size.
 //!
-//! A figure that depends on what is open, and not on what ever was, stays the same. What reads all of it
-//! takes ten times as long, and no more.
+//! A metric that depends only on current state must stay constant. One that reads the whole history may grow at most
+//! linearly.
 
 mod control;
 mod history;
@@ -12,36 +12,35 @@ use crate::{BenchError, machine};
 use clap::Args;
 use std::path::PathBuf;
 
-/// What a cluster has gathered.
+/// The amount of history that a cluster has accumulated.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// Promotions that ended.
+    /// Number of finished promotions.
     pub promotions: usize,
-    /// Entries of the audit.
+    /// Number of audit log entries.
     pub audit: usize,
-    /// Symbols that a worker follows.
+    /// Number of symbols that a worker follows.
     pub symbols: usize,
-    /// Days of one-minute candles of each.
+    /// Days of one-minute candles per symbol.
     pub days: usize,
 }
 
-/// A usual one, and ten times that. There are no ten times as many symbols: years add days.
+/// A typical size and ten times that size. The number of symbols is the same, because it does not grow with age.
 pub const SIZES: [Size; 2] = [
     Size { promotions: 100, audit: 10_000, symbols: 300, days: 3 },
     Size { promotions: 1_000, audit: 100_000, symbols: 300, days: 30 },
 ];
 
-/// How a figure may grow from the first size to the second.
+/// How much a metric may grow from the first size to the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grows {
-    /// It costs the same.
     Not,
-    /// It reads everything that there is.
+    /// For operations that read the whole history.
     Linearly,
 }
 
 impl Grows {
-    /// The most that the second may be beside the first.
+    /// Returns the highest allowed ratio of the second measurement to the first.
     fn most(self) -> f64 {
         match self {
             Self::Not => 1.3,
@@ -50,14 +49,13 @@ impl Grows {
     }
 }
 
-/// One figure at both sizes.
+/// One metric, measured at both sizes.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// What was measured, with its unit.
+    /// The metric's name and unit.
     pub what: &'static str,
-    /// In the order of [`SIZES`].
+    /// The measurements, in the order of [`SIZES`].
     pub figures: [f64; 2],
-    /// Its bound.
     pub grows: Grows,
 }
 
@@ -71,36 +69,33 @@ impl Row {
     }
 }
 
-/// Where to measure, and which rows.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Times each figure is taken; the median is shown
+    /// Number of measurements of each metric; the median is shown
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
-    /// Only rows whose name holds one of these words
+    /// Measure only rows whose name contains one of these words
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
-    /// Instead of the rows: a worker's start after so many GB of batches, as 1,10, beside that after none
+    /// Instead of the rows, compare a worker's startup after this many GB of batches (for example 1,10) with its
+    /// startup after none
     #[arg(long, value_delimiter = ',', conflicts_with = "rows")]
     pub batch_gb: Vec<u16>,
     #[command(flatten)]
     pub place: Place,
-    /// Takes a worker's figures in this folder, and prints them; for this program itself
+    /// Internal: measure the worker data in this directory and print the results as JSON
     #[arg(long, hide = true)]
     pub look: Option<PathBuf>,
 }
 
 impl Options {
-    /// Whether a row is asked for: what nobody wants is not prepared.
+    /// Returns whether `--rows` selects the row. Data for unselected rows is not generated.
     pub fn wants(&self, what: &str) -> bool {
         self.rows.is_empty() || self.rows.iter().any(|word| what.contains(word.as_str()))
     }
 }
 
-/// Measures and prints; false when something grows that must not.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Runs the benchmark and prints the results. Returns false if a metric grows more than allowed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     if let Some(folder) = &options.look {
         let figures = match folder.join(history::FOLDER).exists() {
@@ -122,7 +117,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     Ok(rows.iter().all(Row::holds))
 }
 
-/// In Markdown, as `docs/performance.md` shows it.
+/// Formats the rows as a Markdown table for `docs/performance.md`.
 fn table(rows: &[Row]) -> String {
     let mut text =
         "| what | usual | ten times that | | at most |\n|---|---|---|---|---|\n".to_owned();

@@ -1,6 +1,7 @@
-//! What a renewal costs a node with many leases held, in one process and without disk or network,
-//! which do not depend on it: the request is read, its entry written for the log and its peers, read
-//! again and applied, what it changed is encoded and hashed, the answer written.
+//! Benchmarks the CPU cost of a renewal as the number of held leases grows.
+//!
+//! Runs in one process without disk or network, whose cost does not depend on the number of leases. Each renewal parses
+//! the request, encodes and decodes the log entry, applies it, hashes the changed records and encodes the response.
 
 use crate::BenchError;
 use clap::Args;
@@ -26,30 +27,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Renewals of one round: each of the most leases is renewed once.
+/// Renewals per round: one per lease at the largest default lease count.
 const RENEWALS: usize = 10_000;
 
-/// How many leases, and how often.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Leases held; the first is what the others are compared with
+    /// Lease counts to measure; the first is the baseline
     #[arg(long, value_delimiter = ',', default_values_t = [10, 1_000, 10_000])]
     leases: Vec<usize>,
-    /// Times each is measured, in turn
+    /// Number of rounds; each measures every lease count
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Folder that is emptied and used
+    /// Working directory; emptied first
     #[arg(long, default_value = "target/bench")]
     data: PathBuf,
-    /// First of a block of ports
+    /// First port of the range to use
     #[arg(long, default_value_t = 19_400)]
     base_port: u16,
 }
 
-/// Measures and prints; false when the bound (docs/performance.md) is missed.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Runs the benchmark and prints the results. Returns false if the threshold in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let config = config(&options).await?;
     let mut held: Vec<Held> =
@@ -74,11 +71,11 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     Ok(medians.iter().all(|us| *us <= medians[0] * 1.2))
 }
 
-/// The demo's cluster, as its file says.
+/// Returns the configuration in the demo's `cluster.yaml`.
 async fn config(options: &Options) -> Result<ClusterConfig, BenchError> {
     let (program, data) = (PathBuf::from("cryptorun"), options.data.join("leases"));
     let lab = Lab::prepare(&DemoOptions {
-        live: true, // No venue takes part.
+        live: true, // No simulated venue is needed.
         ..DemoOptions::lab(program, data, options.base_port)
     })
     .await?;
@@ -88,12 +85,12 @@ async fn config(options: &Options) -> Result<ClusterConfig, BenchError> {
     config
 }
 
-/// A machine in which so many sessions hold a lease each.
+/// A state machine with many sessions that hold one lease each.
 struct Held {
     machine: Machine,
     index: u64,
     sessions: Vec<Worker>,
-    /// What the state store is to be given.
+    /// Keys of the changed records that the state store would have to persist.
     unsaved: BTreeSet<RecordKey>,
     hash: Hash,
     hashed: Vec<u8>,
@@ -103,12 +100,12 @@ struct Worker {
     key: SessionKey,
     scope: ScopeId,
     seq: u64,
-    /// The index that it was told up to.
+    /// The log index up to which the worker has received its directives.
     directed: Option<u64>,
 }
 
 impl Worker {
-    /// Its next renewal.
+    /// Returns the JSON body of the worker's next renewal.
     fn body(&mut self) -> Result<Vec<u8>, BenchError> {
         self.seq += 1;
         let report = ScopeReport { token: TOKEN, ..ScopeReport::default() };
@@ -121,7 +118,7 @@ impl Worker {
     }
 }
 
-/// As many digits as one that was drawn.
+/// Has as many digits as a real, randomly generated cluster id.
 const CLUSTER: ClusterId = ClusterId(0x724b_e603_e6f9_de1e_b2e0_cd7b_b2f5_7f72);
 const TOKEN: Token = Token { incarnation: 0, epoch: 1 };
 
@@ -142,13 +139,13 @@ impl Held {
         let refused = |refusal| BenchError::cannot("a machine with leases", refusal);
         let ana = Actor::Person(OperatorId("ana".into()));
         this.apply(ana, Command::Found(found))?.map_err(refused)?;
-        // A scope that the configuration lacks would be retired.
+        // Add the scopes to the configuration, or they would be retired.
         let cluster = this.machine.cluster().cloned();
         let mut cluster = cluster.ok_or_else(|| BenchError::cannot("a machine", "it is empty"))?;
         cluster.config.scopes.extend((0..count).map(|n| (scope_of(n), policy.clone())));
         this.machine.load(Record::Cluster(cluster));
         for n in 0..count {
-            // Sixteen hex digits, as those that workers draw.
+            // Sixteen hex digits, like the random boot ids of real workers.
             let boot = 0x9E37_79B9_7F4A_7C15 ^ n as u64;
             let key = SessionKey { worker: format!("worker-{n}").into(), boot };
             let scope = scope_of(n);
@@ -157,16 +154,16 @@ impl Held {
             this.sessions.push(Worker { key, scope, seq: 0, directed: None });
         }
         this.apply(Actor::Node(1), Command::Tick)?.map_err(refused)?;
-        // Each was told the whole list when it was opened.
+        // A session receives all of its directives when it is opened.
         let told = Some(this.index);
         this.sessions.iter_mut().for_each(|worker| worker.directed = told);
         Ok(this)
     }
 
-    /// As a leader and its state machine do it.
+    /// Encodes, decodes, applies and hashes an entry, as a leader and its state machine do.
     fn apply(&mut self, actor: Actor, command: Command) -> Result<Answer, BenchError> {
         self.index += 1;
-        // As many a millisecond as a busy leader takes.
+        // 20 entries per millisecond, the rate of a busy leader.
         let stamp = Stamp { log: LogTime(1_000 + self.index / 20), wall: WallTime(0) };
         let entry = Entry { stamp, actor, via: None, request: None, command };
         let coded = |error| BenchError::cannot("an entry", error);
@@ -182,7 +179,7 @@ impl Held {
         Ok(applied.answer)
     }
 
-    /// Renews in turn, each as a worker does.
+    /// Renews the sessions round-robin [`RENEWALS`] times and returns the elapsed time.
     fn round(&mut self) -> Result<Duration, BenchError> {
         let workers = self.sessions.len();
         let bodies: Vec<Vec<u8>> =

@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 const RTT: Duration = Duration::from_millis(10);
 const SAMPLES: usize = 201;
-/// Allowed excess of the best tenth. tokio's own timer would be 1 to 2 ms late in each direction.
+/// Allowed excess of the 10th percentile over [`RTT`]. tokio's own timer would be 1 to 2 ms late in each direction.
 const LATE_MAX: Duration = Duration::from_millis(2);
 
-/// Returns whether the link is as punctual as the lab's measurements assume.
+/// Returns whether the link's delay is as accurate as the lab's measurements assume.
 pub async fn run() -> Result<bool, BenchError> {
     let mut times = round_trips().await.map_err(|error| BenchError::cannot("the link", error))?;
     times.sort();

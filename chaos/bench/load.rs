@@ -1,9 +1,9 @@
-//! The generator: closed loops over HTTP/1.1 keep-alive, one connection a client, or over HTTP/2 with
-//! several clients a connection; the same code for both systems.
+//! Closed-loop load generator, used for both cryptorun and etcd. Clients use either their own HTTP/1.1 keep-alive
+//! connection or a shared HTTP/2 connection.
 //!
-//! It has a thread and a runtime of its own, so that relays and supervisors do not wait for it. Each
-//! client asks, waits for the whole answer, and asks again; an answer other than 200 ends the run.
-//! What it costs itself is taken from the servers, who share its cores: hence `wire.rs`.
+//! The generator has its own thread and runtime, so that it does not delay the lab's relays and supervisors. Each
+//! client sends its next request after the complete response; any status other than 200 fails the run. The generator
+//! shares its cores with the servers, so it uses the minimal HTTP client in `wire.rs`.
 
 use crate::BenchError;
 use crate::machine::cpu_us;
@@ -18,27 +18,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Connections settle and caches fill before anything counts.
+/// Unmeasured time at the start of a run, in which connections settle and caches fill.
 const WARM: Duration = Duration::from_millis(700);
 
-/// How a client reaches its server.
+/// A server's address, with the TLS configuration if it requires mutual TLS.
 #[derive(Clone)]
 pub enum Reach {
     Plain(SocketAddr),
     Mutual(SocketAddr, Arc<ClientTls>),
 }
 
-/// The way of one client.
+/// Whether a client has its own HTTP/1.1 connection or shares an HTTP/2 connection.
 #[derive(Clone)]
 pub enum Way {
     Own(Reach),
     Shared(Arc<Shared>),
 }
 
-/// Builds the nth request of a client, from the body of the answer before.
+/// Builds a client's nth request from the body of the previous response.
 pub type Ask = Box<dyn FnMut(u64, &[u8]) -> Asked + Send>;
 
-/// One request.
 #[derive(Clone)]
 pub struct Asked {
     pub method: Method,
@@ -46,28 +45,28 @@ pub struct Asked {
     pub body: Bytes,
 }
 
-/// One closed loop.
+/// A closed-loop client, with one request in flight at a time.
 pub struct Client {
     pub way: Way,
-    /// Sent once before the loop, one after the other.
+    /// Sent once, in order, before the loop starts.
     pub first: Vec<Asked>,
     pub ask: Ask,
 }
 
-/// What one run measured.
+/// Latency, throughput and CPU use of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Measured {
     pub p50: Duration,
     pub p99: Duration,
     pub per_second: f64,
-    /// CPU of the servers for each answer.
+    /// Server CPU time per response.
     pub cpu_us: f64,
 }
 
-/// Runs the loops for `lasting` and says what came of it. `pids`: the servers.
+/// Runs the clients for `duration` and returns the results. `pids` are the server processes whose CPU time is measured.
 ///
 /// # Errors
-/// A connection that could not be made, an answer that is not 200.
+/// Fails if a connection cannot be established or a response's status is not 200.
 pub async fn run(
     clients: Vec<Client>,
     lasting: Duration,
@@ -86,7 +85,7 @@ pub async fn run(
         .name("generator".into())
         .spawn(work)
         .map_err(|error| BenchError::cannot("the generator has no thread", error))?;
-    told.await.map_err(|_| BenchError::Cannot("the generator ended without a word".into()))?
+    told.await.map_err(|_| BenchError::Cannot("the generator exited without a result".into()))?
 }
 
 async fn measure(
@@ -94,14 +93,14 @@ async fn measure(
     lasting: Duration,
     pids: &[i32],
 ) -> Result<Measured, BenchError> {
-    // All at once: over wide links a session would run out before the last one is opened.
+    // Prepare concurrently: over WAN links, the first session would expire before the last one is opened.
     let mut preparing = JoinSet::new();
     for client in clients {
         preparing.spawn(Loop::prepare(client));
     }
     let mut ready = Vec::with_capacity(preparing.len());
     while let Some(prepared) = preparing.join_next().await {
-        ready.push(prepared.map_err(|error| BenchError::cannot("a client broke off", error))??);
+        ready.push(prepared.map_err(|error| BenchError::cannot("a client task failed", error))??);
     }
     let start = SystemClock.boot() + WARM;
     let end = start + lasting;
@@ -115,7 +114,7 @@ async fn measure(
     let spent = cpu_us(pids).saturating_sub(before);
     let mut took = Vec::new();
     while let Some(ended) = loops.join_next().await {
-        let one = ended.map_err(|error| BenchError::cannot("a client broke off", error))?;
+        let one = ended.map_err(|error| BenchError::cannot("a client task failed", error))?;
         took.append(&mut one?);
     }
     took.sort_unstable();
@@ -149,7 +148,7 @@ impl Link {
         }
     }
 
-    /// The body of the last answer.
+    /// Returns the body of the last response.
     fn answer(&self) -> &[u8] {
         match self {
             Self::Own(wire) => wire.answer(),
@@ -170,7 +169,7 @@ impl Loop {
         Ok(Self { link, ask: client.ask })
     }
 
-    /// Latencies of what was asked from `start` on and before `end`.
+    /// Sends requests until `end` and returns the latencies of those sent at or after `start`.
     async fn go(mut self, start: BootTime, end: BootTime) -> Result<Vec<Duration>, BenchError> {
         let mut took = Vec::new();
         for n in 0.. {

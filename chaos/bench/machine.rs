@@ -1,4 +1,4 @@
-//! What the machine gives: its load, its disk, and how much of it a process took.
+//! Host metrics: load average, disk sync latency, and the CPU time and memory of processes.
 
 use cryptorun_platform::clock::{Clock, SystemClock};
 use std::fs::File;
@@ -6,34 +6,34 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
 use std::time::Duration;
 
-/// `USER_HZ`, which Linux fixes at 100 for every architecture it tells user space about.
+/// Length of a `USER_HZ` tick. Linux reports CPU time to user space at 100 Hz.
 const TICK_US: u64 = 10_000;
 
-/// Load average of the last minute.
+/// Returns the one-minute load average.
 pub fn load() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(f64::NAN)
 }
 
-/// Processors this process may use.
+/// Returns the number of processors that this process may use.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
-/// CPU time the processes took since they started, in microseconds.
+/// Returns the total CPU time that the processes have used, in microseconds.
 pub fn cpu_us(pids: &[i32]) -> u64 {
     pids.iter().filter_map(|pid| cpu_of(*pid)).sum()
 }
 
 fn cpu_of(pid: i32) -> Option<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in brackets may hold spaces; user and system time are the 12th and 13th after it.
+    // The command name in parentheses may contain spaces. User and system time are the 12th and 13th fields after it.
     let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<u64>().ok();
     Some((ticks()? + ticks()?) * TICK_US)
 }
 
-/// Median of one small write and its sync in `folder`: what no commit can be faster than.
+/// Returns the median time of one small write and sync in `folder`, which is a lower bound on commit latency.
 pub fn sync_cost(folder: &Path) -> std::io::Result<Duration> {
     const TIMES: usize = 200;
     const BLOCK: [u8; 4096] = [7; 4096];
@@ -54,7 +54,7 @@ pub fn sync_cost(folder: &Path) -> std::io::Result<Duration> {
     Ok(took[TIMES / 2])
 }
 
-/// Memory that a process holds, in MiB; none where it is gone.
+/// Returns a process's resident memory in MiB, or `None` if the process has exited.
 pub fn resident_mib(pid: i32) -> Option<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;

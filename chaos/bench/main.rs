@@ -1,6 +1,6 @@
-//! Benchmarks cryptorun beside its peers, on one machine and in one interleaved run.
+//! Benchmarks cryptorun against comparable tools, on one host and in one interleaved run.
 //!
-//! Results are reported as ratios, which depend less on the machine and its load (`docs/performance.md`).
+//! Results are reported as ratios, which depend less on the host and its load (`docs/performance.md`).
 
 mod control;
 mod copying;
@@ -22,7 +22,7 @@ mod wire;
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
 
-/// The product's own: `leases` measures its code in this process.
+/// The same allocator as in production, because `leases` measures production code in this process.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -35,27 +35,27 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Committed writes and linearizable reads beside etcd, and commits over wide links.
+    /// Compare committed writes and linearizable reads with etcd, and measure commits over WAN links.
     Control(control::Options),
-    /// The cost of a renewal with many leases held.
+    /// Measure the cost of a renewal with many leases held.
     Leases(leases::Options),
-    /// A leader that is killed, beside etcd's; and a region that is lost, until another one writes.
+    /// Measure recovery from a killed leader (compared with etcd) and from a lost region.
     Failover(failover::Options),
-    /// What years of use add to a cluster's cost.
+    /// Measure how a cluster's costs grow with its history.
     Growth(growth::Options),
-    /// The event log alone, and workers in a busy market.
+    /// Measure the event log alone, and workers in a busy market.
     Events(events::Options),
-    /// Venues' frames decoded, proven and put into books, beside `serde_json`.
+    /// Compare venue frame processing with plain `serde_json` parsing.
     Feed(feed::Options),
-    /// Files of history between two regions, beside rsync, and across an ocean.
+    /// Measure copying of cold table files between regions, against rsync and over a WAN link.
     Copying(copying::Options),
-    /// What validation adds to a switchover and to a worker's CPU time.
+    /// Measure how much validation adds to a switchover and to a worker's CPU time.
     Validation(validation::Options),
-    /// Measure how punctual the lab's simulated links are.
+    /// Measure the delay accuracy of the lab's simulated links.
     Links,
 }
 
-/// Why a figure could not be taken.
+/// An error that prevented a measurement.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     #[error("{0}")]

@@ -1,7 +1,8 @@
-//! Three nodes of cryptorun as the demo lays them out, with a worker's certificate for each client.
+//! Runs the three cryptorun nodes under test in the demo's layout, and builds load clients with one worker certificate
+//! each.
 //!
-//! The committed write is the product's own hot one: a renewal of a worker's session, which carries a
-//! report. The read is one scope, confirmed by a quorum.
+//! The benchmarked write is the most frequent one in production: a session renewal that carries a worker's report. The
+//! benchmarked read fetches one scope.
 
 use crate::BenchError;
 use crate::failover::{ATTEMPT, Probe};
@@ -33,52 +34,51 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where the leader stands and the clients are.
+/// The region of the leader and the clients.
 const HOME: &str = REGIONS[0];
 const LIFE: Duration = Duration::from_secs(24 * 3600);
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const LOOK_WITHIN: Duration = Duration::from_millis(500);
 const ASK_AGAIN: Duration = Duration::from_millis(250);
-/// No client of a measurement is to be slowed by its limit.
+/// A rate limit high enough never to throttle a benchmark client.
 const REQUESTS_PER_SECOND: u32 = 1_000_000;
 
-/// Three nodes that are founded, led from [`HOME`].
+/// An initialized three-node cluster whose leader is in [`HOME_REGION`].
 pub struct Ours {
     pub lab: Lab,
     pub pids: Vec<i32>,
     api: SocketAddr,
     id: ClusterId,
-    /// One a client.
+    /// One worker TLS identity per load client.
     workers: Vec<Arc<ClientTls>>,
 }
 
-/// Where regions are run, and with which program.
+/// The directory, binary and ports that a benchmark's lab uses.
 #[derive(Clone, Debug, Args)]
 pub struct Place {
-    /// Folder that is emptied and used; on the disk that is to be measured
+    /// Working directory, on the disk to be measured; emptied first
     #[arg(long, default_value = "target/bench")]
     pub data: PathBuf,
-    /// The program [default: the one beside this]
+    /// The cryptorun binary [default: the one next to this program]
     #[arg(long, default_value_os_t = beside(), hide_default_value = true)]
     pub program: PathBuf,
-    /// First of a block of ports
+    /// First port of the range to use
     #[arg(long, default_value_t = 19_400)]
     pub base_port: u16,
 }
 
-/// Built with it, and so with the same profile.
+/// Returns the `cryptorun` binary next to this program, which is built with the same profile.
 fn beside() -> PathBuf {
     std::env::current_exe().unwrap_or_default().with_file_name("cryptorun")
 }
 
 impl Place {
-    /// What the regions of one measurement are run with, in a folder of their own.
+    /// Returns lab options that use the subdirectory `name`.
     pub fn lab(&self, name: &str) -> DemoOptions {
         DemoOptions::lab(self.program.clone(), self.data.join(name), self.base_port)
     }
 }
 
-/// What the nodes are run with.
 pub struct Settings {
     pub lab: DemoOptions,
     pub links: RegionLinks,
@@ -86,19 +86,19 @@ pub struct Settings {
 }
 
 impl Ours {
-    /// Starts and founds them.
+    /// Starts the nodes, initializes the cluster and moves leadership to [`HOME_REGION`].
     pub async fn start(settings: Settings) -> Result<Self, BenchError> {
         let wide = settings.links.0.iter().any(|rtt| !rtt.is_zero());
         let lab = Lab::prepare(&DemoOptions {
             fast: !wide,
             rtt: Some(settings.links),
-            live: true, // No venue takes part.
+            live: true, // No simulated venue is needed.
             requests_per_second: REQUESTS_PER_SECOND,
             ..settings.lab
         })
         .await?;
-        // Raft's times are the nodes' own. These are the sessions': streams repeat their renewal, which
-        // moves no deadline, and a session must not run out meanwhile.
+        // This changes only the session timers; Raft's timers are set per node. HTTP/2 writers repeat one renewal,
+        // which does not extend the session, so the TTL must outlast the run.
         rewrite(&lab, |text| text.replacen("profile: local", "profile: wan", 1))?;
         let workers = certify(&lab, settings.clients)?;
         lab.start("node").await?;
@@ -118,7 +118,7 @@ impl Ours {
         Ok(Self { lab, pids, api, id, workers })
     }
 
-    /// Clients that renew a session each, opened anew for this run.
+    /// Returns clients that each open a new session and then keep renewing it.
     pub fn writers(&self, count: usize) -> Vec<Client> {
         self.clients(count, |name, cluster| {
             let (first, path) = opening(&name);
@@ -131,7 +131,8 @@ impl Ours {
         })
     }
 
-    /// Who leads, and who renews a session at each of the other nodes until it is acknowledged.
+    /// Returns the leader's process name, and for each follower a probe that retries a renewal until it is
+    /// acknowledged.
     pub async fn before_the_loss(&self) -> Result<(String, Vec<Probe>), BenchError> {
         let broken = |e: &dyn std::fmt::Display| BenchError::answer("a session", e);
         let tls = self.workers.first().ok_or_else(|| broken(&"there is no worker"))?;
@@ -161,16 +162,17 @@ impl Ours {
         Ok((leading, probes.collect()))
     }
 
-    /// Waits until the leader stands at home again.
+    /// Moves leadership back to [`HOME_REGION`] and waits until the transfer is complete.
     pub async fn lead_again(&self) -> Result<(), BenchError> {
         let ana = Admin::new(&self.lab)?;
         let led = tokio::time::timeout(READY_WITHIN, ana.lead_from_home()).await;
         led.map_err(|_| BenchError::answer("the nodes", "no leader at home"))?.map(drop)
     }
 
-    /// Clients that share connections, `each` to one, and send its session's last renewal again: a
-    /// session's renewals follow one another, so that those of several clients at once are repeats.
-    /// Each is committed and applied like the first.
+    /// Returns writers that share HTTP/2 connections, with `each` clients and one session per connection.
+    ///
+    /// A session's renewals are sequential, so concurrent clients can only repeat the same renewal. Each repeat is
+    /// committed and applied like the original.
     pub fn stream_writers(&self, count: usize, each: usize) -> Vec<Client> {
         let mut clients = Vec::new();
         for (n, way) in self.connections(count, each).into_iter().enumerate() {
@@ -182,7 +184,7 @@ impl Ours {
                 body: json(&renewal(cluster, 1)),
             };
             for client in 0..each.min(count - n * each) {
-                // Only one opens the session; the others have waited for it on their connection.
+                // Only the first client opens the session. The others start after all clients are prepared.
                 let first =
                     if client == 0 { vec![open.clone(), renew(0, &[])] } else { Vec::new() };
                 clients.push(Client { way: way.clone(), first, ask: Box::new(renew.clone()) });
@@ -191,7 +193,7 @@ impl Ours {
         clients
     }
 
-    /// Clients that share connections and read one scope.
+    /// Returns clients that read one scope over shared HTTP/2 connections.
     pub fn stream_readers(
         &self,
         count: usize,
@@ -208,7 +210,7 @@ impl Ours {
             .collect()
     }
 
-    /// HTTP/2 connections for so many clients.
+    /// Returns enough HTTP/2 connections for `count` clients, at `each` clients per connection.
     fn connections(&self, count: usize, each: usize) -> Vec<Way> {
         let stores = self.workers.iter().take(count.div_ceil(each));
         stores
@@ -220,7 +222,7 @@ impl Ours {
             .collect()
     }
 
-    /// Clients that read one scope.
+    /// Returns clients that read one scope.
     pub fn readers(&self, count: usize, consistency: &'static str) -> Vec<Client> {
         self.clients(count, |_, _| (Vec::new(), Box::new(move |_, _| reading(consistency))))
     }
@@ -241,7 +243,7 @@ impl Ours {
     }
 }
 
-/// Bytes of a renewal's body, for a peer's write of the same size.
+/// Returns the size of a renewal's body, so that etcd's writes can be the same size.
 pub fn write_bytes() -> usize {
     json(&renewal(ClusterId::default(), 1)).len()
 }
@@ -251,11 +253,10 @@ fn renewal(cluster: ClusterId, seq: u64) -> RenewRequest {
     RenewRequest { cluster, seq, report }
 }
 
-/// Three regions at work, as the demo has them without its delays: workers and a venue too, each sink
-/// ready to take over.
+/// Starts three regions with workers and a venue, and waits until every sink is ready to take over.
 ///
 /// # Errors
-/// They cannot be run, or do not get so far.
+/// Fails if the lab cannot be started or does not become ready.
 pub async fn at_work(options: DemoOptions) -> Result<Lab, BenchError> {
     let options = DemoOptions { requests_per_second: REQUESTS_PER_SECOND, ..options };
     let lab = Lab::prepare(&options).await?;
@@ -268,7 +269,7 @@ pub async fn at_work(options: DemoOptions) -> Result<Lab, BenchError> {
     }
 }
 
-/// Starts a prepared lab, and waits until the first region writes and the others follow.
+/// Starts a prepared lab, and waits until the first region writes and the others have caught up.
 pub async fn begin_work(lab: &Lab) -> Result<(), BenchError> {
     lab.start("venue").await?;
     lab.start("node").await?;
@@ -277,12 +278,12 @@ pub async fn begin_work(lab: &Lab) -> Result<(), BenchError> {
     ana.lead_from_home().await?;
     lab.start("worker").await?;
     let ready = tokio::time::timeout(READY_WITHIN, ana.until_level());
-    ready.await.map_err(|_| BenchError::answer("the workers", "not level within two minutes"))
+    ready.await.map_err(|_| BenchError::answer("the workers", "not caught up within two minutes"))
 }
 
-/// How long after a region was lost, with the leader in it, another one has the right to write:
-/// wide links, workers and a venue as in the demo, profile `near`, mode `auto`, detection at its
-/// minimum.
+/// Kills the leader's region and returns the time until another region holds the lease.
+///
+/// Uses the demo's WAN links, workers and venue, with profile `near`, mode `auto` and the minimum detection time.
 pub async fn region_lost(options: DemoOptions) -> Result<Duration, BenchError> {
     let lab = Lab::prepare(&DemoOptions { fast: false, rtt: None, ..options }).await?;
     let took = lose_home(&lab).await;
@@ -302,7 +303,7 @@ async fn lose_home(lab: &Lab) -> Result<Duration, BenchError> {
         .kill(HOME, KillSignal::Kill, true)
         .map_err(|e| BenchError::cannot("losing a region", e))?;
     let moved = tokio::time::timeout(READY_WITHIN, ana.until_moved());
-    moved.await.map_err(|_| BenchError::answer("the controller", "nobody took the scope over"))?;
+    moved.await.map_err(|_| BenchError::answer("the controller", "no region took over the scope"))?;
     Ok(SystemClock.boot() - lost)
 }
 
@@ -314,9 +315,10 @@ pub fn rewrite(lab: &Lab, change: impl FnOnce(String) -> String) -> Result<(), B
     written.map_err(|error| BenchError::cannot("cluster.yaml", error))
 }
 
-/// What opens a session, and where it is renewed.
+/// Returns the request that opens a session, and the path for renewing that session.
 fn opening(worker: &str) -> (Asked, String) {
-    // Each round restarts the same instance: another one would be refused while the last session lives.
+    // Each round reuses the instance id, because a different instance would be rejected while the previous session is
+    // live.
     let boot = SessionKey::boot_of(1, OsRandom.next_u64());
     let addresses = WorkerAddresses { api: "127.0.0.1:1".into(), data: "127.0.0.1:2".into() };
     let open = OpenSessionRequest { boot: format!("{boot:016x}"), addresses, scope: None };
@@ -325,8 +327,8 @@ fn opening(worker: &str) -> (Asked, String) {
     (asked, format!("/v1/sessions/{worker}.{boot:016x}/renew"))
 }
 
-/// What a worker says it knows: from the answer before, up to where it has been told what to be; and the
-/// table of people, of which its session's opening told and which nobody changes here.
+/// Returns the query string in which a worker reports its known versions: the directives index from the previous
+/// response, and a maximal user table version, since that table never changes here.
 fn known(before: &[u8]) -> String {
     const FIELD: &[u8] = b"\"directed\":";
     let at = before.windows(FIELD.len()).position(|part| part == FIELD);
@@ -347,12 +349,12 @@ fn worker(n: usize) -> String {
     format!("bench-{n}")
 }
 
-/// What is serialised here are structs with text keys.
+/// Cannot fail: all values serialized here are structs with string keys.
 fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).unwrap_or_default().into()
 }
 
-/// A certificate for each client, by the demo's own authority.
+/// Issues a worker certificate for each client from the demo's CA.
 fn certify(lab: &Lab, clients: usize) -> Result<Vec<Arc<ClientTls>>, BenchError> {
     let broken = |e: &dyn std::fmt::Display| BenchError::cannot("certificates", e);
     let pki = lab.folder.join("pki");
@@ -371,7 +373,7 @@ fn certify(lab: &Lab, clients: usize) -> Result<Vec<Arc<ClientTls>>, BenchError>
         .collect()
 }
 
-/// Whoever founds the cluster and moves its leader.
+/// An admin client that initializes the cluster and transfers leadership.
 struct Admin {
     client: HttpsClient,
     nodes: Vec<String>,
@@ -410,12 +412,12 @@ impl Admin {
                 Err(error) if error.contains("not sent") => {
                     tokio::time::sleep(ASK_AGAIN).await;
                 }
-                Err(error) => return Err(BenchError::answer("founding", error)),
+                Err(error) => return Err(BenchError::answer("cluster initialization", error)),
             }
         }
     }
 
-    /// The scope as any node but the first sees it.
+    /// Returns the scope's status from the first node outside [`HOME_REGION`] whose request completes.
     async fn scope(&self) -> Option<ScopeStatus> {
         const SCOPE: &str = "/v1/scopes/warm/global";
         let ask = |node| {
@@ -426,7 +428,7 @@ impl Admin {
         first
     }
 
-    /// Waits until home writes, and every region has a sink that could take over.
+    /// Waits until [`HOME_REGION`] holds the lease and every region has a sink that could take over.
     async fn until_level(&self) {
         loop {
             if let Some(scope) = self.scope().await
@@ -440,7 +442,7 @@ impl Admin {
         }
     }
 
-    /// Waits until another region than home has the lease.
+    /// Waits until a region other than [`HOME_REGION`] holds the lease.
     async fn until_moved(&self) {
         loop {
             if let Some(scope) = self.scope().await
@@ -452,7 +454,7 @@ impl Admin {
         }
     }
 
-    /// Moves leadership until [`HOME`] has it; the cluster's id.
+    /// Transfers leadership to [`HOME_REGION`] and returns the cluster id.
     async fn lead_from_home(&self) -> Result<ClusterId, BenchError> {
         loop {
             for node in &self.nodes {
@@ -468,7 +470,7 @@ impl Admin {
                     _ => {
                         let to = TransferRequest { to: HOME.into() };
                         let path = "/v1/cluster/transfer-leader";
-                        // Whoever does not lead says so; the next one is asked.
+                        // A node that is not the leader rejects the transfer; the loop then tries the next node.
                         drop(self.send(node, Request::json(Method::POST, path, json(&to))).await);
                     }
                 }

@@ -1,10 +1,10 @@
-//! Rounds into medians, medians into a table with ratios and floors.
+//! Aggregates benchmark rounds into medians, and formats them as a table with ratios and thresholds.
 
 use crate::load::Measured;
 use serde::Serialize;
 use std::time::Duration;
 
-/// What one system did in every round.
+/// The results of one system, one per round.
 #[derive(Clone, Default)]
 pub struct Rounds(pub Vec<Measured>);
 
@@ -17,7 +17,7 @@ pub struct Figures {
     pub cpu_us: f64,
 }
 
-/// Ours over the peer's, medians of the rounds' own ratios.
+/// cryptorun's results divided by the peer's, as medians of the per-round ratios.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Ratios {
     pub p50: f64,
@@ -25,7 +25,7 @@ pub struct Ratios {
     pub per_second: f64,
 }
 
-/// One line.
+/// The results of one workload at one client count.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     pub what: &'static str,
@@ -36,7 +36,7 @@ pub struct Row {
     pub floor: Option<Floor>,
 }
 
-/// What must be reached, and what was.
+/// A performance target and the value that was measured for it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Floor {
     pub text: &'static str,
@@ -44,14 +44,14 @@ pub struct Floor {
     pub holds: bool,
 }
 
-/// The whole run.
+/// The results of a `control` benchmark run and the host's conditions.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     pub peer: Option<String>,
     pub rounds: usize,
     pub seconds: u64,
     pub cores: usize,
-    /// Load average before, and after.
+    /// Load average before and after the run.
     pub load: [f64; 2],
     pub sync_us: f64,
     pub rows: Vec<Row>,
@@ -68,7 +68,7 @@ impl Rounds {
         }
     }
 
-    /// Round by round, so that what slowed both in one round falls out.
+    /// Returns the median ratios to `peer`. Ratios are taken per round, so that a slowdown of both systems cancels out.
     pub fn over(&self, peer: &Self) -> Ratios {
         let of = |what: fn(&Measured) -> f64| {
             median(self.0.iter().zip(&peer.0).map(|(a, b)| what(a) / what(b)).collect())
@@ -96,7 +96,7 @@ impl Report {
         self.rows.iter().filter_map(|row| row.floor.as_ref()).all(|floor| floor.holds)
     }
 
-    /// In Markdown, as `docs/performance.md` shows it.
+    /// Formats the report as a Markdown table for `docs/performance.md`.
     pub fn table(&self) -> String {
         let mut text = format!(
             "{} cores, load {:.1} before and {:.1} after; one 4 KiB write and its sync {:.0} µs; \

@@ -1,4 +1,4 @@
-//! Many requests at once over one connection: HTTP/2 as our API speaks it, and as gRPC does.
+//! HTTP/2 client of the load generator. Multiplexes JSON or gRPC requests over one connection.
 
 use crate::BenchError;
 use crate::load::{Asked, Reach};
@@ -10,15 +10,15 @@ use std::fmt::Display;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
-/// What the requests of a connection look like.
+/// The encoding of a connection's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     Json,
-    /// A message is a protobuf; the answer's status stands in its trailers.
+    /// Protobuf messages, with the response status in the trailers.
     Grpc,
 }
 
-/// A connection that several clients share; the first one makes it.
+/// An HTTP/2 connection that several clients share. The first client to use it connects.
 pub struct Shared {
     reach: Reach,
     dialect: Dialect,
@@ -30,13 +30,13 @@ impl Shared {
         Arc::new(Self { reach, dialect, made: OnceCell::new() })
     }
 
-    /// A client's own handle.
+    /// Returns a handle for one client, connecting first if necessary.
     pub async fn open(&self) -> Result<Streams, BenchError> {
         let connect = async {
             let io: Box<dyn Stream> = wire::dial(&self.reach).await?;
             let shaken = h2::client::handshake(io).await;
             let (sender, connection) = shaken.map_err(|e| BenchError::answer("http/2", e))?;
-            // It ends with the runtime; a request that was under way says why.
+            // The task ends with the runtime. Connection errors surface through the requests in flight.
             tokio::spawn(connection);
             Ok::<_, BenchError>(sender)
         };
@@ -56,10 +56,10 @@ impl Streams {
         &self.answer
     }
 
-    /// Asks on a stream of its own, and waits for the whole answer.
+    /// Sends a request on a new stream and waits for the complete response.
     ///
     /// # Errors
-    /// The connection or stream ended, or the answer is a no.
+    /// Fails if the connection or stream closes, or the response has an error status.
     pub async fn ask(&mut self, asked: Asked) -> Result<(), BenchError> {
         let path = asked.path.clone();
         let wrong = |why: &dyn Display| BenchError::answer(path.clone(), why);
@@ -105,11 +105,11 @@ fn is_fine(headers: &HeaderMap) -> bool {
     headers.get("grpc-status").is_some_and(|status| status == "0")
 }
 
-/// A message of fields that hold bytes, numbered from one, in gRPC's envelope.
+/// Encodes `fields` as the protobuf `bytes` fields 1, 2, ... of a length-prefixed gRPC message.
 pub fn grpc(fields: &[&[u8]]) -> Bytes {
     let mut message = BytesMut::new();
     for (number, field) in (1u8..).zip(fields) {
-        message.put_u8(number << 3 | 2); // Of wire type 2: a length, then so many bytes.
+        message.put_u8(number << 3 | 2); // Wire type 2: length-delimited.
         let mut length = field.len();
         while length >= 0x80 {
             message.put_u8((length & 0x7f) as u8 | 0x80);

@@ -1,7 +1,8 @@
-//! The cost of validation: the same three regions with empty candle stores, and with a month of candles in each.
+//! Benchmarks the cost of validation by running three regions with empty candle stores, and then with a month of
+//! candles in each.
 //!
-//! Checks of an empty store have nothing to read, so the difference between the two runs is what validating
-//! and scrubbing the month costs, together with everything else that depends on the size of the store.
+//! Checks of an empty store read nothing, so the difference between the runs is the cost of validating and scrubbing
+//! the month, plus any other cost that depends on the store's size.
 
 use crate::BenchError;
 use crate::growth::worker::{MINUTE_US, candle};
@@ -22,10 +23,9 @@ use tokio::time::{sleep, timeout};
 
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Lets the work of a worker's start end before its CPU time is measured.
+/// Wait for the workers' startup work to finish before CPU time is measured.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// The size of the store, and how long to measure.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
     /// Days of one-minute candles in each region
@@ -46,16 +46,13 @@ pub struct Options {
 
 struct Figures {
     pause_ms: f64,
-    /// From the last approval to the end of the promotion, with both validation rounds.
+    /// Time from the last approval to the end of the promotion, including both validation rounds.
     total_ms: f64,
-    /// Per worker.
+    /// Average number of CPU cores that a worker uses.
     cores: f64,
 }
 
-/// Measures and prints. Returns false if an aim is missed.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Runs the benchmark and prints the results. Returns false if a target is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = load();
     let empty = measure(&options, 0).await?;
@@ -82,7 +79,8 @@ async fn measure(options: &Options, days: u64) -> Result<Figures, BenchError> {
     let lab = Lab::prepare(&DemoOptions { fast: false, shipped_timers: true, ..settings }).await?;
     let measured = async {
         fill(&lab, days, options.symbols).map_err(|e| BenchError::cannot("the candles", e))?;
-        // With a replicated list, the stored symbols that have no feed do not block a switchover.
+        // List the symbols in the cluster configuration, so that stored symbols without a feed do not block a
+        // switchover.
         let listed = "  warm/global:\n    symbols: [BTC/USD, ETH/USD]\n";
         ours::rewrite(&lab, |text| text.replacen("  warm/global:\n", listed, 1))?;
         ours::begin_work(&lab).await?;
@@ -91,12 +89,12 @@ async fn measure(options: &Options, days: u64) -> Result<Figures, BenchError> {
     let measured = measured.await;
     lab.stop().await;
     if measured.is_ok() {
-        drop(std::fs::remove_dir_all(&lab.folder)); // Gigabytes.
+        drop(std::fs::remove_dir_all(&lab.folder)); // The stores take gigabytes.
     }
     measured
 }
 
-/// Gives every region the same candles, up to the present minute.
+/// Writes the same candles, up to the current minute, to every region.
 fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
     let mut files = Vec::new();
     for site in &lab.sites {
@@ -115,7 +113,7 @@ fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
     for copy in &files[1..] {
         std::fs::copy(&files[0], copy)?;
     }
-    // Otherwise the workers' first writes would wait for these.
+    // Flush to disk, or the workers' first writes would wait for this data.
     std::process::Command::new("sync").status()?;
     Ok(())
 }
@@ -143,7 +141,7 @@ async fn observe(lab: &Lab, options: &Options) -> Result<Figures, BenchError> {
     Ok(Figures { pause_ms: median(pauses), total_ms: median(totals), cores })
 }
 
-/// Returns the write pause and the time from the approval to the end, in milliseconds.
+/// Runs a switchover. Returns the write pause and the time from approval to completion, in milliseconds.
 async fn switch_over(
     ana: &Operator,
     ben: &Operator,

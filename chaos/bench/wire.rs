@@ -1,8 +1,7 @@
-//! One connection of the generator: a request written in one piece, its answer read whole.
+//! Minimal HTTP/1.1 client of the load generator. Writes each request in one piece and reads the complete response.
 //!
-//! A client library spends several times what this does on each request, on the cores that the
-//! measured servers need. It takes what the two systems send: a status line, headers, and a body of a
-//! stated length.
+//! An HTTP library would use several times the CPU per request, on cores that the measured servers need. This client
+//! supports only what both systems send: a status line, headers, and a body with a `Content-Length`.
 
 use crate::BenchError;
 use crate::load::{Asked, Reach};
@@ -24,13 +23,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 pub struct Wire {
     stream: Box<dyn Stream>,
     out: Vec<u8>,
-    /// What has been read of the last answer.
+    /// The bytes received so far of the latest response.
     read: Vec<u8>,
-    /// Where its body begins.
+    /// Offset of the response body in `read_buffer`.
     body: usize,
 }
 
-/// Connects to a server.
 pub async fn dial(reach: &Reach) -> Result<Box<dyn Stream>, BenchError> {
     Ok(match reach {
         Reach::Plain(addr) => {
@@ -51,10 +49,10 @@ impl Wire {
         Ok(Self { stream: dial(reach).await?, out: Vec::new(), read: Vec::new(), body: 0 })
     }
 
-    /// Asks, and waits for the whole answer.
+    /// Sends a request and waits for the complete response.
     ///
     /// # Errors
-    /// The connection ended, the answer is not 200 or cannot be read.
+    /// Fails if the connection closes, or the response is malformed or its status is not 200.
     pub async fn ask(&mut self, asked: Asked) -> Result<(), BenchError> {
         let wrong = |why: &dyn Display| BenchError::answer(asked.path.clone(), why);
         self.out.clear();
@@ -103,13 +101,13 @@ impl Wire {
 
 struct Head {
     status: u16,
-    /// Up to the first byte of the body.
+    /// Length of the status line and headers, in bytes.
     bytes: usize,
     body: usize,
 }
 
 impl Head {
-    /// None while it is not whole.
+    /// Parses a response head. Returns `None` if it is still incomplete.
     fn of(read: &[u8]) -> Result<Option<Self>, String> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut answer = httparse::Response::new(&mut headers);
@@ -122,7 +120,7 @@ impl Head {
             .iter()
             .find(|header| header.name.eq_ignore_ascii_case("content-length"))
             .and_then(|header| std::str::from_utf8(header.value).ok()?.parse().ok())
-            .ok_or("its answer does not say how long it is")?;
+            .ok_or("the response has no content-length")?;
         Ok(Some(Self { status: answer.code.unwrap_or(0), bytes, body: length }))
     }
 }

@@ -1,5 +1,5 @@
-//! A module of the released `cryptorun-core`, put there by `compare`. Each entry is also applied by
-//! today's state machine, which the released one carries as its field `shadow`.
+//! Checks the current state machine against a released one. The `compare` script copies this module into the released
+//! `cryptorun-core`, whose state machine then also applies each entry to the current one in its `shadow` field.
 
 use crate::command::Entry;
 use crate::machine::{Applied, Machine};
@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
-/// Today's state machine; left out where tests compare two released ones.
+/// The current state machine. Ignored when tests compare two released state machines for equality.
 #[derive(Clone, Default, Eq)]
 pub struct Shadow(pub today::machine::Machine);
 
@@ -19,7 +19,7 @@ impl PartialEq for Shadow {
 }
 
 impl Machine {
-    /// Panics where today's state machine answers otherwise, or writes other records.
+    /// Applies the entry to both state machines. Panics if their responses or changed records differ.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
         let mut shadow = std::mem::take(&mut self.shadow.0);
         self.copy_test_edits(&mut shadow);
@@ -35,13 +35,13 @@ impl Machine {
         old
     }
 
-    /// Into both.
+    /// Loads the record into both state machines.
     pub fn load(&mut self, record: Record) {
         self.shadow.0.load(transcode(&record));
         self.load_released(record);
     }
 
-    /// Some tests change these records without an entry.
+    /// Copies the cluster, scope and promotion records to `shadow`, because some tests edit them without a log entry.
     fn copy_test_edits(&self, shadow: &mut today::machine::Machine) {
         let old = (self.cluster(), self.scopes(), self.promotions());
         if bytes(&old) == bytes(&(shadow.cluster(), shadow.scopes(), shadow.promotions())) {

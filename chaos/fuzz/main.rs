@@ -33,7 +33,7 @@ fn choose() {
     }
 }
 
-// Chosen before libFuzzer begins: it takes a later exit for a crash.
+// Select the decoder before fuzzing starts, because libFuzzer treats any later exit as a crash.
 fuzz_target!(init: choose(), |bytes: &[u8]| -> Corpus {
     if let Some(decoder) = CHOSEN.get() {
         decoder(bytes);

@@ -1,4 +1,4 @@
-//! The runs: each model within its bounds, and each mutant within bounds wide enough to find it.
+//! The model checking runs: the bounds for each model, and for each mutant bounds wide enough to detect it.
 
 use crate::clock::Rate;
 use crate::lease::{self, Lease};
@@ -10,13 +10,13 @@ use crate::sinks::{self, Sinks};
 use cryptorun_core::model::scope::Mode;
 use std::time::Duration;
 
-/// Ends a search whose bounds have become too wide; a busy machine must not reach it.
+/// Stops a search whose bounds are too wide. Long enough that a normal run on a busy host does not reach it.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// A run by name.
+/// The name of a run and the function that executes it.
 pub type Check = (&'static str, Box<dyn Fn() -> Run>);
 
-/// Every model within its bounds.
+/// Returns the runs that check the models without mutants.
 pub fn checks() -> Vec<Check> {
     let lease = |name, bounds: fn(u8) -> lease::Bounds, ticks| -> Check {
         (name, Box::new(move || explore(name, Lease::new(bounds(ticks), None), DepthFirst, LIMIT)))
@@ -42,7 +42,7 @@ pub fn checks() -> Vec<Check> {
     ]
 }
 
-/// One mutant, in the model that is to find it.
+/// Runs the model that is expected to detect `mutant`.
 pub fn mutant(mutant: Mutant) -> Run {
     if let Some(bounds) = in_sinks(mutant) {
         return explore(mutant.id(), Sinks::new(bounds, Some(mutant)), BreadthFirst, LIMIT);
@@ -74,7 +74,7 @@ pub fn mutant(mutant: Mutant) -> Run {
         | Mutant::StampBeforeReceipt
         | Mutant::DeadlineFromAnswer
         | Mutant::GrantWithoutExpiry => alone,
-        _ => alone, // The other models' mutants left above.
+        _ => alone, // Mutants of the other models returned above.
     };
     explore(mutant.id(), Lease::new(bounds, Some(mutant)), BreadthFirst, LIMIT)
 }
@@ -92,12 +92,12 @@ fn in_people(mutant: Mutant) -> Option<people::Bounds> {
     })
 }
 
-/// Two requests at once or one after the other, people who agree, a worker that leaves.
+/// Returns bounds for two concurrent or consecutive requests, their approvals, and a worker that leaves.
 pub fn side_by_side() -> people::Bounds {
     people::Bounds { asks: 2, approvals: 2, noes: 0, waits: 0, leaves: 1 }
 }
 
-/// One request, people who agree and disagree, clocks that end permissions.
+/// Returns bounds for one request that is approved, denied or cancelled, or that expires.
 pub fn noes_and_time() -> people::Bounds {
     people::Bounds { asks: 1, approvals: 1, noes: 1, waits: 2, leaves: 0 }
 }
@@ -119,7 +119,7 @@ fn in_sinks(mutant: Mutant) -> Option<sinks::Bounds> {
     })
 }
 
-/// The holder falls silent, the controller moves the scope.
+/// Returns bounds in which the holder goes silent and the controller fails the scope over.
 pub fn failover() -> sinks::Bounds {
     sinks::Bounds {
         writes: 1,
@@ -137,7 +137,7 @@ pub fn failover() -> sinks::Bounds {
     }
 }
 
-/// A planned move, with a holder that may go on by its own clock.
+/// Returns bounds for a switchover in which the drained holder may time out and resume writing.
 pub fn switchover() -> sinks::Bounds {
     sinks::Bounds {
         writes: 1,
@@ -151,7 +151,7 @@ pub fn switchover() -> sinks::Bounds {
     }
 }
 
-/// Clocks and changes of leader alone, as deep as a run-out needs.
+/// Returns bounds that vary only clocks and leader changes, deep enough for a lease to expire.
 pub fn lease_time(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         ticks,
@@ -166,22 +166,22 @@ pub fn lease_time(ticks: u8) -> lease::Bounds {
     }
 }
 
-/// The same with leaders whose clocks are fast, the worst case for a run-out.
+/// Like [`lease_time`], but only with fast leader clocks, which expire a lease earliest.
 pub fn lease_fast(ticks: u8) -> lease::Bounds {
     lease::Bounds { leader_rates: vec![Rate::Fast], ..lease_time(ticks) }
 }
 
-/// Releases and ended sessions, over changes of leader.
+/// Returns bounds with a lease release or session end, combined with a leader change.
 pub fn lease_given(ticks: u8) -> lease::Bounds {
     lease::Bounds { given: 1, uncommitted: 1, leader_rates: vec![Rate::Fast], ..lease_time(ticks) }
 }
 
-/// Requests that arrive twice, and retries.
+/// Returns bounds with duplicated requests and retried renewals.
 pub fn lease_repeated(ticks: u8) -> lease::Bounds {
     lease::Bounds { repeats: 1, leaders: 0, leader_rates: vec![Rate::Fast], ..lease_time(ticks) }
 }
 
-/// A second start of the holder's identity while the first lives on.
+/// Returns bounds in which a second process starts with the holder's identity while the first is still running.
 pub fn lease_reopened(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         renewals: [1, 2, 1],
@@ -192,7 +192,7 @@ pub fn lease_reopened(ticks: u8) -> lease::Bounds {
     }
 }
 
-/// A restore from a snapshot older than the grant, at any moment.
+/// Returns bounds in which a snapshot older than the grant can be restored at any moment.
 pub fn lease_restored(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         renewals: [1, 0, 2],
@@ -203,7 +203,7 @@ pub fn lease_restored(ticks: u8) -> lease::Bounds {
     }
 }
 
-/// A planned move whose holder falls silent on the way, and the time in which its lease runs out.
+/// Returns bounds for a switchover whose holder goes silent midway, with enough time for its lease to expire.
 pub fn cut_short() -> sinks::Bounds {
     sinks::Bounds { writes: 0, silences: 1, turns: 3, prompt: true, ..switchover() }
 }

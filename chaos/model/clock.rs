@@ -1,25 +1,24 @@
-//! Time in the lease model: ticks of true time, and clocks whose rates are off by as much as allowed.
+//! Time in the lease model: ticks of true time, and clocks that drift at the maximum allowed rate ρ.
 //!
-//! ρ is 1/4, a lease four ticks long, so that the worst case is met exactly at a tick: a slow holder
-//! stops three ticks after it sent, a fast leader lets a lease run out four ticks after the stamp. The
-//! formulas are the product's ([`Timing::holder_span`], [`Timing::expiry`]); only the numbers are the
-//! model's, chosen so that both spans are whole ticks of the worst clock.
+//! With ρ = 1/4 and a lease of four ticks, the worst cases fall exactly on a tick: a slow holder stops three ticks
+//! after sending its renewal, and a fast leader expires the lease four ticks after stamping it. The formulas are those
+//! of production ([`Timing::holder_span`], [`Timing::expiry`]); only the numbers are specific to the model.
 
 use crate::mutants::Mutant;
 use cryptorun_core::model::held_leases::{BootNs, HeldLease};
 use cryptorun_core::types::time::{Millis, Profile, Timing};
 
-/// True milliseconds in a tick.
+/// Length of a tick in milliseconds of true time.
 pub const TICK_MS: u64 = 4000;
 
-/// How many milliseconds a clock shows for each tick.
+/// The speed of a clock relative to true time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rate {
-    /// (1 − ρ)
+    /// Runs at 1 − ρ times true time.
     Slow,
-    /// (1 + ρ)
+    /// Runs at 1 + ρ times true time.
     Fast,
-    /// Twice as far off as A1 of `docs/safety.md` allows (mutant).
+    /// Drifts twice as much as assumption A1 in `docs/safety.md` allows. Used only by a mutant.
     TooSlow,
 }
 
@@ -33,7 +32,7 @@ impl Rate {
     }
 }
 
-/// The lease times of the model.
+/// Returns the model's lease timing.
 pub fn timing(mutant: Option<Mutant>) -> Timing {
     let rate_error_permille = if mutant == Some(Mutant::NoRateAllowance) { 0 } else { 250 };
     Timing {
@@ -44,14 +43,14 @@ pub fn timing(mutant: Option<Mutant>) -> Timing {
     }
 }
 
-/// What a process's clock shows at a tick.
+/// Returns the reading at `tick` of a process clock that runs at `rate`.
 pub fn boot_ns(rate: Rate, tick: u8) -> BootNs {
     u64::from(tick) * rate.ms() * 1_000_000
 }
 
-/// Whether a holder stops by its own clock at least `guard` of true time before a tick.
+/// Returns whether the holder's deadline passes at least `guard` of true time before `tick`.
 pub fn stops_before(held: &HeldLease, rate: Rate, tick: u8, guard: Millis) -> bool {
-    // deadline / rate ticks of TICK_MS each, without dividing.
+    // The deadline in true time is `deadline / rate * TICK_MS`. Cross-multiply to avoid dividing by the rate.
     let stop = held.deadline / 1_000_000 * TICK_MS;
     let start = (u64::from(tick) * TICK_MS).saturating_sub(guard.0) * rate.ms();
     stop <= start

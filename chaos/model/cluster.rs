@@ -1,19 +1,18 @@
-//! The cluster as a state of the model: the real [`Machine`], kept canonical.
+//! The cluster's part of a model state: the production [`Machine`] in a canonical form.
 //!
-//! Each entry goes through [`Machine::apply`]. Between entries the machine is brought into a canonical
-//! form, so that two histories that lead to the same future are one state:
-//!  1. time is shifted so that the machine's `now` is always [`NOW`]. Sound because `apply`,
-//!     `advance` and directives use differences of times alone;
-//!  2. every entry has log index 1, so `rev` is constant. Nothing but a worker's choice between two
-//!     directives reads it, and the model's workers read the machine's present directive;
-//!  3. what is kept for people is left out: audit entries and head, notes of steps, reasons of ends,
-//!     evidence, measured figures, times of past epochs, regrants outside their window.
+//! Each entry goes through [`Machine::apply`]. The result is canonicalized, so that histories with the same future
+//! behaviour become one state:
+//! 1. Times are shifted so that `now` is always [`NOW`]. This is sound because `apply`, `advance` and directives use
+//!    only time differences.
+//! 2. Every entry has log index 1, so `rev` is constant. Workers use `rev` only to choose between two directives, and
+//!    the model's workers always read the current directive.
+//! 3. Informational data is dropped: the audit log and its head, step notes, end reasons, evidence, measurements, times
+//!    of past epochs, and regrants outside their window.
 //!
-//! None of this is taken on trust: `tests::canonical_machines_behave_alike` walks at random with a full
-//! machine beside a canonical one and compares answers, proposals and canonical forms after each entry.
+//! `tests::canonical_machines_behave_alike` verifies this with random walks that compare the responses, proposals and
+//! canonical forms of a full and a canonical state machine after each entry.
 //!
-//! An entry applied before to an equal machine is looked up, not applied again: what surrounds the
-//! machine has far more states than the machine.
+//! Results of applying entries are cached, because the environment has far more states than the state machine.
 
 use crate::digest::{Digested, digest_of};
 use crate::mutants::Mutant;
@@ -34,10 +33,10 @@ use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-/// A canonical machine's time; large enough that nothing before it reaches zero.
+/// The current time of every canonical state machine. Large enough that no earlier time is shifted to zero.
 pub const NOW: Stamp = Stamp { log: LogTime(1 << 40), wall: WallTime(1 << 41) };
 
-/// A canonical machine and what its controller would propose.
+/// A canonical state machine and its controller's lazily computed proposals.
 #[derive(Debug)]
 pub struct Node {
     machine: Machine,
@@ -52,14 +51,14 @@ impl PartialEq for Node {
 
 impl Eq for Node {}
 
-/// A machine in canonical form.
+/// A shared state machine in canonical form.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cluster(Digested<Node>);
 
 impl Cluster {
     pub fn new(machine: &Machine) -> Self {
         let node = Node { machine: canonical(machine), advance: OnceLock::new() };
-        // Without the configuration, which is the same in every state of a model.
+        // The digest omits the configuration, which is the same in every state of a model.
         let machine = &node.machine;
         let (sessions, scopes) = (machine.sessions(), machine.scopes());
         let digest = digest_of(&(sessions, scopes, machine.promotions(), machine.regions()));
@@ -70,7 +69,7 @@ impl Cluster {
         &self.0.machine
     }
 
-    /// What [`steps::advance`] would propose.
+    /// Returns the commands that [`steps::advance`] would propose.
     pub fn advance(&self) -> &[Digested<Command>] {
         self.0.advance.get_or_init(|| {
             steps::advance(&self.0.machine).into_iter().map(Digested::new).collect()
@@ -78,17 +77,17 @@ impl Cluster {
     }
 }
 
-/// What one entry did.
+/// The result of applying one entry.
 #[derive(Clone, Debug)]
 pub struct Step {
     pub cluster: Cluster,
-    /// Of a refusal its kind alone: the rest is text for people.
+    /// The entry's outcome. Of a refusal only the kind is kept, since the rest is human-readable text.
     pub answer: Arc<Result<Outcome, &'static str>>,
-    /// How far LogTime went on, in milliseconds.
+    /// How far the entry advanced LogTime.
     pub moved: u64,
 }
 
-/// A stamp, as distances from the machine's time.
+/// An entry's timestamp, as offsets in milliseconds from the state machine's current time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ahead {
     pub log: i64,
@@ -103,7 +102,7 @@ impl Ahead {
 
 type Shard = HashMap<(u64, u64), Applied>;
 
-/// An entry that was applied before, and what came of it.
+/// A cached result, with the state and entry that produced it.
 #[derive(Debug)]
 struct Applied {
     before: Cluster,
@@ -113,7 +112,7 @@ struct Applied {
     step: Step,
 }
 
-/// Applies entries, each combination once.
+/// Applies entries to canonical state machines and caches the results.
 #[derive(Debug)]
 pub struct Applier {
     mutant: Option<Mutant>,
@@ -121,9 +120,9 @@ pub struct Applier {
     applied: AtomicUsize,
 }
 
-/// Locks that the checker's threads share the memory of applied entries by.
+/// Number of separately locked cache shards that the checker's threads share.
 const SHARDS: usize = 64;
-/// Applied entries that one of them remembers; some 20 kB each with promotions in them.
+/// Maximum cached entries per shard. An entry that includes promotions takes about 20 kB.
 const SHARD_KEEPS: usize = 1024;
 
 impl Applier {
@@ -135,7 +134,7 @@ impl Applier {
         })
     }
 
-    /// Entries that were really applied.
+    /// Returns the number of entries that were applied rather than found in the cache.
     pub fn applied(&self) -> usize {
         self.applied.load(Ordering::Relaxed)
     }
@@ -159,7 +158,7 @@ impl Applier {
         self.applied.fetch_add(1, Ordering::Relaxed);
         let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
         if shard.len() >= SHARD_KEEPS {
-            shard.clear(); // What is needed again is applied again.
+            shard.clear(); // Evicted results are recomputed on demand.
         }
         shard.insert(key, applied);
         step
@@ -185,7 +184,7 @@ impl Applier {
     }
 }
 
-/// Where to look an entry up; whether it is the one is decided by comparing.
+/// Returns a cheap hash for the cache lookup. Collisions are harmless, because a hit is confirmed by comparison.
 fn quick_digest(ahead: Ahead, command: &Command) -> u64 {
     let mut hasher = DefaultHasher::new();
     ahead.hash(&mut hasher);
@@ -206,7 +205,7 @@ pub fn entry(stamp: Stamp, actor: &Actor, command: &Command) -> Entry {
     Entry { stamp, actor: actor.clone(), via: None, request: None, command: command.clone() }
 }
 
-/// Shifts times so that the machine's becomes [`NOW`].
+/// Offsets that move a state machine's current time to [`NOW`].
 struct Shift {
     log: i64,
     wall: i64,
@@ -227,7 +226,7 @@ impl Shift {
     }
 }
 
-/// The canonical form of a machine.
+/// Returns the canonical form of `machine`.
 pub fn canonical(machine: &Machine) -> Machine {
     let now = machine.now();
     let distance = |to: u64, from: u64| to.wrapping_sub(from).cast_signed();
@@ -263,7 +262,7 @@ pub fn canonical(machine: &Machine) -> Machine {
     form
 }
 
-/// Wall times inside reports are not shifted: the model's workers report none.
+/// Canonicalizes a session. Wall times inside reports are not shifted, because the model's workers report no real ones.
 fn session_form(mut session: Session, shift: &Shift) -> Session {
     shift.log(&mut session.opened_at);
     shift.log(&mut session.renewed_at);
@@ -309,7 +308,7 @@ fn promotion_form(mut promotion: Promotion, shift: &Shift) -> Promotion {
     }
     let running = promotion.state == State::Running;
     for record in &mut promotion.steps {
-        // How long a step has taken is asked of the one that is being done.
+        // Only the running step needs its start time.
         record.started = record.started.filter(|_| running && record.state == StepState::Started);
         if let Some(at) = &mut record.started {
             shift.log(&mut at.log);
@@ -350,7 +349,7 @@ mod tests {
     use cryptorun_core::types::position::Position;
     use cryptorun_core::types::time::{Millis, Profile, Timing};
 
-    /// SplitMix64.
+    /// A SplitMix64 random number generator.
     struct Dice(u64);
 
     impl Dice {
@@ -363,7 +362,7 @@ mod tests {
         }
     }
 
-    /// What anybody might send now, mostly sensible.
+    /// Returns a random actor and command, usually valid in the cluster's current state.
     fn draw(dice: &mut Dice, cluster: &Cluster) -> (Actor, Command) {
         let machine = cluster.machine();
         let at = dice.below(3) as usize;
@@ -444,7 +443,7 @@ mod tests {
         }
     }
 
-    /// Equal but for the texts, which name times.
+    /// Returns whether two responses are of the same kind. Their contents may differ, because they mention times.
     fn alike(a: &Answer, b: &Result<Outcome, &'static str>) -> bool {
         match (a, b) {
             (Ok(a), Ok(b)) => std::mem::discriminant(a) == std::mem::discriminant(b),

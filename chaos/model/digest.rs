@@ -1,7 +1,7 @@
-//! A shared value with a digest of everything in it, so that states are small and quick to compare.
+//! A reference-counted value with a precomputed digest, which keeps model states small and fast to compare.
 //!
-//! The digest covers the value's `Debug` text: every field is in it, a new field cannot be forgotten.
-//! Equality still compares the values themselves; only the visited set trusts 64 bits.
+//! The digest covers the value's `Debug` output, so new fields are included automatically. Equality still compares the
+//! values; only the checker's visited set relies on 64-bit hashes.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fmt::{self, Debug, Write};
@@ -20,7 +20,7 @@ impl<T: Debug> Digested<T> {
         Self { value: Arc::new(value), digest }
     }
 
-    /// With a digest of its own making, which must be the same for equal values.
+    /// Wraps `value` with a caller-supplied digest, which must be the same for equal values.
     pub fn with(digest: u64, value: T) -> Self {
         Self { value: Arc::new(value), digest }
     }
@@ -30,11 +30,11 @@ impl<T: Debug> Digested<T> {
     }
 }
 
-/// The digest of a value's `Debug` text.
+/// Returns the hash of a value's `Debug` output.
 pub fn digest_of(value: &impl Debug) -> u64 {
     let mut sink = Sink(DefaultHasher::new());
-    // Hashing cannot fail; a `Debug` that does would give a constant digest and still be sound,
-    // because equality decides.
+    // Hashing cannot fail. A failing `Debug` implementation would only weaken the digest, since equality compares the
+    // values.
     let _ = write!(sink, "{value:?}");
     sink.0.finish()
 }

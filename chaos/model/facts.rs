@@ -1,19 +1,19 @@
-//! What a run must have reached: a model that never gets there proves nothing.
+//! Coverage facts: situations that a run must reach for its result to be meaningful.
 //!
-//! Counted while states are generated, beside the state and never read by it.
+//! Facts are counted while states are generated. They are not part of the state and never affect it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! facts {
     ($($name:ident = $text:literal,)*) => {
-        /// A rare thing that the exploration must meet.
+        /// A rare situation that the exploration must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Fact { $(#[doc = $text] $name,)* }
 
         impl Fact {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// How a mutant's line says that it was not reached.
+            /// Returns the label that the `mutants` command prints when this fact was not reached.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => concat!("never: ", $text),)* }
             }
@@ -42,7 +42,7 @@ facts! {
     HolderWentOn = "a drained holder that went on",
 }
 
-/// How often each was reached.
+/// Counts how often each fact was reached.
 #[derive(Debug)]
 pub struct Facts([AtomicU64; Fact::ALL.len()]);
 

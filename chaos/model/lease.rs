@@ -1,11 +1,11 @@
-//! The lease model: holders with slow clocks, leaders with slow and fast ones, one scope.
+//! The lease model: one scope, holders with slow clocks, and leaders with slow or fast clocks.
 //!
-//! Real code: the machine, the leases that each process holds, the step runner and directives. Around it: true
-//! time in ticks, requests and answers that are lost, late, repeated and reordered, a log whose newest
-//! entries a change of leader may lose, LogTime anchored anew by each leader, a second start of the
-//! holder's identity, giving back, and a restore from a snapshot older than the grant.
+//! The state machine, held leases, step runner and directives are production code. The environment advances true time
+//! in ticks, and loses, delays, duplicates and reorders messages. A leader change may lose uncommitted entries and
+//! re-anchors LogTime. A second process may start with the holder's identity, leases may be released, and a snapshot
+//! older than the grant may be restored.
 //!
-//! One region, so a lease moves by regrant: people and sinks have models of their own.
+//! There is one region, so the lease moves only by regrant. Approvals and sinks have their own models.
 
 mod explore;
 mod trace;
@@ -32,39 +32,39 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How far the model goes. Everything else is free.
+/// Limits on the exploration. Within them, actions can occur in any order.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// Ticks of true time; a lease is four long.
+    /// Ticks of true time. A lease lasts four ticks.
     pub ticks: u8,
-    /// Renewals each process may start: the holder, its second start, the other worker.
+    /// Number of renewals that each process in [`PROCESSES`] may start.
     pub renewals: [u8; 3],
-    /// Whether the second start of the holder's identity opens a session.
+    /// Whether the second process with the holder's identity may open a session.
     pub reopens: bool,
-    /// Changes of leader.
     pub leaders: u8,
-    /// Entries stamped but not committed.
+    /// Maximum number of entries that are stamped but not yet committed.
     pub uncommitted: usize,
-    /// Requests repeated on the way, and retries of a renewal.
+    /// Number of duplicated requests and retried renewals.
     pub repeats: u8,
-    /// Leases released and sessions ended.
+    /// Number of lease releases and session ends.
     pub given: u8,
-    /// Restores from the snapshot.
+    /// Number of restores from the snapshot.
     pub restores: u8,
-    /// Rates a leader's clock may have.
+    /// Clock rates that a leader may have.
     pub leader_rates: Vec<Rate>,
 }
 
-/// The processes of the model: a holder, a second start of the same identity, another worker.
+/// Worker name and boot id of each process: the holder, a second process with the holder's identity, and another
+/// worker.
 pub const PROCESSES: [(&str, u64); 3] = [("a", 1), ("a", 2), ("b", 1)];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     pub tick: u8,
     pub cluster: Cluster,
-    /// The leader's time, when there is a leader.
+    /// The leader's clock, or `None` while there is no leader.
     pub leader: Option<Leader>,
-    /// What the first leader's clock would show had it kept its anchor (mutant only).
+    /// The LogTime offset that the first leader would have if it had kept its clock anchor. Used only by a mutant.
     pub old_anchor: Option<i64>,
     pub pending: Vec<Stamped>,
     pub requests: BTreeSet<Request>,
@@ -72,23 +72,23 @@ pub struct State {
     pub processes: [Process; 3],
     /// Tokens granted so far, with the tick of the grant's stamp.
     pub grants: Vec<(Token, u8)>,
-    /// How the last lease ended.
+    /// How the previous lease ended.
     pub ended: Option<Ended>,
-    /// LogTime that must pass after a restore before anything is granted.
+    /// Milliseconds of LogTime that must still pass after a restore before the controller may grant a lease.
     pub quarantine: u64,
     pub left: Left,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
-    /// Its LogTime, as a distance from the machine's; behind it right after a change.
+    /// The leader's LogTime minus the state machine's, in milliseconds.
     pub ahead: i64,
     pub rate: Rate,
-    /// Ticks since it read its clock first.
+    /// Ticks since the leader first read its clock, capped at 1.
     pub since: u8,
 }
 
-/// An entry in the leader's log that is not committed.
+/// An uncommitted entry in the leader's log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Stamped {
     pub ahead: i64,
@@ -103,7 +103,7 @@ pub enum Proposal {
     Tick,
 }
 
-/// A message from a process, by its number in [`PROCESSES`].
+/// A request to the cluster. The sender is identified by its index in [`PROCESSES`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Request {
     Open(usize),
@@ -121,7 +121,7 @@ impl Request {
     }
 }
 
-/// An answer on its way to a worker.
+/// A response in flight to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Reply {
     pub to: usize,
@@ -133,9 +133,9 @@ pub struct Process {
     pub rate: Rate,
     pub opening: bool,
     pub leases: Option<Digested<HeldLeases>>,
-    /// As it was before the outstanding attempt (mutant only).
+    /// The held leases as they were before the outstanding renewal was sent. Used only by a mutant.
     pub unsent: Option<Digested<HeldLeases>>,
-    /// The renewal that waits for its answer.
+    /// Sequence number of the renewal that awaits a response.
     pub outstanding: Option<u64>,
 }
 
@@ -145,7 +145,7 @@ pub enum Ended {
     GivenBack,
 }
 
-/// What is left of the bounds.
+/// How many more times each bounded action may occur.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Left {
     pub renewals: [u8; 3],
@@ -163,25 +163,25 @@ pub enum Action {
     Open(usize),
     /// A process starts a renewal.
     Renew(usize),
-    /// A process tries its renewal again.
+    /// A process retries its outstanding renewal.
     Retry(usize),
-    /// The holder gives its lease back.
+    /// The holder releases its lease.
     Release(usize),
-    /// A process drops what it has and ends its session.
+    /// A process drops its leases and ends its session.
     End(usize),
-    /// A request reaches the leader, which stamps it.
+    /// A request reaches the leader, which stamps it. With `again`, a duplicate stays in flight.
     Receive { request: Request, again: bool },
     /// The leader proposes a tick.
     ProposeTick,
-    /// The controller proposes.
+    /// The controller proposes a command.
     Propose(Digested<Command>),
     /// The oldest entry is committed and applied.
     Commit,
-    /// An answer reaches a process.
+    /// A response reaches a process.
     Answer { reply: Reply, to: usize },
-    /// The leader is gone; of its entries the first ones survive.
+    /// The leader fails. Only its first `keep` uncommitted entries survive.
     LoseLeader { keep: usize },
-    /// Somebody else leads, or the same again.
+    /// A node becomes leader. With `again`, it is the first leader being re-elected.
     Lead { rate: Rate, again: bool },
     /// The cluster is restored from the snapshot taken before the first grant.
     Restore,
@@ -241,7 +241,7 @@ impl Lease {
                 })
                 .unwrap_or_default();
             let mut renewed = renewed.clone();
-            renewed.now = Default::default(); // For the worker's eyes; no worker reads it.
+            renewed.now = Default::default(); // Informational only; no worker reads it.
             let reply = Reply { to, renewed: Digested::new(renewed) };
             if !state.answers.contains(&reply) {
                 state.answers.push(reply);
@@ -250,7 +250,7 @@ impl Lease {
         }
     }
 
-    /// Ghosts: when which token was granted, and how the lease before it ended.
+    /// Updates the ghost state that the properties read: when each token was granted, and how the previous lease ended.
     fn watch(&self, state: &mut State, before: &Cluster, command: &Command, tick: u8) {
         let lease = |cluster: &Cluster| {
             cluster.machine().scopes()[&self.scope].lease.as_ref().map(|lease| lease.token)
@@ -299,7 +299,7 @@ impl Lease {
         }
     }
 
-    /// The token that the machine would have this session seal.
+    /// Returns the token at which the process's directive tells it to seal, if any.
     fn to_seal(&self, cluster: &Cluster, process: usize) -> Option<Token> {
         directive::for_session(cluster.machine(), &self.session(process)).into_iter().find_map(
             |directive| match directive.want {
@@ -363,7 +363,7 @@ impl Lease {
         }
     }
 
-    /// Whether the process would act at this moment.
+    /// Returns the token under which the process would act now, if any.
     fn acts(&self, state: &State, process: usize) -> Option<Token> {
         let process = &state.processes[process];
         let leases = process.leases.as_ref()?;
@@ -398,7 +398,7 @@ impl Lease {
         self.apply(state, entry.ahead, &actor, &command, entry.tick);
     }
 
-    /// A new leader's first entry comes behind all that survived; then it reads its clock.
+    /// Installs a new leader, which commits all surviving entries before it anchors its clock.
     fn lead(&self, state: &mut State, rate: Rate, again: bool) {
         while !state.pending.is_empty() {
             self.commit(state);
@@ -417,7 +417,7 @@ impl Lease {
         self.facts.reached(Fact::Restore);
         state.cluster = setup::restored(&self.snapshot);
         state.pending.clear();
-        state.grants.clear(); // Of the old cluster's tokens; what its holders still hold is judged.
+        state.grants.clear(); // Leases from before the restore are still checked against new grants.
         state.ended = None;
         state.quarantine = match self.is(Mutant::RestoreGrantsAtOnce) {
             true => 0,
@@ -427,7 +427,7 @@ impl Lease {
         state.leader = Some(Leader { ahead: 0, rate, since: 0 });
     }
 
-    /// Answers that no worker will ever take are as good as lost.
+    /// Drops responses that no worker can accept any more, which is equivalent to losing them.
     fn forget_stale(&self, state: &mut State) {
         if self.is(Mutant::AnswerBySeqAlone) {
             return;

@@ -1,4 +1,4 @@
-//! `cryptorun-model check`, `mutants` and `explain MUTANT`.
+//! Command line of the model checker: `cryptorun-model check`, `mutants` and `explain MUTANT`.
 
 use clap::{Parser, Subcommand};
 use cryptorun_model::cases;
@@ -6,7 +6,7 @@ use cryptorun_model::mutants::Mutant;
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Checks the shipped machine, held leases and step runner in every state within printed bounds.
+/// Check the production state machine, held leases and step runner in every state within the printed bounds.
 #[derive(Parser)]
 #[command(name = "cryptorun-model", version)]
 struct Args {
@@ -16,20 +16,20 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Cmd {
-    /// Checks every model; exits 1 if a property breaks, a rare state was not reached, or a bound was
-    /// not exhausted.
+    /// Check every model; exit with 1 if a property is violated, a required state is not reached, or the search times
+    /// out.
     Check {
-        /// Only models whose name contains this.
+        /// Check only models whose name contains this text.
         only: Option<String>,
     },
-    /// Puts each known mistake back; exits 1 if one is not found.
+    /// Inject each known bug; exit with 1 if any is not detected.
     Mutants {
-        /// Only mistakes whose name contains this.
+        /// Inject only mutants whose name contains this text.
         only: Option<String>,
     },
-    /// Prints how a mistake breaks its property, step by step.
+    /// Print the steps by which a mutant violates a property.
     Explain {
-        /// As `mutants` lists it.
+        /// The mutant's name, as printed by `mutants`.
         mutant: String,
     },
 }
@@ -63,7 +63,7 @@ fn mutants(only: &str) -> bool {
     let mut good = true;
     for mutant in Mutant::ALL.iter().copied().filter(|m| m.id().contains(only)) {
         let run = cases::mutant(mutant);
-        // A mistake that only holds things up shows in what is not reached any more.
+        // A mutant that only blocks progress violates no property. It is detected by a fact that is never reached.
         let missed = mutant.hides().filter(|fact| run.missed().contains(fact) && run.complete);
         let missed = missed.map_or("NOT FOUND", |fact| fact.name());
         let by = run.found.first().map_or(missed, |found| found.property);

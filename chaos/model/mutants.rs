@@ -1,8 +1,8 @@
-//! The mistakes that a model must find: the counterexamples of the protocol's paper model, put back
-//! one at a time.
+//! Mutants: known bugs that the models must detect, injected one at a time. They come from the counterexamples of the
+//! protocol's paper model.
 //!
-//! None is a line in the product. A mutant changes the environment, what wraps held leases or a sink, or
-//! the machine's records after an entry was applied ([`Mutant::edit`]).
+//! No mutant changes production code. A mutant alters the environment, the code around held leases or a sink, or the
+//! state machine's records after an entry is applied ([`Mutant::edit`]).
 
 use crate::facts::Fact;
 use cryptorun_core::machine::Machine;
@@ -15,14 +15,14 @@ use cryptorun_core::model::scope::{Phase, Scope};
 
 macro_rules! mutants {
     ($($name:ident = $id:literal, $text:literal;)*) => {
-        /// One mistake.
+        /// A bug that can be injected into a model.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Mutant { $(#[doc = $text] $name,)* }
 
         impl Mutant {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The name on the command line; the number is the counterexample's.
+            /// Returns the mutant's command-line name. An `xN` prefix is the number of the counterexample.
             pub fn id(self) -> &'static str {
                 match self { $(Self::$name => $id,)* }
             }
@@ -74,12 +74,12 @@ impl Mutant {
         Self::ALL.iter().copied().find(|mutant| mutant.id() == name)
     }
 
-    /// What a mistake that only holds things up keeps a run from reaching.
+    /// Returns the fact that this mutant makes unreachable, if the mutant only blocks progress.
     pub fn hides(self) -> Option<Fact> {
         (self == Self::EverySinkRequired).then_some(Fact::GrantWithUnsealedSink)
     }
 
-    /// Changes the machine after an entry, as the mistake would have.
+    /// Modifies the state machine after an entry was applied, as the bug would have.
     pub fn edit(self, before: &Machine, command: &Command, answer: &Answer, after: &mut Machine) {
         let accepted = answer.is_ok();
         match (self, command) {
@@ -141,7 +141,7 @@ impl Mutant {
     }
 }
 
-/// As if the sinks that did answer had been enough.
+/// Marks a failed seal step as done, as if the sinks that responded had been sufficient.
 fn seal_without_holder(before: &Machine, failed: &StepFailed, after: &mut Machine) {
     let Some(mut promotion) = before.promotions().get(&failed.promotion).cloned() else { return };
     let Some(mut scope) = before.scopes().get(&promotion.scope).cloned() else { return };
@@ -174,7 +174,7 @@ fn change_promotions(machine: &mut Machine, change: impl Fn(&mut Promotion)) {
     }
 }
 
-/// What is bound becomes what is, for promotions that are open.
+/// Rebinds each open promotion to the current facts, so that its approvals never become void.
 fn bind_anew(machine: &mut Machine) {
     for mut promotion in machine.promotions().values().cloned().collect::<Vec<_>>() {
         if promotion.is_open() {
@@ -194,7 +194,7 @@ fn bind(machine: &Machine, promotion: &mut Promotion) {
     promotion.plan = decision.plan;
 }
 
-/// The end of one promotion sets those that were done before it going again.
+/// Restarts all earlier completed promotions when another promotion completes.
 fn run_again(done: &StepDone, machine: &mut Machine) {
     if done.step != Step::Report {
         return;

@@ -1,9 +1,9 @@
-//! The people model: requests, approvals, denials and time, around promotions that really run.
+//! The approval model: promotion requests, approvals, denials and expiry, with promotions that run to completion.
 //!
-//! Real code: the machine with everything an approval binds, the step runner, held leases, directives.
-//! Workers are obedient and level, with empty chains: what sinks do has a model of its own. Three
-//! people ask, approve, deny and cancel in any order, several requests wait at once, workers leave,
-//! and LogTime and the leader's wall clock pass the end of an approval together or alone.
+//! The state machine, step runner, held leases and directives are production code. Workers follow their directives, are
+//! always caught up and write no data; sinks have their own model. Three users request, approve, deny and cancel in any
+//! order, several requests can be pending, and workers can leave. An approval can expire by LogTime, by the leader's
+//! wall clock, or by both.
 
 mod explore;
 mod trace;
@@ -34,25 +34,25 @@ use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How far the model goes. Everything else is free.
+/// Limits on the exploration. Within them, actions can occur in any order.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// Requests that people make.
+    /// Number of switchover requests.
     pub asks: u8,
-    /// Approvals that people send, accepted or not.
+    /// Number of approvals sent, whether accepted or rejected.
     pub approvals: u8,
-    /// Denials and withdrawals.
+    /// Number of denials and cancellations.
     pub noes: u8,
-    /// Times that half an approval's span passes: on both clocks, in the log alone, on the wall alone.
+    /// Number of time jumps, each just over half an approval's lifetime, on LogTime, the wall clock or both.
     pub waits: u8,
-    /// Workers that leave.
+    /// Number of workers that may end their session.
     pub leaves: u8,
 }
 
-/// Half of what an approval lasts, and a bit.
+/// Slightly more than half of an approval's lifetime.
 const WAIT: Millis = Millis::mins(16);
 
-/// Sessions outlast every wait: who holds is not this model's question.
+/// Returns timing in which sessions outlast all waits, because this model does not check lease expiry.
 fn timing() -> Timing {
     Timing { ttl: Millis::mins(24 * 60), ..Timing::of(Profile::Wan) }
 }
@@ -67,8 +67,8 @@ fn limits() -> Limits {
     }
 }
 
-/// Those who send commands, by certificate; the last is a second handle of the first human, which no
-/// configuration but a mutant's knows.
+/// The certificate name and the human behind each identity. The last is a second certificate of the first human, which
+/// only a mutant's configuration includes.
 pub const HANDLES: [(&str, &str); 4] =
     [("ana", "ana"), ("ben", "ben"), ("eve", "eve"), ("ana-2", "ana")];
 
@@ -77,7 +77,7 @@ pub struct State {
     pub cluster: Cluster,
     pub workers: [Option<Worker>; 3],
     pub requests: Vec<Request>,
-    /// What a grant or an approval broke, if it did.
+    /// The first approval rule that a grant or an approval violated.
     pub wrong: Option<Wrong>,
     pub left: Left,
 }
@@ -85,31 +85,31 @@ pub struct State {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Worker {
     pub leases: Digested<HeldLeases>,
-    /// The token it writes or follows under.
+    /// The token under which the worker writes or replicates.
     pub token: Token,
-    /// Records in its sink: each epoch's opening one, level everywhere.
+    /// Number of records in the worker's sink. Each epoch writes only its opening record.
     pub records: u64,
     pub sealed: Option<Token>,
     pub stopped: bool,
 }
 
-/// The position behind so many records.
+/// Returns the log position after the given number of records.
 fn position(records: u64) -> Position {
     let mut hash = [0; 32];
     hash[..8].copy_from_slice(&records.to_le_bytes());
     Position { seq: records, hash: Digest(hash) }
 }
 
-/// What people did about one promotion, as somebody beside the cluster would note it.
+/// The user actions on one promotion, recorded independently of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
     pub id: u64,
     pub to: usize,
-    /// Humans behind it, with the scope's assignment version when they said so.
+    /// The humans who approved, each with the scope's assignment version at the time of approval.
     pub behind: BTreeSet<(&'static str, u64)>,
-    /// Spans that passed since it was opened: in the log, on the wall.
+    /// Number of waits since the request was opened, on LogTime and on the wall clock.
     pub age: (u8, u8),
-    /// Somebody said no before it had a token.
+    /// Whether the promotion was denied or cancelled before it had a token.
     pub refused: bool,
     pub granted: bool,
 }
@@ -167,7 +167,7 @@ impl People {
         self.apply(state, Ahead::default(), actor, command)
     }
 
-    /// Whether a grant that moved the scope had what it needs.
+    /// If the last entry granted a promotion, checks that the promotion had valid approvals, and records any violation.
     fn judge_grant(&self, state: &mut State, before: &Cluster) {
         let (was, is) = (self.scope(before), self.scope(&state.cluster));
         let done = |p: &Promotion| p.state == Stage::Ended(PromotionOutcome::Done);
@@ -199,7 +199,7 @@ impl People {
         state.wrong = state.wrong.or(wrong);
     }
 
-    /// Each worker does what it is told and says so, then the controller proposes.
+    /// Lets each worker follow its directive and report, then applies the controller's proposals.
     fn work(&self, state: &mut State) {
         for at in 0..state.workers.len() {
             self.obey(state, at);
@@ -251,7 +251,7 @@ impl People {
         }
     }
 
-    /// Follows; a lease that is still held, superseded by a token above its own, is given back.
+    /// Makes the worker a caught-up replica, and releases any superseded lease that it still holds.
     fn follow(&self, state: &mut State, at: usize, upstream: Option<&RegionName>, token: Token) {
         let up = upstream.and_then(|name| setup::regions().iter().position(|r| r == name));
         let level = up.and_then(|up| state.workers[up].as_ref()).map(|worker| worker.records);
@@ -292,7 +292,7 @@ impl People {
             .filter(|lease| lease.holder == *worker.leases.session())
             .is_some_and(|lease| lease.withheld_from.is_none());
         if same && (!listed || token.is_some()) {
-            return; // Nothing new on either side.
+            return; // Neither the report nor the lease has changed.
         }
         let mut leases = HeldLeases::clone(&worker.leases);
         let session = leases.session().clone();
@@ -339,7 +339,7 @@ impl People {
         Actor::Person(OperatorId::from(HANDLES[handle].0))
     }
 
-    /// Notes an accepted yes, and whether it came in time.
+    /// Records an accepted approval, and a violation if the request should already have expired.
     fn note_yes(&self, state: &mut State, id: PromotionId, handle: usize) {
         let version = self.scope(&state.cluster).assignment_version;
         let Some(request) = state.requests.iter_mut().find(|request| request.id == id.0) else {
@@ -352,7 +352,7 @@ impl People {
     }
 }
 
-/// Whether a promotion still waits for people or may be stopped by one.
+/// Returns whether a promotion is waiting for approval or can still be denied or cancelled.
 fn is_open(promotion: &Promotion) -> bool {
     match promotion.state {
         Stage::Waiting => true,

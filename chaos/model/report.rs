@@ -1,4 +1,4 @@
-//! Runs a model and says what came of it.
+//! Runs the model checker on a model and reports the results.
 
 use crate::facts::{Fact, Facts};
 use stateright::{Checker, HasDiscoveries, Model};
@@ -6,7 +6,7 @@ use std::fmt;
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-/// Threads of one exploration.
+/// Number of checker threads per run.
 const THREADS: usize = 2;
 
 /// A model that can be run from the command line.
@@ -14,26 +14,26 @@ pub trait Checked: Model<State: Hash + Clone + PartialEq + Send + Sync + fmt::De
 where
     Self: Send + Sync + Sized + 'static,
 {
-    /// What was bounded and how.
+    /// Returns a human-readable description of the bounds.
     fn bounds(&self) -> String;
-    /// What the exploration met.
+    /// Returns the counts of the facts that the exploration reached.
     fn facts(&self) -> &Facts;
-    /// What it must have met.
+    /// Returns the facts that the exploration must reach.
     fn required(&self) -> Vec<Fact>;
-    /// Entries that were really applied to a machine.
+    /// Returns the number of entries applied to a state machine, excluding cache hits.
     fn applied(&self) -> usize;
-    /// One step of a trace, for people.
+    /// Returns a human-readable description of one step of a trace.
     fn describe(&self, before: &Self::State, action: &Self::Action, after: &Self::State) -> String;
 }
 
-/// A property that does not hold, and the way there.
+/// A violated property and the steps that lead to the violation.
 #[derive(Clone, Debug)]
 pub struct Found {
     pub property: &'static str,
     pub trace: Vec<String>,
 }
 
-/// What came of one exploration.
+/// The result of one exploration.
 #[derive(Clone, Debug)]
 pub struct Run {
     pub name: String,
@@ -51,7 +51,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Visited everything, found nothing, and went where it had to.
+    /// Returns whether the search completed, found no violation, and reached every required fact.
     pub fn is_green(&self) -> bool {
         self.complete && self.found.is_empty() && self.missed().is_empty()
     }
@@ -61,12 +61,12 @@ impl Run {
     }
 }
 
-/// In which order states are visited.
+/// The order in which the checker visits states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Short traces: to find a mistake and show it.
+    /// Gives short traces. Used to detect and explain mutants.
     BreadthFirst,
-    /// Little memory: to visit everything.
+    /// Uses little memory. Used for exhaustive checks.
     DepthFirst,
 }
 

@@ -1,4 +1,4 @@
-//! The clusters that models start from, and what is read off a machine in several of them.
+//! Initial cluster states and invariant checks that the models share.
 
 use crate::cluster::{Cluster, NOW, entry};
 use cryptorun_core::machine::Machine;
@@ -15,22 +15,22 @@ pub fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
-/// The regions, in the order in which models number them.
+/// Returns the regions, in the order in which the models index them.
 pub fn regions() -> [RegionName; 3] {
     ["a", "b", "c"].map(RegionName::from)
 }
 
-/// One scope in one region.
+/// Returns a configuration with one scope in one region.
 pub fn one_region(timing: Timing) -> ClusterConfig {
     let limits = Limits {
         report_fresh: timing.expiry(),
-        regrant_window: Millis::ZERO, // Regrants are not limited: the model bounds them.
+        regrant_window: Millis::ZERO, // No regrant rate limit; the model's bounds apply.
         ..Limits::default()
     };
     config(timing, limits, 1, Mode::Approve)
 }
 
-/// One scope over as many of the regions.
+/// Returns a configuration with one scope whose members are the first `count` regions.
 pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> ClusterConfig {
     let members: Vec<RegionName> = regions().into_iter().take(count).collect();
     let region = |node: u64| RegionConfig {
@@ -74,8 +74,8 @@ pub fn founded(config: ClusterConfig) -> Cluster {
     Cluster::new(&machine)
 }
 
-/// A restore over the records of a snapshot: a new cluster id and incarnation,
-/// no sessions, no leases. Core has no such command; the quarantine is the model's.
+/// Returns the cluster restored from `snapshot`, with a new cluster id and incarnation and without sessions. The model
+/// edits the records directly, and enforces the wait after a restore itself.
 pub fn restored(snapshot: &Cluster) -> Cluster {
     let mut machine = Machine::default();
     for key in snapshot.machine().keys() {
@@ -93,7 +93,7 @@ pub fn restored(snapshot: &Cluster) -> Cluster {
     Cluster::new(&machine)
 }
 
-/// Each epoch's token is above the one before, and none is above the highest reserved.
+/// Returns whether epoch tokens strictly increase and none exceeds the highest reserved token.
 pub fn tokens_grow(machine: &Machine, scope: &ScopeId) -> bool {
     let scope = &machine.scopes()[scope];
     let grows = scope.history.windows(2).all(|pair| pair[0].token < pair[1].token);

@@ -1,11 +1,10 @@
-//! The sinks model: three regions with a sink each, a fence, promotions, and no clock to lean on.
+//! The sink model: checks fencing and promotions across three regions with one sink each, without relying on clocks.
 //!
-//! Real code: the machine, held leases, the step runner with its decisions, directives. Workers and
-//! sinks are the model's: they obey the directives and keep the contract of `docs/safety.md`, the
-//! fence. Workers' clocks stand still, so a process may believe in its lease for as long as it likes:
-//! what holds here holds whatever clocks and pauses do.
+//! The state machine, held leases, step runner and directives are production code. Workers and sinks are modelled: they
+//! follow directives and implement the fencing contract in `docs/safety.md`. Worker clocks never advance, so a process
+//! may consider its lease valid indefinitely. The properties therefore hold under any clock drift or process pause.
 //!
-//! Time passes for the log alone, in turns of half a run-out: whoever is not silent renews.
+//! Only LogTime advances, in turns of half the lease expiry time. Each worker that is not silent renews once per turn.
 
 mod explore;
 mod obey;
@@ -34,40 +33,40 @@ use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// How far the model goes. Everything else is free.
+/// Limits on the exploration. Within them, actions can occur in any order.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// Records a primary may write, its opening ones aside.
+    /// Number of data records that primaries may write, excluding opening records.
     pub writes: u8,
-    /// Turns of LogTime; a lease runs out in two.
+    /// Number of LogTime turns. A lease expires after two turns without renewal.
     pub turns: u8,
-    /// Workers that may fall silent: their renewals do not arrive, their streams do.
+    /// Number of times a worker may go silent: its renewals are lost, but its replication streams keep working.
     pub silences: u8,
-    /// Which workers may.
+    /// Indexes of the workers that may go silent.
     pub may_be_silent: Vec<usize>,
-    /// Silent workers that come back.
+    /// Number of times a silent worker may reconnect.
     pub returns: u8,
-    /// Crashes of a worker; its disk stays.
+    /// Number of worker crashes. Data on disk survives a crash.
     pub crashes: u8,
-    /// Whose.
+    /// Indexes of the workers that may crash.
     pub may_crash: Vec<usize>,
-    /// Switchovers to the second region that a person asks for.
+    /// Number of switchovers to the second region that a user may request.
     pub switchovers: u8,
-    /// Drained holders that go on by their own clock.
+    /// Number of times a drained holder may time out and resume writing.
     pub resumes: u8,
-    /// Answers to renewals that are held up.
+    /// Number of renewal responses that may be delayed.
     pub late: u8,
-    /// Whether the controller may move the scope by itself.
+    /// Determines whether the controller may fail the scope over automatically.
     pub mode: Mode,
-    /// Whether workers report a change at once and the controller does at once all it can, as both
-    /// do while nothing is lost. Otherwise each report and each proposal waits as long as it likes.
+    /// Whether workers report changes and the controller acts immediately, as they do when no message is lost. If
+    /// false, each report and proposal can be delayed arbitrarily.
     pub prompt: bool,
 }
 
-/// More than the steps of a promotion.
+/// Iteration limit of `settle`; more than the number of steps in a promotion.
 const SETTLES_WITHIN: usize = 40;
 
-/// Half a run-out and a bit: two turns without a renewal end a session.
+/// Slightly more than half the lease expiry time, so that two turns without a renewal end a session.
 const TURN_MS: u64 = 20_300;
 
 fn timing() -> Timing {
@@ -89,11 +88,11 @@ fn limits() -> Limits {
 pub struct State {
     pub cluster: Cluster,
     pub sites: [Site; 3],
-    /// Number of the next record.
+    /// Id of the next data record.
     pub next: u8,
-    /// Tokens handed over, as the log shows.
+    /// Tokens whose handover the state machine has accepted.
     pub handed: Vec<Token>,
-    /// A grant left behind what a sealed sink held.
+    /// Whether a promotion was granted while the new holder lacked records of a sealed sink.
     pub left_behind: bool,
     pub left: Left,
 }
@@ -116,32 +115,31 @@ pub struct Site {
     pub boot: u8,
     pub silent: bool,
     pub leases: Option<Digested<HeldLeases>>,
-    /// An answer on its way.
+    /// A delayed renewal response that is still in flight.
     pub late: Option<Digested<Renewed>>,
-    /// The token it writes under.
+    /// The token under which the worker writes as primary.
     pub epoch: Option<Token>,
-    /// Stopped behind its barrier, for a promotion.
+    /// The promotion for which the worker has stopped writing, and the position of its barrier.
     pub drained: Option<(PromotionId, Position)>,
-    /// Went on by its own clock: this promotion's drain is not begun again.
+    /// The promotion whose drain timed out on this worker. The worker does not drain for it again.
     pub gave_up: Option<PromotionId>,
-    /// Whom it follows, under which token.
+    /// The index of the upstream site and the token under which this site replicates.
     pub follows: Option<(usize, Token)>,
-    /// A hand-over on its way.
+    /// A handover request in flight to the cluster.
     pub handover: Option<(PromotionId, Token, Position)>,
     pub write: Option<Write>,
     pub sink: Sink,
 }
 
-/// A write on its way into a sink.
+/// A write in flight to a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Write {
-    /// Shown to the sink.
+    /// The fencing token presented to the sink.
     pub shown: Token,
-    /// The record, or the number of the one that is followed.
     pub record: Record,
-    /// The sink's check is behind it.
+    /// Whether the write has passed the sink's token check.
     pub checked: bool,
-    /// Comes from another sink's stream.
+    /// Whether the record is replicated from another sink.
     pub followed: bool,
 }
 
@@ -149,7 +147,7 @@ pub struct Write {
 pub struct Record {
     pub token: Token,
     pub kind: RecordKind,
-    /// The token its writer was admitted under.
+    /// The token that the writer held when the record was admitted.
     pub admitted: Token,
 }
 
@@ -161,17 +159,17 @@ pub enum RecordKind {
     Reopen,
 }
 
-/// What is on a disk, and two ghosts.
+/// A sink's durable state, plus two ghost fields that only the invariant checks use.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Sink {
     pub chain: Vec<Record>,
-    /// The highest token shown or sealed.
+    /// The highest token that the sink has been presented with or sealed at.
     pub highest: Token,
-    /// The last seal's answer.
+    /// The token and chain length reported by the last seal.
     pub sealed: Option<(Token, usize)>,
-    /// The highest token it ever refused below (ghost).
+    /// Ghost: the highest token below which the sink has ever promised to reject writes.
     pub ever: Token,
-    /// It took a write under a lower token (ghost).
+    /// Ghost: whether the sink accepted a write with a token below `highest_ever`.
     pub broken: bool,
 }
 
@@ -192,7 +190,7 @@ impl Sink {
     }
 }
 
-/// The position behind a chain: its length, and a hash that tells chains apart.
+/// Returns the end position of a chain: its length and a hash of its records.
 pub fn position(chain: &[Record]) -> Position {
     if chain.is_empty() {
         return Position::START;
@@ -248,7 +246,7 @@ impl Sinks {
         step
     }
 
-    /// Ghosts and facts: what a grant left behind, and what was reached.
+    /// Updates the ghost state and coverage facts after an entry, including whether a grant lost sealed records.
     fn watch(&self, state: &mut State, before: &Cluster, command: &Command, accepted: bool) {
         let (was, is) = (self.scope(before), self.scope(&state.cluster));
         if let (Command::Handover(handover), true) = (command, accepted) {
@@ -288,7 +286,7 @@ impl Sinks {
         }
     }
 
-    /// What a worker says of itself.
+    /// Returns the report that the site's worker sends with a renewal.
     fn report(&self, site: &Site) -> WorkerReport {
         let sink = &site.sink;
         let opened = sink.chain.iter().any(|record| Some(record.token) == site.epoch);
@@ -309,7 +307,8 @@ impl Sinks {
         WorkerReport { scopes: [(self.scope.clone(), report)].into(), ..WorkerReport::default() }
     }
 
-    /// A renewal and its answer, `ms` after the machine's time. Answers late where asked.
+    /// Applies a renewal `ms` after the state machine's current time. Delivers the response immediately unless `late`
+    /// is set.
     fn exchange(&self, state: &mut State, at: usize, ms: u64, late: bool) {
         let site = &state.sites[at];
         let Some(leases) = &site.leases else { return };
@@ -330,7 +329,7 @@ impl Sinks {
                     false => self.answered(site, &renewed),
                 }
             }
-            // Refused for good: everything under the session is over, and a new one is opened.
+            // The rejection is permanent: the session is over, and the worker must open a new one.
             _ => Self::close(site),
         }
     }
@@ -342,7 +341,7 @@ impl Sinks {
         site.leases = Some(Digested::new(leases));
     }
 
-    /// The session is over: nothing is held. A thread on its way to the sink goes on.
+    /// Drops the worker's session state and leases. A write already in flight to the sink continues.
     fn close(site: &mut Site) {
         site.leases = None;
         site.late = None;
@@ -366,12 +365,12 @@ impl Sinks {
         }
     }
 
-    /// The token this worker believes it may write under; its clock stands still.
+    /// Returns the token under which the worker believes that it may write. The worker's clock never advances.
     fn believes(&self, site: &Site) -> Option<Token> {
         site.leases.as_ref()?.may_act(&self.scope, 0)
     }
 
-    /// A turn of LogTime: workers that are not silent renew, nodes report, the leader ticks.
+    /// Advances LogTime by one turn: workers that are not silent renew, nodes report, and the leader ticks.
     fn turn(&self, state: &mut State) {
         let mut ms = TURN_MS;
         for at in 0..state.sites.len() {
@@ -393,7 +392,7 @@ impl Sinks {
         self.apply(state, 0, &Actor::Node(1), &Command::Tick);
     }
 
-    /// Gives the lease back, from the log's point of view at once.
+    /// Releases the lease. The release is applied immediately, or lost if the worker is silent.
     fn release(&self, state: &mut State, at: usize, token: Token) {
         let site = &state.sites[at];
         let Some(leases) = &site.leases else { return };
@@ -409,7 +408,7 @@ impl Sinks {
         }
     }
 
-    /// What follows at once where everybody is prompt.
+    /// Applies pending worker reports and controller proposals until the cluster stops changing.
     fn settle(&self, state: &mut State) {
         for _ in 0..SETTLES_WITHIN {
             let before = state.cluster.clone();
@@ -431,7 +430,7 @@ impl Sinks {
         }
     }
 
-    /// A hand-over reaches the log.
+    /// Applies the worker's pending handover to the state machine.
     fn hand_over(&self, state: &mut State, at: usize) {
         let site = &mut state.sites[at];
         let (Some(leases), Some((promotion, token, end))) = (&site.leases, site.handover.take())
@@ -451,7 +450,7 @@ impl Sinks {
     }
 }
 
-/// Where a token's range ends: at the start of the first later epoch.
+/// Returns the last sequence number that is valid under `token`: the start of the first later epoch.
 pub fn range_end(history: &[Epoch], token: Token) -> u64 {
     history.iter().find(|epoch| epoch.token > token).map_or(u64::MAX, |epoch| epoch.start.seq)
 }

@@ -1,7 +1,7 @@
 //! Measures the time from a failover's grant until the remaining regions serve fresh candles.
 //!
-//! Candles are fresh when they have the venue's trades up to shortly before the grant. The reported
-//! age is not used, because it is what older programs got wrong.
+//! Candles are fresh when they include the venue's trades up to shortly before the grant. The age that a worker reports
+//! is not used, because older versions report it incorrectly.
 
 use crate::BenchError;
 use crate::ours;
@@ -22,10 +22,11 @@ const MINUTE_MS: u64 = 60_000;
 /// Trades this long before the grant have reached every region.
 const DELIVERED_MS: u64 = 2_000;
 const POLL_EVERY: Duration = Duration::from_millis(20);
-/// The shipped detection time is a minute.
+/// Must exceed the default detection time of one minute.
 const WITHIN: Duration = Duration::from_secs(180);
 
-/// Loses the holder's region with shipped timers and mode `auto`.
+/// Kills the holder's region, with production timers and mode `auto`, and returns the time from the grant to fresh
+/// candles.
 pub async fn measure(options: DemoOptions) -> Result<Duration, BenchError> {
     let automatic = vec![Tier::Warm];
     let options =
@@ -59,7 +60,8 @@ async fn lose_holder(lab: &Lab) -> Result<Duration, BenchError> {
     Ok(SystemClock.boot() - granted)
 }
 
-/// Returns the minute of the newest trade that every region has by now, and its trades up to that one.
+/// Returns the minute of the newest trade that has reached every region, and that minute's trade count up to this
+/// trade.
 async fn newest_candle(lab: &Lab) -> Result<(WallTime, u64), BenchError> {
     let failed = |why: &dyn std::fmt::Display| BenchError::answer("the venue", why);
     let to_us = (SystemClock.wall().0 - DELIVERED_MS) * 1_000;

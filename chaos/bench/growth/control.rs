@@ -1,7 +1,7 @@
-//! What the control plane's figures cost after years.
+//! Measures how the control plane's costs grow with its history.
 //!
-//! One cluster of three regions, with workers and a venue, is measured, given ten times the past, and
-//! measured again. Its past is made by its own API: switchovers that are asked for and withdrawn, pauses.
+//! One cluster of three regions, with workers and a venue, is measured, given ten times the history, and measured
+//! again. The history is generated through the API, from cancelled switchover requests and pauses.
 
 use super::{Grows, Options, Row, SIZES, Size};
 use crate::BenchError;
@@ -36,7 +36,7 @@ const START: &str = "a node's start, ms";
 const MEMORY: &str = "a node's memory, MB";
 const SIMULATE: &str = "simulate a day, ms";
 const VERIFY: &str = "audit verify, ms";
-/// With what they may grow by.
+/// Each row's label and allowed growth.
 const ROWS: [(&str, Grows); 7] = [
     (PAUSE, Grows::Not),
     (COMMAND, Grows::Not),
@@ -47,18 +47,15 @@ const ROWS: [(&str, Grows); 7] = [
     (VERIFY, Grows::Linearly),
 ];
 
-/// Commands on their way at once while a past is made.
+/// Number of commands in flight while history is generated.
 const AT_ONCE: usize = 32;
 const WITHIN: Duration = Duration::from_secs(60);
-/// Snapshots and history are still being written when the last command is answered.
+/// Wait after generating history, because snapshots and history files are still being written after the last response.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
-/// What a start took for itself alone is given back by then.
+/// Wait after a restart until the node has freed the memory that it needed only for startup.
 const STARTED_AFTER: Duration = Duration::from_secs(3);
 
-/// Each wanted row, measured at both [`SIZES`].
-///
-/// # Errors
-/// What prevented the measurement.
+/// Measures each selected row at both [`SIZES`].
 pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     let wanted: Vec<_> = ROWS.into_iter().filter(|(what, _)| options.wants(what)).collect();
     if wanted.is_empty() {
@@ -94,13 +91,13 @@ async fn measure(
     Ok(rows)
 }
 
-/// Where a scope goes from where it is: there, or back.
+/// Returns the next switchover target, alternating between the first two regions.
 fn other_region(scope: &ScopeStatus) -> &'static str {
     let at_home = scope.holder.as_ref().is_some_and(|holder| holder.0 == REGIONS[0]);
     if at_home { REGIONS[1] } else { REGIONS[0] }
 }
 
-/// Two who can agree, and where.
+/// Drives the lab's cluster as two users, enough to approve a switchover.
 struct People<'l> {
     lab: &'l Lab,
     ana: Operator,
@@ -108,7 +105,7 @@ struct People<'l> {
 }
 
 impl People<'_> {
-    /// Gives the cluster as much of a past as that.
+    /// Adds promotions and audit entries until the cluster's history reaches `size`.
     async fn live_through(&self, size: &Size) -> Result<(), BenchError> {
         let had = self.ana.promotions().await.map_err(|e| BenchError::answer("promotions", e))?;
         let to = other_region(&self.scope().await?);
@@ -125,7 +122,7 @@ impl People<'_> {
         Ok(())
     }
 
-    /// Types a command that must be done.
+    /// Runs a CLI command and returns an error unless it exits with 0.
     async fn types(&self, words: &[&str]) -> Result<(), BenchError> {
         let said = self.ana.types(words).await?;
         match said.code {
@@ -144,7 +141,7 @@ impl People<'_> {
         post::<Accepted>(&self.ana, "/v1/pauses", &pause).await.map(drop)
     }
 
-    /// Asks for a switchover; its number.
+    /// Requests a switchover and returns the promotion id.
     async fn ask(&self, to: &str) -> Result<String, BenchError> {
         let request = PromotionRequest {
             kind: None,
@@ -164,7 +161,7 @@ impl People<'_> {
         }
     }
 
-    /// One figure of those in [`ROWS`], taken once.
+    /// Takes one measurement of the row in [`ROWS`] with the given label.
     async fn figure(&self, what: &str) -> Result<f64, BenchError> {
         match what {
             PAUSE => self.switchover().await,
@@ -181,7 +178,7 @@ impl People<'_> {
         get(&self.ana, "/v1/scopes/warm/global").await
     }
 
-    /// Moves the scope there or back; how long nobody wrote.
+    /// Switches the scope over to the other region and returns the write pause in ms.
     async fn switchover(&self) -> Result<f64, BenchError> {
         let scope = self.scope().await?;
         if scope.pause.is_some() {
@@ -205,7 +202,7 @@ impl People<'_> {
         }
     }
 
-    /// A node that does not lead is killed; how long until it answers again.
+    /// Kills a follower node, restarts it, and returns the ms until it responds again.
     async fn restart(&self) -> Result<f64, BenchError> {
         let broken = |e| BenchError::cannot("a node", e);
         let process = self.lab.sites[2].node_process();
@@ -223,7 +220,8 @@ impl People<'_> {
         Ok(millis(SystemClock.boot() - begun))
     }
 
-    /// Of a node that was started anew: what it needs for its past, not what a burst of commands left.
+    /// Returns a node's resident memory in MiB. Restarts the node first, to exclude memory left over from a burst of
+    /// commands.
     async fn memory(&self) -> Result<f64, BenchError> {
         self.restart().await?;
         tokio::time::sleep(STARTED_AFTER).await;
@@ -233,7 +231,7 @@ impl People<'_> {
         pid.and_then(resident_mib).ok_or_else(|| BenchError::answer(process, "it is not there"))
     }
 
-    /// A quiet day of this cluster, with everything that it remembers, replayed in this process.
+    /// Returns the ms that this process takes to simulate an idle day, starting from the cluster's full state.
     async fn simulate(&self) -> Result<f64, BenchError> {
         let now = SystemClock.wall();
         let window = format!("since={}&until={now}", now - Millis::secs(2));
@@ -266,7 +264,7 @@ impl People<'_> {
     }
 }
 
-/// Writes a day in which nothing happened but reports and renewals.
+/// Writes one day of history that has only reports and renewals, and returns its time range.
 fn a_quiet_day(folder: &Path, mut records: Records) -> std::io::Result<(WallTime, WallTime)> {
     const EVERY: u64 = 5_000;
     const A_DAY: u64 = 86_400_000;
@@ -314,7 +312,7 @@ async fn timed<T>(work: impl Future<Output = Result<T, BenchError>>) -> Result<f
     Ok(millis(SystemClock.boot() - begun))
 }
 
-/// The median of many: what takes a millisecond varies by as much.
+/// Returns the median of 25 runs, because a measurement of about a millisecond varies by as much.
 async fn often(work: impl AsyncFn() -> Result<f64, BenchError>) -> Result<f64, BenchError> {
     let mut figures = Vec::new();
     for _ in 0..25 {

@@ -1,7 +1,7 @@
-//! What a worker costs after years of history: its start, and the next version of a table with hundreds of thousands
-//! before it.
+//! Measures how a worker's costs grow with a cold table's history: startup, and writing the next version after hundreds
+//! of thousands of versions.
 //!
-//! Taken by another process than the one that wrote the table, as in `worker.rs`.
+//! As in `worker.rs`, the measurements run in a different process from the one that wrote the table.
 
 use super::worker::{empty_folder, grant, look_in_turns, since};
 use super::{Grows, Options, Row};
@@ -39,9 +39,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The folder that a cold scope has.
+/// Directory name of the cold scope.
 pub const FOLDER: &str = "cold-global";
-/// Days of versions: ten weeks, and two years.
+/// The two history lengths in days: ten weeks and two years.
 const DAYS: [u64; 2] = [73, 730];
 const A_DAY: u64 = 480;
 const SINGLE: u64 = 3 * A_DAY;
@@ -49,7 +49,7 @@ const EVERY_MS: u64 = 180_000;
 const MERGED_TOGETHER: u64 = 32;
 const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// What one look costs.
+/// The results of one measurement process.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Figures {
     start_ms: f64,
@@ -65,10 +65,7 @@ const ROWS: [(&str, Of); 3] = [
     ("a new holder's first version, ms", |it| it.version_ms),
 ];
 
-/// Each wanted row, at both numbers of days.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Measures each selected row at both history lengths in [`DAYS`].
 pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     let wanted: Vec<_> = ROWS.into_iter().filter(|(what, _)| options.wants(what)).collect();
     if wanted.is_empty() {
@@ -89,10 +86,7 @@ pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     Ok(wanted.into_iter().map(row).collect())
 }
 
-/// Takes the figures of a folder, in this process.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Measures opening the table in `folder` and writing one version, in the current process.
 pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
     let begun = SystemClock.boot();
     let (sink, versions, tables) = open(folder)?;
@@ -106,7 +100,7 @@ pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
     let queue = EventLog::open(clock, disk, settings, Arc::new(|| Driver::Thread));
     let queue = queue.map_err(|error| cannot(&error))?;
     let at_us = platform.clock.wall().0 * 1_000;
-    // Later than all that the table has: each look writes one more.
+    // The trade is newer than any in the table, so each measurement writes one more version.
     let trade = FeedEvent::Trade(trade(at_us, at_us)?, Via::Feed);
     queue.append(&[trade]).await.map_err(|error| cannot(&error))?;
     let consumer = queue.consumer(FOLDER).map_err(|error| cannot(&error))?;
@@ -132,8 +126,10 @@ pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
     Ok(Figures { start_ms, memory_mib, version_ms })
 }
 
-/// Versions as a holder writes them: one file each, merged by the dozen and once more a day later. Those that a
-/// worker may keep in memory have a record each; the ones before share some, so that this takes minutes.
+/// Writes `days` of table versions as a holder would: one file each, compacted in small groups and again a day later.
+///
+/// Each recent version, which a worker may keep in memory, gets its own log record. Older versions share one record per
+/// day, so that filling takes only minutes.
 async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
     let (sink, _, _) = open(folder)?;
     sink.may_shorten();
@@ -191,7 +187,7 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
         }
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         let kind = if first == 0 { Kind::EpochStart } else { Kind::Data };
-        // The log keeps records by their time.
+        // Log retention depends on each record's timestamp.
         let at = WallTime(begins + next * EVERY_MS);
         write(&sink, token, kind, at, PendingWrite { rows, count, ..PendingWrite::default() })
             .await?;

@@ -1,8 +1,8 @@
-//! What a worker costs after years of candles: its start and memory, what a new holder reads before it
-//! writes, and a write while somebody has the digest computed.
+//! Measures how a worker's costs grow with its stored candles: startup time, memory, a new holder's first write, and
+//! write latency while the digest is computed.
 //!
-//! The figures are taken by another process than the one that wrote the candles: its memory is that of
-//! a worker that was just started.
+//! The measurements run in a different process from the one that wrote the candles, so that memory use is that of a
+//! newly started worker.
 
 use super::{Grows, Options, Row, SIZES, Size};
 use crate::BenchError;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 pub const MINUTE_US: u64 = 60_000_000;
 
-/// What one look at a worker's folder costs.
+/// The results of one measurement process.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Figures {
     start_ms: f64,
@@ -41,7 +41,7 @@ pub struct Figures {
 
 type Of = fn(&Figures) -> f64;
 
-/// The rows, each with its bound and its figure.
+/// Each row's label, allowed growth and metric.
 const ROWS: [(&str, Grows, Of); 5] = [
     ("a worker opens its candles, ms", Grows::Not, |f| f.start_ms),
     ("memory of a worker that has opened them, MiB", Grows::Not, |f| f.memory_mib),
@@ -50,10 +50,7 @@ const ROWS: [(&str, Grows, Of); 5] = [
     ("`warm digest`, ms", Grows::Linearly, |f| f.digest_ms),
 ];
 
-/// Each wanted row, measured at both [`super::SIZES`].
-///
-/// # Errors
-/// What prevented the measurement.
+/// Measures each selected row at both [`super::SIZES`].
 pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     let wanted: Vec<_> = ROWS.into_iter().filter(|(what, ..)| options.wants(what)).collect();
     if wanted.is_empty() {
@@ -68,10 +65,8 @@ pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     Ok(wanted.into_iter().map(row).collect())
 }
 
-/// Prints what opening costs after so many GB of batches; false where that is over 2 s, or 50 MB more than after none.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Prints the time and memory needed to open the candles after each `--batch-gb` amount of batches. Returns false if
+/// opening takes over 2 s, or over 50 MB more than with an empty store.
 pub async fn opening(options: &Options) -> Result<bool, BenchError> {
     const START_MS_MAX: f64 = 2_000.0;
     const MORE_MIB_MAX: f64 = 50e6 / (1 << 20) as f64;
@@ -89,7 +84,7 @@ pub async fn opening(options: &Options) -> Result<bool, BenchError> {
     Ok(holds)
 }
 
-/// Fills a folder for each size, and returns the figures of each.
+/// Fills a directory for each size and returns the measurements of each.
 async fn measure(options: &Options, sizes: &[Size]) -> Result<Vec<Vec<Figures>>, BenchError> {
     let mut folders = Vec::new();
     for size in sizes {
@@ -102,17 +97,18 @@ async fn measure(options: &Options, sizes: &[Size]) -> Result<Vec<Vec<Figures>>,
 
 pub(super) fn empty_folder(options: &Options, name: &str) -> Result<PathBuf, BenchError> {
     let folder = options.place.data.join(name);
-    drop(std::fs::remove_dir_all(&folder)); // Of an earlier run, if there was one.
+    drop(std::fs::remove_dir_all(&folder)); // Left over from an earlier run, if any.
     std::fs::create_dir_all(&folder).map_err(|error| BenchError::cannot("the folder", error))?;
     Ok(folder)
 }
 
-/// Measures every folder in each round, so that a slow minute of the machine affects all alike. Then removes them.
+/// Measures every directory in each round, so that a slow period on the host affects all equally. Then removes the
+/// directories.
 pub(super) fn look_in_turns<F: DeserializeOwned>(
     folders: &[PathBuf],
     rounds: usize,
 ) -> Result<Vec<Vec<F>>, BenchError> {
-    // Gigabytes may still be on their way to the disk, and a measured write would wait for them.
+    // Flush the page cache first, or a measured write could wait for gigabytes of earlier writes.
     let written = std::process::Command::new("sync").status();
     written.map_err(|error| BenchError::cannot("the disk", error))?;
     let mut looks: Vec<Vec<F>> = folders.iter().map(|_| Vec::new()).collect();
@@ -124,9 +120,9 @@ pub(super) fn look_in_turns<F: DeserializeOwned>(
     taken.map(|()| looks)
 }
 
-/// Runs this program again for the look alone.
+/// Measures `folder` in a new process of this program.
 fn look_from_outside<F: DeserializeOwned>(folder: &Path) -> Result<F, BenchError> {
-    let cannot = |why: &dyn std::fmt::Display| BenchError::cannot("a look at what is stored", why);
+    let cannot = |why: &dyn std::fmt::Display| BenchError::cannot("measuring the stored data", why);
     let own = std::env::current_exe().map_err(|error| cannot(&error))?;
     let ended = std::process::Command::new(own)
         .args(["growth", "--look"])
@@ -137,10 +133,7 @@ fn look_from_outside<F: DeserializeOwned>(folder: &Path) -> Result<F, BenchError
         .map_err(|_| cannot(&String::from_utf8_lossy(&ended.stderr)))
 }
 
-/// Takes the figures of a folder, in this process.
-///
-/// # Errors
-/// What prevented the measurement.
+/// Measures opening, writing and digesting the candles in `folder`, in the current process.
 pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
     let cannot = |error: &dyn std::fmt::Display| BenchError::cannot("the candles", error);
     let begun = SystemClock.boot();
@@ -182,10 +175,12 @@ pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
     Ok(Figures { start_ms, memory_mib, first_write_ms, digest_ms, write_beside_ms })
 }
 
-/// Batches that were written as a holder would, one a minute: half a day, more than a log keeps in memory.
+/// Number of final minutes written as one batch each, as a holder would: half a day, which is more than a log keeps in
+/// memory.
 const MINUTES_APART: u64 = 720;
 
-/// Writes so many days, all but the last hours in large batches: one a minute would take an hour.
+/// Writes `size.days` of candles. All but the last hours go in large batches, because one batch per minute would take
+/// an hour.
 async fn fill(folder: &Path, size: Size) -> Result<(), BenchError> {
     let (sink, _) = open(folder)?;
     sink.may_shorten();
@@ -244,7 +239,7 @@ async fn write(sink: &Sink, token: Token, kind: Kind, rows: Vec<Candle>) -> Resu
     written.map(drop).map_err(|error| BenchError::cannot("a write", error))
 }
 
-/// A closed candle of each symbol, ten trades in each.
+/// Returns one closed candle with ten trades for each symbol.
 fn minute(symbols: usize, minute: u64) -> Vec<Candle> {
     (0..symbols).filter_map(|number| candle(number, minute)).collect()
 }

@@ -1,4 +1,4 @@
-//! What may happen in the lease model, and what must hold in each state.
+//! Actions, transitions and invariants of the lease model.
 
 use super::*;
 use stateright::{Model, Property};
@@ -7,7 +7,7 @@ impl Model for Lease {
     type State = State;
     type Action = Action;
 
-    /// The holder has its lease; the answer that says so is on its way.
+    /// Starts with the lease granted to the holder, and the response to its latest renewal in flight.
     fn init_states(&self) -> Vec<State> {
         let rate = if self.is(Mutant::RateBeyondRho) { Rate::TooSlow } else { Rate::Slow };
         let process =
@@ -232,7 +232,8 @@ impl Lease {
         }
     }
 
-    /// Whatever a process still holds has ended, by its own clock, G before a higher token's grant.
+    /// Returns whether each lease that a process still holds expires on that process's clock at least the guard time
+    /// before a higher token is granted.
     fn margin_holds(&self, state: &State) -> bool {
         let guard = clock::timing(self.mutant).guard;
         state.processes.iter().all(|process| {
@@ -243,7 +244,7 @@ impl Lease {
         })
     }
 
-    /// No two sessions ever hold leases under one token.
+    /// Returns whether no two sessions hold a lease with the same token.
     fn one_session_a_token(&self, state: &State) -> bool {
         let mut tokens: Vec<Token> = state
             .processes

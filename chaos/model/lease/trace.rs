@@ -1,4 +1,4 @@
-//! The lease model for the command line: its bounds in words, its traces as sentences.
+//! Formats the lease model's bounds and traces for the command line.
 
 use super::{Action, Lease, PROCESSES, Request, State};
 use crate::clock::boot_ns;
@@ -13,7 +13,7 @@ impl Checked for Lease {
             bounds.leader_rates.iter().map(|rate| format!("{rate:?}").to_lowercase()).collect();
         format!(
             "{} ticks (a lease is 4), renewals {:?} of holder, its second start{} and another worker, \
-             {} changes of leader ({} clocks), {} uncommitted entries, {} repeats, {} given back, \
+             {} changes of leader ({} clocks), {} uncommitted entries, {} repeats, {} releases, \
              {} restores; holders' clocks slow, rho 1/4",
             bounds.ticks,
             bounds.renewals,
@@ -57,7 +57,7 @@ impl Checked for Lease {
                 Some(format!("{} holds {} for {left} ms of its clock", name(at), held.token))
             })
             .collect();
-        let holds = if holds.is_empty() { "nobody holds".to_owned() } else { holds.join(", ") };
+        let holds = if holds.is_empty() { "no holder".to_owned() } else { holds.join(", ") };
         format!("tick {}: {what}{} [{holds}]", after.tick, grant.unwrap_or_default())
     }
 }
@@ -79,7 +79,7 @@ impl Lease {
                 None => "nothing to commit".to_owned(),
             },
             Action::Answer { reply, to } => {
-                format!("{} gets the answer to {}", name(*to), answer(&reply.renewed))
+                format!("{} receives the response to {}", name(*to), answer(&reply.renewed))
             }
             Action::LoseLeader { keep } => format!(
                 "the leader is gone, {} of {} uncommitted entries survive",
@@ -137,7 +137,7 @@ fn answer(renewed: &Renewed) -> String {
     )
 }
 
-/// A controller's command in a few words.
+/// Returns a short description of a controller command.
 pub fn short(command: &Command) -> String {
     match command {
         Command::Reserve(reserve) => {

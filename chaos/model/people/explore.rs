@@ -1,4 +1,4 @@
-//! What may happen in the people model, and what must hold in each state.
+//! Actions, transitions and invariants of the approval model.
 
 use super::*;
 use cryptorun_core::model::command::{Approve, Cancel, Deny, RequestPromotion};
@@ -9,17 +9,17 @@ use stateright::{Model, Property};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Workers obey and report, the controller proposes.
+    /// Workers follow their directives and report, then the controller proposes.
     Work,
-    /// A person asks for a switchover.
+    /// A user requests a switchover.
     Ask { handle: usize, to: usize },
-    /// A person agrees.
+    /// A user approves a promotion.
     Approve { handle: usize, id: u64 },
-    /// A person says no.
+    /// A user denies a promotion.
     Deny { handle: usize, id: u64 },
-    /// A person withdraws it.
+    /// A user cancels a promotion.
     Cancel { handle: usize, id: u64 },
-    /// More than half an approval's span passes, in the log or on the leader's wall clock or both.
+    /// Just over half an approval's lifetime passes on LogTime, the leader's wall clock, or both.
     Wait { log: bool, wall: bool },
     /// A worker ends its session.
     Leave(usize),
@@ -29,7 +29,7 @@ impl Model for People {
     type State = State;
     type Action = Action;
 
-    /// The first region holds; nobody has asked for anything.
+    /// Starts with the first region holding the lease and no promotion requested.
     fn init_states(&self) -> Vec<State> {
         let mut config = setup::config(timing(), limits(), 3, Mode::Approve);
         let approver =
@@ -65,7 +65,7 @@ impl Model for People {
         actions.push(Action::Work);
         let twice = self.mutant == Some(Mutant::OneHumanTwice);
         for handle in 0..HANDLES.len() - usize::from(!twice) {
-            // Who is alike may be named in any order: only the first two ask.
+            // Users are interchangeable, so it is enough that only the first two make requests.
             if state.left.asks > 0 && handle < 2 {
                 actions.extend((0..3).map(|to| Action::Ask { handle, to }));
             }
@@ -170,7 +170,7 @@ impl People {
         Some(())
     }
 
-    /// A no is final where it was accepted while the promotion could still be stopped.
+    /// Applies a denial or cancellation. It counts as final if it is accepted while the promotion can still be stopped.
     fn say_no(&self, state: &mut State, handle: usize, id: u64, command: &Command) -> Option<()> {
         state.left.noes -= 1;
         let open = state.cluster.machine().promotions().get(&PromotionId(id)).is_some_and(is_open);

@@ -1,4 +1,4 @@
-//! The people model for the command line.
+//! Formats the approval model's bounds and traces for the command line.
 
 use super::explore::Action;
 use super::*;
@@ -8,7 +8,7 @@ impl Checked for People {
     fn bounds(&self) -> String {
         let b = &self.bounds;
         format!(
-            "3 regions, 3 people of whom 2 must agree, {} requests, {} approvals, {} noes, {} spans of \
+            "3 regions, 3 users of whom 2 must approve, {} requests, {} approvals, {} denials, {} spans of \
              {WAIT} in the log, on the wall or both, {} workers that leave",
             b.asks, b.approvals, b.noes, b.waits, b.leaves,
         )

@@ -1,4 +1,4 @@
-//! What may happen in the sinks model, and what must hold in each state.
+//! Actions, transitions and invariants of the sink model.
 
 use super::obey;
 use super::*;
@@ -8,41 +8,41 @@ use stateright::{Model, Property};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Half a run-out of LogTime passes.
+    /// LogTime advances by half the lease expiry time.
     Turn,
-    /// A worker renews and gets its answer.
+    /// A worker renews and receives the response.
     Renew(usize),
-    /// A worker renews; the answer is held up.
+    /// A worker renews, and the response is delayed.
     RenewLate(usize),
-    /// The held up answer arrives.
+    /// A delayed renewal response arrives.
     Answer(usize),
     /// A worker opens a new session.
     Open(usize),
-    /// A worker does what its directive wants.
+    /// A worker acts on its current directive.
     Obey(usize),
-    /// A primary admits a record.
+    /// A primary starts writing a new record.
     Admit(usize),
-    /// A follower gets the next record of its stream.
+    /// A replica receives the next record from its upstream.
     Stream(usize),
-    /// The sink checks the write on its way.
+    /// The sink checks the token of the write in flight.
     Check(usize),
-    /// The write lands.
+    /// A checked write is appended to the sink.
     Put(usize),
-    /// A worker's messages to the cluster stop.
+    /// A worker's messages stop reaching the cluster.
     Silence(usize),
-    /// They come through again.
+    /// A silent worker's messages reach the cluster again.
     Return(usize),
-    /// A worker's process dies.
+    /// A worker's process crashes.
     Crash(usize),
-    /// The controller proposes.
+    /// The controller proposes a command.
     Propose(Digested<Command>),
-    /// Ana asks for a switchover to the second region.
+    /// A user requests a switchover to the second region.
     Switchover,
-    /// A drained holder goes on by its own clock.
+    /// A drained holder times out and resumes writing.
     Resume(usize),
-    /// A hand-over reaches the log.
+    /// A holder's handover is applied to the state machine.
     HandOver(usize),
-    /// The controller hands over in the holder's name (mutant).
+    /// The controller hands over on the holder's behalf. Used only by a mutant.
     HandOverForHolder(usize),
 }
 
@@ -50,7 +50,7 @@ impl Model for Sinks {
     type State = State;
     type Action = Action;
 
-    /// The first region writes, the others follow and have its opening record.
+    /// Starts with the first region as primary, and the others as replicas that have its opening record.
     fn init_states(&self) -> Vec<State> {
         let mut config = setup::config(timing(), limits(), 3, self.bounds.mode);
         config.scopes.values_mut().for_each(|policy| policy.people = 1);
@@ -296,7 +296,7 @@ impl Sinks {
         }
     }
 
-    /// Whether a renewal would tell the machine or the worker something.
+    /// Returns whether a renewal would give the state machine or the worker new information.
     fn has_news(&self, state: &State, at: usize) -> bool {
         let site = &state.sites[at];
         let Some(leases) = &site.leases else { return false };
@@ -316,7 +316,7 @@ impl Sinks {
         site.handover.is_none() || self.is(Mutant::AbortAfterHandover)
     }
 
-    /// By its own clock nothing further came: the holder goes on behind its barrier.
+    /// Lets a drained holder resume writing after its barrier, as it does when the drain times out on its own clock.
     fn resume(&self, state: &mut State, at: usize) {
         let site = &mut state.sites[at];
         if self.is(Mutant::AbortAfterHandover)
@@ -354,7 +354,7 @@ impl Sinks {
         }
     }
 
-    /// Wherever two sinks hold accepted records under one number, it is the same record.
+    /// Returns whether all sinks that hold an accepted record at a sequence number hold the same record.
     fn ranges_agree(&self, state: &State) -> bool {
         let history = &self.scope(&state.cluster).history;
         let accepted = |record: &Record, seq: usize| seq as u64 <= range_end(history, record.token);
@@ -370,7 +370,8 @@ impl Sinks {
         })
     }
 
-    /// A follower has acknowledged the epochs up to its token: beyond their ranges it holds nothing.
+    /// Returns whether a replica holds no record beyond the ranges of the epochs that it has acknowledged, which are
+    /// those up to its token.
     fn serves_no_fork(&self, state: &State, site: &Site) -> bool {
         let Some((_, token)) = site.follows else { return true };
         let history = &self.scope(&state.cluster).history;
@@ -380,7 +381,7 @@ impl Sinks {
         records.all(|(at, record)| (at as u64) < range_end(&known, record.token))
     }
 
-    /// Where a planned hand-over ended a token, nothing of it lies beyond its range.
+    /// Returns whether, for each epoch that a switchover ended, no sink holds a record of that epoch beyond its range.
     fn switchovers_lose_nothing(&self, state: &State) -> bool {
         let machine = state.cluster.machine();
         let history = &self.scope(&state.cluster).history;

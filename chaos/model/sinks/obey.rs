@@ -1,10 +1,11 @@
-//! What workers and sinks do: the model's side of the fence.
+//! The modelled workers and sinks: how they follow directives and enforce fencing.
 
 use super::*;
 use cryptorun_core::controller::directive::{self, HandOver, Want};
 
 impl Sinks {
-    /// What the machine's present directive wants of a site's worker.
+    /// Returns the desired state in the worker's current directive, or `None` if the worker is silent or has no
+    /// session.
     pub(super) fn want(&self, state: &State, at: usize) -> Option<Want> {
         let site = &state.sites[at];
         let leases = site.leases.as_ref().filter(|_| !site.silent)?;
@@ -14,7 +15,7 @@ impl Sinks {
             .map(|directive| directive.want)
     }
 
-    /// Does what the directive wants, as far as that can be done at once.
+    /// Carries out as much of the worker's directive as is possible in one step.
     pub(super) fn obey(&self, state: &mut State, at: usize) {
         let Some(want) = self.want(state, at) else { return };
         let busy = state.sites[at].write.is_some_and(|write| write.checked);
@@ -26,7 +27,7 @@ impl Sinks {
                     .and_then(|name| setup::regions().iter().position(|region| *region == name));
                 self.follow(state, at, upstream, token);
             }
-            // The gate: a barrier and a seal wait for the write in flight.
+            // Barriers and seals wait for a write that has already passed the token check.
             Want::Drain { .. } | Want::Seal { .. } | Want::HandOver(_) | Want::FetchTail { .. }
                 if busy && !self.is(Mutant::SealDuringWrite) => {}
             Want::Drain { promotion, token, .. } => {
@@ -90,7 +91,7 @@ impl Sinks {
         }
         let opened = sink.chain.iter().any(|record| record.token == token);
         if !opened {
-            sink.chain.truncate(start.seq as usize); // Beyond it nothing ever became visible.
+            sink.chain.truncate(start.seq as usize); // Records beyond the start were never visible.
             if sink.end() != start {
                 return;
             }
@@ -130,13 +131,13 @@ impl Sinks {
         }
     }
 
-    /// Refuses below the token, durably, and only then answers where the chain ends.
+    /// Seals the sink: durably rejects tokens below `token`, and only then reports the end of the chain.
     fn seal(&self, site: &mut Site, token: Token) {
         if token < site.sink.highest || site.sink.sealed.is_some_and(|(sealed, _)| sealed == token)
         {
             return;
         }
-        // A worker that is told to seal under a higher token writes no more.
+        // A worker stops writing when it is told to seal at a higher token.
         if site.epoch.is_some_and(|epoch| epoch < token) && site.drained.is_none() {
             site.epoch = None;
         }
@@ -149,7 +150,7 @@ impl Sinks {
         sink.sealed = Some((token, sink.chain.len()));
     }
 
-    /// A worker admits a record: the token is read at this check and travels with the write.
+    /// Starts writing a new record. The token is read here and stays attached to the write.
     pub(super) fn admit(&self, state: &mut State, at: usize) {
         let site = &state.sites[at];
         let Some(token) = site.epoch else { return };
@@ -160,7 +161,7 @@ impl Sinks {
             Some(Write { shown: token, record, checked: false, followed: false });
     }
 
-    /// The next record of the stream it follows.
+    /// Starts replicating the next record from the site's upstream.
     pub(super) fn stream(&self, state: &mut State, at: usize) {
         let Some(record) = self.next_streamed(state, at) else { return };
         let Some((_, shown)) = state.sites[at].follows else { return };
@@ -175,7 +176,7 @@ impl Sinks {
         theirs.starts_with(own).then(|| theirs.get(own.len()).copied())?
     }
 
-    /// The sink's check. What is turned away is counted and gone.
+    /// Runs the sink's token check on the write in flight. A rejected write is counted and dropped.
     pub(super) fn check(&self, state: &mut State, at: usize) {
         let believes = self.believes(&state.sites[at]);
         let site = &mut state.sites[at];
@@ -187,7 +188,7 @@ impl Sinks {
         }
         let sink = &site.sink;
         let barred = sink.is_behind_barrier(write.shown) && !self.is(Mutant::BarrierIsAFlag);
-        // A primary's own writes follow its opening record; a barrier ends its token.
+        // A primary may write only after its opening record, and not after its barrier.
         let opened = write.followed || sink.chain.iter().any(|r| r.token == write.shown);
         if write.shown < sink.highest || !opened || (barred && !write.followed) {
             self.facts.reached(Fact::WriteTurnedAway);
@@ -197,13 +198,14 @@ impl Sinks {
         write.checked = true;
     }
 
-    /// The record lands. An own one is visible only if the lease is still believed in.
+    /// Appends the write in flight. A primary's own write is kept only if the worker still believes that it holds the
+    /// lease.
     pub(super) fn put(&self, state: &mut State, at: usize) {
         let believes = self.believes(&state.sites[at]);
         let site = &mut state.sites[at];
         let Some(write) = site.write.take() else { return };
         if !write.followed && believes != Some(write.shown) {
-            return; // Too late: it leaves the chain at once.
+            return; // The lease is gone, so the record is discarded.
         }
         let sink = &mut site.sink;
         sink.broken |= write.shown < sink.ever;
@@ -211,10 +213,10 @@ impl Sinks {
         sink.chain.push(write.record);
     }
 
-    /// The process is gone; what is on its disk stays.
+    /// Crashes the worker's process. The sink's data on disk survives.
     pub(super) fn crash(&self, site: &mut Site) {
         Self::close(site);
-        site.write = None; // What a stream still brings comes to the next process.
+        site.write = None; // The next process replicates any lost record again.
         if self.is(Mutant::MaximumInMemory) {
             site.sink.highest = Token::NONE;
             site.sink.sealed = None;

@@ -1,4 +1,4 @@
-//! The sinks model for the command line.
+//! Formats the sink model's bounds and traces for the command line.
 
 use super::explore::Action;
 use super::*;
@@ -11,9 +11,9 @@ impl Checked for Sinks {
         let who: Vec<String> =
             b.may_be_silent.iter().map(|at| setup::regions()[*at].to_string()).collect();
         format!(
-            "3 regions, mode {}, {} records beside opening ones, {} turns (a lease runs out in 2), \
+            "3 regions, mode {}, {} records beside opening ones, {} turns (a lease expires in 2), \
              {} silences ({}), {} returns, {} crashes, {} switchovers asked for, {} resumptions, {} \
-             answers held up; workers' clocks stand still",
+             delayed responses; workers' clocks stand still",
             b.mode,
             b.writes,
             b.turns,
@@ -80,10 +80,10 @@ impl Sinks {
     fn act(&self, before: &State, action: &Action) -> String {
         let name = |at: &usize| setup::regions()[*at].to_string();
         match action {
-            Action::Turn => "half a run-out passes, workers renew, nodes report".to_owned(),
+            Action::Turn => "half the lease expiry time passes, workers renew, nodes report".to_owned(),
             Action::Renew(at) => format!("{} renews", name(at)),
-            Action::RenewLate(at) => format!("{} renews, the answer is held up", name(at)),
-            Action::Answer(at) => format!("{} gets the held up answer", name(at)),
+            Action::RenewLate(at) => format!("{} renews, the response is delayed", name(at)),
+            Action::Answer(at) => format!("{} receives the delayed response", name(at)),
             Action::Open(at) => format!("{} opens a new session", name(at)),
             Action::Obey(at) => match self.want(before, *at) {
                 Some(want) => format!("{} obeys {}", name(at), word(&want)),
@@ -94,11 +94,11 @@ impl Sinks {
             Action::Check(at) => format!("the sink of {} checks", name(at)),
             Action::Put(at) => format!("the write in {} lands", name(at)),
             Action::Silence(at) => format!("{} falls silent", name(at)),
-            Action::Return(at) => format!("{} is heard again", name(at)),
+            Action::Return(at) => format!("{} reconnects", name(at)),
             Action::Crash(at) => format!("the worker of {} dies", name(at)),
             Action::Propose(command) => format!("controller: {}", short(command)),
             Action::Switchover => "ana asks for a switchover to b".to_owned(),
-            Action::Resume(at) => format!("{} goes on by its own clock", name(at)),
+            Action::Resume(at) => format!("{} times out and resumes writing", name(at)),
             Action::HandOver(at) => format!("the hand-over of {} reaches the log", name(at)),
             Action::HandOverForHolder(at) => format!("the controller hands over for {}", name(at)),
         }
@@ -112,7 +112,7 @@ fn word(want: &cryptorun_core::controller::directive::Want) -> String {
         Want::Primary { token, .. } => format!("primary {token}"),
         Want::Replica { upstream, token } => match upstream {
             Some(upstream) => format!("follow {upstream} under {token}"),
-            None => format!("follow nobody under {token}"),
+            None => format!("follow no upstream under {token}"),
         },
         Want::Drain { .. } => "drain".to_owned(),
         Want::HandOver(_) => "hand over".to_owned(),
