@@ -1,4 +1,4 @@
-//! The long-running roles: settings from a file, telemetry, a runtime, a clean end.
+//! Runs the node and worker processes: reads their settings, starts telemetry and a runtime, and handles shutdown.
 
 use clap::Args;
 use cryptorun_admin::process::{CANNOT_START, USAGE, fail, runtime};
@@ -21,7 +21,7 @@ pub struct RoleArgs {
     config: PathBuf,
 }
 
-/// Runs a role that ends by itself.
+/// Runs a future to completion on a new runtime, and returns its result as the exit code.
 #[cfg(feature = "lab")]
 pub fn on_runtime(role: impl Future<Output = u8>) -> ExitCode {
     match runtime() {
@@ -30,7 +30,7 @@ pub fn on_runtime(role: impl Future<Output = u8>) -> ExitCode {
     }
 }
 
-/// Runs a role until it is told to stop.
+/// Starts telemetry and a runtime, and runs a node or worker until it shuts down.
 fn serve<R, T, E>(
     log: &str,
     json: bool,
@@ -43,8 +43,7 @@ where
 {
     let format = if json { Format::Json } else { Format::Text };
     telemetry::start(format, log).map_err(|error| fail(&error, USAGE))?;
-    // With huge pages a process holds half as much memory again, and is no faster. Where they cannot be turned
-    // off it works all the same.
+    // Transparent huge pages increase memory use by half without any speedup. Failing to disable them is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     runtime().map_err(|error| fail(&error, CANNOT_START))?.block_on(async {
         let shutdown = Shutdown::on_signals().map_err(|error| fail(&error, CANNOT_START))?;
@@ -52,7 +51,6 @@ where
     })
 }
 
-/// `cryptorun node`.
 pub fn node(args: &RoleArgs) -> ExitCode {
     let settings = match read_node(&args.config) {
         Ok(settings) => settings,
@@ -65,7 +63,6 @@ pub fn node(args: &RoleArgs) -> ExitCode {
     ended.err().unwrap_or(ExitCode::SUCCESS)
 }
 
-/// `cryptorun worker`.
 pub fn worker(args: &RoleArgs) -> ExitCode {
     let settings = match read_worker(&args.config) {
         Ok(settings) => settings,
@@ -83,11 +80,11 @@ pub fn worker(args: &RoleArgs) -> ExitCode {
     }
 }
 
-/// Runs this program again in the same process. Returns only if that fails.
+/// Re-executes this program in the same process. Returns only on failure.
 fn reload() -> std::io::Error {
     systemd::reloading();
     telemetry::flush();
-    // If an upgrade has replaced the file, the running version is kept.
+    // If an upgrade has replaced the executable, re-execute the running version through `/proc/self/exe`.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let mut arguments = std::env::args_os();
     let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));

@@ -61,7 +61,7 @@ enum Verb {
     },
 }
 
-/// A backup, as the commands print it.
+/// The summary of a backup that the commands print.
 #[derive(Serialize)]
 struct Summary {
     name: String,
@@ -79,7 +79,6 @@ struct Job<'a> {
     screen: Screen,
 }
 
-/// Runs a `backup` command.
 pub fn run(args: &BackupArgs) -> ExitCode {
     let ended = Job::open(args).and_then(|mut job| match &args.verb {
         Verb::Create { data_only } => job.create(*data_only),
@@ -120,8 +119,10 @@ impl<'a> Job<'a> {
         Ok(Self { args, settings, backups, now, screen: Screen::of_process() })
     }
 
-    /// The cluster's state is taken first: a restored cluster grants nothing to a copy that is older than it expects.
-    /// If it cannot be taken, the data is saved all the same, and the backup does not count as complete.
+    /// Takes a backup.
+    ///
+    /// The cluster state is saved first, because a restored cluster grants no lease to a copy that is older than it
+    /// expects. If that fails, the data is still saved, but the backup is not marked complete.
     fn create(&mut self, data_only: bool) -> Result<(), Failure> {
         let file = self.backups.cluster_state_file().map_err(failed)?;
         let state = match data_only {

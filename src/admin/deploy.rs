@@ -24,7 +24,6 @@ use state::State;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The deployment file's default name.
 pub const FILE: &str = "deploy.yaml";
 const TEMPLATE: &str = include_str!("../../config/deploy.yaml");
 
@@ -70,7 +69,7 @@ pub struct Location {
 pub enum DeployError {
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// Nothing was changed.
+    /// The command was refused before it changed any file.
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
@@ -90,7 +89,7 @@ pub fn run(args: &DeployArgs) -> ExitCode {
     })
 }
 
-/// `cryptorun pki renew`.
+/// Runs `cryptorun pki renew` for a deployment.
 pub fn renew(location: &Location) -> ExitCode {
     exit_code(render(location, Issuance { renew: true, prune: false }, None))
 }

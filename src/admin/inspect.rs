@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 const INSTALLED: &str = "/etc/cryptorun";
 const FILES: [&str; 3] = ["node.yaml", "worker.yaml", "cluster.yaml"];
 
-/// The valid ones among some settings files.
+/// The settings files that were parsed successfully.
 #[derive(Default)]
 struct Settings {
     cluster: Option<(PathBuf, ClusterConfig)>,
@@ -38,15 +38,15 @@ struct Process<'a> {
     file: &'a Path,
     class: Class,
     region: &'a RegionName,
-    /// A node's number.
+    /// The node id, or `None` for a worker.
     node: Option<u64>,
     tls: TlsFiles,
     data: &'a Path,
-    /// By key, the API first.
+    /// The listen addresses with their settings keys. The API address is first.
     listeners: [(&'static str, SocketAddr); 3],
 }
 
-/// Checks files against each other and against their certificates. They may be meant for other machines.
+/// Checks settings files against each other and against their certificates. The files may be for other hosts.
 pub fn files(paths: &[PathBuf]) -> Vec<Finding> {
     let settings = Settings::read(paths);
     let mut findings = consistency::check(&settings);
@@ -132,7 +132,7 @@ fn expand(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// A pipe can be read only once, so only regular files are compared.
+/// Detects the kind of a regular file. Returns `None` for a pipe, which can be read only once.
 fn kind(path: &Path) -> Option<Kind> {
     path.is_file().then(|| Reader::open(path).ok())?.map(|file| Kind::of(&file, path))
 }
@@ -153,7 +153,7 @@ impl Settings {
                 _ => {}
             }
         }
-        // With several, it is not known which one a process belongs to.
+        // With several cluster files, there is no way to tell which one a process belongs to.
         all.cluster = clusters.pop().filter(|_| clusters.is_empty());
         all
     }

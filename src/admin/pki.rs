@@ -112,7 +112,7 @@ struct Lifetime {
     days: u64,
 }
 
-/// Exits 1 for an invalid certificate, 3 if a file would be overwritten, and 8 if one cannot be written.
+/// Runs a `pki` command. Exits 1 for an invalid certificate, 3 if a file exists, and 8 if a write fails.
 pub fn run(args: &PkiArgs) -> ExitCode {
     let done = match &args.verb {
         PkiVerb::Renew { deployment, ca: None, .. } => return deploy::renew(deployment),
@@ -137,7 +137,7 @@ pub fn run(args: &PkiArgs) -> ExitCode {
     }
 }
 
-/// Converts a certificate's time.
+/// Converts a certificate timestamp in Unix seconds to a `WallTime`.
 pub fn wall_time(unix_s: u64) -> WallTime {
     WallTime(unix_s.saturating_mul(1000))
 }

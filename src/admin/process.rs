@@ -1,15 +1,15 @@
-//! The runtime and the error exit of commands that run on a host.
+//! The Tokio runtime and error reporting for commands that run on a host.
 
 use cryptorun_platform::telemetry;
 use std::process::ExitCode;
 
-/// Arguments or configuration that make no sense.
+/// Exit code for invalid arguments or configuration.
 pub const USAGE: u8 = 2;
 
-/// Something on this machine prevents the start.
+/// Exit code for a problem on this host that prevents startup.
 pub const CANNOT_START: u8 = 8;
 
-/// Says what went wrong, cause by cause.
+/// Prints an error with its chain of causes, and returns `code` as the exit code.
 pub fn fail(error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
     let mut text = format!("error: {error}\n");
     let mut cause = error.source();
@@ -21,7 +21,8 @@ pub fn fail(error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// One thread: three nodes and their load share few cores, and one wakes the next fastest.
+/// Builds a single-threaded runtime. Three nodes and their load may share few cores, and task wake-ups are fastest
+/// within one thread.
 pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }

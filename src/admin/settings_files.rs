@@ -16,7 +16,7 @@ use cryptorun_worker::app::settings::worker_of;
 use futures_util::future::LocalBoxFuture;
 use std::path::{Path, PathBuf};
 
-/// Readers of them all.
+/// The [`Checker`] for all kinds of settings files.
 pub struct Files;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum Kind {
     Sources,
 }
 
-/// Keys that one kind alone has, in the order in which they decide.
+/// Top-level keys that identify the kind of a settings file. The first match wins.
 const SIGNS: [(&str, Kind); 16] = [
     ("hosts", Kind::Deployment),
     ("users", Kind::Deployment),
@@ -49,7 +49,7 @@ const SIGNS: [(&str, Kind); 16] = [
 ];
 
 impl Kind {
-    /// By what stands in it; by its name where that says nothing.
+    /// Detects a file's kind from its keys, or from its name if no key identifies it.
     pub fn of(file: &Reader, path: &Path) -> Self {
         let has = |key: &str| file.raw().is_some_and(|value| value.get(key).is_some());
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
@@ -100,7 +100,7 @@ impl Checker for Files {
         let mut found = Vec::new();
         for path in paths.iter().filter(|path| of_kind(path, Kind::Cluster)) {
             let Some(sources) = given.cloned().or_else(|| sources_beside(path)) else { continue };
-            // What is wrong with either file has been said by its own check.
+            // Errors in either file alone have already been reported by that file's own check.
             let Ok(read) = read_sources(&sources) else { continue };
             let cluster = match Reader::open(path).map(|file| cluster_of(file, Some(&read))) {
                 Ok(Ok(cluster)) => cluster,

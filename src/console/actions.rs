@@ -23,7 +23,7 @@ pub enum Action {
     ApproveAll,
     Deny,
     Cancel,
-    /// Requests the move that the page's query describes.
+    /// Requests the promotion that the page's query string describes.
     Request,
 }
 
@@ -31,7 +31,7 @@ pub enum Action {
 #[derive(Clone, Debug, Deserialize)]
 pub struct Submission {
     action: Action,
-    /// The promotion or rule change; empty for a request.
+    /// The id of the promotion or rule change. Empty when a new promotion is requested.
     #[serde(default)]
     pub id: String,
     #[serde(default)]
@@ -78,14 +78,14 @@ impl Submission {
 
     async fn check_promotion(&self, id: PromotionId, client: &Client) -> Result<(), Failure> {
         let now: PromotionStatus = client.get(&format!("/v1/promotions/{id}")).await?;
-        // The cluster refuses in the other cases, and says why.
+        // In all other cases the cluster itself rejects the approval and gives the reason.
         if let (State::Waiting, Some(decision)) = (&now.promotion.state, &now.decision) {
             self.ensure_unchanged(decision, client).await?;
         }
         Ok(())
     }
 
-    /// Checks the facts of every promotion before it approves the first.
+    /// Approves several promotions, after checking that the facts of all of them are unchanged.
     async fn approve_all(&self, client: &Client) -> Result<(Accepted, Option<Proposal>), Failure> {
         let incomplete =
             || Failure::usage("the form does not say which facts were shown; reload the page");
@@ -105,7 +105,7 @@ impl Submission {
         last.ok_or_else(incomplete)
     }
 
-    /// A request counts as its author's approval, so it is checked like one.
+    /// Requests a promotion. A request counts as its author's approval, so the facts are checked as for an approval.
     async fn request(&self, page: &Page, client: &Client) -> Result<Accepted, Failure> {
         let dry_run = move_request(page)?;
         let now: DryRun = client.ask("/v1/promotions", &dry_run).await?;

@@ -10,17 +10,16 @@ use tokio::time::Instant;
 
 /// How long a page waits for a value before it shows a placeholder.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
-/// A value counts as old when its refresh is overdue by this much.
+/// A value is stale once its refresh is overdue by this much.
 const OVERDUE_MAX: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// A slow request is repeated less often: after this many times its duration.
+/// The refresh interval is at least this multiple of the request's duration, so slow requests run less often.
 const IDLE_FACTOR: u32 = 10;
 const ENTRIES_MAX: usize = 16;
 
-/// The last value that was read, and the result of the last attempt.
+/// The last value that was fetched, and the error of the last attempt if it failed.
 pub struct Reading<V> {
     pub value: Option<Arc<V>>,
-    /// The cause, if the last attempt failed.
     pub error: Option<String>,
     received: Instant,
     due: Instant,
@@ -31,7 +30,7 @@ impl<V> Reading<V> {
         Self { value: None, error: None, received: Instant::now(), due: Instant::now() }
     }
 
-    /// Records an attempt, and when the next one is due. A failure keeps the previous value.
+    /// Records the result of a fetch and schedules the next one. A failure keeps the previous value.
     pub fn update(&mut self, result: Result<V, Failure>, refresh: Duration) {
         let now = Instant::now();
         match result {
@@ -43,7 +42,7 @@ impl<V> Reading<V> {
         }
     }
 
-    /// Returns whether the first attempt is still running.
+    /// Returns whether the first fetch is still running.
     pub fn is_pending(&self) -> bool {
         self.value.is_none() && self.error.is_none()
     }
@@ -63,7 +62,7 @@ impl<V> Clone for Reading<V> {
     }
 }
 
-/// Readings by key. The least recently used one is evicted.
+/// A cache of responses by key, with least-recently-used eviction.
 pub struct Cache<V> {
     refresh: Duration,
     entries: Mutex<BTreeMap<String, Entry<V>>>,
@@ -87,7 +86,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
         Self { refresh, entries: Mutex::default() }
     }
 
-    /// Returns a key's reading, and starts a refresh if one is due. `fetch` is given the previous value.
+    /// Returns the cached value for `key`, and starts a refresh if one is due. `fetch` receives the previous value.
     pub async fn get<F>(&self, key: &str, fetch: impl FnOnce(Option<Arc<V>>) -> F) -> Reading<V>
     where
         F: Future<Output = Result<V, Failure>> + Send + 'static,

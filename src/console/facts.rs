@@ -1,7 +1,7 @@
-//! The evidence that a page showed, which its form sends back with an approval.
+//! The evidence that a page displayed, which its form sends back with an approval.
 //!
-//! The cluster binds approvals to the facts of the request. This adds what only one user saw: the warnings, the target's
-//! validation results, and a loss that was smaller than the approved maximum.
+//! The cluster binds approvals to the facts of the request. This module also checks the facts that only this user saw:
+//! the warnings, the target's validation results, and a loss that was smaller than the approved maximum.
 
 use cryptorun_core::model::checks::{Check, CheckStatus};
 use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
@@ -31,12 +31,12 @@ impl Facts {
         Self { plan: decision.plan.hash(), loss: decision.loss.clone(), verdicts }
     }
 
-    /// Returns the value of a form's field.
+    /// Encodes the facts as JSON for a hidden form field.
     pub fn encode(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Returns what has changed since these facts were shown. A smaller loss or a new pass is no change.
+    /// Returns the changes since these facts were displayed, ignoring a smaller loss or a check that began to pass.
     pub fn differences(&self, decision: &Decision, status: &Status) -> Vec<Difference> {
         let (now, tier) = (Self::of(decision, status), decision.scope.tier);
         let mut found = Vec::new();
@@ -64,7 +64,7 @@ impl Facts {
     }
 }
 
-/// Returns the validation results of the copy that would become the primary, without the lag that the move cures.
+/// Returns the target copy's validation results, except failures caused only by the scope having no writer.
 pub fn target_checks<'a>(decision: &Decision, status: &'a Status) -> Vec<&'a CheckStatus> {
     split_checks(decision, status).1
 }

@@ -12,7 +12,7 @@ use cryptorun_platform::random::{OsRandom, Random};
 use std::fmt;
 use subtle::ConstantTimeEq;
 
-/// Any port is accepted, because an SSH tunnel can change it.
+/// The accepted `Host` names. Any port is accepted, because an SSH tunnel can change it.
 const LOOPBACK_HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
 const RESPONSE_HEADERS: [(HeaderName, &str); 4] = [
@@ -27,7 +27,7 @@ const RESPONSE_HEADERS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// The secret of one run of the console.
+/// The random secret that authorizes requests. It changes each time the console starts.
 #[derive(Clone)]
 pub struct Token(String);
 
@@ -48,7 +48,7 @@ impl fmt::Display for Token {
     }
 }
 
-/// Refuses foreign requests, and adds the security headers to every response.
+/// Rejects requests with a wrong host, origin or token, and adds the security headers to every response.
 pub async fn admit(State(token): State<Token>, request: Request, next: Next) -> Response {
     let mut response = match refusal(&token, request.uri().path(), request.headers()) {
         Some(cause) => (StatusCode::FORBIDDEN, format!("refused: {cause}\n")).into_response(),

@@ -14,11 +14,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Covers a TLS handshake and a quorum read across an ocean.
+/// The timeout for reading from a node. It allows for a TLS handshake and a quorum read across an ocean.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longer than one poll of a node without a quorum, which first waits for `READ_TIMEOUT`.
+/// The age at which a node's view is stale. It exceeds the time to poll a node without a quorum, which first waits for
+/// `READ_TIMEOUT`.
 const OLD_AFTER: Duration = Duration::from_secs(5);
-/// The first endpoint is shown unless its view is this much older than another's, so that the page does not flicker.
+/// To avoid flicker, the first endpoint is shown unless its view is this much older than another node's.
 const PREFERENCE_MARGIN: Duration = Duration::from_millis(1_200);
 
 /// One node's view of the cluster.
@@ -31,7 +32,7 @@ pub struct Snapshot {
     pub me: WhoAmI,
     /// The open promotions, oldest first.
     pub promotions: Vec<PromotionStatus>,
-    /// The rule changes that wait for this user.
+    /// The rule changes that await this user's approval.
     pub rules: Vec<RuleStatus>,
 }
 
@@ -40,7 +41,7 @@ impl Snapshot {
         self.status.at.consistency != Consistency::Stale
     }
 
-    /// Returns whether the user has a role for a promotion. It only selects buttons; the cluster decides.
+    /// Returns whether the user has `role` for a promotion. Only selects buttons; the cluster enforces roles.
     pub fn has_role(&self, role: Role, promotion: &Promotion) -> bool {
         let user = Person { grants: self.me.grants.clone() };
         user.has(role, Some(&promotion.scope), Some(&promotion.to))
@@ -66,24 +67,24 @@ impl Node {
     }
 }
 
-/// How far the shown view can be trusted.
+/// The state of the connection to the cluster, which determines whether the displayed view is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connection {
     Connecting,
     Confirmed,
-    /// Some node responds, but none can confirm its view.
+    /// At least one node responds, but no node can confirm its view with a quorum.
     NoQuorum,
     Unreachable,
 }
 
-/// All nodes at one moment.
+/// The latest poll results of all nodes.
 #[derive(Clone)]
 pub struct Cluster {
     pub nodes: Vec<Node>,
 }
 
 impl Cluster {
-    /// Returns the node to show: a confirmed one, or else the one that has applied the most.
+    /// Returns the node to display: one whose view a quorum confirmed, or else the one with the highest applied index.
     pub fn shown(&self) -> Option<&Node> {
         let mut confirmed = self.nodes.iter().filter(|node| node.is_confirmed());
         if let Some(newest) = confirmed.clone().map(|node| node.reading.age()).min() {
@@ -111,7 +112,7 @@ impl Cluster {
     }
 }
 
-/// Keeps the latest view of every node.
+/// Polls the nodes and keeps the latest view of each.
 pub struct Monitor {
     connect: Box<dyn Fn(Vec<String>) -> Client + Send + Sync>,
     cluster: watch::Sender<Cluster>,
@@ -148,7 +149,6 @@ impl Monitor {
         let _ = tokio::time::timeout(READ_TIMEOUT, cluster.wait_for(includes)).await;
     }
 
-    /// Polls forever.
     pub async fn run(&self) {
         let endpoints = self.cluster().nodes.into_iter().map(|node| node.endpoint);
         join_all(endpoints.enumerate().map(|(place, endpoint)| self.poll(place, endpoint))).await;
@@ -164,7 +164,8 @@ impl Monitor {
     }
 }
 
-/// Only the status needs a quorum: the node has then applied everything up to it.
+/// Reads one node's view. Only the status needs a quorum read: after it the node is caught up, so the other reads can
+/// be local.
 async fn read(client: &Client) -> Result<Snapshot, Failure> {
     let status: Status = match client.get("/v1/status").await {
         Err(Failure::Unreachable { .. }) => client.get("/v1/status?consistency=stale").await?,

@@ -30,7 +30,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
-/// Everything that pages are rendered from.
+/// The shared state from which pages are rendered.
 pub struct Console {
     /// The name in the user's certificate.
     pub user: String,
@@ -44,7 +44,6 @@ impl Console {
         Self { user, monitor, trends: watch::Sender::default(), sources: Sources::default() }
     }
 
-    /// Polls the cluster forever.
     pub async fn poll(&self) {
         tokio::join!(self.monitor.run(), trends::sample(&self.monitor, &self.trends));
     }

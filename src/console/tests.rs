@@ -1,4 +1,4 @@
-//! The console's router over a scripted cluster. `chaos/e2e/clients/console.py` runs it in a browser against real nodes.
+//! Tests the console's router against a scripted cluster. See `chaos/e2e/clients/console.py` for browser tests.
 
 mod approvals;
 mod audit;

@@ -15,7 +15,7 @@ const RETENTION: Duration = Duration::from_secs(15 * 60);
 #[derive(Clone)]
 pub struct Trends {
     pub reading: Reading<[SloStatus; 8]>,
-    /// Oldest first. A value is absent where nothing could be measured.
+    /// The samples, oldest first. A value is `None` if it could not be measured.
     pub samples: VecDeque<(Instant, [Option<u64>; 8])>,
 }
 
@@ -25,7 +25,7 @@ impl Default for Trends {
     }
 }
 
-/// Samples forever.
+/// Samples the service levels forever.
 pub async fn sample(monitor: &Monitor, trends: &watch::Sender<Trends>) {
     loop {
         monitor.wait_for(0).await;

@@ -25,7 +25,7 @@ use cryptorun_view::failure::Failure;
 use cryptorun_view::render::text::visible;
 use maud::html;
 
-/// A form that was not accepted. The page shows the cause, and keeps the typed reason.
+/// A rejected form submission. The page shows the error and keeps the reason that the user typed.
 pub struct Rejection {
     pub submission: Submission,
     pub failure: Failure,

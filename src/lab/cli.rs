@@ -1,4 +1,4 @@
-//! `cryptorun demo` and `cryptorun lab …`: what a person types, and how the answers look.
+//! The arguments and output of `cryptorun demo` and `cryptorun lab`.
 
 use crate::demo::{self, BASE_PORT, DemoOptions, RegionLinks};
 use crate::http::CallError;
@@ -235,7 +235,7 @@ pub enum Way {
 }
 
 impl DemoArgs {
-    /// Runs the demo; the exit code.
+    /// Runs the demo and returns the exit code.
     #[boxed(?Send)]
     pub async fn run(self) -> u8 {
         let program = match std::env::current_exe() {
@@ -258,7 +258,7 @@ impl DemoArgs {
             feeds: true,
             application: self.app,
             history: !self.no_history && !self.live,
-            // Only the first two pairs are real.
+            // Only the first two pairs exist at the real venue.
             pairs: if self.live { 2 } else { self.pairs },
             automatic: vec![Tier::Cold],
             ..DemoOptions::lab(program, self.data, self.base_port)
@@ -286,7 +286,7 @@ impl DemoArgs {
 }
 
 impl LabArgs {
-    /// Acts on the held demo, or runs a venue; the exit code.
+    /// Sends the command to a running demo, or runs the venue simulator. Returns the exit code.
     #[boxed(?Send)]
     pub async fn run(self) -> u8 {
         if let LabVerb::Venue(venue) = &self.verb

@@ -1,6 +1,6 @@
-//! The control port of a held demo: one place from which processes, links and venues are acted on.
+//! The control API of a running demo, which acts on its processes, links and venues.
 //!
-//! Plain HTTP on loopback, for the person at this machine; nothing of it exists in production.
+//! It is plain HTTP on loopback, for local use only, and does not exist in production.
 
 use crate::http::{self, CallError};
 use crate::protocol::{LabAnswer, LabRequest, LabStatus, VenueStatus};
@@ -17,17 +17,16 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// Where requests go.
 pub const PATH: &str = "/v1/lab";
 
 const VENUE_WITHIN: Duration = Duration::from_secs(1);
 const LAB_WITHIN: Duration = Duration::from_secs(10);
 
-/// What can be acted on.
+/// The server of the control API, with handles to the processes, links and venues.
 pub struct Control {
     pub supervisor: Supervisor,
     pub links: Links,
-    /// Control ports of the venues, by name.
+    /// The control address of each venue, by name.
     pub venues: BTreeMap<String, SocketAddr>,
 }
 
@@ -44,7 +43,7 @@ enum Refused {
 }
 
 impl Control {
-    /// Answers until `shutdown`.
+    /// Serves requests until `shutdown` is cancelled.
     pub async fn serve(
         self,
         listener: TcpListener,
@@ -106,7 +105,7 @@ async fn answer(
     control.act(request).await.map(Json).map_err(refused)
 }
 
-/// Asks the demo whose control port this is.
+/// Sends a request to the demo whose control API listens at `control`.
 pub async fn ask(control: SocketAddr, request: &LabRequest) -> Result<LabAnswer, CallError> {
     http::post(control, PATH, request, LAB_WITHIN).await
 }

@@ -1,4 +1,4 @@
-//! One small HTTP request to a loopback control port, and its answer.
+//! A minimal JSON HTTP client for the lab's control ports on loopback.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};

@@ -1,17 +1,16 @@
-//! Regions as network namespaces of one machine: each with an address, rules and a cable of its own.
+//! Runs each region in a network namespace with its own address, firewall rules and veth interface.
 //!
 //! ```text
 //!   us-east-1 10.77.1.2 ──veth── 10.77.1.1 ┐
-//!   us-west-2 10.77.2.2 ──veth── 10.77.2.1 ├─ hub 10.77.0.1: links, venue, people
+//!   us-west-2 10.77.2.2 ──veth── 10.77.2.1 ├─ hub 10.77.0.1: links, venue, users
 //!   eu-west-1 10.77.3.2 ──veth── 10.77.3.1 ┘
 //! ```
 //!
-//! The hub forwards nothing: a region reaches another only through the links, which listen at the
-//! hub. There is no netem to be had everywhere, so delay is theirs; what is dropped in a region is
-//! dropped by nftables, below TCP.
+//! The hub does not forward packets, so regions reach each other only through the link relays, which listen at the hub.
+//! The relays add the delay, because netem is not available everywhere. Packets are dropped by nftables, below TCP.
 //!
-//! What always holds: nothing is left behind, however the run ends. The hub is a namespace of its
-//! own ([`step_inside`]), mounts included, and the kernel takes it down with its last process.
+//! Invariant: nothing is left behind, however the run ends. The hub has its own network and mount namespaces
+//! ([`reexec_in_namespace`]), which the kernel removes when their last process exits.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,14 +18,13 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// Set in a process that was started inside.
+/// The environment variable that is set in a process that already runs in the hub's namespace.
 const INSIDE: &str = "CRYPTORUN_OWN_NETWORK";
-/// Where `ip netns` keeps names.
+/// The folder in which `ip netns` keeps named namespaces.
 const NAMES: &str = "/run/netns";
 const HUB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const TOOLS: [&str; 5] = ["unshare", "nsenter", "ip", "nft", "mount"];
 
-/// Why something about a namespace did not go.
 #[derive(Debug, thiserror::Error)]
 pub enum NetnsError {
     #[error("{program} cannot be run")]
@@ -37,11 +35,11 @@ pub enum NetnsError {
     UnknownRegion(String),
 }
 
-/// Starts this program again inside a network of its own and becomes it; returns in there, or with
-/// the reason why there is none. To be called before any thread is started.
+/// Re-executes this program in new network and mount namespaces. Returns `Ok` in the re-executed process. Must be
+/// called before any thread is started.
 ///
 /// # Errors
-/// What is missing: a program, or the right to make namespaces.
+/// Fails if a required tool is missing, or if the user may not create namespaces.
 pub fn step_inside() -> Result<(), String> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(());
@@ -56,7 +54,7 @@ pub fn step_inside() -> Result<(), String> {
     let as_user = ["--user", "--map-root-user"];
     let tries = [as_root.to_vec(), [&as_user[..], &as_root[..]].concat()];
     let words = tries.into_iter().find(|words| {
-        // Whether it may mount and make a link as well.
+        // Also check that mounting, creating a veth pair and using nftables are permitted.
         let probe =
             "mount -t tmpfs none /run && ip link add name probe type veth && nft list ruleset";
         let tried = Command::new("unshare").args(words).args(["sh", "-c", probe]).output();
@@ -73,20 +71,18 @@ pub fn step_inside() -> Result<(), String> {
     Err(format!("unshare: {error}"))
 }
 
-/// The namespaces of one lab.
+/// The network namespaces of a lab's regions.
 #[derive(Clone, Debug)]
 pub struct Namespaces {
     regions: Vec<String>,
 }
 
 impl Namespaces {
-    /// Makes them; those of an earlier lab in this hub go. Only after [`step_inside`].
-    ///
-    /// # Errors
-    /// The command that failed and what it said.
+    /// Creates a namespace for each region, replacing those of an earlier lab in this hub. Call [`reexec_in_namespace`]
+    /// first.
     pub fn make(regions: &[&str]) -> Result<Self, NetnsError> {
         if !PathBuf::from(NAMES).join(".hub").exists() {
-            // A folder of names for this hub alone.
+            // Mount a private folder for this hub's namespace names.
             run("mkdir", &["-p", NAMES])?;
             run("mount", &["-t", "tmpfs", "none", NAMES])?;
             run("touch", &[&format!("{NAMES}/.hub")])?;
@@ -114,12 +110,12 @@ impl Namespaces {
         Ok(made)
     }
 
-    /// Where links, the venue and people are.
+    /// Returns the hub's address, which the link relays, the venue and the users share.
     pub fn hub(&self) -> IpAddr {
         HUB.into()
     }
 
-    /// A region's own address; the hub's, of a name that is none.
+    /// Returns a region's address, or the hub's address for an unknown region.
     pub fn address(&self, region: &str) -> IpAddr {
         match self.number(region) {
             Ok(n) => Ipv4Addr::new(10, 77, n, 2).into(),
@@ -127,7 +123,7 @@ impl Namespaces {
         }
     }
 
-    /// The command line that runs a program inside a region. It keeps its pid.
+    /// Returns the command line that runs a program in a region's namespace, without changing its pid.
     pub fn enter(
         &self,
         region: &str,
@@ -139,10 +135,7 @@ impl Namespaces {
         ("nsenter".into(), line)
     }
 
-    /// Pulls a region's cable, or puts it back.
-    ///
-    /// # Errors
-    /// The command that failed and what it said.
+    /// Brings a region's network interface up or down.
     pub fn plug(&self, region: &str, plugged: bool) -> Result<(), NetnsError> {
         let n = self.number(region)?;
         let far = format!("region{n}");
@@ -150,16 +143,13 @@ impl Namespaces {
             return run("ip", &["-n", region, "link", "set", &far, "down"]).map(drop);
         }
         run("ip", &["-n", region, "link", "set", &far, "up"])?;
-        // Routes go with the cable.
+        // Taking the interface down deletes its routes.
         run("ip", &["-n", region, "route", "add", "default", "via", &format!("10.77.{n}.1")])?;
         Ok(())
     }
 
-    /// Adds a table of rules to a region: what `matches` says, coming in or going out, is counted
-    /// and dropped.
-    ///
-    /// # Errors
-    /// What nft said.
+    /// Adds an nftables table to a region that counts and drops all inbound and outbound packets that satisfy one of
+    /// `matches`.
     pub fn drop_packets(
         &self,
         region: &str,
@@ -175,10 +165,7 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Takes a table away; how many packets it dropped.
-    ///
-    /// # Errors
-    /// What nft said.
+    /// Deletes a table added by [`Self::drop_packets`], and returns the number of packets that it dropped.
     pub fn let_packets(&self, region: &str, table: &str) -> Result<u64, NetnsError> {
         let listed = self.in_region(region, &["nft", "list", "table", "inet", table])?;
         self.in_region(region, &["nft", "delete", "table", "inet", table])?;
@@ -198,7 +185,7 @@ impl Namespaces {
     }
 }
 
-/// The sum of a listing's packet counters.
+/// Sums the packet counters in the output of `nft list`.
 fn counted(listing: &str) -> u64 {
     let mut words = listing.split_whitespace();
     let mut sum = 0;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
-/// Ports not handed out yet, all of them free when the block was taken.
+/// A range of loopback ports that were all free when it was created, handed out one at a time.
 #[derive(Debug)]
 pub struct PortBlock {
     next: u32,
@@ -24,7 +24,7 @@ pub enum PortError {
     UsedUp { count: u16 },
 }
 
-/// Who has a port, as far as this user may know.
+/// The process that uses a port, if it is visible to this user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub process: Option<(u32, String)>,
@@ -40,7 +40,7 @@ impl std::fmt::Display for Holder {
 }
 
 impl PortBlock {
-    /// The ports `base .. base + count`, or the first that is not free and who has it.
+    /// Checks that the ports `base..base + count` are free. The error names the first busy port and its process.
     pub fn take(base: u16, count: u16) -> Result<Self, PortError> {
         let (start, end) = (u32::from(base), u32::from(base) + u32::from(count));
         if base == 0 || end > 65_536 {
@@ -58,7 +58,7 @@ impl PortBlock {
         Ok(Self { next: start, end, count })
     }
 
-    /// The next port of the block, on loopback.
+    /// Returns the loopback address with the next unused port.
     pub fn next_address(&mut self) -> Result<SocketAddr, PortError> {
         match u16::try_from(self.next) {
             Ok(port) if self.next < self.end => {
@@ -70,8 +70,8 @@ impl PortBlock {
     }
 }
 
-/// Finds the process whose socket has `port`: the kernel's tables name the socket's inode, and a
-/// process that has it open shows it among its descriptors.
+/// Finds the process that uses `port`, by matching the socket inodes in `/proc/net` against each process's file
+/// descriptors.
 fn holder(port: u16) -> Holder {
     let inodes: Vec<String> =
         ["/proc/net/tcp", "/proc/net/tcp6"].iter().flat_map(|table| inodes(table, port)).collect();
@@ -88,7 +88,7 @@ fn holder(port: u16) -> Holder {
     Holder { process }
 }
 
-/// Links of the sockets bound to `port`, as `/proc/<pid>/fd` shows them.
+/// Returns the `/proc/<pid>/fd` link targets of the sockets that are bound to `port`.
 fn inodes(table: &str, port: u16) -> Vec<String> {
     let wanted = format!(":{port:04X}");
     let lines = fs::read_to_string(table).unwrap_or_default();
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_block_hands_out_each_port_once() {
-        // A free one, found by asking for any.
+        // Bind to port 0 to find a free port.
         let base =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
         let mut block = PortBlock::take(base, 1).unwrap();

@@ -1,13 +1,13 @@
-//! What may be asked of a held demo and of the parts it runs: requests and answers as JSON.
+//! The JSON requests and responses of a running demo's control API, and of its links and venues.
 //!
-//! These shapes are what `cryptorun lab …` prints with `-o json`; fields are added, never renamed.
+//! `cryptorun lab -o json` prints these types, so fields may be added but never renamed.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// A fault for one venue.
+/// A fault to inject into the venue simulator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "snake_case", deny_unknown_fields)]
 pub enum VenueFault {
@@ -17,19 +17,19 @@ pub enum VenueFault {
         frames: u32,
         client: Option<String>,
     },
-    /// So many come twice.
+    /// The next `frames` data frames are sent twice.
     Double {
         channel: VenueChannel,
         frames: u32,
         client: Option<String>,
     },
-    /// So many come after the one that should follow them.
+    /// Each of the next `frames` data frames is sent after its successor.
     Swap {
         channel: VenueChannel,
         frames: u32,
         client: Option<String>,
     },
-    /// So many end in the middle.
+    /// The next `frames` data frames are truncated to half their length.
     Cut {
         channel: VenueChannel,
         frames: u32,
@@ -40,8 +40,8 @@ pub enum VenueFault {
         frames: u32,
         client: Option<String>,
     },
-    /// Sockets stay open and requests are acknowledged, but nothing else is sent for this long.
-    /// What would have been sent is lost. Connections made meanwhile are silent too.
+    /// For `ms`, connections stay open and requests are acknowledged, but all other frames are dropped. This includes
+    /// new connections.
     Stall {
         ms: u64,
         client: Option<String>,
@@ -50,22 +50,22 @@ pub enum VenueFault {
     Disconnect {
         client: Option<String>,
     },
-    /// They are closed after this long, and are told now where their venue says so before.
+    /// Matching connections are closed after `ms`. OKX clients receive a notice in advance, as on the real venue.
     Retire {
         ms: u64,
         client: Option<String>,
     },
-    /// Trading stops. Kraken says so on its open connections; the others close them and answer 503.
+    /// Trading stops. Kraken sends a status message; the other venues close connections and respond with 503.
     Maintenance {
         venue: Exchange,
         ms: u64,
     },
-    /// No pair is traded, while books keep moving.
+    /// Trading stops in all pairs, while the order books keep changing.
     Quiet {
         venue: Exchange,
         ms: u64,
     },
-    /// REST answers 429 with `Retry-After`, or Binance's 418 if `ban` is set.
+    /// REST requests get 429 with `Retry-After`, or Binance's 418 if `ban` is set.
     RateLimit {
         venue: Exchange,
         ms: u64,
@@ -83,21 +83,21 @@ pub enum VenueFault {
         symbol: String,
         ids: u32,
     },
-    /// For `ms`, requests to subscribe and unsubscribe are handled `delay_ms` after they arrive.
+    /// For `ms`, subscribe and unsubscribe requests are handled `delay_ms` after they arrive.
     LateAcks {
         venue: Exchange,
         ms: u64,
         delay_ms: u64,
     },
-    /// Requests get an HTTP status and open connections are closed, while trading continues.
+    /// Requests are rejected with an HTTP status and open connections are closed, while trading continues.
     Block {
         venue: Exchange,
-        /// 403 or 451 for a refused region, 503 for an outage.
+        /// The HTTP status: 403 or 451 for a blocked region, 503 for an outage.
         status: u16,
         ms: u64,
-        /// The `?client=` name; every client without one.
+        /// The `?client=` name to block, or `None` to block all clients.
         region: Option<String>,
-        /// Leaves the streams alone.
+        /// Block only REST requests, not WebSocket streams.
         #[serde(default)]
         rest_only: bool,
     },
@@ -150,26 +150,26 @@ pub enum PairFault {
     ForgetHistory,
 }
 
-/// A trade in a venue's own list.
+/// A trade in the simulator's reference list, as returned by `GET /trades` on its control port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedTrade {
-    /// How often the pair's ids had restarted.
+    /// The number of times that the pair's ids had restarted before this trade.
     #[serde(default)]
     pub series: u32,
     pub id: u64,
     pub at_us: u64,
     pub price: String,
     pub quantity: String,
-    /// The taker bought.
+    /// Whether the taker was the buyer.
     #[serde(default)]
     pub buy: bool,
-    /// A fault has hidden it from clients.
+    /// Whether a fault made this trade unreadable or unavailable to clients.
     pub unreadable: bool,
 }
 
 impl VenueFault {
-    /// The `?client=` name a connection must have, perhaps with the venue that it takes this one for: `us-east-1`,
-    /// `us-east-1/okx`. None means every connection.
+    /// Returns the client that the fault targets: a `?client=` name with an optional venue, such as `us-east-1` or
+    /// `us-east-1/okx`. `None` targets all connections.
     pub fn client(&self) -> Option<&str> {
         match self {
             Self::Drop { client, .. }
@@ -198,7 +198,7 @@ pub enum VenueChannel {
     Trade,
 }
 
-/// What a venue has done since it started.
+/// The venue simulator's state, and its counters since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VenueStatus {
     pub name: String,
@@ -206,11 +206,11 @@ pub struct VenueStatus {
     pub uptime_ms: u64,
     pub connections: usize,
     pub connections_total: u64,
-    /// Kraken's pairs.
+    /// The state of each pair in the simulated Kraken market.
     pub pairs: BTreeMap<String, VenuePair>,
     pub sent: VenueSent,
     pub faults: VenueFaultCounts,
-    /// How often clients exceeded each of the venues' limits.
+    /// The number of times that clients exceeded each rate limit.
     #[serde(default)]
     pub limits_exceeded: BTreeMap<String, u64>,
 }
@@ -219,11 +219,10 @@ pub struct VenueStatus {
 pub struct VenuePair {
     pub last_trade_id: u64,
     pub book_steps: u64,
-    /// `generated` or `recorded`.
+    /// The source of the order book: `generated` or `recorded`.
     pub book: String,
 }
 
-/// Frames handed to sockets, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VenueSent {
     pub book: u64,
@@ -232,7 +231,7 @@ pub struct VenueSent {
     pub answer: u64,
 }
 
-/// What faults did, summed over connections.
+/// The effects of injected faults, summed over all connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VenueFaultCounts {
     pub commands: u64,
@@ -240,26 +239,25 @@ pub struct VenueFaultCounts {
     pub trade_frames_dropped: u64,
     pub trades_dropped: u64,
     pub checksums_corrupted: u64,
-    /// Doubled, swapped or cut.
+    /// Frames that were duplicated, reordered or truncated.
     #[serde(default)]
     pub frames_bent: u64,
     pub frames_stalled: u64,
     pub disconnected: u64,
-    /// Readers that fell too far behind and were closed.
+    /// Connections that were closed because the client read too slowly.
     pub slow_readers: u64,
 }
 
-/// Answer to a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VenueFaultAnswer {
-    /// Connections open when the fault was given.
+    /// The number of connections that were open when the fault was injected.
     pub connections: usize,
 }
 
-/// Addresses a process listens on, by purpose.
+/// The addresses that a process listens on, by purpose.
 pub type Addresses = BTreeMap<String, SocketAddr>;
 
-/// Which bytes a cut stops, seen from `a`.
+/// The direction of a link between regions `a` and `b`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Direction {
@@ -269,7 +267,7 @@ pub enum Direction {
     BToA,
 }
 
-/// What may be done to the links. A region left out means every other one.
+/// A change to the links between regions. An omitted region means all other regions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "act", rename_all = "snake_case", deny_unknown_fields)]
 pub enum LinkAct {
@@ -285,20 +283,20 @@ pub enum LinkAct {
         #[serde(default)]
         direction: Direction,
     },
-    /// Half of the round trip each way.
+    /// Sets the round-trip time. Each direction gets half of it.
     Delay { a: String, b: Option<String>, rtt_us: u64 },
 }
 
-/// Ids of the links that an act changed; none when they were so already.
+/// The ids of the links that a command changed. Empty if they were already in the requested state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinksChanged {
     pub changed: Vec<String>,
 }
 
-/// One direction between two regions.
+/// The state of one direction of a link between two regions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
-    /// `us-east-1>eu-west-1`
+    /// The link's id, such as `us-east-1>eu-west-1`.
     pub id: String,
     pub from: String,
     pub to: String,
@@ -306,18 +304,18 @@ pub struct LinkStatus {
     pub bandwidth_bytes_per_second: Option<u64>,
     pub cut: bool,
     pub cuts: u64,
-    /// Time cut in all, the present cut included.
+    /// The total time that the link has been cut, including the current cut.
     pub cut_ms: u64,
-    /// Bytes that arrived.
+    /// The bytes delivered so far.
     pub bytes: u64,
-    /// Bytes under way or held by a cut.
+    /// The bytes in transit or buffered by a cut.
     pub held_bytes: u64,
-    /// Open connections made in this direction.
+    /// The number of open connections that were initiated in this direction.
     pub connections: u64,
     pub routes: Vec<RouteStatus>,
 }
 
-/// Where `from` connects to reach a service in `to`.
+/// A relay through which the link's source region reaches a service in its destination region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteStatus {
     pub purpose: String,
@@ -325,18 +323,18 @@ pub struct RouteStatus {
     pub target: SocketAddr,
 }
 
-/// What may be asked of a held demo: `POST /v1/lab`.
+/// A request to a running demo: the body of `POST /v1/lab`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "snake_case")]
 pub enum LabRequest {
     Status,
     Link(LinkAct),
-    /// `target` is a process, or a region for all of its processes.
+    /// Kills `target`, which names one process, or a region for all of its processes.
     Kill {
         target: String,
         #[serde(default)]
         signal: KillSignal,
-        /// Not started again until `start`.
+        /// Do not restart the process until a `Start` request.
         #[serde(default)]
         keep_down: bool,
     },
@@ -368,7 +366,7 @@ pub enum KillSignal {
 pub enum LabAnswer {
     Status(LabStatus),
     Links(LinksChanged),
-    /// The processes acted on, as they stood right after.
+    /// The status of the affected processes immediately after the action.
     Processes {
         processes: Vec<ProcessStatus>,
     },
@@ -379,7 +377,7 @@ pub enum LabAnswer {
 pub struct LabStatus {
     pub processes: Vec<ProcessStatus>,
     pub links: Vec<LinkStatus>,
-    /// By name; a venue that does not answer has none.
+    /// The status of each venue by name, or `None` if it did not respond.
     pub venues: BTreeMap<String, Option<VenueStatus>>,
 }
 
@@ -390,10 +388,10 @@ pub struct ProcessStatus {
     pub region: Option<String>,
     pub state: ProcessState,
     pub pid: Option<i32>,
-    /// Since the present start.
+    /// The time since the process last started.
     pub up_ms: Option<u64>,
     pub starts: u64,
-    /// How it last ended: `exit 8`, `signal 9`, or why it could not be started.
+    /// How the process last ended: `exit 8`, `signal 9`, or the reason that it could not start.
     pub last_end: Option<String>,
     pub addresses: Addresses,
     pub log: std::path::PathBuf,
@@ -403,10 +401,10 @@ pub struct ProcessStatus {
 #[serde(rename_all = "snake_case")]
 pub enum ProcessState {
     Running,
-    /// Stopped by SIGSTOP; everything it holds stays held.
+    /// Stopped by SIGSTOP. The process keeps its sockets and locks.
     Frozen,
-    /// Ended, and about to be started again.
+    /// Exited, and about to be restarted.
     Restarting,
-    /// Ended, and kept so.
+    /// Exited, and not restarted automatically.
     Down,
 }

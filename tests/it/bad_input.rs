@@ -1,4 +1,4 @@
-//! Bad input gets an error that names the thing, and the exit code of `docs/cli.md`.
+//! Tests that bad input gets an error that names the cause, and the exit code from `docs/cli.md`.
 
 use crate::program::{cryptorun, file, run};
 
@@ -41,7 +41,7 @@ fn nobody_listening_is_unreachable_with_each_endpoints_cause() {
     run(&["pki", "init", &at("ca"), "--cluster", "trial"]);
     let ana = "spiffe://trial.cryptorun/cryptorun/trial/person/us-east-1/ana";
     run(&["pki", "issue", &at("ca"), ana, &at("ana")]);
-    // Port 1 of loopback: nothing of ours is ever there.
+    // Port 1 on loopback is assumed to have no listener.
     let ran = cryptorun(&["replication", "status"])
         .env("CRYPTORUN_ENDPOINTS", "127.0.0.1:1,localhost:1")
         .env("CRYPTORUN_CA", at("ana/ca.pem"))

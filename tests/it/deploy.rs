@@ -1,4 +1,4 @@
-//! `deploy`, `pki renew` and contexts.
+//! Tests of `cryptorun deploy`, `pki renew` and contexts.
 
 use crate::site::{EAST, Site};
 use cryptorun_platform::pki::IssuedCertificate;

@@ -1,9 +1,9 @@
-//! Settings files with users' mistakes. They are not part of the repository.
+//! Tests of `config check` on settings files with users' mistakes. The files are not part of the repository.
 
 use crate::program::run;
 use std::path::Path;
 
-/// The file, the exit code, and words of the answer.
+/// Each case has the files to check, the expected exit code, and phrases that the output must contain.
 const FILES: [(&[&str], i32, &[&str]); 14] = [
     (&["cluster-ok.yaml"], 0, &["cluster.yaml"]),
     (&["cluster-bom.yaml"], 0, &["cluster.yaml"]),

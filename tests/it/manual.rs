@@ -1,4 +1,4 @@
-//! The manual matches the program, and its links resolve.
+//! Tests that the manual matches the program and that its links resolve.
 
 use crate::program::run;
 use std::path::{Path, PathBuf};

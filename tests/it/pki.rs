@@ -1,4 +1,4 @@
-//! `cryptorun pki`: certificates for trials.
+//! Tests of `cryptorun pki`.
 
 use crate::program::run;
 use std::os::unix::fs::PermissionsExt;
@@ -35,7 +35,7 @@ fn a_name_that_is_no_identity_is_a_usage_error() {
     assert_eq!(ran.code, 2, "{}", ran.err);
 }
 
-/// What stands in a folder, by name.
+/// Returns the contents of each file in a folder, by name.
 fn held(folder: &std::path::Path) -> std::collections::BTreeMap<std::ffi::OsString, Vec<u8>> {
     let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
     entries.map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap())).collect()
@@ -61,7 +61,7 @@ fn no_command_takes_another_files_place() {
         assert!(again.err.contains("already exists"), "{}", again.err);
         assert_eq!(held(&folder.path().join(changes)), before, "{words:?}");
     }
-    // One file is enough, and then none of the others is made.
+    // A single existing file causes the refusal, and none of the other files is created.
     std::fs::create_dir(at("ben")).unwrap();
     std::fs::write(at("ben/ca.pem"), "mine").unwrap();
     assert_eq!(run(&["pki", "issue", &ca, ANA, &at("ben")]).code, 3);
@@ -75,7 +75,7 @@ fn a_check_says_what_is_wrong_and_what_to_do() {
     run(&["pki", "init", &at("ca"), "--cluster", "trial"]);
     run(&["pki", "issue", &at("ca"), ANA, &at("ana")]);
     run(&["pki", "revoke", &at("ca"), &at("ana/cert.pem")]);
-    assert_eq!(run(&["pki", "check", &at("ana")]).code, 0, "it was given no list");
+    assert_eq!(run(&["pki", "check", &at("ana")]).code, 0, "the folder has no revocation list yet");
     std::fs::copy(at("ca/crl.pem"), at("ana/crl.pem")).unwrap();
     let checked = run(&["pki", "check", &at("ana")]);
     assert_eq!(checked.code, 1);

@@ -1,13 +1,13 @@
-//! Every command that the program prints as advice is accepted by its own parser.
+//! Tests that the program's own parser accepts every command that the program prints as advice.
 //!
-//! The commands are taken from the string literals of the source, so advice that no test provokes is covered too.
+//! The commands are extracted from the source's string literals, so advice that no other test triggers is covered too.
 
 use crate::program::run;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, Parser};
 use std::path::{Path, PathBuf};
 
-/// Each placeholder is tried with these values.
+/// Sample values to try for each placeholder.
 const SAMPLES: [&str; 9] = [
     "warm/global",
     "us-east-1",
@@ -20,7 +20,7 @@ const SAMPLES: [&str; 9] = [
     "2025-01-01T00:00:00Z/2025-01-01T06:00:00Z",
 ];
 const PLACEHOLDER: &str = "…";
-/// Text that looks like a command, and is the first line of a hashed format.
+/// Strings that look like commands, but are the first line of a hashed format.
 const FORMAT_TAGS: [&str; 2] = ["audit 1", "audit checkpoint 1"];
 
 #[derive(Parser)]
@@ -86,7 +86,8 @@ fn commands(source: &str) -> Vec<Vec<String>> {
     text.match_indices("cryptorun ").filter_map(command).collect()
 }
 
-/// Replaces `{scope}` and `REGION`. A placeholder that is attached to a word stands for optional arguments.
+/// Replaces a value such as `{scope}` or `REGION` with the placeholder. Strips a `{…}` suffix from a word, since it
+/// stands for optional arguments.
 fn word(written: &str) -> String {
     let is_value = written.starts_with(|c: char| c == '{' || c.is_ascii_uppercase());
     if is_value { PLACEHOLDER } else { written.split('{').next().unwrap() }.to_owned()
@@ -94,7 +95,7 @@ fn word(written: &str) -> String {
 
 fn parse(grammar: &mut clap::Command, words: &[String]) -> Result<(), String> {
     if grammar.find_subcommand(&words[0]).is_none() {
-        // Only the binary has the grammar of this verb. `--help` ends it after the words are parsed.
+        // Only the binary can parse this subcommand. `--help` makes it exit after parsing.
         let words: Vec<&str> = words.iter().map(String::as_str).chain(["--help"]).collect();
         let ran = run(&words);
         return if ran.code == 0 { Ok(()) } else { Err(ran.err) };
@@ -116,14 +117,14 @@ fn parse(grammar: &mut clap::Command, words: &[String]) -> Result<(), String> {
         let Err(error) = grammar.try_get_matches_from_mut(&line) else { return Ok(()) };
         match error.kind() {
             ErrorKind::DisplayHelp => return Ok(()),
-            // The advice does not claim to be complete.
+            // Advice that only names a command, or abridges it, may omit required arguments.
             ErrorKind::MissingRequiredArgument
             | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
                 if is_name || is_abridged =>
             {
                 return Ok(());
             }
-            // The verb itself is a placeholder.
+            // The subcommand itself is a placeholder.
             ErrorKind::InvalidSubcommand
                 if error
                     .get(ContextKind::InvalidSubcommand)

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// What a run left behind.
 pub struct Ran {
     pub code: i32,
     pub out: String,
@@ -20,7 +19,7 @@ impl From<Output> for Ran {
     }
 }
 
-/// The program with nothing of this environment that could steer it.
+/// Returns a command for the program under test, without the caller's `CRYPTORUN_*` variables or configuration.
 pub fn cryptorun(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cryptorun"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CRYPTORUN_")) {
@@ -34,12 +33,11 @@ pub fn cryptorun(words: &[&str]) -> Command {
     command
 }
 
-/// Runs it to its end.
 pub fn run(words: &[&str]) -> Ran {
     cryptorun(words).output().expect("the program can be run").into()
 }
 
-/// A text file in a folder; its path as text.
+/// Writes a text file into `folder` and returns its path.
 pub fn file(folder: &Path, name: &str, text: &str) -> String {
     let path = folder.join(name);
     std::fs::write(&path, text).expect("a temporary file can be written");

@@ -1,4 +1,4 @@
-//! A worker reaches a venue through `HTTPS_PROXY`, with a private CA, over TLS 1.2.
+//! Tests that a worker reaches a venue through `HTTPS_PROXY`, with a private CA, over TLS 1.2.
 
 use crate::program::{cryptorun, file, run};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -11,7 +11,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-/// A reserved name: only the proxy can reach it.
+/// A reserved name that does not resolve, so it can be reached only through the proxy.
 const HOST: &str = "venue.test";
 
 /// Returns a TLS 1.2 server for [`HOST`], and its CA as PEM.
@@ -39,7 +39,7 @@ fn read_head(stream: &mut impl Read) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&head).into_owned())
 }
 
-/// Plays the proxy and the venue behind it. Reports the request to each.
+/// Acts as both the proxy and the venue behind it, and sends both request heads to `seen`.
 fn serve(
     mut socket: TcpStream,
     tls: Arc<ServerConfig>,
@@ -56,7 +56,7 @@ fn serve(
         let accept = derive_accept_key(key.as_bytes());
         let upgrade = "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket";
         write!(stream, "{upgrade}\r\nSec-WebSocket-Accept: {accept}\r\n\r\n")?;
-        // It sends no list of pairs, so the worker requests that by REST.
+        // Send no list of pairs on the WebSocket, so that the worker requests it by REST.
         std::io::copy(&mut stream, &mut std::io::sink())?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `config check` or `doctor` names the cause of each common setup mistake.
+//! Tests that `config check` or `doctor` names the cause of each common setup mistake.
 
 use crate::site::{EAST, Site};
 use std::net::TcpListener;
@@ -11,7 +11,7 @@ const CHECK: &str = "config check deploy.yaml deploy/cluster.yaml deploy/hosts/u
                      deploy/hosts/us-east-1/worker.yaml";
 const DOCTOR: &str = "doctor deploy/hosts/us-east-1";
 
-/// The mistake, the command that finds it, its exit code and the cause that it prints.
+/// A function that makes the mistake, the command that detects it, and the expected exit code and message.
 type Mistake = (fn(&Site), &'static str, i32, &'static str);
 
 fn use_for_the_node(site: &Site, folder: &str) {

@@ -1,4 +1,4 @@
-//! Files in `config/` are what `config check` says they are.
+//! Tests that the files shipped in `config/` are valid and consistent with the code and the manual.
 
 use crate::program::{file, run};
 use cryptorun_platform::metrics::DECLARED;
@@ -40,7 +40,7 @@ fn with_declared_metrics(path: &str) -> String {
         text.split(|c| !word(c)).filter(|name| name.starts_with("cryptorun_")).collect();
     assert!(named.len() > 20, "{named:?}");
     for name in named {
-        assert!(declared.contains(&name), "{name} is on no metrics page");
+        assert!(declared.contains(&name), "{name} is not a declared metric");
     }
     text
 }

@@ -1,4 +1,4 @@
-//! An operator's folder with a deployment file.
+//! A test fixture: a temporary operator's folder with a deployment file.
 
 use crate::program::{Ran, cryptorun};
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ pub const EAST: &str = "deploy/hosts/us-east-1";
 
 pub struct Site {
     folder: tempfile::TempDir,
-    /// The hosts are this prefix followed by 1, 2 and 3. Each site has its own loopback addresses.
+    /// The address prefix of the hosts, which append 1, 2 and 3. Each fixture has its own loopback addresses.
     pub network: String,
 }
 
@@ -75,7 +75,7 @@ impl Site {
         self.exits(0, line)
     }
 
-    /// Returns stdout followed by stderr.
+    /// Runs a command, asserts its exit code, and returns stdout followed by stderr.
     pub fn exits(&self, code: i32, line: &str) -> String {
         let ran = self.run(line);
         assert_eq!(ran.code, code, "{line}: {}{}", ran.out, ran.err);

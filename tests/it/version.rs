@@ -1,4 +1,4 @@
-//! `--version` identifies the program.
+//! Tests the output of `--version`.
 
 use crate::program::run;
 use cryptorun_core::wire::Versions;

@@ -1,5 +1,5 @@
-//! The shipped files as people, editors and template engines save them again: each form is read alike, or
-//! refused by a message that names the cause.
+//! Tests the shipped settings files as users, editors and template engines might save them. Each variant must parse to
+//! the same settings, or be rejected with a message that names the cause.
 
 use crate::site::{EAST, Site};
 use cryptorun_control::settings::{cluster_of, node_of, sources_of};
@@ -8,7 +8,7 @@ use cryptorun_worker::app::settings::worker_of;
 use serde_yaml_ng::{Mapping, Value};
 use std::path::Path;
 
-/// What a file comes to, as text to compare.
+/// Parses a settings file into text that can be compared.
 type Read = fn(Reader) -> Result<String, Problems>;
 
 const FILES: [(&str, &str, Read); 4] = [
@@ -30,7 +30,7 @@ fn read(name: &str, bytes: &[u8], of: Read) -> Result<String, String> {
     Reader::decode(name, bytes).and_then(of).map_err(|problems| problems.to_string())
 }
 
-/// Each line by itself, without its end.
+/// Transforms each line with `line`, and terminates it with `end`.
 fn lines(text: &str, end: &str, line: impl Fn(&str) -> String) -> Vec<u8> {
     text.lines().map(|text| line(text) + end).collect::<String>().into_bytes()
 }
@@ -39,7 +39,7 @@ fn wide(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(unit).collect()
 }
 
-/// The same file after each of its values went through `turn`, which sees the key above it.
+/// Parses YAML and transforms each scalar with `transform`, which also receives the enclosing key.
 fn values(text: &str, turn: &dyn Fn(&str, &str) -> Option<String>) -> Value {
     fn walk(key: &str, value: Value, turn: &dyn Fn(&str, &str) -> Option<String>) -> Value {
         match value {
@@ -64,7 +64,7 @@ fn values(text: &str, turn: &dyn Fn(&str, &str) -> Option<String>) -> Value {
     walk("", serde_yaml_ng::from_str(text).unwrap(), turn)
 }
 
-/// A number and its unit, if that is what it is.
+/// Splits a value such as `45s` into its number and unit. Returns `None` for other values.
 fn measure(text: &str) -> Option<(&str, &str)> {
     let at = text.find(|c: char| !c.is_ascii_digit()).filter(|at| *at > 0)?;
     let (number, unit) = text.split_at(at);
@@ -72,7 +72,7 @@ fn measure(text: &str) -> Option<(&str, &str)> {
     known.contains(&unit).then_some((number, unit))
 }
 
-/// Words of this program, and not names that somebody chose.
+/// Keys whose values are keywords rather than user-chosen names.
 const WORDS: [&str; 8] = [
     "profile",
     "role",
@@ -165,7 +165,7 @@ fn what_cannot_be_read_alike_is_refused_by_its_cause() {
             ("in typographic quotes", text.replace('"', "”").into_bytes(), "typographic quotes"),
             ("in a code page", lines(&format!("# \u{b7}\n{text}"), "\n", str::to_owned), "UTF-8"),
         ] {
-            // Here `·` is one byte, as Windows-1252 has it.
+            // Encode `·` as a single byte, as in Windows-1252.
             let bytes = match form {
                 "in a code page" => {
                     String::from_utf8(bytes).unwrap().chars().map(|c| c as u8).collect()

@@ -7,7 +7,7 @@ const DEFAULT_PORT: u16 = 9093;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Alertmanager {
     scheme: String,
-    /// `host:port`.
+    /// The address as `host:port`.
     target: String,
     path_prefix: String,
 }

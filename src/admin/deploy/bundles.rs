@@ -22,7 +22,7 @@ const UNITS: [&str; 2] = [
     include_str!("../../../packaging/cryptorun-worker.service"),
 ];
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
-/// In the identity of a user without a region, who cannot read resident data.
+/// The region placeholder in the identity of a user without a region. Such a user cannot read resident data.
 const NO_REGION: &str = "any";
 /// The folders that hold one bundle per host, user or service.
 const GROUPS: [&str; 3] = ["hosts", "users", "services"];
@@ -41,9 +41,9 @@ pub struct Identity {
     pub id: SpiffeId,
     /// The host names of a server.
     pub hosts: Vec<String>,
-    /// Holds `ca.pem` and `crl.pem`.
+    /// The folder that holds `ca.pem` and `crl.pem`.
     pub bundle: PathBuf,
-    /// Holds `cert.pem` and `key.pem`.
+    /// The folder that holds `cert.pem` and `key.pem`.
     pub folder: PathBuf,
 }
 
@@ -129,7 +129,6 @@ impl<'a> Bundles<'a> {
         all.map(|entry| entry.path()).filter(is_obsolete).collect()
     }
 
-    /// Writes a file unless it has that content already.
     pub fn put(&mut self, path: PathBuf, text: &str, mode: u32) -> Result<(), DeployError> {
         if std::fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
             return Ok(());
@@ -141,7 +140,7 @@ impl<'a> Bundles<'a> {
         Ok(())
     }
 
-    /// Writes everything except the certificates.
+    /// Writes all bundle files except the certificates.
     pub fn write(&mut self, rendered: &Rendered) -> Result<(), DeployError> {
         let deployment = self.deployment;
         self.put(self.out.join(".gitignore"), "# This folder holds private keys.\n*\n", 0o644)?;
@@ -268,7 +267,7 @@ impl<'a> Bundles<'a> {
     }
 }
 
-/// The API ports serve the metrics over mutual TLS, so the plain health ports stay on loopback.
+/// Returns the Prometheus settings. They scrape the mutual TLS API ports, so the health ports can stay on loopback.
 fn prometheus(deployment: &Deployment) -> String {
     let job = |(role, port): (&str, u16)| {
         json!({

@@ -18,13 +18,13 @@ const CA_MARGIN: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Clone, Copy)]
 pub struct Issuance {
-    /// Replace certificates that are still valid.
+    /// Whether to replace certificates that are still valid.
     pub renew: bool,
     pub prune: bool,
 }
 
 pub struct Signer {
-    /// `None` with the user's own CA.
+    /// The deployment's managed CA, or `None` if the user supplies their own CA.
     authority: Option<Authority>,
     folder: PathBuf,
     /// Every certificate that this deployment's CA has issued, from `ca/issued`.
@@ -132,7 +132,7 @@ impl Signer {
         let is_revoked = |key: &[u8]| {
             self.issued.iter().any(|it| it.public_key == key && revoked.contains(&it.serial))
         };
-        // A renewal keeps the key, so revoking one certificate must revoke the others of that key.
+        // A renewal reuses the key, so revoking one certificate must revoke every certificate for that key.
         let due = self
             .issued
             .iter()
@@ -164,7 +164,7 @@ impl Signer {
         bundles: &mut Bundles<'_>,
     ) -> Result<(), DeployError> {
         let hosts: Vec<&str> = identity.hosts.iter().map(String::as_str).collect();
-        // A user may have taken their key away; a host's bundle cannot be installed without one.
+        // A user may have moved their private key out of the bundle, but a host's bundle needs its key.
         let has_key = identity.hosts.is_empty() || identity.folder.join("key.pem").exists();
         let (cert, key) = match current.filter(|_| has_key) {
             Some(current) => (authority.renew(&current, &identity.id, &hosts, validity)?, None),
@@ -172,7 +172,7 @@ impl Signer {
                 .issue_for(&identity.id, &hosts, validity)
                 .map(|it| (it.cert_pem, Some(it.key_pem)))?,
         };
-        // Recorded first, so that no certificate exists that a later run could not revoke.
+        // Record the certificate before handing it out, so that a later run can always revoke it.
         let name = cryptorun_core::types::position::Hash::of(cert.as_bytes()).to_string();
         bundles.put(
             self.folder.join("issued").join(format!("{}-{}.pem", identity.id.id, &name[..16])),
@@ -237,7 +237,7 @@ fn open_authority(
     Ok(authority)
 }
 
-/// Writes a key if there is none, and a request for it.
+/// Writes a certificate signing request, and a private key if there is none.
 fn request(identity: &Identity, bundles: &mut Bundles<'_>) -> Result<PathBuf, DeployError> {
     let hosts: Vec<&str> = identity.hosts.iter().map(String::as_str).collect();
     let (key, request) = (identity.folder.join("key.pem"), identity.folder.join("request.pem"));

@@ -13,12 +13,11 @@ use std::time::Duration;
 
 /// The service that scrapes the metrics; every deployment has it.
 pub const PROMETHEUS: &str = "service:prometheus";
-/// Starts the name of an application scope.
 pub const APP: &str = "app/";
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
 const ROLES: [&str; 4] = ["reader", "operator", "approver", "admin"];
-/// Copied to `cluster.yaml`, which validates them.
+/// Keys that are copied unchanged to `cluster.yaml`, whose reader validates them.
 const CLUSTER_KEYS: [&str; 4] = ["rtt", "limits", "notify", "traffic"];
 
 #[derive(Clone, Debug, PartialEq)]
@@ -28,7 +27,7 @@ pub struct Deployment {
     pub profile: String,
     pub hosts: Vec<HostEntry>,
     pub users: Vec<User>,
-    /// The default of each scope.
+    /// The symbols and venues of scopes that do not list their own.
     pub listing: Option<Listing>,
     /// The default `mode` and `people` of each scope.
     pub scope_defaults: Mapping,
@@ -59,7 +58,7 @@ pub struct Overrides {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
-    /// A service's name begins with `service:`.
+    /// The user name. Names of services begin with `service:`.
     pub name: String,
     pub role: String,
     /// The region from which the user may read resident data.
@@ -295,7 +294,7 @@ fn name_problem(name: &str) -> Option<String> {
     (!is_name(name)).then(|| "the name may contain only letters, digits and . _ -".to_owned())
 }
 
-/// Returns a value that another file's reader validates.
+/// Returns a key's raw value, which the reader of the generated file validates later.
 fn value(r: &Reader, key: &str) -> Option<Value> {
     r.has(key).then(|| r.raw()?.get(key).cloned())?
 }

@@ -12,9 +12,9 @@ use serde_yaml_ng::{Mapping, Value};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-/// The node's admin API. Its Raft and health ports follow.
+/// The port of the node's admin API. The next two ports are for Raft and health checks.
 pub const NODE_PORT: u16 = 7400;
-/// The worker's data API. Its replication and health ports follow.
+/// The port of the worker's data API. The next two ports are for replication and health checks.
 pub const WORKER_PORT: u16 = 7410;
 pub const DATA_FOLDER: &str = "/var/lib/cryptorun";
 const HEADER: &str =
@@ -22,12 +22,12 @@ const HEADER: &str =
 
 pub struct Rendered {
     pub cluster: String,
-    /// In the order of the deployment's hosts: the node's settings and the worker's.
+    /// The node and worker settings of each host, in the deployment's host order.
     pub hosts: Vec<[ProcessSettings; 2]>,
 }
 
 pub struct ProcessSettings {
-    /// `node` or `worker`.
+    /// Either `node` or `worker`.
     pub role: &'static str,
     pub text: String,
     pub data: PathBuf,
@@ -70,7 +70,7 @@ pub fn text(keys: &Mapping) -> String {
     format!("{HEADER}{}", serde_yaml_ng::to_string(keys).unwrap_or_default())
 }
 
-/// Builds a mapping in the given order.
+/// Builds a mapping in the given order, omitting null values.
 pub fn ordered<const N: usize>(entries: [(&str, serde_json::Value); N]) -> Mapping {
     let entries = entries.into_iter().filter(|(_, value)| !value.is_null());
     entries
@@ -185,12 +185,15 @@ fn others<'a>(
     deployment.hosts.iter().filter(|other| other.region != host.region)
 }
 
-/// The health port is plain HTTP and stays on loopback. Hosts on loopback addresses can share one machine.
+/// Returns the listen addresses for three consecutive ports.
+///
+/// The last is the health port, which is plain HTTP and stays on loopback. A host with a loopback address binds only
+/// that address, so that several hosts can share one machine.
 fn listeners(host: &HostEntry, port: u16) -> [String; 3] {
     let any = match host.address.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => return [0, 1, 2].map(|offset| host.at(port + offset)),
         Ok(IpAddr::V4(_)) => "0.0.0.0",
-        // A name may have addresses of either family.
+        // A DNS name may resolve to IPv4 or IPv6 addresses.
         _ => "[::]",
     };
     [format!("{any}:{port}"), format!("{any}:{}", port + 1), format!("127.0.0.1:{}", port + 2)]
@@ -216,7 +219,7 @@ fn merged<const N: usize>(mut keys: Mapping, overrides: [&Mapping; N]) -> Mappin
     keys
 }
 
-/// The data folder's path goes into a unit file and a shell script.
+/// Builds a process's settings. The data path is restricted because it goes into a unit file and a shell script.
 fn process(
     role: &'static str,
     keys: &Mapping,

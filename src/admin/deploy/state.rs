@@ -1,4 +1,4 @@
-//! The choices that must stay the same from one render to the next.
+//! The state that `deploy render` keeps between runs: node ids and the default primary region.
 
 use super::file::Deployment;
 use super::{DeployError, file_error};
@@ -12,16 +12,16 @@ const FILE: &str = "state.json";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct State {
-    /// The node number of each region.
+    /// The node id of each region.
     pub nodes: BTreeMap<String, u64>,
-    /// The highest number so far. Raft never accepts a number twice.
+    /// The highest node id assigned so far. Ids are never reused, because Raft would reject them.
     last_node: u64,
-    /// The first holder of the scopes. Reordering the hosts does not change it.
+    /// The default primary region of the scopes. Reordering the hosts does not change it.
     pub primary: String,
 }
 
 impl State {
-    /// Returns `None` for a folder that has not been rendered into.
+    /// Loads the state from the output folder. Returns `None` before the first render.
     pub fn load(out: &Path) -> Result<Option<Self>, DeployError> {
         let path = out.join(FILE);
         match std::fs::read(&path) {
@@ -29,7 +29,7 @@ impl State {
                 serde_json::from_slice(&bytes).map_err(io::Error::other).map_err(file_error(&path))
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(&path)(error)),
-            // A CA from `pki init` may be there already.
+            // The folder may already contain a CA from `pki init`.
             Err(_) => match out
                 .read_dir()
                 .into_iter()

@@ -1,4 +1,4 @@
-//! Compares settings files that are each valid by themselves.
+//! Checks that individually valid settings files are consistent with each other.
 
 use super::{Process, Settings};
 use cryptorun_cli::commands::doctor::{Finding, Probe};
@@ -155,7 +155,9 @@ fn symbol_lists<P: AsRef<Path>>(
     a.declared.iter().flatten().filter_map(differs).collect()
 }
 
-/// A node and a worker of one region whose files are in one folder are taken to share a host.
+/// Reports ports and data folders that two processes on one host both use.
+///
+/// A node and a worker are assumed to share a host if they have the same region and their files are in the same folder.
 fn same_host(a: &Process<'_>, b: &Process<'_>) -> Vec<Finding> {
     if a.class == b.class || a.region != b.region || a.file.parent() != b.file.parent() {
         return Vec::new();

@@ -11,9 +11,9 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 const GIB: u64 = 1 << 30;
-/// Below this, a node or worker soon cannot write.
+/// With less free disk space than this, a node or worker will soon fail to write.
 const FREE_BYTES_MIN: u64 = GIB;
-/// The event log alone grows to 8 GiB by default.
+/// The warning threshold for free disk space. The event log alone grows to 8 GiB by default.
 const FREE_BYTES_LOW: u64 = 10 * GIB;
 
 pub(super) fn check_disk(process: &Process<'_>) -> Option<Finding> {
@@ -30,7 +30,7 @@ pub(super) fn check_disk(process: &Process<'_>) -> Option<Finding> {
             "give the folder to the service's user, and run this as that user or as root",
         ));
     }
-    // Root may write anywhere. The key is private, so its owner is the service's user.
+    // The access check always passes for root, so also check for the service user, who owns the private key.
     let service_user = process.tls.key.metadata().map(|key| key.uid()).ok().filter(|uid| *uid != 0);
     if let Some(uid) = service_user
         .filter(|uid| folder == path && found.uid() != *uid && found.mode() & 0o022 == 0)
@@ -87,7 +87,7 @@ pub(super) async fn check_ports(
     if failures.is_empty() { vec![idle()] } else { failures }
 }
 
-/// Returns whether a process with this very identity listens at an address.
+/// Returns whether a process with the identity in `tls` listens at `address`.
 async fn is_running(mut address: SocketAddr, tls: &Arc<TlsStore>) -> bool {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());

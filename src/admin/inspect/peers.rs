@@ -65,7 +65,7 @@ async fn check_api(client: &HttpsClient, role: &str, address: &str) -> Vec<Findi
     }
 }
 
-/// Compares the worker's scopes with those of the first node that knows any.
+/// Compares the worker's scopes with those of the first node that reports any scopes.
 async fn check_scopes(client: &HttpsClient, file: &Path, worker: &WorkerSettings) -> Vec<Finding> {
     let answers =
         worker.control.iter().map(|node| get::<Vec<ScopeStatus>>(client, node, "/v1/scopes"));

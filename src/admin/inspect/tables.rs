@@ -1,4 +1,4 @@
-//! Checks what a worker needs to store its history tables.
+//! Checks the read group or the S3 bucket of a worker's history tables.
 
 use cryptorun_cli::commands::doctor::{Finding, Probe};
 use cryptorun_worker::app::settings::WorkerSettings;

@@ -38,7 +38,7 @@ pub(super) async fn check(worker: &WorkerSettings) -> Vec<Finding> {
 
 async fn check_venue(network: &NetworkVenues, venue: &VenueSettings) -> Vec<Finding> {
     let probe = Probe::new("venue", venue.venue);
-    // One symbol is enough, and leaves the running worker its share of the venue's limits.
+    // Subscribe to only one symbol, so as not to use up the venue's rate limits while the worker is running.
     let one =
         VenueSettings { symbols: venue.symbols.iter().take(1).cloned().collect(), ..venue.clone() };
     let (events, mut received) = mpsc::channel(EVENTS_MAX);

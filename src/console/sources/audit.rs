@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const PAGE_ENTRIES: usize = 50;
-/// The most entries that a node examines for one request.
+/// The maximum number of entries that a node examines for one request.
 const WINDOW_MAX: u64 = 10_000;
 /// A search stops after this many entries, and offers to continue.
 const SEARCHED_MAX: u64 = 200_000;
@@ -22,9 +22,9 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 /// One page of search results.
 #[derive(Debug, Default)]
 pub struct Results {
-    /// Newest first.
+    /// The matching entries, newest first.
     pub entries: Vec<AuditEntry>,
-    /// Where the next page continues, if there are older entries.
+    /// The sequence number before which the next page continues, if there are older entries.
     pub before: Option<u64>,
     pub gaps: Vec<Gap>,
 }
@@ -74,7 +74,7 @@ async fn search(page: Page, client: Client) -> Result<Results, Failure> {
     Ok(results)
 }
 
-/// Verifies as `audit verify` does, but downloads only the entries that the previous run has not verified.
+/// Verifies the hash chain as `audit verify` does, but downloads only the entries that are not yet verified.
 async fn verify(
     previous: Option<Arc<AuditVerdict>>,
     client: Client,

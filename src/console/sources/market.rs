@@ -1,4 +1,4 @@
-//! Coverage, candles and factors, from the workers.
+//! Reads coverage, candles and factors from the workers.
 
 use crate::cache::{Cache, Reading};
 use crate::monitor::Snapshot;
@@ -13,7 +13,7 @@ use cryptorun_view::workers::by_region;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// A worker's first response about factors reads nine days of candles.
+/// The timeout for worker requests. It is long because the first request for factors reads nine days of candles.
 const DATA_TIMEOUT: Duration = Duration::from_secs(30);
 /// A worker that has not renewed its session for this long is read only if it is chosen by name.
 const SILENT_AFTER_MS: u64 = 5_000;
@@ -43,7 +43,7 @@ pub struct ScopeCopy {
 }
 
 impl ScopeCopy {
-    /// Chooses the named region's copy; otherwise the holder's, or another one if the holder is silent.
+    /// Chooses the copy in `region` if given. Otherwise prefers the holder's copy, unless the holder is unresponsive.
     pub fn choose(snapshot: &Snapshot, scope: &ScopeId, region: Option<&str>) -> Option<Self> {
         let keeps = |it: &&SessionStatus| {
             let is_named = region.is_none_or(|region| region == it.region.as_str());

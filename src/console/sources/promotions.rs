@@ -1,4 +1,4 @@
-//! Past promotions and dry runs.
+//! Reads past promotions and runs dry runs.
 
 use crate::cache::{Cache, Reading};
 use crate::monitor::Snapshot;
@@ -32,7 +32,7 @@ impl PromotionSource {
     /// Returns the latest promotions, newest first.
     pub async fn recent(&self, snapshot: &Snapshot) -> Reading<Vec<PromotionStatus>> {
         let client = snapshot.client.clone();
-        // The list is read again as soon as a promotion begins or ends.
+        // The key contains the open promotions, so the list is reloaded as soon as one begins or ends.
         let key = format!("{:?}", snapshot.status.open);
         let read = |_| async move {
             let mut all: Vec<PromotionStatus> =
@@ -59,7 +59,7 @@ impl PromotionSource {
     }
 }
 
-/// Returns the dry run that a page's query describes.
+/// Builds the dry-run request that a page's query string describes.
 pub fn move_request(page: &Page) -> Result<PromotionRequest, Failure> {
     let (scope, to) = page
         .get("scope")

@@ -92,7 +92,7 @@ async fn reader_has_no_buttons_and_sees_the_refusal() {
     assert!(response.text.contains("ben is not an approver"));
 }
 
-/// Returns a world in which the failover P-3 belongs to the loss of us-east-1.
+/// Starts a console in which us-east-1 is lost and P-3 is the resulting failover.
 async fn region_lost() -> World {
     World::start(|it| {
         it.promotion.promotion.kind = Kind::Failover;

@@ -1,4 +1,4 @@
-//! A console whose three nodes and worker respond from a script.
+//! A test fixture: a console whose three nodes and worker respond from a script.
 
 use super::fixtures;
 use crate::guard::Token;
@@ -37,7 +37,7 @@ pub struct Script {
     pub head: AuditHead,
     /// The worker's responses by route.
     pub data: BTreeMap<&'static str, Value>,
-    /// The changes that were received.
+    /// The path and body of each change request received.
     pub changes: Vec<(String, Value)>,
 }
 
@@ -110,7 +110,7 @@ impl Script {
                 let number = |name| {
                     parameters.get(name).map_or(1, |it: &String| it.parse::<usize>().unwrap())
                 };
-                // As a released node, which does not know `search`, it returns every entry.
+                // Ignore `search` and return every entry, as a node of an older release does.
                 let entries: Vec<_> =
                     self.audit.iter().skip(number("from") - 1).take(number("limit")).collect();
                 json!({ "entries": entries, "end": end })
@@ -157,7 +157,7 @@ pub struct World {
 }
 
 impl World {
-    /// Starts ben's console, with P-3 waiting for his approval.
+    /// Starts a console for the user ben, with promotion P-3 awaiting his approval.
     pub async fn start(edit: impl FnOnce(&mut Script)) -> Self {
         let decision = Some(fixtures::decision(Kind::Switchover));
         let promotion = PromotionStatus { decision, ..fixtures::shown(fixtures::promotion()) };
@@ -224,7 +224,7 @@ impl World {
     }
 }
 
-/// Returns each text that stands between two others.
+/// Returns every substring between `start` and the next `end`.
 pub fn between<'a>(text: &'a str, start: &str, end: &str) -> Vec<&'a str> {
     text.split(start).skip(1).map(|rest| rest.split_once(end).unwrap().0).collect()
 }

@@ -14,16 +14,16 @@ use maud::{Markup, html};
 
 /// The inputs that all forms of the page share.
 pub struct Forms<'a> {
-    /// False without a quorum.
+    /// Whether the buttons are enabled. False while the cluster has no quorum.
     pub is_enabled: bool,
     rejection: Option<&'a Rejection>,
 }
 
 impl Forms<'_> {
-    /// The inputs of a page that is shown only with a quorum.
+    /// Enabled forms, for content that is shown only while the cluster has a quorum.
     pub const ENABLED: Self = Self { is_enabled: true, rejection: None };
 
-    /// Shows the form for a request, or for a new one if `id` is empty.
+    /// Renders the form for the request `id`, or for a new request if `id` is empty.
     pub fn form(&self, page: &Page, id: &str, facts: Option<String>, buttons: Markup) -> Markup {
         let typed =
             self.rejection.map(|it| &it.submission).filter(|it| it.id == id).map(|it| &it.reason);
@@ -39,7 +39,7 @@ impl Forms<'_> {
         }
     }
 
-    /// Shows a submit button with its equivalent command.
+    /// Renders a submit button with its equivalent CLI command.
     pub fn button(&self, id: &str, action: &str, label: &str, line: &str) -> Markup {
         html! {
             div id={ (action) "-" (id) } {

@@ -1,4 +1,4 @@
-//! The audit view: the chain's verification and a search.
+//! The audit page: hash chain verification and search.
 
 use super::widgets::{Mood, badge, command, panel, reading, seconds, table, time};
 use crate::monitor::Snapshot;

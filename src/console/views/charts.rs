@@ -16,7 +16,7 @@ const VOLUME_HEIGHT: f64 = 40.0;
 const CHART_HEIGHT: u32 = 330;
 const TICKS_MAX: f64 = 6.0;
 
-/// Consecutive intervals that end with the open one.
+/// A range of consecutive candle intervals that ends with the currently open interval.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeAxis {
     pub interval: Interval,
@@ -39,7 +39,7 @@ impl TimeAxis {
         (place < self.count).then_some(place)
     }
 
-    /// Returns the day, the time or both, whichever tells the intervals apart.
+    /// Returns an interval's label: the day, the time or both, as needed to distinguish the intervals.
     pub fn label(&self, place: u64) -> String {
         let at = self.start(place);
         let (day, minute) = (
@@ -80,7 +80,7 @@ pub fn sparkline(name: &str, points: &[(Duration, Option<u64>)], target: u64) ->
     }
 }
 
-/// Draws a span within a total.
+/// Draws a horizontal bar that covers `start..start + length` out of `total`.
 pub fn bar(start: u64, length: u64, total: u64) -> Markup {
     let share = |part: u64| 99.0 * part as f64 / total.max(1) as f64;
     html! { svg.bar aria-hidden="true" { rect x=(percent(share(start))) width=(percent(share(length) + 1.0)) height="100%" rx="2" {} } }
@@ -127,7 +127,7 @@ pub fn candles(rows: &[&DataCandle], axis: TimeAxis) -> Markup {
     }
 }
 
-/// Returns the multiples of 1, 2 or 5 times a power of ten between two values.
+/// Returns the axis ticks between `low` and `high`, spaced by 1, 2 or 5 times a power of ten.
 fn round_values(low: f64, high: f64) -> Vec<f64> {
     let least = (high - low) / TICKS_MAX;
     let power = 10_f64.powf(least.log10().floor());

@@ -22,7 +22,7 @@ const PAGE_SYMBOLS: usize = 15;
 const HEAT_INTERVALS: u64 = 24;
 const CHART_INTERVALS: u64 = 60;
 const MOVERS: usize = 10;
-/// A symbol can be among the movers once for each venue.
+/// The number of venues. A symbol can appear among the top movers once per venue.
 const VENUES: usize = 4;
 const PERIODS: [&str; 4] = ["1h", "4h", "24h", "7d"];
 
@@ -102,7 +102,7 @@ impl Selection<'_> {
         html! { (heat_map) div.columns.wide-first #market { (chart) (movers) } }
     }
 
-    /// Returns the panel, and whether it is still loading.
+    /// Renders the heat map panel. Also returns whether its data is still loading.
     async fn heat_map(
         &self,
         scopes: &[&ScopeId],
@@ -180,7 +180,8 @@ impl Selection<'_> {
         panel("chart", &format!("{symbol} · {interval} candles"), body)
     }
 
-    /// A worker's first factors take seconds of CPU, so they are deferred until the heat map has loaded.
+    /// Renders the top movers. A worker needs seconds of CPU for its first factors, so the request is deferred until
+    /// the heat map has loaded.
     async fn movers(&self, is_deferred: bool) -> Markup {
         let period = self.page.get("period").filter(|it| PERIODS.contains(it)).unwrap_or("24h");
         let factors = match is_deferred {

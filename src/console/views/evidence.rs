@@ -7,7 +7,7 @@ use cryptorun_core::wire::Status;
 use cryptorun_view::render::decision::value;
 use maud::{Markup, html};
 
-/// Shows everything that does not pass, and folds the conditions that do.
+/// Renders the evidence. Checks and conditions that do not pass are shown in full; passing conditions are collapsed.
 pub fn render(id: &str, decision: &Decision, status: &Status) -> Markup {
     let conditions = decision.predicates.iter().filter(|it| it.name != PredicateName::People);
     let (met, unmet): (Vec<_>, Vec<_>) = conditions.partition(|it| it.verdict == Verdict::Yes);

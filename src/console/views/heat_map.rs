@@ -1,7 +1,8 @@
-//! Coverage by symbol and time.
+//! The heat map of coverage by symbol and time.
 //!
-//! Coverage lists what is missing, but not since when a symbol is followed. A cell is therefore complete only if it also
-//! has complete candles. Other candles, such as those of imports without ids, are unproven, which is no known fault.
+//! Coverage lists the missing trades, but not when ingestion of a symbol began. A cell is therefore complete only if
+//! its candles are also complete. Other candles, such as those from imports without trade ids, are shown as unproven,
+//! which does not imply a fault.
 
 use super::charts::TimeAxis;
 use super::widgets::{Mood, badge};
@@ -40,7 +41,7 @@ impl CellState {
         Self::Lost,
     ];
 
-    /// Returns the class, the sign and the description.
+    /// Returns the CSS class, the icon and the description.
     fn look(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Empty => ("empty", "·", "no trades stored"),

@@ -37,7 +37,8 @@ pub fn render(incident: &ActiveIncident, snapshot: &Snapshot) -> Markup {
     }
 }
 
-/// Returns the incident's failovers that this user can approve. One with a warning must be reviewed by itself.
+/// Returns the incident's failovers that this user can approve together. A failover with a warning other than the
+/// cooldown must be reviewed individually.
 fn ready_failovers<'a>(
     incident: &ActiveIncident,
     snapshot: &'a Snapshot,
@@ -75,7 +76,7 @@ fn approve_all(ready: &[(&Promotion, &Decision)], snapshot: &Snapshot) -> Markup
 
 fn sentence(text: &str) -> String {
     let (first, rest) = text.split_at(text.ceil_char_boundary(1));
-    // The name of a scope keeps its spelling.
+    // Do not capitalize a scope name.
     let is_name = text.split(' ').next().is_some_and(|word| word.contains('/'));
     format!("{}{rest}.", if is_name { first.to_owned() } else { first.to_uppercase() })
 }

@@ -1,4 +1,4 @@
-//! What each node knows, for when no quorum confirms any view.
+//! Shows each node's local view while the cluster has no quorum.
 
 use super::widgets::{Mood, badge, command, seconds, table};
 use crate::monitor::{Cluster, Connection, Node};

@@ -1,4 +1,4 @@
-//! The overview: what needs the user, the regions, the service levels and the holders.
+//! The overview page: items that need attention, regions, service levels and scope holders.
 
 use super::widgets::{
     Mood, badge, cell, command, panel, promotion_link, reading, route, seconds, table,
@@ -112,7 +112,7 @@ fn problems(snapshot: &Snapshot, trends: &Trends) -> Vec<(Mood, Markup)> {
     found
 }
 
-/// Returns the advice of `status`, without the requests that have a button.
+/// Returns the next steps that `cryptorun status` suggests, except for requests that already have a button.
 fn next_steps(snapshot: &Snapshot) -> Vec<Markup> {
     let promotions = snapshot.me.waiting.iter().map(ToString::to_string);
     let listed: Vec<String> =
@@ -185,7 +185,7 @@ fn scopes(snapshot: &Snapshot) -> Markup {
     table("holders", &titles, snapshot.status.scopes.iter().map(row))
 }
 
-/// Lists the regions that are ready to take a scope, or else why none is.
+/// Lists the regions that are ready to take over a scope, or explains why none is.
 fn targets(scope: &ScopeStatus) -> String {
     let ready: Vec<&str> =
         scope.next.iter().filter(|it| it.ready).map(|it| it.region.as_str()).collect();

@@ -1,4 +1,4 @@
-//! One promotion as a timeline, and the list of recent ones.
+//! The promotions page: one promotion's timeline, and the list of recent promotions.
 
 use super::charts;
 use super::widgets::{
@@ -55,7 +55,7 @@ fn row(it: &Promotion) -> Vec<Markup> {
     ]
 }
 
-/// Before cluster version 5, the pause after a lost holder was not recorded.
+/// Formats the write pause. Clusters below version 5 do not record it after the loss of a holder.
 fn write_pause(promotion: &Promotion) -> String {
     match promotion.measured.write_pause_ms {
         None if promotion.measured.move_ms.is_some() => "not measured".to_owned(),
@@ -127,7 +127,7 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
         });
     }
     events.sort_by_key(|(at, ..)| *at);
-    // The bars begin at the last approval, since the wait for it would dwarf the steps.
+    // The bars begin at the last approval, because the wait for approval would dwarf the steps.
     let period = it.agreed.map(|at| (at.log, it.ended.map_or(now, |at| at.log)));
     html! {
         ol.timeline {

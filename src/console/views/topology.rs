@@ -10,9 +10,9 @@ use cryptorun_core::wire::RegionStatus;
 use maud::{Markup, html};
 use std::f64::consts::{FRAC_PI_2, TAU};
 
-/// An older report says nothing about a link's present state.
+/// A link report that is older than this is ignored as stale.
 const REPORT_AGE_MAX: Millis = Millis::secs(15);
-/// In permille. A few failed requests lower a region's health, and are no cause for a warning.
+/// The lowest health score, in permille, that is shown as healthy. It tolerates a few failed requests.
 const HEALTHY_MIN: u32 = 900;
 
 pub fn render(snapshot: &Snapshot) -> Markup {
@@ -50,7 +50,7 @@ pub fn render(snapshot: &Snapshot) -> Markup {
     }
 }
 
-/// Places the regions on an ellipse, the first at the top.
+/// Returns the centre of a region's box. The regions lie on an ellipse, with the first at the top.
 fn centre(place: usize, count: usize) -> (i32, i32) {
     let angle = TAU * place as f64 / count as f64 - FRAC_PI_2;
     let width = if count <= 3 { 144.0 } else { 125.0 };
@@ -79,7 +79,8 @@ fn state(snapshot: &Snapshot, region: &RegionStatus) -> (Mood, String) {
     (mood, text.to_owned())
 }
 
-/// Describes a link by its worse direction: the nodes' round trip, unless nodes or workers cannot connect.
+/// Returns a link's severity and label, based on its worse direction. The label is the nodes' round-trip time, unless
+/// nodes or workers cannot connect.
 fn link(a: &RegionStatus, b: &RegionStatus) -> (Mood, String) {
     let (mut rtt_us, mut is_down, mut is_data_down) = (None, false, false);
     for (from, to) in [(a, b), (b, a)] {

@@ -1,4 +1,4 @@
-//! Small parts that all views use. Every state has a sign or a word besides its colour.
+//! HTML components shared by all views. Every state has an icon or a label in addition to its colour.
 
 use crate::cache::Reading;
 use crate::page::{Page, View};
@@ -55,7 +55,7 @@ pub fn badge(mood: Mood, text: impl Display) -> Markup {
     html! { span class={ "badge " (mood.class()) } { span aria-hidden="true" { (mood.sign()) " " } (text) } }
 }
 
-/// Shows a cell of the command line's tables, as a badge if it needs attention.
+/// Renders a cell of a CLI table, as a badge if it needs attention.
 pub fn cell(cell: &Cell) -> Markup {
     match cell.tone {
         Tone::Plain => html! { (cell.text) },
@@ -63,7 +63,7 @@ pub fn cell(cell: &Cell) -> Markup {
     }
 }
 
-/// Shows the equivalent command.
+/// Renders the CLI command that is equivalent to a panel or button.
 pub fn command(line: impl Display) -> Markup {
     html! { p.command { span { "CLI" } code { (line) } } }
 }
@@ -72,7 +72,7 @@ pub fn panel(id: &str, title: &str, body: Markup) -> Markup {
     html! { section.panel id=(id) { h2 { (title) } (body) } }
 }
 
-/// Shows a table whose rows become labelled blocks on a narrow screen.
+/// Renders a table whose rows become labelled blocks on a narrow screen.
 pub fn table<T: Display>(
     id: &str,
     titles: &[T],
@@ -108,7 +108,7 @@ pub fn select<T: Display>(
     }
 }
 
-/// Shows links that set one parameter of the page, and return to the panel `anchor`.
+/// Renders links that each set the query parameter `name` and scroll to the panel `anchor`.
 pub fn choices(page: &Page, anchor: &str, name: &str, options: &[&str], chosen: &str) -> Markup {
     html! {
         div.choices role="group" aria-label=(name) {
@@ -119,7 +119,7 @@ pub fn choices(page: &Page, anchor: &str, name: &str, options: &[&str], chosen: 
     }
 }
 
-/// Shows a value, marked if it is old; or why there is none.
+/// Renders a cached value, with a warning if it is stale. Without a value, renders the error or a loading placeholder.
 pub fn reading<V>(id: &str, reading: &Reading<V>, body: impl FnOnce(&V) -> Markup) -> Markup {
     let (is_old, error) = (reading.is_old(), reading.error.as_deref());
     html! {
@@ -140,7 +140,7 @@ pub fn old_label(age: Duration, cause: &str) -> Markup {
     html! { p.old-label { (badge(Mood::Warn, format_args!("Old data: from {} ago", seconds(age)))) " " (cause) } }
 }
 
-/// Rounds down to whole seconds, so that the text changes only once a second.
+/// Formats a duration, rounded down to whole seconds so that the text changes only once a second.
 pub fn seconds(span: Duration) -> String {
     match span.as_secs() {
         seconds @ ..10 => format!("{seconds} s"),
@@ -162,7 +162,7 @@ pub fn promotion_link(id: PromotionId) -> Markup {
     html! { a href=(Page::new(View::Promotion).with("id", id).link()) { (id) } }
 }
 
-/// Names a move, such as `failover of warm/global, us-east-1 → us-west-2`.
+/// Describes a promotion, such as `failover of warm/global, us-east-1 → us-west-2`.
 pub fn route(promotion: &Promotion) -> Markup {
     let Promotion { kind, scope, from, to, .. } = promotion;
     html! { (kind) " of " (scope) ", " span.whole { (from) " → " (to) } }

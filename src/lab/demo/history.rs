@@ -1,4 +1,4 @@
-//! Gives a held demo nine days of simulated trades, so that every factor has a value.
+//! Imports nine days of simulated trades into a demo started with `--hold`, so that every factor has a value.
 
 use super::DemoError;
 use super::layout::{Lab, PEOPLE};
@@ -9,10 +9,9 @@ use std::fmt::Write;
 
 const MINUTE_MS: u64 = 60_000;
 const HISTORY_MS: u64 = 9 * 24 * 60 * MINUTE_MS;
-/// The mean time between two trades.
 const STEP_MS: u64 = 15 * MINUTE_MS;
 
-/// Imports a random walk that ends at each source's first live trade. Pairs that have not traded get none.
+/// Imports a random walk that ends at each source's first live trade. Skips pairs that have not traded.
 pub async fn import(lab: &Lab) -> Result<(), DemoError> {
     let ana = Operator::new(lab, PEOPLE[0])?;
     let failed = |why: String| {
@@ -26,7 +25,7 @@ pub async fn import(lab: &Lab) -> Result<(), DemoError> {
         live.rows.iter().rev().map(|it| ((&it.venue, &it.symbol), it)).collect();
     let mut csv = "venue,symbol,time,price,quantity\n".to_owned();
     for ((venue, symbol), first) in firsts {
-        // A symbol has the same walk at every venue.
+        // Seed by symbol, so that a symbol has the same random walk at every venue.
         let mut state = symbol
             .bytes()
             .fold(1_u64, |hash, byte| hash.wrapping_mul(131).wrapping_add(byte.into()));

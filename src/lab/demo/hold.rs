@@ -1,7 +1,7 @@
-//! A held demo: everything goes on running, and files say how to reach it.
+//! Keeps the demo running after its scenario (`--hold`), and writes the files needed to connect to it.
 //!
-//! `demo.env` (operator ana) and one file an operator point the command line at it; `demo.json`
-//! lists every process, link and certificate (schema in `docs/demo.md`).
+//! `demo.env` (for the user ana) and one `.env` file per user configure the CLI. `demo.json` lists every process, link
+//! and certificate; its schema is in `docs/demo.md`.
 
 use super::DemoError;
 use super::layout::{DemoOptions, Lab, PEOPLE, certificates};
@@ -33,7 +33,7 @@ struct DemoFile {
     console: Option<String>,
 }
 
-/// Writes the files, answers `cryptorun lab …`, and waits until somebody stops it.
+/// Writes the connection files, then serves the console and `cryptorun lab` commands until shutdown.
 pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
     if options.history
         && let Err(error) = super::history::import(lab).await
@@ -115,7 +115,7 @@ fn write_files(lab: &Lab, options: &DemoOptions, console: Option<String>) -> std
         console,
     };
     let text = serde_json::to_string_pretty(&file).map_err(std::io::Error::other)?;
-    // The console's address contains its token.
+    // Restrict the file to its owner, because the console's address contains its token.
     let mut file = OpenOptions::new();
     file.write(true).create(true).truncate(true).mode(0o600);
     file.open(lab.folder.join("demo.json"))?.write_all(text.as_bytes())

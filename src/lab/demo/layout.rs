@@ -1,4 +1,4 @@
-//! Where everything of the demo is: folder, certificates, ports, links, processes and their files.
+//! The demo's layout: its folder, certificates, ports, links and processes.
 
 mod files;
 mod options;
@@ -26,28 +26,26 @@ use tokio_util::sync::CancellationToken;
 
 /// The regions, in the order of their node ids.
 pub const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
-/// The demo's operators.
 pub const PEOPLE: [&str; 3] = ["ana", "ben", "eve"];
 /// The service that may hold the application scope of the same name.
 pub const SERVICE: &str = "scanner";
-/// Name of the cluster in every certificate.
+/// The cluster name in every certificate.
 pub const CLUSTER: &str = "demo";
-/// Trust domain of every certificate.
 pub const TRUST_DOMAIN: &str = "demo.cryptorun";
-/// What the demo's pager was told, one notice a line.
+/// The file to which the demo's pager appends notifications, one per line.
 const PAGES: &str = "pages.jsonl";
-/// A folder with this file was made by an earlier demo and may be emptied.
+/// The marker file that identifies a folder as created by a demo, and therefore safe to empty.
 const MARK: &str = "cryptorun-demo";
-/// The first of the demo's ports, unless told otherwise.
+/// The default first port of the demo's port block.
 pub const BASE_PORT: u16 = 17_400;
-/// The default of `lab venue --pairs`, and all that the first release simulates.
+/// The default of `lab venue --pairs`, and the only number of pairs that the first release can simulate.
 pub const RELEASED_PAIRS: u16 = 2;
 const PORTS: u16 = 64;
 const LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
 const LOG_BYTES_MAX: u64 = 16 << 20;
 const GRACE: Duration = Duration::from_secs(10);
 
-/// One region's addresses.
+/// The addresses of one region's node and worker.
 #[derive(Clone, Debug)]
 pub struct Site {
     pub name: &'static str,
@@ -61,23 +59,21 @@ pub struct Site {
 }
 
 impl Site {
-    /// Name of its node's process.
     pub fn node_process(&self) -> String {
         format!("node-{}", self.name)
     }
 
-    /// Returns the name of its service certificate.
+    /// Returns the name of the region's service certificate.
     pub fn service(&self) -> String {
         format!("{SERVICE}-{}", self.name)
     }
 
-    /// Name of its worker's process.
     pub fn worker_process(&self) -> String {
         format!("worker-{}", self.name)
     }
 }
 
-/// Everything that runs.
+/// A three-region cluster on this machine, with its processes and simulated links.
 pub struct Lab {
     pub folder: PathBuf,
     pub program: PathBuf,
@@ -89,14 +85,13 @@ pub struct Lab {
     pub control: SocketAddr,
     pub venue_control: Option<SocketAddr>,
     pub namespaces: Option<Namespaces>,
-    /// Processes that are there, by the order they are started in.
+    /// The processes to run, in start order.
     plan: Vec<ChildSettings>,
     stop: CancellationToken,
-    /// The links' task; its ports are free again when it has ended.
+    /// The task that relays the links. Its ports are free once it has finished.
     carried: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// Addresses of the venue simulator.
 #[derive(Clone, Copy)]
 struct VenuePorts {
     websocket: SocketAddr,
@@ -105,11 +100,11 @@ struct VenuePorts {
 }
 
 impl Lab {
-    /// Makes the folder, the certificates and the links; starts nothing yet.
+    /// Creates the folder, certificates and links, without starting any process.
     #[boxed]
     pub async fn prepare(options: &DemoOptions) -> Result<Self, DemoError> {
         options.check()?;
-        // Ports first: a demo that is still held has them, and its folder stays as it is.
+        // Check the ports first: if another demo is still running, this fails before its folder is emptied.
         let mut ports = PortBlock::take(options.base_port, PORTS)?;
         let folder = empty_folder(&options.data)?;
         let spaces = options.namespaces.as_ref();
@@ -185,22 +180,21 @@ impl Lab {
         Ok(lab)
     }
 
-    /// The site of a region.
     pub fn site(&self, region: &str) -> Option<&Site> {
         self.sites.iter().find(|site| site.name == region)
     }
 
-    /// Folder with somebody's certificate, key and root.
+    /// Returns the folder with an identity's certificate, key and CA certificate.
     pub fn identity(&self, who: &str) -> PathBuf {
         self.folder.join("pki").join(who)
     }
 
-    /// What the pager was told, one notice a line; not there before the first.
+    /// Returns the path of the pager's log, with one notification per line. The first notification creates the file.
     pub fn pages(&self) -> PathBuf {
         self.folder.join(PAGES)
     }
 
-    /// Starts every process of a role.
+    /// Starts every process that has the given role.
     #[boxed]
     pub async fn start(&self, role: &str) -> Result<(), DemoError> {
         for child in self.plan.iter().filter(|child| child.role == role) {
@@ -209,7 +203,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Environment for a process that is not started yet.
+    /// Adds environment variables to a process that has not been started yet.
     pub fn add_environment(
         &mut self,
         process: &str,
@@ -220,7 +214,7 @@ impl Lab {
         }
     }
 
-    /// In its region's namespace, where there is one.
+    /// Wraps a process's command so that it runs in its region's network namespace, if namespaces are used.
     fn placed(&self, mut child: ChildSettings) -> ChildSettings {
         if let (Some(spaces), Some(region)) = (&self.namespaces, &child.region) {
             (child.program, child.args) = spaces.enter(region, child.program, child.args);
@@ -228,7 +222,7 @@ impl Lab {
         child
     }
 
-    /// Stops everything and waits for it.
+    /// Stops all processes and links, and waits for them to finish.
     #[boxed]
     pub async fn stop(&self) {
         self.supervisor.shutdown().await;
@@ -238,7 +232,7 @@ impl Lab {
         }
     }
 
-    /// The processes, started role by role, stopped in reverse.
+    /// Builds the list of processes and their stop order: workers, then nodes, then the venue.
     fn plan(&mut self, options: &DemoOptions, venue: VenuePorts) {
         let file = |name: String| self.folder.join(format!("{name}.yaml")).display().to_string();
         let addresses = |pairs: &[(&str, SocketAddr)]| -> Addresses {
@@ -316,7 +310,7 @@ impl Lab {
     }
 }
 
-/// The folder, emptied if an earlier demo made it.
+/// Creates an empty folder and returns its canonical path. Deletes contents only if an earlier demo created them.
 fn empty_folder(path: &Path) -> Result<PathBuf, DemoError> {
     let cannot = |what: &str, e| DemoError::cannot(format!("cannot {what} {}", path.display()), e);
     match std::fs::read_dir(path) {
@@ -339,7 +333,7 @@ fn empty_folder(path: &Path) -> Result<PathBuf, DemoError> {
     path.canonicalize().map_err(|e| cannot("find", e))
 }
 
-/// A throw-away authority and a certificate for everyone.
+/// Creates a temporary CA and a certificate for every node, worker, service and user. Returns their count.
 fn certify(folder: &Path, sites: &[Site], application: bool) -> Result<usize, DemoError> {
     let pki = folder.join("pki");
     let broken = |e| DemoError::cannot("cannot create the demo's certificates", e);
@@ -349,7 +343,7 @@ fn certify(folder: &Path, sites: &[Site], application: bool) -> Result<usize, De
     let mut issue = |class, region: &str, id: &str, name: &str| -> Result<(), DemoError> {
         let id = SpiffeId::new(TRUST_DOMAIN, CLUSTER, class, region, id)
             .map_err(|e| DemoError::cannot("a name in the demo is not allowed", e))?;
-        // For curl and Python, which check the address.
+        // Servers need host names because curl and Python verify them.
         let is_server = matches!(class, Class::Node | Class::Worker);
         let hosts: &[&str] = if is_server { &["127.0.0.1", "localhost"] } else { &[] };
         let leaf = authority.issue_for(&id, hosts, Validity::lasting(LIFE)).map_err(broken)?;
@@ -403,7 +397,7 @@ async fn carry(
     Ok((links, carried))
 }
 
-/// Name → folder of every certificate, for `demo.json`.
+/// Returns the certificate folder of each node, worker and user by name, for `demo.json`.
 pub fn certificates(lab: &Lab) -> BTreeMap<String, PathBuf> {
     let sites = lab.sites.iter().flat_map(|site| [site.node_process(), site.worker_process()]);
     let people = PEOPLE.iter().map(|person| (*person).to_owned());

@@ -1,12 +1,12 @@
-//! The demo: three regions on one machine decide together who may write, and prove it.
+//! The demo: runs three regions on one machine through a failure scenario, and verifies the outcome.
 //!
-//! Nodes, workers and the venue are processes of their own under a supervisor; links between regions
-//! are relays with real delay that can be cut. The story is told stage by stage ([`stages`]), through
-//! the same API and commands that an operator uses ([`operator`]); the proof at the end is computed
-//! from journals, the audit and the state itself, never from what a stage believes ([`proof`]).
+//! Nodes, workers and the venue simulator are separate processes under a supervisor. Links between regions are relays
+//! that add delay and can be cut. The scenario ([`stages`]) uses the same API and commands as an operator
+//! ([`operator`]). The final checks ([`proof`]) use the journals, the audit log and the cluster state, never the
+//! stages' own results.
 //!
-//! What always holds: no process outlives the demo, however it ends; a folder that is not an earlier
-//! demo's is never touched.
+//! Invariants: no process outlives the demo, however it ends; the demo never deletes files from a folder that no demo
+//! created.
 
 mod history;
 mod hold;
@@ -29,35 +29,35 @@ use cryptorun_platform::boxed;
 use cryptorun_platform::shutdown::Shutdown;
 use std::path::PathBuf;
 
-/// Why the demo did not come to its end.
+/// An error that ends the demo early, or a failed final check.
 #[derive(Debug, thiserror::Error)]
 pub enum DemoError {
-    /// An option makes no sense.
+    /// An option is invalid.
     #[error("{0}")]
     Options(String),
-    /// Something on this machine prevents it.
+    /// A problem on this machine prevents the demo from running.
     #[error("{what}")]
     CannotStart {
         what: String,
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A stage did not reach what it must.
+    /// A stage did not have the expected result.
     #[error("stage {stage}: {what}")]
     Stage { stage: &'static str, what: String },
-    /// Something was awaited in vain.
+    /// A stage timed out waiting for a condition.
     #[error("stage {stage}: {what} did not happen within {within}; last seen: {seen}")]
     TooLate { stage: &'static str, what: String, within: Millis, seen: String },
-    /// The proof found something wrong.
+    /// The final checks found violated invariants.
     #[error("{broken} of {checked} invariants do not hold")]
     Broken { broken: usize, checked: usize },
-    /// Somebody asked to stop.
+    /// A shutdown signal interrupted the demo.
     #[error("stopped")]
     Stopped,
 }
 
 impl DemoError {
-    /// As in `docs/cli.md`: 2 for arguments, 8 for what prevents a start, 1 for a failed check.
+    /// Returns the exit code, as documented in `docs/cli.md`.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Options(_) => 2,
@@ -93,10 +93,8 @@ impl From<PortError> for DemoError {
     }
 }
 
-/// Runs the demo to its end, or until somebody stops it. Nothing of it runs on afterwards.
-///
-/// # Errors
-/// What prevented it, or the stage or invariant that failed.
+/// Runs the demo until it finishes or `shutdown` is triggered, then stops all its processes. Returns the path of the
+/// report.
 #[boxed(?Send)]
 pub async fn run(options: DemoOptions, shutdown: Shutdown) -> Result<PathBuf, DemoError> {
     let lab = layout::Lab::prepare(&options).await?;

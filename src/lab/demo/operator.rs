@@ -1,4 +1,4 @@
-//! People at work: reads through the admin API, verbs through the command line, as they would.
+//! A simulated operator, who reads through the HTTP APIs and makes changes through the CLI.
 
 use super::layout::{CLUSTER, Lab};
 use super::{DemoError, PathBuf};
@@ -18,12 +18,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A read may meet a node that is electing; the caller asks again.
+/// The timeout of one API request. A request may time out during an election; the caller then retries.
 const WITHIN: Duration = Duration::from_secs(4);
-/// A verb of the command line.
 const VERB_WITHIN: Duration = Duration::from_secs(120);
 
-/// One person with their certificate.
+/// A client that acts as one user, with that user's certificate.
 pub struct Operator {
     name: &'static str,
     tls: Arc<TlsStore>,
@@ -34,13 +33,10 @@ pub struct Operator {
     program: PathBuf,
 }
 
-/// How a verb ended.
 pub struct CommandOutput {
-    /// Exit code of `docs/cli.md`.
+    /// The exit code, as documented in `docs/cli.md`.
     pub code: i32,
-    /// What it printed on stdout.
     pub out: String,
-    /// What it printed on stderr.
     pub err: String,
 }
 
@@ -61,7 +57,7 @@ impl Operator {
         command
     }
 
-    /// Loads a person's certificate.
+    /// Loads the certificate of the user `name`.
     pub fn new(lab: &Lab, name: &'static str) -> Result<Self, DemoError> {
         let identity = lab.identity(name);
         let tls = TlsStore::load(TlsFiles::in_folder(&identity))
@@ -93,13 +89,12 @@ impl Operator {
         serde_json::from_slice(&response.body).map_err(|e| format!("{path} at {endpoint}: {e}"))
     }
 
-    /// As the command line reads them each time. What cannot be used leaves the old in use, and the
-    /// next answer shows whether that is still good.
+    /// Reloads changed certificate files, as the CLI does on each run. If they are invalid, the old credentials stay in
+    /// use, and the next response shows whether those are still accepted.
     fn look_at_files(&self) {
         let _ = self.tls.reload_if_changed();
     }
 
-    /// A worker's answer to a read.
     pub async fn of_worker<A: DeserializeOwned>(
         &self,
         worker: &str,
@@ -108,7 +103,7 @@ impl Operator {
         self.get(&self.workers, worker, path).await
     }
 
-    /// Asks the nodes in turn until one answers.
+    /// Sends a GET request to each node in turn until one succeeds.
     async fn ask<A: DeserializeOwned>(&self, path: &str) -> Result<A, String> {
         let mut last = String::new();
         for endpoint in &self.endpoints {
@@ -120,7 +115,7 @@ impl Operator {
         Err(last)
     }
 
-    /// One node's answer to a read.
+    /// Sends a GET request to the node with index `endpoint`.
     pub async fn get_at<A: DeserializeOwned>(
         &self,
         endpoint: usize,
@@ -130,7 +125,7 @@ impl Operator {
         self.get(&self.nodes, endpoint, path).await
     }
 
-    /// Asks one node to change something, under a key that makes asking again harmless.
+    /// Sends a POST request to one node. The idempotency key `key` makes retries safe.
     #[boxed]
     pub async fn post(
         &self,
@@ -166,7 +161,7 @@ impl Operator {
         self.ask(&format!("/v1/explain?tier={tier}&target={target}")).await
     }
 
-    /// The audit from its first entry, page by page.
+    /// Fetches the whole audit log, page by page.
     #[boxed]
     pub async fn audit(&self) -> Result<AuditPage, String> {
         let mut all: AuditPage = self.ask("/v1/audit?from=1&limit=1000").await?;
@@ -182,7 +177,7 @@ impl Operator {
         Ok(all)
     }
 
-    /// One node's own view of the cluster.
+    /// Returns one node's view of the cluster.
     #[boxed]
     pub async fn cluster_at(
         &self,
@@ -197,13 +192,13 @@ impl Operator {
         self.get(&self.nodes, endpoint, &format!("/v1/cluster?consistency={word}")).await
     }
 
-    /// What a worker's sink accepted and turned away.
+    /// Returns the journal of the writes that a worker's sink accepted and rejected.
     #[boxed]
     pub async fn journal(&self, worker: &str, scope: &ScopeId) -> Result<Journal, String> {
         self.of_worker(worker, &format!("/v1/journal?scope={scope}")).await
     }
 
-    /// Types a command.
+    /// Runs a `cryptorun` command as this user.
     #[boxed]
     pub async fn types(&self, words: &[&str]) -> Result<CommandOutput, DemoError> {
         let child = self.command(words).output();

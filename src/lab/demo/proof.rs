@@ -1,7 +1,7 @@
-//! The proof: invariants computed from journals, the audit and the state of every node.
+//! The demo's final checks: invariants computed from the journals, the audit log and each node's state.
 //!
-//! Nothing here trusts what a stage believed. Journals carry CLOCK_BOOTTIME stamps; on one machine
-//! they compare exactly.
+//! The checks do not rely on the stages' own results. Journals carry `CLOCK_BOOTTIME` timestamps, which are exactly
+//! comparable on one machine.
 
 use super::operator::Operator;
 use super::report::Invariant;
@@ -19,23 +19,22 @@ use cryptorun_platform::clock::{Clock, SystemClock};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Three nodes are at one index only for moments; asked this often, they are caught at one.
+/// How many times to poll the nodes' state hashes. All three nodes are at the same log index only briefly.
 const HASH_TRIES: u32 = 200;
 const HASH_PAUSE: Duration = Duration::from_millis(25);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Tokens of every scope before a link was cut, and after.
+/// The fencing token of every scope before and after the link cut.
 pub type Cuts = (Vec<(ScopeId, Token)>, Vec<(ScopeId, Token)>);
 
-/// What the proof looks at.
+/// The data from which the invariants are checked.
 pub struct Evidence {
     pub status: Status,
     pub promotions: Vec<PromotionStatus>,
-    /// By region.
+    /// Each region's journal of `warm/global`.
     pub journals: BTreeMap<String, Journal>,
-    /// Times a process was started beyond the first, where nobody killed it.
+    /// The processes that were restarted although the scenario never killed them.
     pub crashes: Vec<String>,
-    /// Reigns before and after the link was cut.
     pub cut: Cuts,
 }
 
@@ -43,7 +42,7 @@ fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
-/// Gathers it.
+/// Collects the cluster status, promotions, journals and process restarts.
 #[boxed]
 pub async fn gather(lab: &Lab, ana: &Operator, cut: Cuts) -> Result<Evidence, DemoError> {
     let stage = |what: String| DemoError::Stage { stage: "proof", what };
@@ -71,7 +70,6 @@ pub async fn gather(lab: &Lab, ana: &Operator, cut: Cuts) -> Result<Evidence, De
     })
 }
 
-/// Checks everything that can be seen from here.
 #[boxed]
 pub async fn check(lab: &Lab, ana: &Operator, evidence: &Evidence) -> Vec<Invariant> {
     let visible = accepted(&evidence.journals);
@@ -97,8 +95,10 @@ fn invariant(name: &'static str, holds: bool, evidence: String) -> Invariant {
     Invariant { name, holds, evidence }
 }
 
-/// Visible ranges of all sinks, with the region of each, without what was cut off into forks: that
-/// lay beyond the start of the next epoch, so it was never accepted.
+/// Returns the visible ranges of all sinks, each with its region.
+///
+/// Writes that were moved to a fork are excluded: they lay beyond the start of the next epoch, so they were never
+/// accepted.
 pub fn accepted<'a>(
     journals: impl IntoIterator<Item = (&'a String, &'a Journal)>,
 ) -> Vec<(String, JournalRange)> {
@@ -119,7 +119,7 @@ pub fn accepted<'a>(
     found
 }
 
-/// Accepted ranges of two tokens never overlap.
+/// Checks that the accepted ranges of different tokens never overlap.
 pub fn one_accepted_writer(visible: &[(String, JournalRange)]) -> Invariant {
     let mut clashes = Vec::new();
     for (i, (region, a)) in visible.iter().enumerate() {
@@ -139,7 +139,7 @@ pub fn one_accepted_writer(visible: &[(String, JournalRange)]) -> Invariant {
     invariant("one accepted writer", clashes.is_empty() && !visible.is_empty(), text)
 }
 
-/// In true time: the last visible write of a token lies before the first of any higher one.
+/// Checks that, in real time, each token's last visible write precedes the first write of any higher token.
 pub fn nothing_visible_after_a_higher_token(visible: &[(String, JournalRange)]) -> Invariant {
     let mut epochs: BTreeMap<Token, (u64, u64)> = BTreeMap::new();
     for (_, range) in visible {
@@ -229,7 +229,7 @@ fn a_cut_moves_nothing(evidence: &Evidence) -> Invariant {
     )
 }
 
-/// What was written and never accepted is in a named fork with its count.
+/// Checks that every forked range in a journal is kept in a named fork.
 fn forks_are_kept(evidence: &Evidence) -> Invariant {
     let mut missing = Vec::new();
     let mut kept = 0;
@@ -253,7 +253,7 @@ fn forks_are_kept(evidence: &Evidence) -> Invariant {
     invariant("forks are kept", missing.is_empty(), text)
 }
 
-/// Every sink ends level, and what a promotion lost was listed before it was approved.
+/// Checks that the possible loss was known for every promotion that granted a lease.
 fn nothing_lost_in_silence(evidence: &Evidence) -> Invariant {
     let unknown: Vec<String> = evidence
         .promotions
@@ -296,7 +296,7 @@ pub async fn audit_verifies(ana: &Operator) -> Invariant {
     let name = "the audit chain verifies";
     let begun = SystemClock.boot();
     let mut page = ana.audit().await;
-    // Nobody answers while a leader is chosen; the first answer counts.
+    // Reads fail during a leader election, so retry until the first success.
     while page.is_err() && SystemClock.boot() - begun < ANSWERED_WITHIN {
         tokio::time::sleep(HASH_PAUSE).await;
         page = ana.audit().await;
@@ -313,7 +313,7 @@ pub async fn audit_verifies(ana: &Operator) -> Invariant {
     }
 }
 
-/// All nodes' state hashes agree at an index.
+/// Checks that all nodes have the same state hash at a common log index.
 #[boxed]
 pub async fn nodes_agree(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "three nodes, one state";

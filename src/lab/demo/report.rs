@@ -1,31 +1,30 @@
-//! What a run measured and checked: lines while it goes on, `report.json` at the end.
+//! The demo's results: progress lines during the run, and `report.json` at the end.
 
 use super::DemoError;
 use cryptorun_view::render::text::visible;
 use serde::Serialize;
 use std::path::Path;
 
-/// One stage as it went.
 #[derive(Clone, Debug, Serialize)]
 pub struct StageReport {
     pub number: u32,
     pub name: &'static str,
-    /// What it found, as printed.
+    /// The lines that were printed for the stage.
     pub lines: Vec<String>,
-    /// Figures by name; each name carries its unit.
+    /// Measurements by name. Each name includes its unit.
     pub measured: std::collections::BTreeMap<String, serde_json::Value>,
 }
 
-/// One invariant, checked from journals, audit and state.
+/// The result of checking one invariant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Invariant {
     pub name: &'static str,
     pub holds: bool,
-    /// The numbers behind the verdict.
+    /// The observations that support the result.
     pub evidence: String,
 }
 
-/// `report.json`.
+/// The content of `report.json`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     pub profile: String,
@@ -36,7 +35,7 @@ pub struct Report {
     pub took_ms: u128,
 }
 
-/// Prints stages as they end, or nothing until the end when JSON was asked for.
+/// Records each stage in the report, and prints it unless the output format is JSON.
 pub struct StagePrinter {
     json: bool,
     number: u32,
@@ -54,7 +53,7 @@ impl StagePrinter {
         }
     }
 
-    /// A stage ended with these lines; the first stands beside its name.
+    /// Records and prints a finished stage. The first line is printed beside the stage's name.
     pub fn stage(
         &mut self,
         name: &'static str,
@@ -76,14 +75,14 @@ impl StagePrinter {
         });
     }
 
-    /// Says what is awaited, for a person who watches.
+    /// Prints a progress message about the condition that the demo is waiting for.
     pub fn waiting(&self, what: &str) {
         if !self.json {
             eprintln!("   … {}", visible(what));
         }
     }
 
-    /// Writes `report.json`, prints where it is.
+    /// Writes `report.json`, and prints its path, or its content if the output format is JSON.
     pub fn finish(&self, folder: &Path) -> Result<(), DemoError> {
         let path = folder.join("report.json");
         let text = serde_json::to_string_pretty(&self.report)

@@ -1,4 +1,4 @@
-//! The story, stage by stage: each waits for what it must see, by asking as an operator would.
+//! The stages of the demo scenario. Each one polls the cluster, as an operator would, for the expected state.
 
 use super::DemoError;
 use super::layout::{DemoOptions, Lab, REGIONS};
@@ -24,24 +24,23 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// Exit code of a line that nobody answered: typing it again is safe (`docs/cli.md`).
+/// The CLI's exit code when no node responded. The command is safe to retry (see `docs/cli.md`).
 const UNREACHABLE: i32 = 4;
-/// Between two looks.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// How long the demo waits for latencies to meet their targets.
 const LATENCY_PATIENCE: Duration = Duration::from_secs(20);
-/// The busy pairs have traded this long after the feeds are live.
+/// The time within which the busy pairs trade once the feeds are live.
 const FIRST_TRADES_WITHIN: Duration = Duration::from_secs(1);
 
-/// A line of `cryptorun slo -o json`.
+/// One row of `cryptorun slo -o json`.
 #[derive(Deserialize)]
 struct ServiceLevel {
     tier: String,
     what: String,
-    /// None where nobody measures it.
+    /// `None` if the service level is not measured.
     level: Option<Level>,
-    /// Set for a latency.
+    /// The current value, if the service level is a latency.
     now_ms: Option<u64>,
     target: String,
 }
@@ -60,7 +59,7 @@ impl fmt::Display for ServiceLevel {
     }
 }
 
-/// Tells the whole story.
+/// Runs the scenario and writes the report.
 pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
     let rtt: Vec<u128> = options.links().0.iter().map(Duration::as_millis).collect();
     let profile = options.profile_word().to_owned();
@@ -101,10 +100,8 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
     }
 }
 
-/// Only the beginning of the story: everything runs and is level. For whoever acts from there.
-///
-/// # Errors
-/// What did not come up.
+/// Runs only the setup stages: starts all processes and waits until every sink is caught up. Returns the users'
+/// clients.
 pub async fn bring_up(
     lab: &Lab,
     options: &DemoOptions,
@@ -127,7 +124,6 @@ fn conclude(teller: &mut StagePrinter, invariants: Vec<Invariant>) -> Result<(),
     Ok(())
 }
 
-/// The demo's operators.
 pub struct People {
     pub ana: Operator,
     pub ben: Operator,
@@ -151,7 +147,7 @@ pub(super) struct Story<'a> {
     pub(super) teller: &'a mut StagePrinter,
 }
 
-/// The scope that the story moves about.
+/// Returns `warm/global`, the scope that the scenario moves between regions.
 pub fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
@@ -160,7 +156,7 @@ pub fn scope_of<'a>(status: &'a Status, id: &ScopeId) -> Option<&'a ScopeStatus>
     status.scopes.iter().find(|scope| scope.scope == *id)
 }
 
-/// Whether every scope has its holder, every sink is a replica with data, nothing is past a line.
+/// Returns whether every data scope is active with a holder, and all its sinks have data and meet their lag target.
 pub fn is_in_sync(status: &Status) -> bool {
     let level = !status.scopes.is_empty()
         && status.scopes.iter().filter(|it| !it.scope.is_application()).all(|scope| {
@@ -184,7 +180,7 @@ impl Story<'_> {
         self.replication().await
     }
 
-    /// Looks again and again until `see` finds what it wants; the last sight goes into the error.
+    /// Polls until `check` returns a value. On timeout, the error includes the last error that `check` returned.
     pub(super) async fn until<T>(
         &self,
         stage: &'static str,
@@ -219,7 +215,7 @@ impl Story<'_> {
         self.lab.start("node").await?;
         self.lab.start("venue").await?;
         if !self.options.is_released {
-            self.lab.start("worker").await?; // The order of the manual.
+            self.lab.start("worker").await?; // Workers start before `cluster init`, as in the manual.
         }
         let begun = SystemClock.boot();
         let config = self.lab.folder.join("cluster.yaml").display().to_string();
@@ -321,7 +317,7 @@ impl Story<'_> {
             .unwrap_or_default();
         let mut lines = vec![format!("warm {}", ages.join(" · "))];
         let mut missed = Vec::new();
-        // With shipped timers the first table, and so its service level, is three minutes away.
+        // With the default timers, the first table commit, and so its service level, takes three minutes.
         if self.options.tables && !self.options.shipped_timers {
             let levels = self.service_levels(STAGE).await?;
             missed = levels.iter().filter(|it| !it.is_met()).map(ServiceLevel::to_string).collect();
@@ -335,8 +331,8 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// Waits for every service level. A latency that stays past its target is returned as it is: on an
-    /// overloaded machine that is no fault of the cluster.
+    /// Waits until every service level is met. A latency that stays above its target is eventually returned as it is,
+    /// because the cause may be an overloaded machine.
     async fn service_levels(&self, stage: &'static str) -> Result<Vec<ServiceLevel>, DemoError> {
         let begun = SystemClock.boot();
         self.until(stage, "every service level", Millis::mins(2), async |ana| {
@@ -391,7 +387,8 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// Ana asks and Ben approves. Returns the finished promotion, and the time since the approval.
+    /// Runs a switchover to us-west-2 that ana requests and ben approves. Returns the finished promotion and the time
+    /// since the approval.
     async fn switch_to_west(
         &self,
         stage: &'static str,
@@ -414,7 +411,7 @@ impl Story<'_> {
         Ok((done, SystemClock.boot() - agreed))
     }
 
-    /// The cold scope is in mode `auto`: it has left the lost region without any operator.
+    /// Checks that the cold scope, which is in mode `auto`, fails over from the lost region without an operator.
     async fn automatic_failover(&mut self, lost_at: WallTime) -> Result<(), DemoError> {
         const STAGE: &str = "auto failover";
         let is_wanted = |it: &PromotionStatus| {
@@ -577,7 +574,7 @@ impl Story<'_> {
         let diagnosis = self
             .until(STAGE, "the diagnosis link_cut", Millis::secs(30), async |ana| {
                 let status = ana.status().await?;
-                // The two ends report at different moments: until both have, it looks one-way.
+                // The two regions report at different times, and the cut appears one-way until both have reported.
                 let found = status.diagnoses.iter().find(|diagnosis| match &diagnosis.class {
                     Class::LinkCut { a: one, b: other, .. } => {
                         let ends = [one.as_str(), other.as_str()];
@@ -677,7 +674,7 @@ impl Story<'_> {
     }
 }
 
-/// What was seen when something did not come: enough to tell why.
+/// Summarizes the scopes, sinks and diagnoses, for the error message of a timeout.
 pub fn diagnostics(status: &Status) -> String {
     let scopes: Vec<String> = status
         .scopes

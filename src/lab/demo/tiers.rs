@@ -1,4 +1,4 @@
-//! The stages of the hot and the cold tier: a region goes on without its feed, and without its files.
+//! The demo's hot and cold tier stages and checks: a region loses its venue feed, and then its table files.
 
 use super::DemoError;
 use super::layout::Lab;
@@ -21,17 +21,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Between two looks.
 const LOOK: Duration = Duration::from_millis(100);
-/// For regions to stand at one version for a moment.
+/// How long to wait for all regions to be at the same table version.
 const LEVEL_WITHIN: Duration = Duration::from_secs(60);
 
 impl Story<'_> {
-    /// A region's connection to the venue goes silent; its readers go on with what others hear.
+    /// Stalls one region's venue connection, and checks that trades still arrive through the other regions.
     pub(super) async fn feed_cut(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "feed cut";
         const REGION: &str = "us-west-2";
-        let Some(venue) = self.lab.venue_control else { return Ok(()) }; // Not ours to disturb.
+        let Some(venue) = self.lab.venue_control else { return Ok(()) }; // Faults cannot be injected into the live venue.
         let span = if self.options.fast { Millis::secs(5) } else { Millis::secs(20) };
         let failed = |what: String| DemoError::Stage { stage: STAGE, what };
         let (begun, since) = (SystemClock.boot(), SystemClock.wall());
@@ -80,7 +79,7 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// A region loses all files of its history, and gets them back.
+    /// Deletes the data files of one region's trades table, and checks that they are restored from the other regions.
     pub(super) async fn files_lost(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "files lost";
         const REGION: &str = "eu-west-1";
@@ -119,7 +118,7 @@ impl Story<'_> {
     }
 }
 
-/// Bytes of events that all regions stored, and of what they sent to each other about them.
+/// Returns the bytes of events stored and the bytes of hot tier traffic sent, summed over all regions.
 pub async fn traffic(lab: &Lab, ana: &Operator) -> (u64, u64) {
     let (mut stored, mut sent) = (0, 0);
     for site in &lab.sites {
@@ -132,7 +131,7 @@ pub async fn traffic(lab: &Lab, ana: &Operator) -> (u64, u64) {
     (stored, sent)
 }
 
-/// The tables of every region.
+/// Returns the cold tables of every region.
 pub async fn tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String> {
     let mut all = Vec::new();
     for site in &lab.sites {
@@ -143,20 +142,20 @@ pub async fn tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String>
     Ok(all)
 }
 
-/// Those of trades alone.
+/// Returns the trades table of every region.
 pub async fn tables_of_trades(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String> {
     let mut tables = tables(lab, ana).await?;
     tables.retain(|table| table.table == TRADES);
     Ok(tables)
 }
 
-/// Every file that a table is made of now, with its hash: as any reader finds them, from the last checkpoint on.
+/// Returns a table's current data files with their hashes, by replaying its log from the last checkpoint.
 pub fn files(table: &Path) -> std::io::Result<Vec<(PathBuf, Hash)>> {
     let other = std::io::Error::other::<Box<dyn std::error::Error + Send + Sync>>;
     let log = std::fs::read_dir(table.join("_delta_log"))?;
     let mut log: Vec<PathBuf> =
         log.map(|found| Ok(found?.path())).collect::<std::io::Result<_>>()?;
-    log.sort(); // By version, and a version's checkpoint before its entry.
+    log.sort(); // By version; a checkpoint sorts before the log entry of the same version.
     let of = |path: &PathBuf, ending: &str| path.to_string_lossy().ends_with(ending);
     let last = log.iter().rposition(|path| of(path, ".checkpoint.parquet"));
     let mut files = BTreeMap::new();
@@ -166,7 +165,7 @@ pub fn files(table: &Path) -> std::io::Result<Vec<(PathBuf, Hash)>> {
             named.map_err(|it| other(it.into()))?.into_iter().map(|it| (it.path(), it.hash)),
         );
     }
-    // The checkpoint has its version's entry in it, and taking that in again changes nothing.
+    // The checkpoint already includes the log entry of its own version, but applying that entry again is harmless.
     for path in log[last.unwrap_or(0)..].iter().filter(|path| of(path, ".json")) {
         let version = Version::parse(0, &std::fs::read(path)?).map_err(|it| other(it.into()))?;
         for file in &version.replaced {
@@ -177,10 +176,10 @@ pub fn files(table: &Path) -> std::io::Result<Vec<(PathBuf, Hash)>> {
     Ok(files.into_iter().map(|(path, hash)| (table.join(path), hash)).collect())
 }
 
-/// The head of a table's log in each region, and how many files it lacks there.
+/// For each region, the head hash of a table's log and the number of missing files.
 type Heads = BTreeMap<RegionName, (Hash, u64)>;
 
-/// Regions that stand at one version of a table have the same history.
+/// Checks that, at a common version of each table, all regions have the same log head and no missing files.
 #[boxed]
 pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "history is the same everywhere";
@@ -213,7 +212,8 @@ pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
     Invariant { name, holds: false, evidence }
 }
 
-/// The venue numbers trades without gaps: read from the files as anybody could, each is there once.
+/// Checks that the table files contain each trade exactly once. The venue's trade ids have no gaps, so the stored ids
+/// must be consecutive.
 #[boxed]
 pub async fn trades_are_there_once(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "no trade lost or counted twice";

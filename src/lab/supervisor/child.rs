@@ -1,4 +1,4 @@
-//! One child: wanted up, down or gone, and what it does meanwhile.
+//! One supervised child process: its desired state, its actual state and its restart loop.
 
 use super::launcher::Launcher;
 use super::logfile::LogFile;
@@ -16,17 +16,17 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child as Process, Command};
 use tokio::sync::watch;
 
-/// Pause before the first restart; doubles up to [`PAUSE_MAX`] while starts fail.
+/// The delay before the first restart. It doubles up to [`RESTART_DELAY_MAX`] while the process keeps failing.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// One that ran this long did not fail to start: its next pause is the shortest again.
+/// A process that ran at least this long started successfully, so its restart delay is reset.
 const SETTLED: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DesiredState {
     Up,
     Down,
-    /// Down, and never to be wanted otherwise.
+    /// Stopped permanently. The desired state can no longer change.
     Gone,
 }
 
@@ -39,10 +39,9 @@ pub struct Child {
     life: watch::Sender<Life>,
 }
 
-/// What is known of the process right now.
 #[derive(Clone, Debug, Default)]
 struct Life {
-    /// Set from the start until it has been waited for.
+    /// The pid, from when the process starts until it is reaped.
     pid: Option<Pid>,
     frozen: bool,
     started: BootTime,
@@ -67,7 +66,7 @@ impl Child {
         }
     }
 
-    /// `Gone` is final.
+    /// Sets the desired state, unless it is already `Gone`.
     pub fn want(&self, wanted: DesiredState) {
         self.wanted.send_if_modified(|now| {
             let changes = *now != wanted && *now != DesiredState::Gone;
@@ -107,7 +106,7 @@ impl Child {
         Ok(process)
     }
 
-    /// Waits for the process and starts it again, until it is wanted gone and is.
+    /// Restarts the process whenever it exits, until the desired state is `Gone`.
     pub async fn supervise(self: Arc<Self>, process: Process, launcher: Launcher) {
         let mut process = Some(process);
         let mut pause = PAUSE_MIN;
@@ -143,12 +142,12 @@ impl Child {
                 }
             }
             if process.is_some() && *wanted.borrow() == DesiredState::Gone {
-                let _ = self.signal(Signal::KILL); // Told to go while it was being started.
+                let _ = self.signal(Signal::KILL); // Shutdown began while the process was starting.
             }
         }
     }
 
-    /// Until the process has ended; how long it ran.
+    /// Waits for the process to exit, and returns how long it ran.
     async fn wait(&self, mut process: Process) -> Duration {
         let ended = process.wait().await;
         let mut left = None;
@@ -161,7 +160,7 @@ impl Child {
             });
         });
         if let Some(group) = left {
-            let _ = kill_process_group(group, Signal::KILL); // What it started ends with it.
+            let _ = kill_process_group(group, Signal::KILL); // Also kill the process's descendants.
         }
         let life = self.life.borrow();
         let end = life.last_end.as_deref().unwrap_or_default();
@@ -174,7 +173,7 @@ impl Child {
 
     pub fn signal(&self, signal: Signal) -> Result<(), SupervisorError> {
         let name = || self.settings.name.clone();
-        // Held while signalling: the pid is given up under the same lock.
+        // Hold the borrow while signalling, so that the pid cannot be cleared concurrently.
         let life = self.life.borrow();
         let Some(group) = life.pid else {
             return Err(SupervisorError::NotRunning { name: name() });
@@ -183,7 +182,7 @@ impl Child {
             .map_err(|error| SupervisorError::Signal { name: name(), source: error.into() })
     }
 
-    /// SIGTERM; a frozen child is thawed, or it could not act on it.
+    /// Sends SIGTERM, then SIGCONT so that a frozen child can handle it.
     pub fn terminate(&self) -> Result<(), SupervisorError> {
         self.signal(Signal::TERM)?;
         self.freeze(false)
@@ -195,7 +194,7 @@ impl Child {
         Ok(())
     }
 
-    /// SIGTERM, grace, SIGKILL, and the end. The child must be wanted gone already.
+    /// Sends SIGTERM, then SIGKILL after the grace period, and waits for the exit. Requires the state `Gone`.
     pub async fn stop(&self) {
         if self.terminate().is_ok() {
             let ended = tokio::time::timeout(self.settings.grace, self.ended()).await;
@@ -219,7 +218,7 @@ impl Child {
             if holds(&status) {
                 return status;
             }
-            // Both senders are ours, so neither of these ends.
+            // `self` owns both senders, so neither channel can close.
             tokio::select! {
                 _ = life.changed() => {}
                 _ = wanted.changed() => {}
@@ -250,7 +249,7 @@ impl Child {
         }
     }
 
-    /// A line of the supervisor's own in the child's log.
+    /// Appends a message from the supervisor to the child's log.
     fn note(&self, text: &str) {
         lock(&self.writer).write(format!("--- supervisor: {text}\n").as_bytes());
     }

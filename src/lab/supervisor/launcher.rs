@@ -1,8 +1,8 @@
-//! The one thread from which children are started.
+//! A dedicated thread that spawns all child processes.
 //!
-//! A child may ask the kernel to be killed when its parent dies ([`die_with_parent`]); what the
-//! kernel watches is the *thread* that started it. So that thread must live as long as the
-//! supervisor, and no runtime promises that of its own threads.
+//! A child can ask the kernel to kill it when its parent dies ([`die_with_parent`]), but the kernel watches the
+//! *thread* that spawned it. That thread must therefore live as long as the supervisor, which an async runtime does not
+//! guarantee for its own threads.
 
 use rustix::process::{
     Pid, Signal, getpid, getppid, set_parent_process_death_signal, test_kill_process,
@@ -12,10 +12,10 @@ use std::sync::mpsc;
 use tokio::process::{Child, Command};
 use tokio::sync::oneshot;
 
-/// Carries the supervisor's pid to a child that may want to die with it.
+/// The environment variable that passes the supervisor's pid to a child, for [`die_with_parent`].
 pub const PARENT_VARIABLE: &str = "CRYPTORUN_SUPERVISED_BY";
 
-/// Starts waiting at once.
+/// The maximum number of queued launch requests.
 const LAUNCHES_MAX: usize = 64;
 
 #[derive(Clone)]
@@ -27,14 +27,14 @@ struct Launch {
 }
 
 impl Launcher {
-    /// The thread ends when the last clone is dropped. Must be called on a runtime.
+    /// Starts the launcher thread, which exits when the last clone is dropped. Must be called within a Tokio runtime.
     pub fn start() -> io::Result<Self> {
         let (send, receive) = mpsc::sync_channel::<Launch>(LAUNCHES_MAX);
         let runtime = tokio::runtime::Handle::current();
         std::thread::Builder::new().name("launcher".into()).spawn(move || {
             let _entered = runtime.enter();
             while let Ok(Launch { mut command, answer }) = receive.recv() {
-                // An answer nobody waits for drops the child, and with it kills it.
+                // If the receiver is gone, the child is dropped, which kills it.
                 let _ = answer.send(command.spawn());
             }
         })?;
@@ -50,8 +50,10 @@ impl Launcher {
     }
 }
 
-/// To be called first in a supervised process: it is killed when its supervisor dies, by whatever.
-/// Does nothing in a process that no supervisor started, or that a supervised one started.
+/// Arranges for this process to be killed when its supervisor dies, for any reason. Call it first in a supervised
+/// process.
+///
+/// Has no effect unless this process is a direct child of a supervisor.
 pub fn die_with_parent() -> io::Result<()> {
     let named = std::env::var(PARENT_VARIABLE).ok().and_then(|pid| pid.parse().ok());
     let Some(supervisor) = named.and_then(Pid::from_raw) else { return Ok(()) };
@@ -59,7 +61,7 @@ pub fn die_with_parent() -> io::Result<()> {
     if getppid() == Some(supervisor) {
         return Ok(());
     }
-    // Another parent: the supervisor died before the kernel was told, or our parent is its child.
+    // The parent is not the supervisor: either the supervisor has already died, or this process is its grandchild.
     if test_kill_process(supervisor).is_ok() {
         return Ok(set_parent_process_death_signal(None)?);
     }

@@ -1,6 +1,6 @@
-//! What a child prints, kept in a file of bounded size: the present one and the one before it.
+//! A size-bounded log of a child's output: the current file and one rotated file.
 //!
-//! A child must never wait for its log, so what cannot be written is dropped and said once.
+//! A child must never block on its log, so output that cannot be written is dropped, with a single warning.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};

@@ -1,18 +1,15 @@
-//! Starts processes, starts them again when they end, and leaves none behind.
+//! A process supervisor that starts children, restarts them when they exit, and stops them all at shutdown.
 //!
-//! Each child leads a process group of its own, so that a terminal's Ctrl-C reaches only the
-//! supervisor and a signal to a child reaches whatever it started. A child that ends is started
-//! again after a pause that doubles while it keeps failing, unless it was put down on purpose.
+//! Each child leads its own process group, so that a terminal's Ctrl-C reaches only the supervisor and a signal to a
+//! child also reaches its descendants. Unless it was stopped on purpose, a child is restarted after a delay that
+//! doubles while it keeps failing.
 //!
-//! What always holds:
-//!  1. a signal is sent only while a child is not known to have ended; its pid is forgotten at
-//!     once when it has, long before the kernel comes round to giving it to a stranger;
-//!  2. after [`Supervisor::shutdown`], and after the last handle is dropped, no child runs, frozen
-//!     ones included; when the supervisor itself is killed, children that called
-//!     [`die_with_parent`] die too;
-//!  3. a child never waits for its log.
-//!
-//! Next: `child.rs` for one child's life, `launcher.rs` for why starting has a thread.
+//! Invariants:
+//! 1. No signal is sent to a child that is known to have exited. Its pid is cleared at once, long before the kernel
+//!    reuses it.
+//! 2. After [`Supervisor::shutdown`], or once the last handle is dropped, no child is left, even a frozen one. If the
+//!    supervisor itself is killed, children that called [`die_with_parent`] die too.
+//! 3. A child never blocks on its log.
 
 mod child;
 mod launcher;
@@ -35,30 +32,29 @@ use std::time::Duration;
 
 #[derive(Clone)]
 pub struct SupervisorSettings {
-    /// Folder of the children's logs; made if it is not there.
+    /// The folder for the children's logs. It is created if necessary.
     pub logs: PathBuf,
-    /// For each child's log, old and new part together.
+    /// The size limit of each child's log, including the rotated file.
     pub log_bytes_max: u64,
     pub clock: Arc<dyn Clock>,
 }
 
-/// A process to run.
 #[derive(Clone, Debug)]
 pub struct ChildSettings {
-    /// Unique; also the log's file name.
+    /// A unique name, which also names the log file.
     pub name: String,
-    /// `node`, `worker`, `venue`, …
+    /// The kind of process, such as `node`, `worker` or `venue`.
     pub role: String,
     pub region: Option<String>,
     pub program: PathBuf,
     pub args: Vec<String>,
     pub env: Vec<(String, String)>,
     pub addresses: Addresses,
-    /// False: one that ends stays down.
+    /// Whether to restart the process when it exits.
     pub restart: bool,
-    /// At shutdown lower ones are stopped first, equal ones together.
+    /// At shutdown, children are stopped in ascending order of this value, and concurrently if it is equal.
     pub stop_order: u32,
-    /// From SIGTERM to SIGKILL.
+    /// The time between SIGTERM and SIGKILL.
     pub grace: Duration,
 }
 
@@ -82,7 +78,7 @@ pub enum SupervisorError {
     ShuttingDown,
 }
 
-/// A handle; clones are the same supervisor. The last one dropped kills every child.
+/// A cloneable handle to the supervisor. Dropping the last handle kills every child.
 #[derive(Clone)]
 pub struct Supervisor(Arc<Inner>);
 
@@ -99,7 +95,7 @@ struct Children {
 }
 
 impl Supervisor {
-    /// Must be called on a runtime with I/O and time.
+    /// Creates a supervisor. Must be called within a Tokio runtime that has I/O and timers enabled.
     pub fn new(settings: SupervisorSettings) -> Result<Self, SupervisorError> {
         std::fs::create_dir_all(&settings.logs)
             .map_err(|source| SupervisorError::Logs { path: settings.logs.clone(), source })?;
@@ -107,7 +103,7 @@ impl Supervisor {
         Ok(Self(Arc::new(Inner { settings, launcher, children: Mutex::default() })))
     }
 
-    /// Starts a child and keeps it running. An error means that it is not there at all.
+    /// Starts a child and keeps it running. If this fails, the child is not registered and is not retried.
     #[boxed]
     pub async fn start(&self, settings: ChildSettings) -> Result<(), SupervisorError> {
         let log = self.0.settings.logs.join(format!("{}.log", settings.name));
@@ -146,7 +142,7 @@ impl Supervisor {
         self.children().by_name.values().map(|child| child.status()).collect()
     }
 
-    /// Waits until the named process is as wanted: running, down, started a second time.
+    /// Waits until the status of the named process satisfies `condition`.
     pub async fn until(
         &self,
         name: &str,
@@ -156,7 +152,7 @@ impl Supervisor {
         Ok(child.until(holds).await)
     }
 
-    /// Kills a process, or all of a region. Unless kept down it is started again after its pause.
+    /// Kills a process, or all processes of a region. They are restarted after a delay unless `keep_down` is set.
     pub fn kill(
         &self,
         target: &str,
@@ -174,7 +170,7 @@ impl Supervisor {
         })
     }
 
-    /// SIGSTOP: it holds its sockets and locks and does nothing.
+    /// Suspends a process, or all processes of a region, with SIGSTOP. They keep their sockets and locks.
     pub fn freeze(&self, target: &str) -> Result<Vec<ProcessStatus>, SupervisorError> {
         self.each(target, |child| child.freeze(true))
     }
@@ -183,7 +179,7 @@ impl Supervisor {
         self.each(target, |child| child.freeze(false))
     }
 
-    /// Starts again what was kept down, at once.
+    /// Immediately restarts processes that were kept down.
     pub fn start_again(&self, target: &str) -> Result<Vec<ProcessStatus>, SupervisorError> {
         self.each(target, |child| {
             child.want(DesiredState::Up);
@@ -191,7 +187,7 @@ impl Supervisor {
         })
     }
 
-    /// Stops everything in order: SIGTERM, the child's grace, SIGKILL. Nothing starts afterwards.
+    /// Stops all children in `stop_order`: SIGTERM, then SIGKILL after the grace period. None can start afterwards.
     #[boxed]
     pub async fn shutdown(&self) {
         let children: Vec<_> = {
@@ -212,8 +208,7 @@ impl Supervisor {
         }
     }
 
-    /// Acts on every process that `target` names. Of a region, those that are down already are
-    /// passed over.
+    /// Applies `act` to every process that `target` names. If there are several, skips those that are not running.
     fn each(
         &self,
         target: &str,

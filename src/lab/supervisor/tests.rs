@@ -1,4 +1,4 @@
-//! Real processes: small shell loops that live until they are told otherwise.
+//! Tests of the supervisor with real processes, mostly small shell loops.
 
 use super::*;
 use crate::control::{Control, ask};
@@ -59,8 +59,7 @@ fn runs(pid: i32) -> bool {
     test_kill_process(Pid::from_raw(pid).unwrap()).is_ok()
 }
 
-/// Waits for the end of a process that is not ours to wait for: gone, or a corpse that init has
-/// yet to bury.
+/// Waits until a process that is not this test's child has exited, which includes being an unreaped zombie.
 async fn dies(pid: i32) {
     let dead = async {
         while !std::fs::read_to_string(format!("/proc/{pid}/stat"))
@@ -101,7 +100,7 @@ async fn a_killed_child_is_started_again_unless_it_is_kept_down() {
 async fn shutdown_takes_frozen_and_stubborn_children_and_what_they_started() {
     let world = world();
     let stubborn = "trap '' TERM; sleep 1000 & echo child $!; while :; do sleep 1; done";
-    let grace = Duration::from_millis(100); // It never stops by itself.
+    let grace = Duration::from_millis(100); // This child ignores SIGTERM.
     world.supervisor.start(ChildSettings { grace, ..shell("stubborn", stubborn) }).await.unwrap();
     world.supervisor.start(shell("frozen", FOREVER)).await.unwrap();
     let log = world.one("stubborn").log;
@@ -198,7 +197,7 @@ async fn a_held_lab_is_acted_on_through_its_control_port() {
     world.supervisor.shutdown().await;
 }
 
-/// This test program again, running only the helper named.
+/// Returns the command that runs this test binary with only the named helper test.
 fn myself(helper: &str) -> (PathBuf, Vec<String>) {
     let name = format!("supervisor::tests::{helper}");
     let args = ["--exact", &name, "--ignored", "--nocapture"].map(str::to_owned);
@@ -206,14 +205,14 @@ fn myself(helper: &str) -> (PathBuf, Vec<String>) {
 }
 
 #[tokio::test]
-#[ignore = "a helper of a_killed_supervisor_takes_its_children_along, which runs it"]
+#[ignore = "a helper of children_die_when_the_supervisor_is_killed, which runs it"]
 async fn helper_supervisor() {
     let world = world();
     let (program, args) = myself("helper_child");
     let child = ChildSettings { program, args, ..shell("child", "") };
     world.supervisor.start(child).await.unwrap();
     let log = world.one("child").log;
-    // The child says so once it has asked to die with us.
+    // The child prints "bound" after it has called `die_with_parent`.
     while !std::fs::read_to_string(&log).unwrap_or_default().contains("bound") {
         tokio::task::yield_now().await;
     }
@@ -222,7 +221,7 @@ async fn helper_supervisor() {
 }
 
 #[test]
-#[ignore = "a helper of a_killed_supervisor_takes_its_children_along, which runs it"]
+#[ignore = "a helper of children_die_when_the_supervisor_is_killed, which runs it"]
 fn helper_child() {
     die_with_parent().unwrap();
     println!("\nbound");

@@ -1,4 +1,4 @@
-//! Binance.US: combined streams, and the REST routes that a client needs beside them.
+//! Simulates Binance.US: its combined WebSocket streams and the REST routes that a client needs.
 
 use super::book::{Level, Window};
 use super::limits::Limit;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 pub const CONNECTIONS: Limit = Limit::new("binance connections", 300, 300);
 const MESSAGES: Limit = Limit::new("binance messages", 5, 1);
 const WEIGHT: Limit = Limit::new("binance request weight", 1_200, 60);
-/// Binance does not answer longer messages.
+/// Binance ignores messages that are longer than this.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 const TRADES_MAX: u64 = 1_000;
 const DEPTH_MAX: u64 = 5_000;
@@ -54,7 +54,7 @@ impl Session {
         };
         for (name, kind) in request.params.iter().filter_map(|stream| stream.split_once('@')) {
             let Some(index) = by_name(&name.to_uppercase()) else { continue };
-            // Any name is acknowledged; a stream that the venue does not serve stays silent.
+            // Binance acknowledges any stream name, and sends nothing for a stream that it does not serve.
             match (kind, subscribe && self.market.subscribable(Some(index)).is_some()) {
                 ("aggTrade", true) => {
                     self.trades.insert(index, self.market.last_published(index));
@@ -77,7 +77,7 @@ pub fn trade(pair: &Pair, trade: &Trade) -> String {
     combined(pair, "aggTrade", data)
 }
 
-/// Returns a frame with the changes after `before`, up to `last`.
+/// Returns a depth update that covers the update ids `before + 1..=last`.
 pub fn book(pair: &Pair, changes: &Window, before: u64, last: u64, at_us: u64) -> String {
     let data = json!({ "e": "depthUpdate", "E": at_us / 1_000, "s": name(pair), "U": before + 1,
         "u": last, "b": levels(pair, &changes.bids), "a": levels(pair, &changes.asks) });
@@ -170,7 +170,7 @@ fn by_name(text: &str) -> Option<usize> {
     PAIRS.iter().position(|pair| text.strip_prefix(pair.base) == Some(pair.quote))
 }
 
-/// Numbers have eight decimals, whatever the pair's precision is.
+/// Formats a number with eight decimals, as Binance does regardless of the pair's precision.
 fn padded(value: i64, decimals: u8) -> String {
     fixed(value * 10i64.pow(u32::from(8 - decimals)), 8)
 }

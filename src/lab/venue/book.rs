@@ -1,14 +1,13 @@
-//! An order book, the window of it a subscriber sees, and Kraken's checksum over that window.
+//! A simulated order book, its top levels as a subscriber sees them, and Kraken's checksum of those levels.
 //!
-//! What always holds: a subscriber that starts from [`Book::window`], applies every
-//! [`difference`] in order and cuts to its depth after each has exactly the next window. Levels
-//! pushed out of the window by better ones are therefore not deleted by message, and a level that
-//! comes back into it is sent again.
+//! Invariant: a subscriber that starts from [`SimulatedBook::top_levels`], applies every [`difference`] in order and
+//! truncates to its depth after each one has exactly the book's top levels. A level that better levels push out is
+//! therefore not deleted explicitly, and a level that comes back is sent again.
 
 use super::pair::Pair;
 use std::collections::BTreeMap;
 
-/// Price and quantity, both integers in the pair's units.
+/// A price and a quantity, both as integers in the pair's smallest units.
 pub type Level = (i64, i64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +20,11 @@ pub enum Side {
 pub struct Book {
     bids: BTreeMap<i64, i64>,
     asks: BTreeMap<i64, i64>,
-    /// Every level that was set since the last [`Book::take_changes`], in order.
+    /// Every level that was set since the last call to [`Self::take_changes`], in order.
     journal: Window,
 }
 
-/// The best levels of both sides, best first. Also used for a list of changes, quantity 0 deleting.
+/// The top levels of both sides, best first. Also used for a list of changes, in which quantity 0 deletes a level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Window {
     pub bids: Vec<Level>,
@@ -40,7 +39,7 @@ impl Book {
         }
     }
 
-    /// Quantity 0 deletes.
+    /// Sets the quantity at a price. Quantity 0 deletes the level.
     pub fn set(&mut self, side: Side, (price, qty): Level) {
         let (levels, journal) = match side {
             Side::Bid => (&mut self.bids, &mut self.journal.bids),
@@ -54,7 +53,7 @@ impl Book {
         }
     }
 
-    /// Returns the changes at all levels since the last call, each level once.
+    /// Returns the changes since the last call, with only the latest change for each price.
     pub fn take_changes(&mut self) -> Window {
         let last = |levels: Vec<Level>| BTreeMap::from_iter(levels).into_iter().collect();
         let Window { bids, asks } = std::mem::take(&mut self.journal);
@@ -66,7 +65,7 @@ impl Book {
         changes.asks.iter().for_each(|level| self.set(Side::Ask, *level));
     }
 
-    /// Forgets all but the best `depth` levels of each side.
+    /// Deletes all but the best `depth` levels of each side.
     pub fn cut(&mut self, depth: usize) {
         for side in [Side::Bid, Side::Ask] {
             while let Some(price) = self.worst(side).filter(|_| self.len(side) > depth) {
@@ -99,7 +98,7 @@ impl Book {
         .map(|(price, _)| *price)
     }
 
-    /// The `index`-th best level.
+    /// Returns the level at position `index`, counting from the best.
     pub fn nth(&self, side: Side, index: usize) -> Option<Level> {
         match side {
             Side::Bid => self.bids.iter().nth_back(index),
@@ -116,7 +115,7 @@ impl Book {
     }
 }
 
-/// What must be told to a subscriber at `before` so that it arrives at `after`, a window of `book`.
+/// Returns the changes that take a subscriber from `before` to `after`, the current top levels of `book`.
 pub fn difference(before: &Window, after: &Window, book: &Book) -> Window {
     Window {
         bids: side_difference(&before.bids, &after.bids, |price| book.get(Side::Bid, price)),
@@ -135,8 +134,10 @@ fn side_difference(
     gone.chain(set).collect()
 }
 
-/// CRC-32 over the ten best asks then the ten best bids, each as price then quantity, written at
-/// the pair's precision without the point and without leading zeros: that is, the integers.
+/// Computes Kraken's CRC-32 over the ten best asks and then the ten best bids.
+///
+/// Each level contributes its price and quantity without the decimal point or leading zeros, which equals their integer
+/// form.
 pub fn checksum(window: &Window) -> u32 {
     use std::fmt::Write;
     let mut text = String::with_capacity(400);

@@ -1,4 +1,4 @@
-//! Coinbase: the numbered frames of Advanced Trade, and the REST routes of its exchange.
+//! Simulates Coinbase: the sequenced WebSocket frames of Advanced Trade, and the REST routes of Coinbase Exchange.
 
 use super::book::{Level, Window};
 use super::limits::Limit;
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 pub const CONNECTIONS: Limit = Limit::new("coinbase connections", 8, 1);
-/// Ten requests a second, in bursts of up to fifteen.
+/// The REST rate limit: ten requests a second, in bursts of up to fifteen.
 pub const COST: Cost<'static> = (Limit::new("coinbase requests", 25, 2), "", 1);
 const MESSAGES: Limit = Limit::new("coinbase messages", 8, 1);
 const BOOKS_MAX: usize = 30;
@@ -53,7 +53,7 @@ impl Session {
         }
         let mut snapshots = Vec::new();
         for index in named {
-            // A product that the venue does not serve is left out of the answer.
+            // A product that the venue does not serve is omitted from the response.
             let is_served = subscribe && self.market.subscribable(Some(index)).is_some();
             match (request.channel.as_str(), is_served) {
                 ("level2", true) => {
@@ -85,7 +85,7 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the connection's next frame. One that a fault takes has used its number too.
+    /// Wraps an event in a frame with the next sequence number. A frame that a fault drops still uses its number.
     pub(super) fn numbered(&mut self, channel: &str, event: Value, at_us: u64) -> String {
         self.sequence += 1;
         json!({ "channel": channel, "client_id": "", "timestamp": rfc3339(at_us),
@@ -107,7 +107,7 @@ pub fn book(pair: &Pair, kind: &str, changes: &Window, at_us: u64) -> Value {
     json!({ "type": kind, "product_id": pair.dashed(), "updates": updates })
 }
 
-/// Lists the newest first, as the venue does.
+/// Returns a `market_trades` event with the newest trade first, as Coinbase sends it.
 pub fn trades(pair: &Pair, kind: &str, trades: &[Trade]) -> Value {
     let trade = |trade: &Trade| {
         let mut row = listed(pair, trade);
@@ -138,7 +138,7 @@ async fn products(State(shared): State<Arc<Shared>>) -> Response {
     axum::Json(listing.into_iter().map(product).collect::<Vec<_>>()).into_response()
 }
 
-/// Lists trades older than `after` and newer than `before`, the newest first.
+/// Lists the trades with ids between `before` and `after`, newest first.
 async fn trade_page(
     State(shared): State<Arc<Shared>>,
     Path(product): Path<String>,
@@ -164,7 +164,7 @@ async fn trade_page(
     (cursors, axum::Json(rows.into_iter().rev().map(row).collect::<Vec<_>>())).into_response()
 }
 
-/// The side is the maker's.
+/// Returns a trade as JSON. Coinbase reports the maker's side.
 fn listed(pair: &Pair, trade: &Trade) -> Value {
     json!({ "time": rfc3339(trade.at_us), "trade_id": trade.id,
         "price": fixed(trade.price, trade.price_decimals),

@@ -1,4 +1,4 @@
-//! The control listener, which is no venue's: counts, faults, and the list of all trades.
+//! The simulator's own control API, which reports counters, injects faults and lists all trades.
 
 use super::Shared;
 use super::pair::{PAIRS, by_symbol, fixed};
@@ -14,7 +14,7 @@ const TRADES_MAX: u64 = 50_000;
 
 type Refusal = (StatusCode, String);
 
-/// `GET /status`, `POST /fault` with a [`VenueFault`], and `GET /trades`.
+/// Returns the routes `GET /status`, `POST /fault` (with a [`VenueFault`]) and `GET /trades`.
 pub fn router(shared: Arc<Shared>) -> Router {
     Router::new()
         .route("/status", get(status))
@@ -42,7 +42,7 @@ struct TradeQuery {
     to_us: u64,
 }
 
-/// Lists the published trades of a pair from `from_us` to before `to_us`. No fault hides one here.
+/// Lists a pair's published trades in `from_us..to_us`, including those that faults hide from clients.
 async fn trades(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<TradeQuery>,

@@ -1,7 +1,7 @@
-//! A book that moves: levels around a wandering mid price, changed a few at a time.
+//! Generates an order book around a moving mid price, by changing a few levels at a time.
 //!
-//! Integers only; the same seed and the same instants give the same book. Every step changes at
-//! least one of the ten best levels, so that each step is a frame at every depth.
+//! It uses only integers, so the same seed and times give the same book. Every step changes at least one of the ten
+//! best levels, so that it produces a frame at every depth.
 
 use super::book::{Book, Side};
 use super::schedule::mix;
@@ -10,17 +10,17 @@ use super::schedule::mix;
 pub struct Generator {
     seed: u64,
     drawn: u64,
-    /// Levels kept on each side.
+    /// The number of levels to keep on each side.
     levels: usize,
 }
 
 impl Generator {
-    /// Draws from `seed` start anew at each start of the venue: a book has no history to keep.
+    /// Creates a generator. Its random sequence restarts with the simulator, because a book has no history to preserve.
     pub fn new(seed: u64, levels: usize) -> Self {
         Self { seed, drawn: 0, levels }
     }
 
-    /// Moves `book` to the price `mid`; an empty book is filled.
+    /// Advances `book` by one step around the price `mid`. Fills an empty book.
     pub fn step(&mut self, book: &mut Book, mid: i64) {
         while let Some(price) = book.best(Side::Ask).filter(|price| *price <= mid) {
             book.set(Side::Ask, (price, 0));
@@ -39,7 +39,7 @@ impl Generator {
         self.change_deep_level(book);
     }
 
-    /// Puts a level next to the mid price when it has moved away from the best one.
+    /// Adds a level next to the mid price if the best level is too far from it.
     fn close_spread(&mut self, book: &mut Book, side: Side, mid: i64) {
         let near = self.draw() as i64 & 3;
         let price = match side {
@@ -64,13 +64,13 @@ impl Generator {
             let qty = self.qty();
             book.set(side, (price, qty));
         }
-        // The room before it is cut back spares a refill at each step.
+        // Allow 10 % of extra levels before truncating, to avoid a refill at each step.
         if book.len(side) > self.levels + self.levels / 10 {
             book.cut(self.levels);
         }
     }
 
-    /// Changes a level anywhere in the book, as market makers do all the time.
+    /// Changes the quantity at a random depth, as market makers constantly do.
     fn change_deep_level(&mut self, book: &mut Book) {
         let draw = self.draw();
         let side = if draw & 1 == 0 { Side::Bid } else { Side::Ask };
@@ -86,7 +86,7 @@ impl Generator {
     fn change(&mut self, book: &mut Book) {
         let draw = self.draw();
         let side = if draw & 1 == 0 { Side::Bid } else { Side::Ask };
-        // Nearer levels move more: the smaller of two draws.
+        // Take the smaller of two random indexes, so that levels near the top change more often.
         let index = ((draw >> 8) % 10).min((draw >> 16) % 10) as usize;
         let Some((price, qty)) = book.nth(side, index) else { return };
         let behind = match side {
@@ -106,7 +106,7 @@ impl Generator {
         }
     }
 
-    /// Between 0.00001 and about 10 units, small ones more often.
+    /// Returns a random quantity between 0.00001 and about 10 units, with small quantities more likely.
     fn qty(&mut self) -> i64 {
         let draw = self.draw();
         let size = 1i64 << (10 + draw % 20);

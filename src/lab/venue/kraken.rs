@@ -1,4 +1,4 @@
-//! Kraken's WebSocket v2 requests.
+//! Handles requests of Kraken's WebSocket v2 protocol.
 
 pub mod frames;
 pub mod rest;
@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 pub const CONNECTIONS: Limit = Limit::new("kraken connections", 150, 600);
-/// Kraken does not publish this limit; its users meet it at 15 to 20 messages a second.
+/// Kraken does not publish this limit; its users hit it at 15 to 20 messages a second.
 const MESSAGES: Limit = Limit::new("kraken messages", 15, 1);
 const SYMBOLS_MAX: usize = 64;
 
@@ -134,7 +134,7 @@ impl Session {
                 self.data(VenueChannel::Book, 0, snapshot).await?;
             }
         } else {
-            let wanted = params.snapshot.unwrap_or(false); // The documented default, unlike the book.
+            let wanted = params.snapshot.unwrap_or(false); // Kraken's documented default for trades; books default to true.
             let result = json!({"channel": "trade", "snapshot": wanted, "symbol": symbol});
             self.answer(envelope.accepted("subscribe", result)).await?;
             let (trades, last) = self.market.recent_trades(pair);

@@ -1,7 +1,7 @@
-//! The venues' documented rate limits, enforced for each client that has a name.
+//! Enforces the venues' documented rate limits for each named client.
 //!
-//! On loopback all clients share one address, so `?client=NAME` stands for the IP address. A client
-//! without a name is exempt: scenarios use one to read the venues' lists.
+//! On loopback all clients share one address, so `?client=NAME` takes the place of the IP address. Unnamed clients are
+//! exempt, so that scenarios can read the venues' trade lists.
 
 use crate::protocol::Exchange;
 use cryptorun_platform::clock::{BootTime, Clock};
@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Requests that were under way when a client was told to wait may arrive this much later.
+/// The grace period for requests that were already in flight when a client was throttled.
 const IN_FLIGHT_MAX: Duration = Duration::from_secs(2);
-/// Binance's shortest ban for a client that ignores a 429.
+/// Binance's shortest ban for a client that ignores a 429 response.
 const BAN: Duration = Duration::from_secs(120);
-/// Windows that are remembered before the expired ones are dropped.
+/// The number of sliding windows at which expired ones are pruned.
 const WINDOWS_MAX: usize = 10_000;
 
-/// At most `weight` within any `window`.
+/// A rate limit: a total of at most `weight` within any `window`.
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
     pub name: &'static str,
@@ -30,11 +30,11 @@ impl Limit {
     }
 }
 
-/// A REST request was rejected.
+/// The rejection of a REST request by a rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Throttled {
     pub retry_after: Duration,
-    /// The client is banned, not only asked to wait.
+    /// Whether the client is banned rather than only throttled.
     pub is_ban: bool,
 }
 
@@ -45,11 +45,11 @@ pub struct Limits {
 
 #[derive(Default)]
 struct Usage {
-    /// By limit, client and subject: when each weight that was spent leaves the window.
+    /// For each limit and key, the weights spent and the times at which they leave the window.
     windows: BTreeMap<(&'static str, String), VecDeque<(BootTime, u32)>>,
-    /// An ordered rate limit: until when, and whether it is a ban.
+    /// For each venue, an injected rate limit fault: its end time, and whether it is a ban.
     ordered: BTreeMap<Exchange, (BootTime, bool)>,
-    /// Clients that were told to wait: since when, until when, and whether they are banned.
+    /// For each throttled client: the start time, the end time, and whether it is banned.
     told: BTreeMap<(Exchange, String), (BootTime, BootTime, bool)>,
     exceeded: BTreeMap<&'static str, u64>,
 }
@@ -99,7 +99,7 @@ impl Limits {
                 Err(wait) => (now, now + wait, false),
             },
         };
-        // Kraken names no time to wait for.
+        // Kraken sends no `Retry-After`, so its clients cannot be banned for ignoring it.
         if exchange != Exchange::Kraken {
             self.lock().told.insert(key, (since, until, is_ban));
         }
@@ -116,7 +116,7 @@ impl Limits {
         *self.lock().exceeded.entry(limit).or_default() += 1;
     }
 
-    /// Returns how often clients exceeded each limit.
+    /// Returns the number of times that clients exceeded each limit.
     pub fn exceeded(&self) -> BTreeMap<String, u64> {
         self.lock().exceeded.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
     }

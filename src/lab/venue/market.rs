@@ -1,11 +1,11 @@
-//! The market of one venue: books that move, trades that come due, and the events that sessions send.
+//! One venue's simulated market: its order books, its scheduled trades, and the events that sessions forward.
 //!
 //! Invariants:
-//!  1. A snapshot and its step number are read under the lock under which frames are published, so a
-//!     subscriber that drops frames up to that number has neither a hole nor a frame twice.
-//!  2. All subscribers receive the same trades under the same ids.
-//!  3. No event carries a time before every trade up to that time has been published, unless a
-//!     fault withholds the trade.
+//! 1. A snapshot and its step number are read under the lock that also guards publishing, so a subscriber that discards
+//!    frames up to that number sees no gap and no duplicate.
+//! 2. All subscribers receive the same trades with the same ids.
+//! 3. No event carries a timestamp until every trade up to that time has been published, unless a fault withholds the
+//!    trade.
 
 mod faults;
 mod listing;
@@ -25,24 +25,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::broadcast;
 
-/// Events that a reader may lag behind before it is closed: about 30 s of a hundred pairs.
+/// The number of events that a reader may lag behind before it is disconnected: about 30 s for a hundred pairs.
 const LAG_EVENTS_MAX: usize = 4_096;
 const TRADES_PER_FRAME: usize = 100;
-/// After standing still (a stopped process) this many trades are published late; older ones are only
-/// in the REST history, as at an exchange whose gateway hung while its engine went on.
+/// The maximum number of overdue trades to publish after the process was suspended. Older ones appear only in the REST
+/// history, as at an exchange whose gateway hung while its matching engine kept running.
 const LATE_TRADES_MAX: u64 = 2_000;
-/// The longest sleep: faults end by the clock, and the wall clock may jump.
+/// The longest sleep between two advances, because faults expire by the clock and the wall clock may jump.
 const ADVANCE_EVERY_US: u64 = 100_000;
-/// Trades in a snapshot.
+/// The number of trades in a subscription's snapshot.
 pub const SNAPSHOT_TRADES: u64 = 50;
 
 #[derive(Clone)]
 pub enum Event {
     Book(Arc<BookFrame>),
     Trades(Arc<TradeFrame>),
-    /// A pair's standing or precision has changed.
+    /// A pair's listing status or precision has changed.
     Listing(Pair, Standing),
-    /// Maintenance has begun or ended.
+    /// Maintenance has begun (`true`) or ended (`false`).
     Maintenance(bool),
     Fault(Arc<VenueFault>),
 }
@@ -53,17 +53,17 @@ pub struct TradeFrame {
 }
 
 pub struct Snapshot {
-    /// With its current precision.
+    /// The pair, with its current precision.
     pub pair: Pair,
     pub window: Window,
     pub step: u64,
     pub at_us: u64,
 }
 
-/// A row of a REST page.
+/// A trade in a REST response.
 pub struct Row {
     pub trade: Trade,
-    /// Its quantity is to be written unreadably.
+    /// Whether a fault makes the trade's quantity unparsable.
     pub is_bad: bool,
 }
 
@@ -101,7 +101,7 @@ impl Market {
         self.events.subscribe()
     }
 
-    /// Returns the time of the events that the venue publishes now.
+    /// Returns the market's current time: the wall clock minus the venue's publishing delay.
     pub fn now_us(&self) -> u64 {
         self.clock.wall().0 * 1_000 - self.delay_us
     }
@@ -110,14 +110,13 @@ impl Market {
         self.lock().maintenance_until_us.is_some()
     }
 
-    /// Returns the venue's list of pairs.
     pub fn listing(&self) -> Vec<(Pair, Standing)> {
         let state = self.lock();
         let listed = state.pairs.iter().filter(|it| it.standing != Standing::Absent);
         listed.map(|it| (it.pair, it.standing)).collect()
     }
 
-    /// Returns a pair that was found by its name, if this venue lists it.
+    /// Returns the pair index `found` if this venue lists that pair.
     pub fn listed(&self, found: Option<usize>) -> Option<usize> {
         let state = self.lock();
         found.filter(|index| {
@@ -125,7 +124,7 @@ impl Market {
         })
     }
 
-    /// Returns a pair that was found by its name, if this venue accepts subscriptions to it.
+    /// Returns the pair index `found` if this venue accepts subscriptions to that pair.
     pub fn subscribable(&self, found: Option<usize>) -> Option<usize> {
         let (state, now_us) = (self.lock(), self.now_us());
         let is_open = |it: &ListedPair| {
@@ -134,7 +133,7 @@ impl Market {
         found.filter(|index| state.pairs.get(*index).is_some_and(is_open))
     }
 
-    /// Returns whether a pair's book frames are to fail verification.
+    /// Returns whether a fault currently makes a pair's book frames fail verification.
     pub fn has_bad_book(&self, index: usize) -> bool {
         self.now_us() < self.lock().pairs[index].faults.bad_book_until_us
     }
@@ -143,7 +142,7 @@ impl Market {
         self.lock().pairs.iter().map(|it| (it.pair, it.status())).collect()
     }
 
-    /// Returns whether Kraken offers this depth: a recording holds no more levels than it recorded.
+    /// Returns whether Kraken offers this book depth. A recorded book is limited to the depth of its recording.
     pub fn serves_depth(&self, index: usize, depth: usize) -> bool {
         let is_held = match &self.lock().pairs[index].source {
             BookSource::Generated(_) => true,
@@ -156,7 +155,7 @@ impl Market {
         self.watch_book(index, depth).0
     }
 
-    /// Returns a snapshot, and a token that keeps frames of that depth coming while it is held.
+    /// Returns a book snapshot and a guard. Frames of that depth are published as long as the guard is held.
     pub fn watch_book(&self, index: usize, depth: usize) -> (Snapshot, Arc<()>) {
         let mut state = self.lock();
         let at_us = self.advance_locked(&mut state);
@@ -167,24 +166,24 @@ impl Market {
         (Snapshot { pair: listed.pair, window, step: listed.step, at_us }, token)
     }
 
-    /// Returns the number of the last trade that was published.
+    /// Returns the schedule number of the last published trade.
     pub fn last_published(&self, index: usize) -> u64 {
         let mut state = self.lock();
         self.advance_locked(&mut state);
         state.pairs[index].published
     }
 
-    /// Returns the number of the first trade at or after a time.
+    /// Returns the schedule number of the first trade at or after time `us`.
     pub fn first_at(&self, index: usize, us: u64) -> u64 {
         self.lock().pairs[index].schedule.last_at(us.saturating_sub(1).min(self.now_us())) + 1
     }
 
-    /// Returns the number of the first trade of the current series whose id is at least `id`.
+    /// Returns the schedule number of the first trade in the current id series whose id is at least `id`.
     pub fn first_from_id(&self, index: usize, id: u64) -> u64 {
         self.lock().pairs[index].numbering.first_from(id)
     }
 
-    /// Returns the published trades among `numbers`, even those that clients can no longer get.
+    /// Returns the published trades in `numbers`, including those that clients can no longer fetch.
     pub fn rows(&self, index: usize, numbers: Range<u64>) -> Vec<Row> {
         let end = numbers.end.min(self.last_published(index) + 1);
         let listed = &self.lock().pairs[index];
@@ -193,19 +192,20 @@ impl Market {
         (numbers.start.max(1)..end).map(row).collect()
     }
 
-    /// Returns the oldest `limit` trades that the venue lists among `numbers`, the oldest first.
+    /// Returns the oldest `limit` trades in `numbers` that clients can still fetch, oldest first.
     pub fn oldest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<Row> {
         let Range { start, end } = self.still_listed(index, numbers);
         self.rows(index, start..end.min(start.saturating_add(limit)))
     }
 
-    /// Returns the newest `limit` trades that the venue lists among `numbers`, the oldest first.
+    /// Returns the newest `limit` trades in `numbers` that clients can still fetch, oldest first.
     pub fn newest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<Row> {
         let Range { start, end } = self.still_listed(index, numbers);
         self.rows(index, start.max(end.saturating_sub(limit))..end)
     }
 
-    /// Kraken pages by time, so only it still lists the trades from before a restart of its ids.
+    /// Narrows `numbers` to the trades that clients can still fetch. Only Kraken, which pages by time, lists trades
+    /// from before a restart of its ids.
     fn still_listed(&self, index: usize, numbers: Range<u64>) -> Range<u64> {
         let oldest =
             if self.exchange == Exchange::Kraken { 1 } else { self.first_from_id(index, 1) };
@@ -213,14 +213,14 @@ impl Market {
         start..numbers.end.min(self.last_published(index) + 1)
     }
 
-    /// Returns the trades of a stream's snapshot, and the number up to which it reaches.
+    /// Returns the trades for a subscription's snapshot, and the schedule number of the last trade that it covers.
     pub fn recent_trades(&self, index: usize) -> (Vec<Trade>, u64) {
         let last = self.last_published(index);
         let rows = self.newest_rows(index, 1..last + 1, SNAPSHOT_TRADES);
         (rows.into_iter().filter(|row| !row.is_bad).map(|row| row.trade).collect(), last)
     }
 
-    /// Publishes events as they come due, for ever.
+    /// Publishes events as they become due, forever.
     pub async fn run(&self) {
         loop {
             let now_us = self.advance();
@@ -235,7 +235,7 @@ impl Market {
         }
     }
 
-    /// Publishes everything that is due. Returns the time up to which nothing is left to publish.
+    /// Publishes all events that are due, and returns the market time up to which they were published.
     pub fn advance(&self) -> u64 {
         self.advance_locked(&mut self.lock())
     }
@@ -245,7 +245,7 @@ impl Market {
         self.end_faults(state, now_us);
         self.publish_trades(state, now_us);
         for index in 0..state.pairs.len() {
-            // The clock counts milliseconds, and a fast book has several steps in each.
+            // The clock has millisecond resolution, and a fast book has several steps per millisecond.
             while state.pairs[index].next_step_us <= now_us
                 && self.moves_book(state, &state.pairs[index])
             {
@@ -255,7 +255,7 @@ impl Market {
         now_us
     }
 
-    /// Books stand still while the venue has no connection, which saves the work.
+    /// Returns whether a pair's book is being updated. To save CPU, books pause while the venue has no connections.
     fn moves_book(&self, state: &State, listed: &ListedPair) -> bool {
         listed.standing == Standing::Trading
             && state.maintenance_until_us.is_none()
@@ -286,7 +286,7 @@ impl Market {
     }
 
     fn publish(&self, event: Event) {
-        let _ = self.events.send(event); // There may be no session.
+        let _ = self.events.send(event); // This fails only if no session is connected.
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -1,14 +1,13 @@
-//! Simulates Kraken, Binance, Coinbase and OKX, each with its own market made from a seed.
+//! Simulates Kraken, Binance, Coinbase and OKX, each with its own market generated from a seed.
 //!
-//! One process has three loopback listeners: the WebSocket, REST, and a control port through which
-//! faults are ordered and counts are read. It speaks the venues' protocols in plain text and enforces
-//! their rate limits.
+//! One process has three loopback listeners: WebSocket, REST, and a control port for injecting faults and reading
+//! counters. It implements the venues' protocols and enforces their rate limits.
 //!
 //! Invariants:
-//!  1. Every book frame verifies, unless a fault was ordered.
-//!  2. All clients of a venue see the same trades under the same ids, also across a restart with the
-//!     same seed and shape (`schedule.rs`).
-//!  3. A client that does not read is closed, never waited for.
+//! 1. Every book frame verifies, unless a fault was injected.
+//! 2. All clients of a venue see the same trades with the same ids, even across a restart with the same seed and shape
+//!    (`schedule.rs`).
+//! 3. A client that does not read is disconnected, never waited for.
 //!
 //! It has no accounts, orders, other channels or TLS. `profile.rs` describes the pairs.
 
@@ -51,7 +50,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// WebSocket connections served at once.
+/// The maximum number of concurrent WebSocket connections.
 const CONNECTIONS_MAX: usize = 256;
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
@@ -82,7 +81,7 @@ pub enum VenueError {
     Stopped { purpose: &'static str, source: std::io::Error },
 }
 
-/// Runs a venue until `shutdown`.
+/// Runs the venue simulator until `shutdown` is cancelled.
 #[boxed]
 pub async fn run_venue(
     settings: VenueSettings,
@@ -91,7 +90,7 @@ pub async fn run_venue(
     Venue::bind(settings).await?.run(shutdown).await
 }
 
-/// A venue that listens and does not serve yet.
+/// The venue simulator, with its ports bound but not yet serving.
 pub struct Venue {
     websocket: TcpListener,
     rest: TcpListener,
@@ -123,7 +122,7 @@ impl Venue {
         Ok(Self { websocket, rest, control, shared: Arc::new(Shared::new(settings, tapes)) })
     }
 
-    /// Where it listens: WebSocket, REST, control.
+    /// Returns the WebSocket, REST and control addresses, in that order.
     pub fn addresses(&self) -> std::io::Result<[SocketAddr; 3]> {
         Ok([self.websocket.local_addr()?, self.rest.local_addr()?, self.control.local_addr()?])
     }
@@ -153,7 +152,7 @@ async fn listen(purpose: &'static str, address: SocketAddr) -> Result<TcpListene
     })
 }
 
-/// Drains on shutdown, but a client that holds its connection open does not hold the process.
+/// Runs `server`, and limits its graceful shutdown to `DRAIN_TIMEOUT` so that an open connection cannot block the exit.
 async fn until_drained(
     server: impl Future<Output = std::io::Result<()>>,
     shutdown: &CancellationToken,
@@ -168,7 +167,7 @@ async fn until_drained(
     }
 }
 
-/// Accepts connections and moves the market until `shutdown`; then closes them all.
+/// Accepts connections and runs the markets until `shutdown` is cancelled, then closes all connections.
 async fn serve_websocket(listener: TcpListener, shared: Arc<Shared>, shutdown: CancellationToken) {
     let mut movers = JoinSet::new();
     for exchange in Exchange::ALL {
@@ -193,7 +192,7 @@ async fn serve_websocket(listener: TcpListener, shared: Arc<Shared>, shutdown: C
             }
             Ok(_) => tracing::warn!(limit = CONNECTIONS_MAX, "connection refused: too many"),
             Err(error) => {
-                // Out of descriptors, most likely: the next accept would fail at once again.
+                // Probably out of file descriptors. Back off, because the next accept would fail immediately.
                 tracing::warn!(%error, "cannot accept");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

@@ -1,8 +1,8 @@
-//! Maps the position of a trade in its schedule, its number, to the id that the venue gives it.
+//! Maps a trade's number, which is its position in the schedule, to the id that the venue gives it.
 //!
-//! Ids equal numbers until a fault skips some, or restarts them from 1 and so begins a new series.
+//! Ids equal numbers until a fault skips some ids, or restarts them from 1 and so begins a new series.
 
-/// From `number` on, ids are consecutive and begin with `id`.
+/// A run of consecutive ids, which begins with `id` at the trade `number`.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     number: u64,
@@ -12,7 +12,7 @@ struct Run {
 
 #[derive(Clone, Debug)]
 pub struct Numbering {
-    /// Never empty, and in order of number.
+    /// The runs in order of trade number. Never empty.
     runs: Vec<Run>,
 }
 
@@ -29,18 +29,18 @@ impl Numbering {
         run.map_or((0, 0), |run| (run.series, run.id + (number - run.number)))
     }
 
-    /// Leaves `ids` ids unused before trade `number`, which no earlier change may follow.
+    /// Skips `ids` ids before trade `number`. `number` must not precede that of an earlier skip or restart.
     pub fn skip(&mut self, number: u64, ids: u64) {
         let (series, id) = self.id(number);
         self.runs.push(Run { number, series, id: id + ids });
     }
 
-    /// Gives trade `number` the id 1.
+    /// Starts a new series in which trade `number` has the id 1.
     pub fn restart(&mut self, number: u64) {
         self.runs.push(Run { number, series: self.id(number).0 + 1, id: 1 });
     }
 
-    /// Returns the first trade of the newest series whose id is at least `id`.
+    /// Returns the number of the first trade in the newest series whose id is at least `id`.
     pub fn first_from(&self, id: u64) -> u64 {
         let newest = self.id(u64::MAX / 2).0;
         let ends = self.runs.iter().skip(1).map(|run| run.number).chain([u64::MAX]);

@@ -1,4 +1,4 @@
-//! OKX: books at one address, single trades at another, and its REST routes.
+//! Simulates OKX: its WebSocket channels for books and individual trades, and its REST routes.
 
 use super::book::{Level, Window};
 use super::limits::Limit;
@@ -85,13 +85,13 @@ fn refusal(id: Option<&str>, code: &str, message: &str) -> String {
         .to_string()
 }
 
-/// Said a minute before the venue ends a connection.
+/// Returns the notice that OKX sends a minute before it closes a connection.
 pub fn notice() -> String {
     let text = "The connection will soon be closed for a service upgrade. Please reconnect.";
     json!({ "event": "notice", "code": "64008", "msg": text, "connId": "a4d3ae55" }).to_string()
 }
 
-/// Changes behind `before`, up to `last`; a snapshot has none before it.
+/// Returns a book update from sequence id `before` to `last`, or a snapshot if `before` is `None`.
 pub fn book(pair: &Pair, changes: &Window, before: Option<u64>, last: u64, now_us: u64) -> String {
     let levels = |levels: &[Level]| -> Vec<[String; 4]> {
         let level = |(price, qty): &Level| {
@@ -127,13 +127,13 @@ pub fn routes() -> Router<Arc<Shared>> {
         .route("/api/v5/market/history-trades", get(trade_history))
 }
 
-/// Each route has a limit of its own.
+/// Returns a request's rate limit cost. Each route has its own limit.
 pub fn cost(path: &str) -> Cost<'_> {
     let weight = if path == "/api/v5/market/trades" { 100 } else { 20 };
     (Limit::new("okx requests", weight, 2), path, 1)
 }
 
-/// A delisted pair disappears from the list.
+/// Lists the instruments. OKX omits delisted pairs.
 async fn instruments(State(shared): State<Arc<Shared>>) -> Response {
     let pair = |(pair, standing): (Pair, Standing)| {
         let state = match standing {
@@ -148,7 +148,7 @@ async fn instruments(State(shared): State<Arc<Shared>>) -> Response {
     answered(shared.market(Okx).listing().into_iter().filter_map(pair).collect())
 }
 
-/// This route has no pages.
+/// Lists the latest trades. This route has no pagination.
 async fn latest_trades(
     State(shared): State<Arc<Shared>>,
     Query(mut params): Query<Params>,
@@ -164,7 +164,7 @@ async fn trade_history(
     trade_page(&shared, &params, TRADES_MAX)
 }
 
-/// Lists trades older than `after` and newer than `before`, the newest first. With `type=2`, `after` is a time.
+/// Lists the trades with ids between `before` and `after`, newest first. With `type=2`, `after` is a timestamp.
 fn trade_page(shared: &Shared, params: &Params, limit_max: u64) -> Response {
     let market = shared.market(Okx);
     let Some(index) = market.listed(params.get("instId").and_then(|name| by_dashed(name))) else {

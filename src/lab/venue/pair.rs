@@ -1,19 +1,17 @@
-//! The pairs this venue trades, by every name Kraken gives them, and how their numbers are written.
+//! The simulated trading pairs, their names at each venue, and fixed-point number formatting.
 //!
-//! Prices and quantities are integers in units of the pair's last decimal. Only text leaves this
-//! module: a number is always written with all its decimals, because a Kraken checksum is over
-//! exactly those digits.
+//! Prices and quantities are integers in units of the pair's last decimal. A number is always formatted with all its
+//! decimals, because Kraken's checksum covers exactly those digits.
 
 use std::sync::LazyLock;
 
-/// One tradable pair.
 #[derive(Clone, Copy, Debug)]
 pub struct Pair {
-    /// WebSocket v2 name.
+    /// The name in Kraken's WebSocket v2 API.
     pub symbol: &'static str,
     pub base: &'static str,
     pub quote: &'static str,
-    /// REST result key, alternative name and v1 name.
+    /// The pair's key in Kraken's REST results. `altname` is its alternative name, and `wsname` its WebSocket v1 name.
     pub rest_key: &'static str,
     pub altname: &'static str,
     pub wsname: &'static str,
@@ -21,22 +19,21 @@ pub struct Pair {
     pub rest_quote: &'static str,
     pub price_decimals: u8,
     pub qty_decimals: u8,
-    /// Around which the generated price wanders, in ticks.
+    /// The price, in ticks, around which the generated price moves.
     pub anchor: i64,
     pub qty_min: &'static str,
 }
 
-/// REST writes prices with five decimals whatever the pair's precision is, as Kraken does.
+/// Kraken's REST API writes prices with five decimals, regardless of the pair's precision.
 pub const REST_PRICE_DECIMALS: u8 = 5;
 
-/// A venue may trade so many.
 pub const PAIRS_MAX: usize = 1000;
 
-/// The first of them are real; a venue trades as many as it is told to.
+/// All pairs: the real ones first, then fictional ones. A market uses as many as it is configured for, from the start.
 pub static PAIRS: LazyLock<Vec<Pair>> =
     LazyLock::new(|| REAL.into_iter().chain((REAL.len()..PAIRS_MAX).map(made_up)).collect());
 
-/// Lives as long as the process, like the names of the real ones.
+/// Creates a fictional pair. Its names are leaked so that they are `'static`, like those of the real pairs.
 fn made_up(number: usize) -> Pair {
     let name = |text: String| -> &'static str { text.leak() };
     let base = name(format!("C{number:03}"));
@@ -89,24 +86,24 @@ const REAL: [Pair; 2] = [
 ];
 
 impl Pair {
-    /// As Coinbase and OKX write it: `BTC-USD`.
+    /// Returns the name that Coinbase and OKX use, such as `BTC-USD`.
     pub fn dashed(&self) -> String {
         format!("{}-{}", self.base, self.quote)
     }
 }
 
-/// Position in [`PAIRS`] of such a name.
+/// Returns the index in [`PAIRS`] of a name such as `BTC-USD`.
 pub fn by_dashed(name: &str) -> Option<usize> {
     let names = name.split_once('-')?;
     PAIRS.iter().position(|pair| (pair.base, pair.quote) == names)
 }
 
-/// Position in [`PAIRS`] of a WebSocket v2 symbol.
+/// Returns the index in [`PAIRS`] of a WebSocket v2 symbol.
 pub fn by_symbol(symbol: &str) -> Option<usize> {
     PAIRS.iter().position(|pair| pair.symbol == symbol)
 }
 
-/// Position in [`PAIRS`] of any of the names REST understands.
+/// Returns the index in [`PAIRS`] of any name that Kraken's REST API accepts.
 pub fn by_rest_name(name: &str) -> Option<usize> {
     PAIRS.iter().position(|pair| {
         [pair.rest_key, pair.altname, pair.wsname, pair.symbol].contains(&name)
@@ -136,16 +133,16 @@ pub fn push_fixed(out: &mut String, value: i64, decimals: u8) {
     };
 }
 
-/// [`push_fixed`] as a new string.
+/// Formats `value` with exactly `decimals` decimals.
 pub fn fixed(value: i64, decimals: u8) -> String {
     let mut out = String::new();
     push_fixed(&mut out, value, decimals);
     out
 }
 
-/// Reads a JSON number's text into units of the last of `decimals`; never rounds.
+/// Parses a JSON number as a fixed-point integer with `decimals` decimals. Returns `None` rather than rounding.
 ///
-/// Exponents are read because recordings that went through a float printer contain them.
+/// Exponents are accepted because recordings that passed through a float formatter contain them.
 pub fn parse_fixed(text: &str, decimals: u8) -> Option<i64> {
     let (negative, text) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),

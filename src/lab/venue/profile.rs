@@ -1,10 +1,10 @@
-//! How each pair behaves at each venue: a few busy pairs, and a long tail.
+//! The activity of each pair at each venue: a few busy pairs, and a long tail.
 //!
 //! | position in `PAIRS` | trades | book |
 //! |---|---|---|
 //! | 0, 1 | several a second | dense, 3,000 levels a side |
 //! | 2 to 5 | one in 1 to 4 s | 1,100 levels |
-//! | from 6 | one in 15 s to 16 min; every tenth once a day; every tenth never | 60 levels; every seventh rests |
+//! | from 6 | one in 15 s to 16 min; every tenth once a day; every tenth never | 60 levels; every seventh is static |
 //!
 //! From position 6 on, each venue also lacks some pairs, and has delisted or suspended others.
 
@@ -15,10 +15,10 @@ use std::time::Duration;
 const MODERATE_FROM: usize = 2;
 const TAIL_FROM: usize = 6;
 
-/// The pairs of a simulated market. It must stay the same when the simulator is restarted.
+/// The number of pairs in a simulated market and their activity. It must not change when the simulator is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarketShape {
-    /// As in the table above, with `busy` times as many trades.
+    /// Activity as in the module's table, with the trade rate multiplied by `busy`.
     Realistic { pairs: usize, busy: u32 },
     /// Every pair is traded at every venue, at the same rates.
     Uniform { pairs: usize, activity: Activity },
@@ -26,21 +26,21 @@ pub enum MarketShape {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Activity {
-    /// Mean time between two changes of the book; `None` if it rests.
+    /// The mean time between two book changes, or `None` if the book never changes.
     pub book_every: Option<Duration>,
-    /// Mean time between two trades; `None` if the pair was never traded.
+    /// The mean time between two trades, or `None` if the pair never trades.
     pub trade_every: Option<Duration>,
-    /// Levels on each side of the book.
+    /// The number of levels on each side of the book.
     pub levels: usize,
 }
 
-/// A pair's entry in a venue's list.
+/// A pair's status in a venue's list of instruments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     Trading,
     Suspended,
     Delisted,
-    /// The list has no such pair.
+    /// The venue does not list the pair.
     Absent,
 }
 
@@ -65,7 +65,7 @@ impl MarketShape {
         if pair < TAIL_FROM || matches!(self, Self::Uniform { .. }) {
             return Standing::Trading;
         }
-        // Offsets are three apart, so each pair is traded at three venues or more.
+        // The venues' offsets are three apart, so each pair trades at three or more venues.
         match (pair + 3 * exchange as usize) % 24 {
             0 => Standing::Absent,
             1 => Standing::Delisted,

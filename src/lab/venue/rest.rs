@@ -1,4 +1,4 @@
-//! The REST listener: all venues' routes, each behind its venue's faults and rate limits.
+//! The REST server for all simulated venues, which applies each venue's faults and rate limits.
 
 use super::limits::{Limit, Throttled};
 use super::market::Market;
@@ -19,10 +19,10 @@ use std::sync::Arc;
 
 pub type Params = BTreeMap<String, String>;
 
-/// The limit that a request counts against, what it is counted per besides the client, and its weight.
+/// A request's cost: the rate limit, the subject that it is counted for in addition to the client, and the weight.
 pub type Cost<'a> = (Limit, &'a str, u32);
 
-/// The quantity of a row that a fault has made unreadable.
+/// The unparsable quantity that a fault puts into a trade.
 pub const BAD_QTY: &str = "0.-1";
 
 pub fn router(shared: Arc<Shared>) -> Router {
@@ -41,7 +41,7 @@ pub fn number(params: &Params, key: &str) -> Option<u64> {
     params.get(key)?.parse().ok()
 }
 
-/// Returns the numbers of the trades whose ids are above `before` and below `after`.
+/// Returns the schedule numbers of the trades whose ids are above `before` and below `after`.
 pub fn between_ids(market: &Market, index: usize, params: &Params) -> Range<u64> {
     let first = number(params, "before").map_or(0, |id| id.saturating_add(1));
     let end = number(params, "after").unwrap_or(u64::MAX);
@@ -75,7 +75,7 @@ async fn guard(
     let admit = |client: &String| shared.limits.admit_request(exchange, client, cost);
     match params.get("client").map_or(Ok(()), admit) {
         Ok(()) => {
-            // Dated before the rows are read, so that a slow machine does not date an old list later.
+            // Take the `Date` before reading the rows, so that it is never later than the data, even on a slow machine.
             let date = http_date(shared.clock.wall().0 * 1_000);
             ([(DATE, date)], next.run(request).await).into_response()
         }

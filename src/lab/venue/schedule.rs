@@ -1,47 +1,46 @@
-//! All trades of a pair, past and future, as a pure function of a seed.
+//! The schedule of a pair's trades, past and future, as a pure function of a seed.
 //!
-//! Trade `k` happens at a fixed instant on a grid that started at [`EPOCH_US`], at a price that is
-//! a function of that instant. So a venue that was killed and started again knows every trade it
-//! ever published without a byte on disk, never uses an id twice, and every subscriber and every
-//! REST page agree.
+//! Trade `k` happens at a fixed time on a grid that starts at [`EPOCH_US`], at a price that is a function of that time.
+//! A restarted simulator therefore knows every trade that it published without storing anything, never reuses an id,
+//! and gives all subscribers and REST pages the same trades.
 //!
-//! What always holds, for a given (seed, rate):
-//!  1. ids are 1, 2, 3, … in order of time, and two trades never share a microsecond;
-//!  2. a trade's instant, price, quantity and side depend on its id alone;
-//!  3. the mid price at an instant is the same for the book and for the trades.
+//! Invariants, for a given seed and rate:
+//! 1. Ids are 1, 2, 3, … in order of time, and no two trades share a microsecond.
+//! 2. A trade's time, price, quantity and side depend only on its id.
+//! 3. The book and the trades use the same mid price at any given time.
 //!
-//! Another seed or another rate is another history: a venue must be restarted with both unchanged.
-//! Pauses, tick changes and other ids (`numbering.rs`) are ordered as faults, and a
-//! restart forgets them.
+//! A different seed or rate gives a different history, so both must stay the same across restarts. Pauses, tick size
+//! changes and id changes (`numbering.rs`) are injected faults, which a restart forgets.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// 2025-01-01T00:00:00Z. Before it, nothing was ever traded.
+/// 2025-01-01T00:00:00Z, the start of every trade schedule.
 pub const EPOCH_US: u64 = 1_735_689_600_000_000;
 
-/// Trades come in blocks of four; one block in eight is a sweep, one taker through four levels.
+/// Trades are generated in blocks of four. One block in eight is a sweep, in which one taker trades through four price
+/// levels.
 const BLOCK: u64 = 4;
 const SWEEP_ONE_IN: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trade {
-    /// The position in the schedule.
+    /// The trade's position in the schedule.
     pub number: u64,
-    /// Counts the restarts of the venue's ids.
+    /// The number of times that the venue's ids had restarted before this trade.
     pub series: u32,
-    /// Equals `number` unless a fault has changed the numbering.
+    /// The venue's trade id. It equals `number` unless a fault has changed the numbering.
     pub id: u64,
     pub at_us: u64,
     /// Nanoseconds after `at_us`, which only Kraken's REST API shows.
     pub nanos: u64,
-    /// In units of the last of `price_decimals`.
+    /// The price as a fixed-point integer with `price_decimals` decimals.
     pub price: i64,
     /// The pair's precision when the trade happened.
     pub price_decimals: u8,
-    /// In units of the last quantity decimal.
+    /// The quantity as a fixed-point integer with the pair's quantity decimals.
     pub qty: i64,
-    /// The taker's side.
+    /// Whether the taker was the buyer.
     pub buy: bool,
     pub market: bool,
 }
@@ -56,18 +55,18 @@ impl Trade {
 #[derive(Clone, Debug)]
 pub struct Schedule {
     seed: u64,
-    /// `None` if the pair was never traded.
+    /// The duration of a block of trades, or `None` if the pair never trades.
     block_us: Option<u64>,
     walk: Walk,
     price_decimals: u8,
-    /// Times without trading, in order and disjoint. Each one postpones all later trades.
+    /// Periods without trading, sorted and disjoint. Each one postpones all later trades.
     pauses: Vec<Range<u64>>,
-    /// Times at which prices have one decimal less.
+    /// Periods in which prices have one decimal less.
     coarse: Vec<Range<u64>>,
 }
 
 impl Schedule {
-    /// Trades happen at most once in 100 µs.
+    /// Creates a schedule with a mean interval of `every` between trades, but at least 100 µs.
     pub fn new(seed: u64, every: Option<Duration>, walk: Walk, price_decimals: u8) -> Self {
         let block_us = every.map(|every| BLOCK * (every.as_micros() as u64).max(100));
         Self { seed, block_us, walk, price_decimals, pauses: Vec::new(), coarse: Vec::new() }
@@ -112,7 +111,7 @@ impl Schedule {
         let reach = if sweep { place as i64 } else { 0 };
         let (mid, price_decimals) = self.mid(at_us);
         let draw = mix(self.seed, 6, id);
-        // Many small trades and few large ones: the number of digits is drawn, then the digits.
+        // Choose the magnitude first and then the value, which gives many small trades and few large ones.
         let size = 1i64 << (12 + draw % 16);
         Trade {
             number: id,
@@ -128,7 +127,7 @@ impl Schedule {
         }
     }
 
-    /// Returns the highest id whose instant is not after `us`; 0 when there is none.
+    /// Returns the id of the last trade at or before time `us`, or 0 if there is none.
     pub fn last_at(&self, us: u64) -> u64 {
         let begun = self.pauses.iter().filter(|pause| pause.start <= us);
         let paused: u64 = begun.map(|it| it.end.min(us.saturating_add(1)) - it.start).sum();
@@ -156,8 +155,10 @@ impl Schedule {
     }
 }
 
-/// The mid price as a function of time: noise on lattices of growing period, each about √2 larger
-/// than the one below, which looks like a random walk near by and stays bounded for ever.
+/// The mid price as a function of time.
+///
+/// It sums layers of noise, each with twice the period and about √2 times the amplitude of the previous one. The result
+/// resembles a random walk over short periods, but stays bounded.
 #[derive(Clone, Debug)]
 pub struct Walk {
     seed: u64,
@@ -165,15 +166,15 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// Shortest and longest lattice: 256 ms and about three days.
+    /// The noise layers, each as log2 of its period in milliseconds: from 256 ms to about three days.
     const LEVELS: std::ops::RangeInclusive<u32> = 8..=28;
 
-    /// Stays within about ±6 % of `anchor`.
+    /// Creates a price series that stays within about ±6 % of `anchor`.
     pub fn new(seed: u64, anchor: i64) -> Self {
         Self { seed, anchor: anchor.max(10_000) }
     }
 
-    /// The price in ticks at which a sell would trade; a buy trades one tick above.
+    /// Returns the price in ticks at which a sell trades. A buy trades one tick higher.
     pub fn mid(&self, ms: u64) -> i64 {
         let top = self.anchor / 60;
         let mut sum = 0i64;
@@ -190,7 +191,7 @@ impl Walk {
         self.anchor + (sum >> 10)
     }
 
-    /// Within ±1024.
+    /// Returns a pseudo-random value within ±1024.
     fn noise(&self, level: u32, cell: u64) -> i64 {
         (mix(self.seed, 64 + u64::from(level), cell) % 2_049) as i64 - 1_024
     }
@@ -201,7 +202,7 @@ fn split(id: u64) -> (u64, u64) {
     (index / BLOCK, index % BLOCK)
 }
 
-/// A hash of (seed, stream, number): SplitMix64's finalizer over their combination.
+/// Hashes `seed`, `stream` and `number` with SplitMix64's finalizer.
 pub fn mix(seed: u64, stream: u64, number: u64) -> u64 {
     let mut z = seed
         .wrapping_add(stream.wrapping_mul(0xd6e8_feb8_6659_fd93))
@@ -223,7 +224,7 @@ mod tests {
     fn a_pause_postpones_later_trades_and_skips_no_id() {
         let (plain, mut paused) = (schedule(5), schedule(5));
         let first = plain.last_at(EPOCH_US + 1_000_000_000);
-        // The first begins exactly on a trade.
+        // The first pause begins exactly at a trade.
         let pauses = [0..3_000_000, 5_000_000..9_000_000]
             .map(|it| plain.at_us(first + 10) + it.start..plain.at_us(first + 10) + it.end);
         pauses.iter().for_each(|pause| paused.pause(pause.clone()));

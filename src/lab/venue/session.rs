@@ -1,8 +1,8 @@
-//! One WebSocket connection: requests in, acknowledgements and market frames out.
+//! Serves one WebSocket connection: receives requests, and sends acknowledgements and market data.
 //!
-//! The path of its URL names the venue: `/stream` is Binance, `/coinbase` Coinbase, `/okx/…` OKX, and
-//! any other Kraken. Each venue's module handles its requests. Frame faults act here, so that one client
-//! can lose what another receives.
+//! The URL path selects the venue: `/stream` is Binance, `/coinbase` is Coinbase, `/okx/…` is OKX, and any other path
+//! is Kraken. Each venue's module handles its requests. Frame faults are applied per connection, so one client can lose
+//! frames that another receives.
 
 mod frame_faults;
 
@@ -34,22 +34,21 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// A connection without a subscription is closed after this long without a request.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// A reader that takes nothing for this long is closed.
+/// The connection is closed if a send blocks for this long.
 const SEND_MAX: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// A connection with more delayed requests is closed.
+/// The connection is closed if a fault has delayed more than this many of its requests.
 const DELAYED_MAX: usize = 1_000;
 
-/// Why a connection ended.
 pub enum End {
-    /// By the peer, by an error, or by a fault: nothing more can be sent.
+    /// Closed by the peer, an error or a fault. No more frames can be sent.
     Gone,
     Shutdown,
 }
 
 pub struct BookSubscription {
     pub depth: usize,
-    /// The last step that was sent.
+    /// The last book step that was sent.
     step: u64,
     _token: Arc<()>,
 }
@@ -62,11 +61,11 @@ pub struct Session {
     client: Client,
     pub number: u64,
     pub books: BTreeMap<usize, BookSubscription>,
-    /// By pair: the number of the last trade that was sent.
+    /// For each subscribed pair, the schedule number of the last trade that was sent.
     pub trades: BTreeMap<usize, u64>,
-    /// Subscribed to Kraken's instruments or to Coinbase's heartbeats.
+    /// Whether the client subscribed to Kraken's instruments or to Coinbase's heartbeats.
     pub has_side_channel: bool,
-    /// The number of Coinbase's next frame.
+    /// The sequence number of the next Coinbase frame.
     pub sequence: u64,
     heartbeat_at: Instant,
     idle_at: Instant,
@@ -113,7 +112,7 @@ async fn accept(
         .max_message_size(Some(REQUEST_BYTES_MAX))
         .max_frame_size(Some(REQUEST_BYTES_MAX));
     let mut client = None;
-    #[allow(clippy::result_large_err)] // The signature is tungstenite's.
+    #[allow(clippy::result_large_err)] // tungstenite requires this signature.
     let admit = |request: &Request, response: Response| -> Result<Response, ErrorResponse> {
         let Some(status) = refusal(shared, client.insert(client_of(request))) else {
             return Ok(response);
@@ -202,7 +201,7 @@ impl Session {
             Some(Ok(Message::Text(text))) => self.request_or_delay(&text).await,
             Some(Ok(Message::Binary(_))) => self.kraken_request("").await,
             Some(Ok(Message::Close(_))) | Some(Err(_)) | None => Err(End::Gone),
-            Some(Ok(_)) => self.flush().await, // A ping: the library has queued the pong.
+            Some(Ok(_)) => self.flush().await, // For a ping, tungstenite has already queued the pong.
         }
     }
 
@@ -213,7 +212,7 @@ impl Session {
         if !is_delayed || !text.to_lowercase().contains("subscribe\"") {
             return self.request(text).await;
         }
-        // Requests keep their order and their pace, so that the delay makes none exceed a limit.
+        // Preserve the order and spacing of requests, so that the delay does not make them exceed a rate limit.
         let delay = delay.unwrap_or(self.last_delay);
         self.last_delay = delay;
         self.delayed.push_back((Instant::now() + delay, text.to_owned()));
@@ -229,7 +228,7 @@ impl Session {
         }
     }
 
-    /// Counts a message against a limit for this connection. An error means that it is exceeded.
+    /// Counts a message against a per-connection rate limit. Fails if the limit is exceeded.
     pub fn count_for_connection(&self, limit: Limit) -> Result<(), End> {
         self.count(limit, self.client.name.as_ref().map(|_| self.number.to_string()))
     }
@@ -243,7 +242,7 @@ impl Session {
         key.map_or(Ok(()), |key| self.shared.limits.spend(limit, &key, 1).map_err(|_| End::Gone))
     }
 
-    /// Sends every event up to the time that it returns, which an answer may then carry.
+    /// Sends all pending events, and returns the market time that they cover, for a response's timestamp.
     pub async fn catch_up(&mut self) -> Result<u64, End> {
         let at_us = self.market.advance();
         loop {
@@ -257,7 +256,7 @@ impl Session {
         }
     }
 
-    /// Subscribes to a book, and returns the snapshot that its frames continue.
+    /// Subscribes to a book, and returns the snapshot to which the following updates apply.
     pub fn watch_book(&mut self, index: usize, depth: usize) -> Snapshot {
         let (snapshot, _token) = self.market.watch_book(index, depth);
         self.books.insert(index, BookSubscription { depth, step: snapshot.step, _token });
@@ -295,7 +294,7 @@ impl Session {
             }
             _ => return Ok(()),
         };
-        // A bad book fails whichever check its venue offers: checksum, numbering, or bid below ask.
+        // A bad book must fail the check that its venue offers: the checksum, the sequence ids, or bid below ask.
         let is_bad = self.market.has_bad_book(frame.index);
         let claimed_before = before + u64::from(is_bad);
         let text = match self.client.exchange {
@@ -371,7 +370,7 @@ impl Session {
         Ok(())
     }
 
-    /// Sends a market frame with so many trades, unless a fault takes it.
+    /// Sends a market data frame that contains `trades` trades, subject to the active faults.
     pub async fn data(
         &mut self,
         channel: VenueChannel,
@@ -400,7 +399,7 @@ impl Session {
         }
         let heartbeat = match self.client.exchange {
             _ if self.stalled() => return Ok(()),
-            Exchange::Binance | Exchange::Okx => return Ok(()), // They have none.
+            Exchange::Binance | Exchange::Okx => return Ok(()), // These venues send no heartbeats.
             Exchange::Kraken => kraken::frames::HEARTBEAT.to_owned(),
             Exchange::Coinbase => {
                 let at_us = self.catch_up().await?;

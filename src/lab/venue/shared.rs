@@ -1,4 +1,4 @@
-//! State that listeners, sessions and control routes share: markets, limits, faults and counts.
+//! The state that the simulator's listeners and sessions share: markets, rate limits, faults and counters.
 
 use super::VenueSettings;
 use super::limits::Limits;
@@ -14,17 +14,17 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Lasting faults remembered at once, ended ones not counted.
+/// The maximum number of active timed faults. The oldest is dropped when another is added.
 const LASTING_MAX: usize = 64;
 
-/// The other end of a connection, as its URL describes it.
+/// A connection's client name and venue, taken from its URL.
 pub struct Client {
     pub name: Option<String>,
     pub exchange: Exchange,
 }
 
 impl Client {
-    /// Returns whether a fault's [`client`](VenueFault::client) is this one.
+    /// Returns whether this client matches a fault's [`client`](VenueFault::client) filter.
     pub fn is_called(&self, asked: Option<&str>) -> bool {
         let Some(asked) = asked else { return true };
         let (name, venue) = asked.split_once('/').unwrap_or((asked, self.exchange.name()));
@@ -41,15 +41,15 @@ pub struct Shared {
     pub limits: Limits,
     connections: AtomicUsize,
     connections_total: AtomicU64,
-    /// Faults that also affect later connections, each with its end.
+    /// Timed faults, each with its end time. They also apply to connections that are opened later.
     lasting: Mutex<Vec<(VenueFault, BootTime)>>,
     pub counters: Counters,
 }
 
-/// Counts a connection while it lives.
+/// A guard that counts a connection as open until it is dropped.
 pub struct Open<'a> {
     shared: &'a Shared,
-    /// Shown in Kraken's status banner.
+    /// The connection id in Kraken's status message.
     pub number: u64,
 }
 
@@ -57,7 +57,7 @@ impl<'a> Open<'a> {
     pub fn new(shared: &'a Shared) -> Self {
         shared.connections.fetch_add(1, Ordering::Relaxed);
         let nth = shared.connections_total.fetch_add(1, Ordering::Relaxed);
-        // Kraken's connection ids are large and not in order; 53 bits fit every JSON reader.
+        // Kraken's connection ids are large and unordered. Every JSON parser can represent 53 bits exactly.
         Self { shared, number: mix(shared.seed, 10, nth) >> 11 }
     }
 }
@@ -68,7 +68,7 @@ impl Drop for Open<'_> {
     }
 }
 
-/// Counted since the start; read together by `GET /status`.
+/// Counters since the simulator started, reported by `GET /status`.
 #[derive(Default)]
 pub struct Counters {
     pub book: AtomicU64,
@@ -93,7 +93,7 @@ impl Counters {
 }
 
 impl Shared {
-    /// `tapes` replace Kraken's generated books.
+    /// Creates the markets. The recordings in `tapes` replace Kraken's generated books.
     pub fn new(settings: VenueSettings, mut tapes: Vec<Option<Tape>>) -> Self {
         let VenueSettings { name, seed, shape, clock, .. } = settings;
         let market = |exchange| {
@@ -119,7 +119,7 @@ impl Shared {
         &self.markets[exchange as usize]
     }
 
-    /// Returns until when a client is sent no market data.
+    /// Returns the time until which a stall fault withholds market data from `client`.
     pub fn stalled_until(&self, client: &Client) -> BootTime {
         let until = |(fault, until): &(VenueFault, BootTime)| match fault {
             VenueFault::Stall { .. } if client.is_called(fault.client()) => Some(*until),
@@ -128,7 +128,7 @@ impl Shared {
         self.lasting().iter().filter_map(until).max().unwrap_or_default()
     }
 
-    /// Returns the status with which a client's REST requests or connections are refused now.
+    /// Returns the HTTP status with which a block fault currently rejects the client's REST requests or connections.
     pub fn blocked_with(&self, client: &Client, is_rest: bool) -> Option<StatusCode> {
         self.lasting().iter().find_map(|(fault, _)| match fault {
             VenueFault::Block { venue, status, region, rest_only, .. }
@@ -142,7 +142,7 @@ impl Shared {
         })
     }
 
-    /// Returns how long a venue now waits before it handles a subscription.
+    /// Returns the delay that a fault currently adds to a venue's subscription requests.
     pub fn ack_delay(&self, exchange: Exchange) -> Option<Duration> {
         self.lasting().iter().find_map(|(fault, _)| match fault {
             VenueFault::LateAcks { venue, delay_ms, .. } if *venue == exchange => {
@@ -152,7 +152,7 @@ impl Shared {
         })
     }
 
-    /// Returns the reason if the fault cannot be applied.
+    /// Injects a fault. Returns the reason if the fault cannot be applied.
     pub fn fault(&self, fault: VenueFault) -> Result<VenueFaultAnswer, String> {
         Counters::add(&self.counters.commands, 1);
         tracing::info!(venue = self.name, ?fault, "fault ordered");
@@ -191,7 +191,7 @@ impl Shared {
         lasting.push((fault.clone(), self.clock.boot() + Duration::from_millis(ms)));
     }
 
-    /// Returns the faults that have not ended.
+    /// Removes the expired timed faults and returns the rest.
     fn lasting(&self) -> MutexGuard<'_, Vec<(VenueFault, BootTime)>> {
         let now = self.clock.boot();
         let mut lasting = self.lasting.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,6 @@
-//! Times as the venues write them, from microseconds since 1970.
+//! Formats Unix timestamps in microseconds as the venues do.
 
-/// `2026-11-23T15:02:31.742599Z`
+/// Formats a time such as `2026-11-23T15:02:31.742599Z`.
 pub fn rfc3339(us: u64) -> String {
     let (year, month, day) = civil(us / 86_400_000_000);
     let second = us / 1_000_000 % 86_400;
@@ -13,12 +13,12 @@ pub fn rfc3339(us: u64) -> String {
     )
 }
 
-/// `Mon, 23 Nov 26 15:02:31 +0000`
+/// Formats a time such as `Mon, 23 Nov 26 15:02:31 +0000`.
 pub fn rfc1123(us: u64) -> String {
     with_weekday(us, 100, "+0000")
 }
 
-/// `Mon, 23 Nov 2026 15:02:31 GMT`
+/// Formats a time such as `Mon, 23 Nov 2026 15:02:31 GMT`.
 pub fn http_date(us: u64) -> String {
     with_weekday(us, 10_000, "GMT")
 }
@@ -41,7 +41,7 @@ fn with_weekday(us: u64, year_modulus: u64, zone: &str) -> String {
     )
 }
 
-/// Year, month and day of a day number since 1970-01-01, by the 400-year cycle starting in March.
+/// Converts days since 1970-01-01 to (year, month, day), using 400-year cycles that start in March.
 fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let era = shifted / 146_097;

@@ -1,24 +1,23 @@
 //! A recording of book frames, played in a loop instead of the generated book.
 //!
-//! One JSON object a line, `{"recv_ns": …, "frame": …}`, the frame as text or as an object.
-//! Numbers that lost their trailing zeros on the way are read at the pair's precision. A recording
-//! is replayed in full when it is loaded: one that does not verify would make every subscriber
-//! resubscribe for ever, so it is refused, naming the line.
+//! Each line is a JSON object `{"recv_ns": …, "frame": …}`, with the frame as a string or an object. Numbers that have
+//! lost their trailing zeros are read at the pair's precision. The whole recording is verified when it is loaded, and
+//! rejected with a line number if a checksum fails, because every subscriber would otherwise resubscribe forever.
 
 use super::book::{Book, Level, Window, checksum};
 use super::pair::{PAIRS, Pair, by_symbol, parse_fixed};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// Depths Kraken's book channel offers.
+/// The depths that Kraken's book channel offers.
 pub const DEPTHS: [usize; 5] = [10, 25, 100, 500, 1_000];
 
-/// Waited between the last frame and the first of the next round.
+/// The pause after the last frame, before the recording starts again.
 const ROUND_GAP_NS: u64 = 500_000_000;
-/// A pause in the recording is shortened to this.
+/// Longer pauses in the recording are shortened to this.
 const PAUSE_NS_MAX: u64 = 5_000_000_000;
 
-/// One pair's frames.
+/// The recorded book frames of one pair.
 #[derive(Debug)]
 pub struct Tape {
     pub depth: usize,
@@ -33,16 +32,16 @@ struct Frame {
     levels: Window,
 }
 
-/// What a step did to the book.
+/// The effect of one recorded frame on the book.
 pub enum Played {
     /// The recorded changes, in their recorded order.
     Changes(Window),
-    /// The book was replaced.
+    /// A snapshot replaced the book.
     Replaced,
 }
 
 impl Tape {
-    /// Time until the next frame is due.
+    /// Returns the time until the next frame is due.
     pub fn pause_ns(&self) -> u64 {
         self.frames[self.next].after_ns
     }
@@ -60,7 +59,7 @@ impl Tape {
         Played::Changes(frame.levels.clone())
     }
 
-    /// Middle of the first snapshot, in ticks: generated trades happen near the recorded book.
+    /// Returns the first snapshot's mid price in ticks, which keeps the generated trades near the recorded book.
     pub fn mid(&self) -> i64 {
         let first = &self.frames[0].levels;
         match (first.bids.first(), first.asks.first()) {
@@ -105,10 +104,10 @@ struct WireLevel<'a> {
     qty: &'a RawValue,
 }
 
-/// Line number, from 1, and what is wrong with it.
+/// A line number, counted from 1, and the error in that line.
 pub type BadLine = (usize, String);
 
-/// Reads a recording: for each pair its tape, if it has frames of it.
+/// Parses a recording. Returns one entry per pair, which is `None` if the recording has no frames for it.
 pub fn load(text: &str) -> Result<Vec<Option<Tape>>, BadLine> {
     let mut readers: Vec<Reader> = PAIRS.iter().map(Reader::new).collect();
     for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {

@@ -1,4 +1,4 @@
-//! The simulated venues as their clients see them, over sockets.
+//! Tests of the venue simulator through real sockets.
 
 mod behaviours;
 mod kraken;
@@ -9,7 +9,7 @@ use crate::http;
 use crate::protocol::{VenueFault, VenueFaultAnswer, VenueStatus};
 use cryptorun_platform::clock::SystemClock;
 
-/// Only detects a hang.
+/// A generous timeout that only detects hangs.
 const WITHIN: Duration = Duration::from_secs(120);
 const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
@@ -21,7 +21,7 @@ struct Running {
     task: tokio::task::JoinHandle<Result<(), VenueError>>,
 }
 
-/// Two pairs with a hundred trades a second each.
+/// Returns a market of two pairs, each with a hundred trades a second.
 fn busy(book_per_second: u32) -> MarketShape {
     let second = Duration::from_secs(1);
     let (book_every, trade_every) = (Some(second / book_per_second), Some(second / 100));

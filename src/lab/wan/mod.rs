@@ -1,15 +1,13 @@
-//! The wide-area network between the regions of one machine: delay, bandwidth, and cuts.
+//! Simulates the wide-area network between regions on one machine, with delay, bandwidth limits and link cuts.
 //!
-//! For each directed pair of regions and each purpose there is a loopback listener: whoever stands
-//! in region `a` reaches a service of region `b` only through it. Bytes there obey the path `a>b`,
-//! bytes back the path `b>a`.
+//! Each directed pair of regions has one loopback relay per service, through which processes in region `a` reach that
+//! service in region `b`. Forward traffic uses the path `a>b`, and return traffic uses `b>a`.
 //!
-//! A cut behaves as a cut, not as a closed socket: nothing arrives, nobody is told, new connections
-//! hang. Bytes under way are held, bounded, and arrive in order after the heal, as retransmissions
-//! would. Opening a connection costs a round trip, as it does over an ocean.
+//! A cut is silent, unlike a closed socket: no data arrives, neither side gets an error, and new connections hang.
+//! Bytes in transit are buffered up to a limit and arrive in order after the link heals, as retransmissions would.
+//! Opening a connection costs a round trip.
 //!
-//! Deliberately absent: loss and reordering below TCP, UDP.
-//! Next: `path.rs` for one direction, `relay.rs` for one connection.
+//! Packet loss, reordering below TCP and UDP are deliberately not simulated.
 
 mod path;
 mod relay;
@@ -35,24 +33,24 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Connections carried at once over one route.
+/// The maximum number of concurrent connections per route.
 const CONNECTIONS_MAX: usize = 512;
-/// Bytes held for one direction of one connection, unless told otherwise.
+/// The default buffer size for one direction of one connection.
 pub const HOLD_BYTES: usize = 8 * 1024 * 1024;
 
-/// One direction between two regions.
+/// The settings of one direction of a link between two regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathSettings {
     pub from: String,
     pub to: String,
-    /// One way.
+    /// The one-way delay.
     pub delay: Duration,
-    /// Bytes a second.
+    /// The bandwidth limit in bytes per second.
     pub bandwidth: Option<u64>,
 }
 
 impl PathSettings {
-    /// Both directions of a link with this round trip.
+    /// Returns the settings for both directions of a link with round-trip time `rtt`.
     pub fn both(a: &str, b: &str, rtt: Duration, bandwidth: Option<u64>) -> [Self; 2] {
         let one = |from: &str, to: &str| Self {
             from: from.into(),
@@ -64,12 +62,12 @@ impl PathSettings {
     }
 }
 
-/// Where region `from` connects to reach a service of region `to`.
+/// A relay through which region `from` reaches a service in region `to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouteSettings {
     pub from: String,
     pub to: String,
-    /// `raft`, `api`, `data`, …
+    /// The name of the service, such as `raft`, `api` or `data`.
     pub purpose: String,
     pub listen: SocketAddr,
     pub target: SocketAddr,
@@ -79,7 +77,7 @@ pub struct RouteSettings {
 pub struct WanSettings {
     pub paths: Vec<PathSettings>,
     pub routes: Vec<RouteSettings>,
-    /// A control port of its own, for a WAN that runs as a process of its own.
+    /// The address of the WAN's own control API, for when it runs as a separate process.
     pub control: Option<SocketAddr>,
     pub hold_bytes: usize,
     pub clock: Arc<dyn Clock>,
@@ -99,13 +97,13 @@ pub enum WanError {
     Stopped { source: std::io::Error },
 }
 
-/// Carries bytes between regions until `shutdown`.
+/// Relays traffic between regions until `shutdown` is cancelled.
 #[boxed]
 pub async fn run_wan(settings: WanSettings, shutdown: CancellationToken) -> Result<(), WanError> {
     Wan::bind(settings).await?.run(shutdown).await
 }
 
-/// A network that listens and does not carry yet.
+/// The simulated network, with its ports bound but not yet relaying.
 pub struct Wan {
     links: Links,
     routes: Vec<(TcpListener, SocketAddr, PathPair)>,
@@ -151,7 +149,6 @@ impl Wan {
         Ok(Self { links, routes, control, hold_bytes: settings.hold_bytes })
     }
 
-    /// A handle to look at the links and to act on them; any number of them.
     pub fn links(&self) -> Links {
         self.links.clone()
     }
@@ -189,7 +186,7 @@ async fn serve_route(
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
             Some(_) = connections.join_next() => continue,
-            // At the limit the backlog fills and further clients hang, as at a full firewall.
+            // At the limit, the accept backlog fills and further clients hang, as behind an overloaded firewall.
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
         };
         match accepted {
@@ -211,7 +208,7 @@ async fn serve_route(
     while connections.join_next().await.is_some() {}
 }
 
-/// The links of a network, to be read and acted on while it runs.
+/// A cloneable handle for inspecting and changing the links of a running network.
 #[derive(Clone)]
 pub struct Links(Arc<Table>);
 
@@ -257,7 +254,7 @@ impl Links {
         Ok(LinksChanged { changed })
     }
 
-    /// `GET` and `POST /links`: status, and a [`LinkAct`].
+    /// Returns the routes `GET /links`, for the status, and `POST /links`, which applies a [`LinkCommand`].
     pub fn router(&self) -> Router {
         let status = |State(links): State<Links>| async move { Json(links.status()) };
         let act = |State(links): State<Links>, Json(act): Json<LinkAct>| async move {
@@ -267,7 +264,7 @@ impl Links {
         Router::new().route("/links", get(status).post(act)).with_state(self.clone())
     }
 
-    /// The paths between `a` and `b`, each of them every region when left out.
+    /// Returns the paths between `a` and `b` in `direction`. `None` matches every region.
     fn chosen(
         &self,
         a: Option<&str>,

@@ -1,4 +1,4 @@
-//! One direction between two regions: how long bytes take, how many fit, and whether it is cut.
+//! One direction of a link between two regions: its delay, its bandwidth and whether it is cut.
 
 use crate::protocol::LinkStatus;
 use cryptorun_platform::clock::{BootTime, Clock};
@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What every pump on this path needs to know, changed at once.
+/// The path's current conditions, which all its connections see change atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
     delay: Duration,
-    /// Bytes a second.
+    /// The bandwidth limit in bytes per second.
     bandwidth: Option<u64>,
     cut: bool,
     opened: BootTime,
@@ -22,7 +22,7 @@ pub struct Path {
     pub to: String,
     clock: Arc<dyn Clock>,
     state: watch::Sender<State>,
-    /// When the wire is free for the next byte; moves only with a bandwidth.
+    /// The time at which all queued bytes will have been transmitted. Used only with a bandwidth limit.
     wire: Mutex<BootTime>,
     outages: Mutex<Outages>,
     pub bytes: AtomicU64,
@@ -76,7 +76,7 @@ impl Path {
         self.state.borrow().cut
     }
 
-    /// When `bytes` handed over now are at the other end.
+    /// Reserves bandwidth for `bytes` sent now, and returns their arrival time.
     pub fn due(&self, bytes: usize) -> BootTime {
         let now = self.now();
         let State { delay, bandwidth, .. } = *self.state.borrow();
@@ -88,17 +88,17 @@ impl Path {
         sent + delay
     }
 
-    /// Waits until the path is open, and says when it opened.
+    /// Waits until the path is not cut, and returns the time at which it last healed.
     pub async fn open(&self) -> BootTime {
         let mut state = self.state.subscribe();
         match state.wait_for(|state| !state.cut).await {
             Ok(state) => state.opened,
-            // The sender is ours: it lives as long as we do.
+            // Unreachable, because `self` owns the sender.
             Err(_) => BootTime::default(),
         }
     }
 
-    /// Whether this changed anything.
+    /// Cuts the path. Returns `false` if it was already cut.
     pub fn cut(&self) -> bool {
         let changed = self.state.send_if_modified(|state| !std::mem::replace(&mut state.cut, true));
         if changed {
@@ -109,7 +109,7 @@ impl Path {
         changed
     }
 
-    /// Whether this changed anything.
+    /// Heals the path. Returns `false` if it was not cut.
     pub fn heal(&self) -> bool {
         let now = self.now();
         let changed = self.state.send_if_modified(|state| {

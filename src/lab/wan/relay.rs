@@ -1,9 +1,10 @@
-//! One connection over a link: two pumps, each moving bytes one way as late as the path says.
+//! Relays one TCP connection over a link, delaying the bytes in each direction as its path requires.
 //!
-//! What always holds: bytes arrive in order, none twice and none missing; while a direction is cut
-//! nothing arrives in it, neither a byte nor the news that the sender closed or died; what was sent
-//! meanwhile arrives one delay after the heal. A sender that outruns the hold buffer is slowed by
-//! its own full socket, as by a closed TCP window.
+//! Invariants:
+//! - Bytes arrive in order and exactly once.
+//! - While a direction is cut, nothing arrives in it, not even a close or a reset. Data sent during the cut arrives one
+//!   delay after the link heals.
+//! - A sender that fills the buffer is slowed by backpressure, as by a closed TCP window.
 
 use super::path::Path;
 use super::timer::Timer;
@@ -19,17 +20,17 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
-/// Pieces under way in one direction of one connection; their bytes are bounded besides.
+/// The maximum number of chunks in transit in one direction of a connection. Their total size is limited separately.
 const PIECES_MAX: usize = 8_192;
-/// Read at once at most.
+/// The number of bytes to reserve for reading from a socket.
 const READ_MAX: usize = 64 * 1024;
-/// A new read buffer is taken when less than this is left of the old one.
+/// More space is reserved when the read buffer has less than this left.
 const READ_MIN: usize = 4 * 1024;
 
-/// The two directions of a link as a connection sees them.
+/// The two directions of a link, from the point of view of one connection.
 #[derive(Clone)]
 pub struct PathPair {
-    /// From the region that connects to the region that listens.
+    /// The path from the client's region to the server's region.
     pub there: Arc<Path>,
     pub back: Arc<Path>,
 }
@@ -42,13 +43,13 @@ struct Piece {
 
 enum What {
     Bytes(Bytes),
-    /// The sender closed its side.
+    /// The sender closed its side of the connection.
     End,
-    /// The sender is gone.
+    /// The sender's connection failed or was reset.
     Reset,
 }
 
-/// Carries an accepted connection until both sides are done or `stop`.
+/// Relays an accepted connection until both sides have finished or `stop` is cancelled.
 pub async fn relay(
     near: TcpStream,
     target: SocketAddr,
@@ -79,7 +80,7 @@ async fn try_carry(
     let mut timer = Timer::new()?;
     let accepted = way.there.now();
     let (near_read, near_write) = near.into_split();
-    // What the client sends at once left only after the handshake had come back.
+    // On a real link, the client's first bytes could be sent only after the handshake's round trip.
     let earliest = accepted + way.there.delay() + way.back.delay() + way.there.delay();
     let (to_far, for_far) = mpsc::channel(PIECES_MAX);
     let ended = CancellationToken::new();
@@ -89,7 +90,7 @@ async fn try_carry(
     ));
     tokio::select! {
         arrived = arrive(&way.there, &mut timer, accepted + way.there.delay()) => arrived?,
-        // Given up by the client before its first packet got through: nobody learns of it.
+        // The client gave up during a cut before its SYN arrived, so the target never sees the connection.
         () = given_up(&ended, &way.there) => {
             collecting.abort();
             return Ok(());
@@ -103,7 +104,7 @@ async fn try_carry(
     arrive(&way.back, &mut timer, way.back.now() + way.back.delay()).await?;
     let Some(far) = far else {
         collecting.abort();
-        return reset(near_write); // As the target did.
+        return reset(near_write); // Pass on the target's refusal.
     };
     far.set_nodelay(true)?;
     let (far_read, far_write) = far.into_split();
@@ -132,7 +133,7 @@ async fn given_up(ended: &CancellationToken, there: &Path) {
     }
 }
 
-/// Waits until something due at `due` is at the end of `path`: later if that is cut.
+/// Waits until `due`. If the path is cut by then, waits until one delay after it heals.
 async fn arrive(path: &Path, timer: &mut Timer, mut due: BootTime) -> io::Result<()> {
     loop {
         timer.sleep(due - path.now()).await?;
@@ -168,7 +169,7 @@ async fn collect(
         };
         let due = path.due(taken).max(earliest);
         path.held.fetch_add(taken as u64, Ordering::Relaxed);
-        // Read at most READ_MAX at once, so it fits into the room there can be.
+        // A read is at most `READ_MAX` bytes, so it cannot need more permits than the semaphore has.
         let permits = u32::try_from(taken).unwrap_or(u32::MAX);
         let Ok(room) = room.clone().acquire_many_owned(permits).await else { return };
         let held = taken as u64;
@@ -201,7 +202,7 @@ async fn deliver(
             What::Bytes(bytes) => {
                 path.held.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
                 if to.write_all(&bytes).await.is_err() {
-                    return; // The receiver is gone; the other pump brings that back.
+                    return; // The receiver is gone; the opposite direction reports that to the sender.
                 }
                 path.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             }
@@ -218,14 +219,14 @@ async fn deliver(
     }
 }
 
-/// Makes the socket answer with a reset, once its reading half is dropped too, instead of closing.
+/// Makes the socket send a reset instead of closing normally, once its read half is dropped too.
 fn reset(half: OwnedWriteHalf) -> io::Result<()> {
     let lingers = half.as_ref().set_zero_linger();
     half.forget();
     lingers
 }
 
-/// Gives back the count of what was still under way when a connection ends.
+/// A guard that subtracts undelivered bytes from the path's count of held bytes when a connection ends.
 struct Held<'a> {
     path: Arc<Path>,
     rest: &'a mut mpsc::Receiver<Piece>,
@@ -249,7 +250,7 @@ async fn guarded(pump: impl Future<Output = ()>, dead: CancellationToken) {
     }
 }
 
-/// Counts a connection while it lives.
+/// A guard that counts a connection as open until it is dropped.
 struct Counted(Arc<Path>);
 
 impl Counted {

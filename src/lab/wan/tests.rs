@@ -1,7 +1,6 @@
-//! A network as the processes on it see it: real sockets, real milliseconds.
+//! Tests of the simulated network, with real sockets and real time.
 //!
-//! That nothing arrives is shown by waiting for it, briefly; that something arrives is waited for
-//! as long as it takes.
+//! The tests wait briefly to show that nothing arrives, and generously for data that must arrive.
 
 use super::*;
 use crate::http;
@@ -12,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const RTT: Duration = Duration::from_millis(10);
-/// Long enough for five round trips: silence for this long is silence.
+/// How long to wait before concluding that nothing arrives: five round trips.
 const SILENCE: Duration = Duration::from_millis(50);
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -101,7 +100,7 @@ async fn a_round_trip_is_never_shorter_than_configured() {
     expect(&mut near, "x").await;
     assert!(clock.boot() - before >= RTT * 2, "a connection costs a round trip of its own");
 
-    // How late a round trip may be is measured by `cryptorun-bench links`.
+    // This checks only the lower bound; `cryptorun-bench links` measures the excess delay.
     for _ in 0..10 {
         let before = clock.boot();
         near.write_all(b"x").await.unwrap();
@@ -167,7 +166,7 @@ async fn a_new_connection_hangs_while_cut_and_is_answered_after() {
     let mut near = TcpStream::connect(network.entry).await.unwrap();
     near.write_all(b"hello").await.unwrap();
     expect_silence(&mut near).await;
-    // One that gives up leaves nothing behind.
+    // A client that gives up during the cut must leave no connection behind.
     drop(TcpStream::connect(network.entry).await.unwrap());
     network.heal();
     let (mut far, _) = timeout(PATIENCE, network.far.accept()).await.unwrap().unwrap();

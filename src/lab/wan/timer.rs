@@ -1,7 +1,7 @@
-//! A timer that is right to some tens of microseconds without spinning.
+//! A timer that is accurate to tens of microseconds without spinning.
 //!
-//! The runtime's own timer counts whole milliseconds, which is too coarse for a link of a few
-//! milliseconds. The kernel's timer descriptors are not, and cost a wake-up like any other socket.
+//! Tokio's timer has millisecond resolution, which is too coarse for link delays of a few milliseconds. A kernel
+//! `timerfd` is precise enough, and costs one wake-up like any socket.
 
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
@@ -12,15 +12,15 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 
-/// Shorter waits than this are over by the time they are asked for.
+/// Shorter sleeps are skipped, because they would be over by the time the timer is set.
 const SHORTEST: Duration = Duration::from_micros(10);
 
 pub struct Timer(AsyncFd<OwnedFd>);
 
 impl Timer {
-    /// Must be called on a runtime. Fails when the process is out of descriptors.
-    // Deprecated because a file type may close its descriptor under the registration; an `OwnedFd`
-    // that nothing else touches does not, and what replaces it is `unsafe`.
+    /// Creates a timer. Must be called within a Tokio runtime. Fails if the process is out of file descriptors.
+    // `AsyncFd::new` is deprecated because a file type could close its descriptor while it is registered. A private
+    // `OwnedFd` cannot, and the replacement is `unsafe`.
     #[allow(deprecated)]
     pub fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;

@@ -6,11 +6,11 @@ use cryptorun_core::model::scope::Tier;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// The pager: a line more in the file it is handed.
+/// The demo's pager: a shell script that appends its input as one line to the file named by its argument.
 const APPEND: &str = r#"printf '%s\n' "$(cat)" >> "$1""#;
 
 impl Lab {
-    /// Where `from` reaches a service of `to`: over the link, or at home directly.
+    /// Returns the address at which region `from` reaches a service of `to`: the link's relay, or else `direct`.
     fn seen(&self, from: &str, to: &Site, purpose: &str, direct: SocketAddr) -> SocketAddr {
         self.routes
             .iter()
@@ -18,7 +18,7 @@ impl Lab {
             .map_or(direct, |route| route.listen)
     }
 
-    /// Returns the nodes' APIs as a process in a region reaches them, its own region's first.
+    /// Returns the nodes' API addresses as seen from a region, with that region's own node first.
     pub fn endpoints_from(&self, site: &Site) -> Vec<String> {
         let mut nodes: Vec<&Site> = self.sites.iter().collect();
         nodes.sort_by_key(|other| other.name != site.name);
@@ -103,9 +103,9 @@ impl Lab {
                     "  - {{ node: {}, region: {}, raft: \"{}\", api: \"{}\", relay: true }}\n",
                     peer.node,
                     peer.name,
-                    // On one machine a cut link would be no cut if there were a way past it.
+                    // Raft traffic must go through the relay, or it would bypass a cut link.
                     self.seen(site.name, peer, "raft", peer.node_raft),
-                    // Redirects are for clients, which stand in no region.
+                    // The API address is used to redirect clients, which belong to no region and connect directly.
                     peer.node_api,
                 )
             })
@@ -142,7 +142,7 @@ impl Lab {
                 )
             })
             .collect();
-        // The simulator counts its rate limits by this name.
+        // The simulator applies its rate limits per client name.
         let client = format!("?client={}", site.name);
         let rest_client = if options.is_released { "" } else { &client };
         let told = |(name, path): (&str, &str)| {
@@ -155,17 +155,17 @@ impl Lab {
             [("kraken", "v2"), ("binance", "stream"), ("coinbase", "coinbase"), ("okx", "okx")];
         let all = all.into_iter().take(if options.all_venues { all.len() } else { 1 });
         let names: Vec<&str> = all.clone().map(|(name, _)| name).collect();
-        // Kraken alone is what a worker takes by itself, also one of a program that knows no other.
+        // Kraken is the default venue. Omitting the key also works with releases that support no other venue.
         let from = match &names[..] {
             ["kraken"] => String::new(),
             names => format!(", venues: [{}]", names.join(", ")),
         };
         let symbols = options.symbols().join(", ");
         let venues = match options.live {
-            true => String::new(), // The adapter's default is the public endpoint.
+            true => String::new(), // The adapter defaults to the public endpoint.
             false => format!("venues:\n{}", all.map(told).collect::<String>()),
         };
-        // The European group's data resides there: no other worker has a sink of it.
+        // `warm/eu` is resident in eu-west-1, so no other worker has a sink for it.
         let eu = match site.name {
             "eu-west-1" => "  warm/eu: { symbols: [ETH/USD], residency: eu-west-1 }\n",
             _ => "",
@@ -174,7 +174,7 @@ impl Lab {
         let (cold, times) = match options.tables {
             true => (
                 format!("  cold/global: {{ symbols: [{symbols}]{from}, quotes: true }}\n"),
-                // Often, so that a minute has what else takes a day: merged files, checkpoints, clean-up.
+                // Short intervals make compaction, checkpoints and cleanup happen within a minute instead of a day.
                 format!(
                     "cold: {{ commit_every: {}ms, look_every: {every}ms, keep: {}ms }}\nscrub_every: {every}ms\n",
                     every / 2,

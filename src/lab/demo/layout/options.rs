@@ -1,4 +1,4 @@
-//! The choices that shape a lab: timers, links, market and scopes.
+//! The options of a lab: timers, links, market and scopes.
 
 use super::REGIONS;
 use crate::demo::DemoError;
@@ -10,12 +10,12 @@ use cryptorun_core::types::time::{Millis, Profile, Timing};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Round trips between the regions, in the order east–west, east–Europe, west–Europe.
+/// The round-trip times between the regions, in the order east–west, east–Europe, west–Europe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RegionLinks(pub [Duration; 3]);
 
 impl RegionLinks {
-    /// No link at all: everybody reaches everybody directly.
+    /// Returns whether all round trips are zero, in which case the regions connect directly, without relays.
     pub(super) fn is_none(&self) -> bool {
         self.0.iter().all(Duration::is_zero)
     }
@@ -32,61 +32,59 @@ impl std::str::FromStr for RegionLinks {
     }
 }
 
-/// What was asked for.
 #[derive(Clone, Debug)]
 pub struct DemoOptions {
-    /// Short times: profile `local`, short detection, small round trips.
+    /// Use the profile `local`, a short failure detection time and short round trips.
     pub fast: bool,
-    /// Leave everything running at the end, until stopped.
+    /// Keep all processes running after the scenario, until shutdown.
     pub hold: bool,
-    /// Stop after replication is up; with `hold` this gives a demo to act on.
+    /// Skip the scenario once replication is running. With `hold`, this leaves a cluster to experiment on.
     pub setup_only: bool,
-    /// The folder.
+    /// The folder for data, logs and the report.
     pub data: PathBuf,
-    /// Round trips; by default 70/130/140 ms, or 5/9/10 with `fast`. All zero: no relays between.
+    /// The round-trip times; by default 70/130/140 ms, or 5/9/10 ms with `fast`. All zero disables the relays.
     pub rtt: Option<RegionLinks>,
-    /// Print JSON instead of lines.
     pub json: bool,
-    /// Kraken's public endpoint instead of the simulator.
+    /// Use Kraken's public endpoint instead of the simulator.
     pub live: bool,
     /// Recorded book frames for the simulator.
     pub frames: Option<PathBuf>,
-    /// First of a block of 64 ports.
+    /// The first of a block of 64 ports.
     pub base_port: u16,
-    /// The program to run: this one.
+    /// The `cryptorun` executable to run.
     pub program: PathBuf,
-    /// Requests a second that a node takes from one identity.
+    /// The request rate limit that a node applies to each identity.
     pub requests_per_second: u32,
-    /// Keeps history as tables, too.
+    /// Enable the cold tier, which stores history as tables.
     pub tables: bool,
-    /// The simulated market as Binance, Coinbase and OKX tell it, beside Kraken.
+    /// Also ingest the simulated Binance, Coinbase and OKX feeds, not only Kraken's.
     pub all_venues: bool,
-    /// With a scope for each region's feed, so that another one can stand in.
+    /// Add a hot scope for each region's feed, so that it can fail over to another region.
     pub feeds: bool,
-    /// Adds an application scope, with a service certificate for each region.
+    /// Add an application scope, with a service certificate for each region.
     pub application: bool,
-    /// A held demo imports simulated history.
+    /// Import simulated history when `hold` is set.
     pub history: bool,
-    /// So many times as many trades as usual.
+    /// The multiplier of the simulated trade rate.
     pub busy: u32,
-    /// How many pairs are traded and followed.
+    /// The number of pairs that are simulated and ingested.
     pub pairs: u16,
     /// Tiers whose global scope is in mode `auto`.
     pub automatic: Vec<Tier>,
-    /// Leaves every timer as `config/` ships it: profile `wan`, and tables every three minutes.
+    /// Keep the default timers from `config/`: profile `wan`, and a table commit every three minutes.
     pub shipped_timers: bool,
-    /// The program is an earlier release. Its workers start after `cluster init`, and have no rate limits
-    /// on REST.
+    /// Whether `program` is an earlier release. If so, workers start after `cluster init`, and REST requests are not
+    /// rate-limited.
     pub is_released: bool,
-    /// A namespace for each region; none puts everything on loopback.
+    /// A network namespace for each region. With `None`, all processes use loopback.
     pub namespaces: Option<Namespaces>,
 }
 
-/// What the demo's own identities never reach.
+/// A request rate limit that is high enough for the demo's own clients never to reach it.
 pub const REQUESTS_PER_SECOND: u32 = 2000;
 
 impl DemoOptions {
-    /// Three regions for whoever brings them up: on short times, without delays, with what is usual.
+    /// Returns the defaults for a three-region test cluster: short timers, no link delay and no scenario.
     pub fn lab(program: PathBuf, data: PathBuf, base_port: u16) -> Self {
         Self {
             fast: true,
@@ -106,7 +104,7 @@ impl DemoOptions {
             application: false,
             history: false,
             busy: 1,
-            // Enough for a resting book, a pair that trades once a day, and one that never does.
+            // Enough pairs to include an idle order book, a pair that trades once a day, and a pair that never trades.
             pairs: 12,
             automatic: Vec::new(),
             shipped_timers: false,
@@ -115,7 +113,7 @@ impl DemoOptions {
         }
     }
 
-    /// The lease and election profile.
+    /// Returns the timing profile for leases and elections.
     pub fn profile(&self) -> Profile {
         match (self.fast, self.shipped_timers) {
             (true, _) => Profile::Local,
@@ -124,7 +122,7 @@ impl DemoOptions {
         }
     }
 
-    /// As files name it.
+    /// Returns the profile's name in configuration files.
     pub fn profile_word(&self) -> &'static str {
         match self.profile() {
             Profile::Local => "local",
@@ -133,7 +131,7 @@ impl DemoOptions {
         }
     }
 
-    /// Returns the symbols that workers follow: those that one of their venues trades.
+    /// Returns the symbols that workers ingest: those that at least one enabled venue trades.
     pub fn symbols(&self) -> Vec<&'static str> {
         let shape = MarketShape::Realistic { pairs: self.pairs.into(), busy: self.busy };
         let is_traded = |index: &usize| {
@@ -146,29 +144,29 @@ impl DemoOptions {
         if self.automatic.contains(&tier) { "auto" } else { "approve" }
     }
 
-    /// Round trips in force.
+    /// Returns the configured round-trip times, or the defaults.
     pub fn links(&self) -> RegionLinks {
         let ms = if self.fast { [5, 9, 10] } else { [70, 130, 140] };
         self.rtt.unwrap_or(RegionLinks(ms.map(Duration::from_millis)))
     }
 
-    /// How long a region must be gone before it counts as lost.
+    /// Returns how long a region must be unreachable before it counts as lost.
     pub fn detection(&self) -> Millis {
         if self.fast { Millis::secs(5) } else { Millis::secs(60) }
     }
 
-    /// Lines for `scopes:`, of the cluster and of each worker.
+    /// Returns the YAML lines for the hot scopes, for `scopes:` in the cluster's and each worker's file.
     pub(super) fn feed_scopes(&self) -> String {
         let regions: &[&str] = if self.feeds { &REGIONS } else { &[] };
         regions.iter().map(|region| format!("  hot/{region}: {{}}\n")).collect()
     }
 
-    /// How often a primary seals a batch.
+    /// Returns the interval at which a primary seals a batch.
     pub fn seal_every(&self) -> Millis {
         if self.fast { Millis::secs(2) } else { Millis::secs(20) }
     }
 
-    /// A profile that cannot carry the round trips is refused with the arithmetic.
+    /// Checks that the timing profile allows for the longest round trip. The error shows the calculation.
     pub(super) fn check(&self) -> Result<(), DemoError> {
         let timing = Timing::of(self.profile());
         let longest = self.links().0.into_iter().max().unwrap_or_default();

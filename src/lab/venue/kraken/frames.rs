@@ -114,7 +114,7 @@ pub fn instruments(kind: &str, listing: &[(Pair, Standing)]) -> String {
     )
 }
 
-/// What every answer to a request carries besides its own content.
+/// The fields that every Kraken response has in addition to its content.
 #[derive(Clone, Debug)]
 pub struct Envelope {
     pub req_id: Option<u64>,

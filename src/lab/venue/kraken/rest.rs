@@ -1,4 +1,4 @@
-//! Kraken's public REST API.
+//! Simulates Kraken's public REST API.
 
 use super::frames::{pair_status, system};
 use crate::protocol::Exchange::Kraken;
@@ -29,7 +29,7 @@ pub fn routes() -> Router<Arc<Shared>> {
         .route("/0/public/Trades", get(trades))
 }
 
-/// Kraken documents one request a second as safe; `Trades` is counted for each pair.
+/// Returns a request's rate limit cost. Kraken documents one request a second as safe, and counts `Trades` per pair.
 pub fn cost<'a>(path: &str, params: &'a Params) -> Cost<'a> {
     let pair = params.get("pair").filter(|_| path.ends_with("/Trades"));
     (Limit::new("kraken requests", 12, 10), pair.map_or("", String::as_str), 1)
@@ -111,7 +111,7 @@ async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>)
     let rows = match params.get("since").map(|since| since_ns(since)) {
         Some(None) => return refused("EGeneral:Invalid arguments:since"),
         Some(Some(since)) => {
-            // At most one trade shares the cursor's microsecond.
+            // At most one trade shares the cursor's microsecond, so fetch one extra row.
             let first = market.first_at(index, since / 1_000);
             let rows = market.oldest_rows(index, first..u64::MAX, count + 1).into_iter();
             rows.filter(|row| row.trade.at_ns() > since).take(count as usize).collect()
@@ -121,8 +121,8 @@ async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>)
     answer(trade_page(&PAIRS[index], &rows, params.get("since")))
 }
 
-/// The cursor is the time of the last trade in nanoseconds. Trades after a cursor are those later than
-/// it, so a page never repeats a row of the one before.
+/// Formats a page of trades. Its cursor is the last trade's time in nanoseconds, and the next page has only later
+/// trades, so pages never overlap.
 fn trade_page(pair: &Pair, listed: &[Row], since: Option<&String>) -> String {
     let mut rows = String::with_capacity(96 * listed.len());
     let mut cursor = since.cloned().unwrap_or_else(|| "0".into());
@@ -146,12 +146,12 @@ fn trade_page(pair: &Pair, listed: &[Row], since: Option<&String>) -> String {
     format!(r#"{{"{}":[{rows}],"last":"{cursor}"}}"#, pair.rest_key)
 }
 
-/// Prints a time as the nearest binary double of seconds, which may lie in the next microsecond.
+/// Formats a time as the nearest `f64` of seconds, which may round up to the next microsecond.
 fn as_double(ns: u64) -> String {
     format!("{:?}", (ns / 1_000_000_000) as f64 + (ns % 1_000_000_000) as f64 / 1e9)
 }
 
-/// `since` in nanoseconds: Kraken takes those, and seconds with or without a fraction.
+/// Parses `since` into nanoseconds. Kraken accepts nanoseconds, or seconds with an optional fraction.
 fn since_ns(text: &str) -> Option<u64> {
     const LONGEST_SECONDS: usize = 11;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -196,7 +196,7 @@ fn number_of(params: &Params, key: &str, default: u64) -> Result<u64, String> {
     }
 }
 
-/// Kraken answers 200 to everything and puts what is wrong into `error`.
+/// Returns an error response. Kraken always responds with 200 and reports failures in `error`.
 pub fn refused(error: &str) -> Response {
     json(format!(r#"{{"error":["{error}"]}}"#))
 }

@@ -1,4 +1,4 @@
-//! Faults that change a venue's market for all its clients, and their end.
+//! Starts and ends the faults that change a venue's market for all clients.
 
 use super::listing::{BookSource, ListedPair};
 use super::{Event, Market, State};
@@ -8,12 +8,12 @@ use crate::venue::profile::Standing;
 use std::sync::Arc;
 
 impl Market {
-    /// Passes a fault to every session, in order with the frames around it.
+    /// Forwards a fault to every session, in order with the market events.
     pub fn relay_fault(&self, fault: VenueFault) {
         self.publish(Event::Fault(Arc::new(fault)));
     }
 
-    /// Stops all trading for `ms`. Books keep moving.
+    /// Stops all trading for `ms`. The order books keep changing.
     pub fn pause_trades(&self, ms: u64) {
         let mut state = self.lock();
         let now_us = self.advance_locked(&mut state);
@@ -28,7 +28,7 @@ impl Market {
         self.publish(Event::Maintenance(true));
     }
 
-    /// Returns the reason if the fault cannot be applied.
+    /// Starts a fault of one pair. Returns the reason if the fault cannot be applied.
     pub fn begin_pair_fault(&self, symbol: &str, fault: PairFault, ms: u64) -> Result<(), String> {
         let mut state = self.lock();
         let now_us = self.advance_locked(&mut state);
@@ -77,7 +77,8 @@ impl Market {
         Ok(())
     }
 
-    /// Called before the trades up to `now_us` are published, so that a change precedes its effects.
+    /// Ends the faults that have expired. Call it before publishing the trades up to `now_us`, so that a change
+    /// precedes its effects.
     pub(super) fn end_faults(&self, state: &mut State, now_us: u64) {
         if state.maintenance_until_us.take_if(|until_us| *until_us <= now_us).is_some() {
             self.publish(Event::Maintenance(false));
@@ -114,7 +115,7 @@ fn pause(listed: &mut ListedPair, now_us: u64, ms: u64) {
     listed.next_trade_us = listed.schedule.at_us(listed.published + 1);
 }
 
-/// A fault lasts at least a millisecond and at most about 30 years.
+/// Returns a fault's end time. The duration is clamped to between a millisecond and about 30 years.
 fn end_us(now_us: u64, ms: u64) -> u64 {
     now_us + ms.clamp(1, 1_000_000_000_000) * 1_000
 }

@@ -1,4 +1,4 @@
-//! One pair at one venue: its book, its trades, its entry in the list, and the faults ordered for it.
+//! The state of one pair at one venue: its book, trades, listing status and active faults.
 
 use crate::protocol::{Exchange, VenuePair};
 use crate::venue::book::{Book, Window, checksum, difference};
@@ -16,14 +16,14 @@ use std::time::Duration;
 /// The depth of a subscription that receives changes at every level.
 pub const ALL_LEVELS: usize = usize::MAX;
 
-/// A pair that is halted from the start had its last trade this long before, rounded to a day.
+/// A pair that is halted from the start stopped trading this long ago, rounded down to a whole day.
 const HALTED_SINCE_US: u64 = 86_400_000_000;
-/// One frame in this many names a level twice, the later one counting, as Kraken's sometimes do.
+/// One in this many frames contains a level twice, as Kraken's frames sometimes do. The later entry wins.
 const TWICE_ONE_IN: u64 = 64;
 
 pub struct BookFrame {
     pub index: usize,
-    /// With the precision of these changes.
+    /// The pair, with the precision that applies to these changes.
     pub pair: Pair,
     pub depth: usize,
     pub step: u64,
@@ -40,12 +40,12 @@ pub enum BookSource {
 pub struct ListedPair {
     index: usize,
     seed: u64,
-    /// With its current precision.
+    /// The pair, with its current precision.
     pub pair: Pair,
     pub standing: Standing,
     pub schedule: Schedule,
     pub numbering: Numbering,
-    /// The number of the last trade that was published.
+    /// The schedule number of the last published trade.
     pub published: u64,
     pub next_trade_us: u64,
     pub book: Book,
@@ -53,23 +53,23 @@ pub struct ListedPair {
     book_every: Option<Duration>,
     pub step: u64,
     pub next_step_us: u64,
-    /// Depths for which frames are made, as long as a session holds the token.
+    /// The subscribed depths. Frames are produced for a depth as long as a session holds its guard.
     pub watched: BTreeMap<usize, Weak<()>>,
     pub faults: PairFaults,
 }
 
 #[derive(Default)]
 pub struct PairFaults {
-    /// The standing to return to, and when.
+    /// During a suspension or delisting: the status to restore, and when.
     pub halt: Option<(Standing, u64)>,
     pub refused_until_us: u64,
     pub bad_book_until_us: u64,
     pub coarse_until_us: u64,
-    /// No stream delivers the trades of this time.
+    /// The period, in microseconds, whose trades are omitted from all streams.
     pub silent: Range<u64>,
-    /// The number of the oldest trade that clients can still get.
+    /// The schedule number of the oldest trade that clients can still fetch.
     pub horizon: u64,
-    /// Trades that no stream delivers, and that REST lists with an unreadable quantity or no longer.
+    /// Trades that streams omit, and that REST lists with an unparsable quantity or not at all.
     pub bad_rows: BTreeSet<u64>,
 }
 
@@ -82,7 +82,7 @@ impl ListedPair {
         now_us: u64,
     ) -> Self {
         let (pair, activity) = (PAIRS[index], shape.activity(exchange, index));
-        // All venues share the price; each has its own trades.
+        // All venues share the price seed, but each has its own trades.
         let price_seed = mix(seed, 0, index as u64);
         let seed = price_seed.wrapping_add(exchange as u64);
         let walk = Walk::new(price_seed, tape.as_ref().map_or(pair.anchor, Tape::mid));
@@ -122,7 +122,7 @@ impl ListedPair {
         Trade { series, id, ..self.schedule.trade(number) }
     }
 
-    /// Moves the book one step, and returns a frame for each watched depth that changed.
+    /// Advances the book by one step, and returns a frame for each subscribed depth that changed.
     pub fn step_book(&mut self, now_us: u64) -> Vec<BookFrame> {
         let frames = self.change_book(now_us, |listed| match &mut listed.source {
             BookSource::Generated(generator) => {
@@ -136,14 +136,14 @@ impl ListedPair {
         });
         let pause_us = match (&self.source, self.book_every) {
             (BookSource::Recorded(tape), _) => tape.pause_ns() / 1_000,
-            // Between half and one and a half of the mean: venues do not tick.
+            // Vary the interval between 0.5 and 1.5 times the mean, because real venues do not update at a fixed rate.
             (BookSource::Generated(_), Some(every)) => {
                 let mean_us = (every.as_micros() as u64).max(500);
                 mean_us / 2 + mix(self.seed, 8, self.step) % mean_us
             }
             (BookSource::Generated(_), None) => u64::MAX,
         };
-        // After standing still, go on from here rather than hurry after the past.
+        // After a long pause, resume from now instead of catching up on the missed steps.
         let from_us =
             if self.next_step_us < now_us - 1_000_000 { now_us } else { self.next_step_us };
         self.next_step_us = from_us.min(now_us).saturating_add(pause_us);
@@ -158,7 +158,9 @@ impl ListedPair {
         })
     }
 
-    /// `change` returns the depth and the changes of a recorded frame, which is sent as recorded.
+    /// Applies `change` to the book, and returns a frame for each subscribed depth that changed.
+    ///
+    /// For a recorded frame, `change` returns its depth and changes, which are sent as recorded.
     fn change_book(
         &mut self,
         at_us: u64,
@@ -199,7 +201,7 @@ impl ListedPair {
         if !generated || !mix(self.seed, 7, self.step).is_multiple_of(TWICE_ONE_IN) {
             return changes;
         }
-        // The level first as it was, then as it is.
+        // Insert the level's old quantity ahead of its new one.
         let known = |levels: &[(i64, i64)], price: i64| {
             levels.iter().find(|(known, _)| *known == price).copied()
         };

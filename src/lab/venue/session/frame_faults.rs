@@ -1,4 +1,4 @@
-//! Drops, doubles, swaps, cuts and corrupts the next frames of one connection.
+//! Drops, duplicates, reorders, truncates or corrupts the next frames of one connection.
 
 use crate::protocol::{VenueChannel, VenueFault};
 use crate::venue::shared::Counters;
@@ -10,14 +10,14 @@ pub struct FrameFaults {
     corrupt: u32,
 }
 
-/// How many frames of a channel each fault still applies to.
+/// The number of a channel's frames that each fault still applies to.
 #[derive(Default)]
 struct Pending {
     drop: u32,
     double: u32,
     swap: u32,
     cut: u32,
-    /// A frame to send after the next one.
+    /// A frame that is held back until after the next one.
     held: Option<String>,
 }
 
@@ -34,14 +34,14 @@ impl FrameFaults {
         *left = left.saturating_add(*frames);
     }
 
-    /// Returns whether the next book frame is to carry a wrong checksum.
+    /// Returns whether the next book frame should carry a wrong checksum.
     pub fn corrupts(&mut self, counters: &Counters) -> bool {
         let corrupts = self.books.drop == 0 && take(&mut self.corrupt);
         Counters::add(&counters.corrupted, corrupts.into());
         corrupts
     }
 
-    /// Returns the frames to send in place of `text`, which holds so many `trades`.
+    /// Applies the pending faults to `text`, a frame with `trades` trades. Returns the frames to send instead.
     pub fn apply(
         &mut self,
         channel: VenueChannel,
@@ -82,7 +82,7 @@ impl FrameFaults {
     }
 }
 
-/// Counts down, and returns whether there was one left.
+/// Decrements `left` if it is positive, and returns whether it was.
 fn take(left: &mut u32) -> bool {
     let any = *left > 0;
     *left -= u32::from(any);

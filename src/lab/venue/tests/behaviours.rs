@@ -1,4 +1,4 @@
-//! Behaviours of real venues, each seen on the raw stream and on REST.
+//! Tests that the simulator reproduces the behaviours of real venues, on both WebSocket and REST.
 
 use super::{ANY, Running, WITHIN, busy, start_with};
 use crate::http::{self, CallError};
@@ -34,7 +34,7 @@ impl Stream {
         self.0.send(Message::text(request.to_string())).await.unwrap();
     }
 
-    /// Returns `None` once the connection has ended.
+    /// Returns the next frame, or `None` once the connection has ended.
     async fn next(&mut self) -> Option<Value> {
         let message = tokio::time::timeout(WITHIN, self.0.next()).await.unwrap()?.ok()?;
         serde_json::from_str(message.to_text().ok()?).ok()
@@ -49,7 +49,7 @@ impl Stream {
         }
     }
 
-    /// Returns the first two successive ids that are not consecutive.
+    /// Reads trades until their ids are not consecutive, and returns the ids on both sides of the jump.
     async fn jump(&mut self, mut last: u64) -> (u64, u64) {
         loop {
             let mut found = ids(&self.next().await.unwrap());
@@ -109,7 +109,7 @@ fn trades_path(exchange: Exchange) -> &'static str {
     ][exchange as usize]
 }
 
-/// Returns the two ids of the REST page that should hold `pair`, the older one first.
+/// Fetches the REST page that should contain the two trades in `pair`, and returns its ids, oldest first.
 async fn page(venue: &Running, exchange: Exchange, pair: &[ListedTrade]) -> Vec<u64> {
     let query = match exchange {
         Exchange::Kraken => format!("count=2&since={}", pair[0].at_us * 1_000 - 1),
@@ -124,7 +124,7 @@ async fn page(venue: &Running, exchange: Exchange, pair: &[ListedTrade]) -> Vec<
     found
 }
 
-/// Returns the trade with this id and the next one, from the list that no fault changes.
+/// Returns the trade with this id and the next one, from the control API's reference list.
 async fn neighbours(venue: &Running, exchange: Exchange, id: u64) -> Vec<ListedTrade> {
     let from_us = (std::time::UNIX_EPOCH.elapsed().unwrap() - WITHIN).as_micros();
     let name = exchange.name();
@@ -233,7 +233,7 @@ async fn subscriptions_are_acknowledged_late_and_pings_at_once() {
     venue.fault(late(500)).await;
     let mut stream = Stream::open(&venue, Exchange::Kraken, "one").await.unwrap();
     let sent = Instant::now();
-    // One write, so that a slow machine cannot delay the ping past the acknowledgement.
+    // Send both requests in one write, so that a slow machine cannot delay the ping past the acknowledgement.
     stream.0.feed(Message::text(subscription(Exchange::Kraken).to_string())).await.unwrap();
     stream.send(json!({ "method": "ping" })).await;
     assert_eq!(stream.until(|frame| frame["method"].is_string()).await["method"], "pong");

@@ -1,5 +1,5 @@
-//! A venue as its clients see it: over sockets, checked by a small book of the tests' own that
-//! works on the digits of the frames and computes CRC-32 bit by bit.
+//! Tests of the simulated Kraken API. They verify checksums with an independent order book that keeps the frames'
+//! digits as text and computes CRC-32 bit by bit.
 
 use super::*;
 use crate::protocol::VenueChannel;
@@ -34,7 +34,7 @@ struct Client {
     tally: Tally,
 }
 
-/// What a careful client at depth 10 has noticed in all frames it was sent.
+/// The checksum failures and missing trades that a client at depth 10 has detected.
 #[derive(Default)]
 struct Tally {
     book: Digits,
@@ -86,7 +86,7 @@ impl Client {
         ack
     }
 
-    /// The ids of the next trade frame.
+    /// Returns the ids in the next trade frame.
     async fn trade_ids(&mut self) -> Vec<u64> {
         loop {
             let frame = self.next().await;
@@ -98,7 +98,7 @@ impl Client {
     }
 }
 
-/// A book of digits: prices and quantities are kept as the text they arrived as.
+/// An order book that keeps prices and quantities as the digits that it received.
 #[derive(Default)]
 struct Digits {
     bids: BTreeMap<u64, (String, String)>,
@@ -133,7 +133,7 @@ struct Level<'a> {
 }
 
 impl Digits {
-    /// Applies a frame and says whether its checksum is right; `None` for other channels.
+    /// Applies a book frame and returns whether its checksum is correct. Returns `None` for other channels.
     fn apply(&mut self, frame: &str, depth: usize) -> Option<bool> {
         let frame: Frame = serde_json::from_str(frame).unwrap();
         if frame.channel != "book" {
@@ -231,13 +231,13 @@ async fn clients_and_rest_agree_on_the_trades_and_a_restarted_venue_goes_on() {
     client.subscribe("trade", r#","snapshot":true"#).await;
     let mut after = client.trade_ids().await;
     after.extend(client.trade_ids().await);
-    assert!(after.last() > seen.last(), "ids go on");
+    assert!(after.last() > seen.last(), "ids continue after the restart");
     assert_eq!(rows(&again, "since=0&count=3").await, before, "history is the same");
 
-    // What was published before the restart is served after it, page by page, without a hole.
+    // After the restart, paging through the earlier trades finds no gap.
     let newest = rows(&again, "count=120").await;
     let (from, to) = (newest[0][6].as_u64().unwrap(), newest[119][6].as_u64().unwrap());
-    // A row's time is rounded, so paging begins a little before it.
+    // A row's time is rounded, so start paging slightly before it.
     let mut cursor = format!("{:.0}000", newest[0][2].as_f64().unwrap() * 1e6 - 2.0);
     let mut paged = Vec::new();
     while paged.last() < Some(&to) {
@@ -258,7 +258,7 @@ async fn rows(venue: &Running, query: &str) -> Vec<Value> {
     page["result"]["XXBTZUSD"].as_array().unwrap().clone()
 }
 
-/// A worker closes its candles by the venue's time: nothing earlier may come after it.
+/// Workers close candles by the venue's time, so no earlier trade may follow a timestamp.
 #[tokio::test]
 async fn no_trade_comes_after_a_time_that_lies_behind_it() {
     let venue = start(None).await;
@@ -268,7 +268,7 @@ async fn no_trade_comes_after_a_time_that_lies_behind_it() {
             r#"{"method":"subscribe","params":{"channel":"trade","symbol":["BTC/USD","ETH/USD"]}}"#,
         )
         .await;
-    // Of two pairs' trades one may be as late as the other; a time that was told lies before both.
+    // Trades of two pairs may share a timestamp, but each must be later than any time in an earlier response.
     let (mut told, mut latest) = (String::new(), String::new());
     let (mut trades, mut times) = (0, 0);
     while trades < 300 || times < 30 {
@@ -330,7 +330,7 @@ async fn bad_requests_are_answered_as_kraken_answers_them() {
     let instruments = client.next().await;
     let eth = &instruments["data"]["pairs"][1];
     assert_eq!((&eth["symbol"], &eth["price_precision"]), (&"ETH/USD".into(), &2.into()));
-    // Nothing else is subscribed: the next frame is a heartbeat.
+    // There is no other subscription, so the next frame is a heartbeat.
     assert_eq!(client.next().await["channel"], "heartbeat");
 
     client.subscribe("book", "").await;
@@ -409,7 +409,7 @@ impl Client {
         while self.careful().await["method"] != "subscribe" {}
     }
 
-    /// Reads a frame as a careful client does. All frames since the snapshot must go through here.
+    /// Reads the next frame and verifies it. Every frame after the snapshot must be read with this method.
     async fn careful(&mut self) -> Value {
         let text = self.text().await;
         self.tally.frame(&text);
@@ -423,7 +423,7 @@ fn sample(name: &str) -> Vec<u8> {
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// 510 frames that Kraken sent in 2023, whose publisher lost the trailing zeros.
+/// Replays 510 frames that Kraken sent in 2023, from a recording that lost the trailing zeros.
 #[tokio::test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 async fn a_recording_plays_in_a_loop_and_verifies_all_the_way_round() {
@@ -472,7 +472,7 @@ async fn a_recording_plays_in_a_loop_and_verifies_all_the_way_round() {
     assert!(bad_line > 200 && reason.ends_with("a frame is missing"), "{bad_line}: {reason}");
 }
 
-/// Kraken's own worked example through this venue's checksum and writer, and back as a recording.
+/// Runs Kraken's documented checksum example through the simulator's recording parser, checksum and frame writer.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn the_documented_vector_is_reproduced() {

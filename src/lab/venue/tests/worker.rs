@@ -1,4 +1,4 @@
-//! The worker's own session against this venue: what each proves, both must agree on.
+//! Tests of the worker's real venue connections against the simulator.
 
 use super::{ANY, Running, WITHIN, busy, start, start_with};
 use crate::http;
@@ -76,7 +76,7 @@ fn follow_as(venue: &Running, exchange: Exchange, client: &str, pairs: usize) ->
 }
 
 impl Worker {
-    /// Takes events until `holds`. A trade that comes twice fails.
+    /// Receives events until `condition` holds. Panics on a duplicate trade.
     async fn until(&mut self, holds: impl Fn(&Self) -> bool) {
         let taking = async {
             while !holds(self) {
@@ -98,7 +98,7 @@ impl Worker {
         self.feed.report.borrow().clone()
     }
 
-    /// Every trade is here, and there is a price.
+    /// Returns whether BTC/USD is live, has a quote, and has no missing trade.
     fn is_whole(&self) -> bool {
         let report = self.report();
         let btc = report.symbols.get(&self.btc);
@@ -123,14 +123,14 @@ async fn the_worker_proves_every_frame_and_repairs_what_is_taken_from_it() {
     venue.fault(VenueFault::Drop { channel: VenueChannel::Trade, frames: 4, client: None }).await;
     worker
         .until(|worker| {
-            // Of either pair: which one the four frames were of is chance.
+            // The four dropped frames may belong to either pair.
             let closed =
                 |gap: &FeedEvent| matches!(gap, FeedEvent::GapClosed { gap: Gap::Trades(_), .. });
             worker.gaps.iter().any(closed) && worker.has_every_id()
         })
         .await;
     let lost = worker.gaps.iter().any(|gap| matches!(gap, FeedEvent::GapLost { .. }));
-    assert!(!lost, "REST has what the socket lost: {:?}", worker.gaps);
+    assert!(!lost, "REST must supply the dropped trades: {:?}", worker.gaps);
 
     worker.gaps.clear();
     venue.fault(VenueFault::CorruptChecksum { frames: 1, client: Some("us-east-1".into()) }).await;
@@ -146,7 +146,8 @@ async fn the_worker_proves_every_frame_and_repairs_what_is_taken_from_it() {
     venue.stop().await;
 }
 
-/// Each in its own protocol. What a lost frame of Coinbase's said nobody can tell, so there the connection ends.
+/// Tests each venue's protocol. With Coinbase, a lost frame's content cannot be determined, so the worker ends the
+/// connection.
 #[tokio::test]
 async fn every_venue_is_whole_after_whatever_was_done_to_its_frames() {
     let venue = start_calm().await;
@@ -160,7 +161,7 @@ async fn every_venue_is_whole_after_whatever_was_done_to_its_frames() {
 async fn after_each_fault(venue: &Running, exchange: Exchange) {
     let speaks = exchange.name();
     for channel in [VenueChannel::Trade, VenueChannel::Book] {
-        // Each worker has a name of its own, and so the whole of each rate limit.
+        // Each worker has its own client name, and therefore its own rate limits.
         let (frames, client) = (2, |number| Some(format!("{channel:?}-{number}/{speaks}")));
         let faults = [
             VenueFault::Drop { channel, frames, client: client(0) },
@@ -169,12 +170,12 @@ async fn after_each_fault(venue: &Running, exchange: Exchange) {
             VenueFault::Cut { channel, frames, client: client(3) },
         ];
         for (number, fault) in faults.into_iter().enumerate() {
-            // A new one connects at once, however often the last one had to.
+            // Use a new worker, which connects without the previous worker's reconnect backoff.
             let mut worker = follow_as(venue, exchange, &format!("{channel:?}-{number}"), 2);
             worker.until(|worker| worker.ids.len() > 60 && worker.is_whole()).await;
             assert!(worker.gaps.is_empty(), "{speaks}: {:?}", worker.gaps);
             assert!(venue.fault(fault.clone()).await.connections > 0);
-            // Counted from what the venue has sent: a busy machine's worker may be far behind it.
+            // Count from the venue's last trade, because on a busy machine the worker may be far behind.
             let later = last_listed_id(venue, exchange).await + 50;
             worker.until(|worker| worker.ids.last() > Some(&later) && worker.is_whole()).await;
             let lost = worker.gaps.iter().any(|gap| matches!(gap, FeedEvent::GapLost { .. }));
@@ -206,7 +207,7 @@ async fn a_connection_that_the_venue_will_end_is_replaced_before_and_no_reader_n
     venue.stop().await;
 }
 
-/// Checksums that passed and failed at BTC/USD.
+/// Reads the numbers of passed and failed checksums of BTC/USD from a feed report.
 trait BtcSummary {
     fn summary_of_btc(&self) -> (u64, u64);
 }
