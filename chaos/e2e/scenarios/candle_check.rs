@@ -1,4 +1,4 @@
-//! Candles against the trades that the venue itself lists, minute by minute.
+//! Compares candles with the venue's own list of trades, minute by minute.
 
 use crate::venue::{Venue, units};
 use crate::verdict::Verdicts;
@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 pub const MINUTE_MS: u64 = 60_000;
-/// From a minute's end until every region has it closed: a watermark and a batch.
+/// Time from the end of a minute until every region has closed its candle. Covers one watermark and one batch.
 const CLOSED_WITHIN: Millis = Millis::secs(60);
 
-/// Trades and quantity, in units of the eighth decimal, by minute.
+/// Trade count and total quantity (in units of 10^-8), keyed by minute.
 type Counted = BTreeMap<u64, (u64, u128)>;
 
-/// Every one of these minutes in every region; `read` brings so many of its latest rows.
+/// Checks that each region's candles for `minutes` count every trade exactly once. `read(region, count)` returns the
+/// region's latest `count` candles.
 pub async fn counted_once(
     world: &World,
     symbol: &str,
@@ -29,7 +30,7 @@ pub async fn counted_once(
         let last = *minutes.end();
         let within = Millis(CLOSED_WITHIN.0 + MINUTE_MS);
         let served: Counted = world
-            .until("the last minute closed", within, async |_| {
+            .until("the last minute's candle is closed", within, async |_| {
                 let rows = read(region, minutes.clone().count() + 2).await?;
                 let closed = |row: &CandleRow| minute(row.open_time) == last && row.state != "open";
                 match rows.iter().any(closed) {
@@ -68,7 +69,7 @@ fn counted(rows: &[CandleRow]) -> Result<Counted, String> {
     rows.iter().map(count).collect()
 }
 
-/// The venue's trades from a minute on.
+/// Returns the totals of the venue's own trades, starting at minute `from`.
 async fn history(venue: &Venue, symbol: &str, from: u64) -> Result<Counted, Trouble> {
     let mut found = Counted::new();
     for trade in venue.trades(symbol, from * MINUTE_MS).await? {

@@ -1,4 +1,4 @@
-//! Day two: what is done to a cluster that lives, each by its runbook and under load.
+//! Day-two scenarios: maintenance and recovery of a running cluster, each performed by following its runbook.
 
 mod adopt;
 mod clock_drift;
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// Between two writes: what a person's remembered requests last for minutes with.
+/// Pause between background writes. At this rate a user's idempotency keys are retained for several minutes.
 const PACE: Pace = Pace::Every(Duration::from_millis(300));
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -41,7 +41,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     rolling_upgrade::run(arguments, verdicts).await
 }
 
-/// A section of a runbook that is being followed in a lab.
+/// A runbook and the shell variables that its commands need in a lab.
 struct Book<'a> {
     name: &'static str,
     text: &'static str,
@@ -82,7 +82,7 @@ async fn case(
     judge::case(&Wish::default(), name, arguments, verdicts, act).await
 }
 
-/// Writes all the while that something is done; what was acknowledged.
+/// Runs `act` while a client writes continuously. Returns the acknowledged writes.
 async fn under_load(
     world: &World,
     name: &str,
@@ -99,7 +99,7 @@ async fn under_load(
     told
 }
 
-/// Everything is level again, and each acknowledged write is on three nodes.
+/// Waits for the cluster to recover, and checks that all three nodes have every acknowledged write.
 async fn nothing_is_lost(
     world: &World,
     before: &Before,
@@ -107,11 +107,11 @@ async fn nothing_is_lost(
     verdicts: &mut Verdicts,
 ) -> Result<(), Trouble> {
     let level = world.level_again(before, LEVEL_WITHIN).await?;
-    verdicts.note(format!("level after {level}"));
+    verdicts.note(format!("recovered after {level}"));
     all_there(world, told, verdicts).await
 }
 
-/// No lease ended and no promotion was made.
+/// Checks that no lease has ended and no promotion was created since `before`.
 async fn no_lease_moved(
     world: &World,
     before: &Before,

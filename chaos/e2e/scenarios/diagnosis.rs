@@ -1,9 +1,9 @@
-//! The classes of `docs/detection.md` with real processes: one fault at a time, of which we know the name, in a
-//! lab that is level before each. What most of the last looks say must be that name; nobody may be
-//! called lost while a link of its region works, and nothing moves.
+//! Checks the diagnosis classes of `docs/detection.md` with real processes, one known fault at a time.
 //!
-//! The same faults by the hundred, and those that no real process can be brought to in a minute, are
-//! in the simulation: `cryptorun-chaos detect`.
+//! Most status samples at the end of a fault must report its class. No region may be diagnosed as lost while one of its
+//! links works, and no promotion may be requested unless a region or holder is lost.
+//!
+//! The simulator (`cryptorun-chaos detect`) covers many more runs, and the faults that take too long to cause here.
 
 use crate::Arguments;
 use crate::random_faults::time_shim::Bends;
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What is done, by what it should be called.
+/// A fault to inject, named after the expected diagnosis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Case {
     Nothing,
@@ -38,7 +38,8 @@ enum Case {
 }
 
 impl Case {
-    /// Two labs: what is remembered of a link outlives a case. What is remembered of a minute goes last.
+    /// The cases, split over two labs because the failure history of a link outlasts a case. `Overloaded` runs last in
+    /// its lab, because its evidence persists for a minute.
     const LABS: [&[Self]; 2] = [
         &[
             Self::Nothing,
@@ -69,10 +70,10 @@ impl Case {
         }
     }
 
-    /// How long it lasts; the last looks decide.
+    /// Returns how long the fault stays injected.
     fn lasts(self) -> Millis {
         match self {
-            // Half a minute of silence before it counts.
+            // A feed must be silent for 30 s before it is diagnosed.
             Self::ProviderDegradedLocal | Self::ProviderOutage => Millis::secs(55),
             Self::Overloaded | Self::Flapping | Self::SlowDisk | Self::ClockBad => Millis::secs(32),
             _ => Millis::secs(18),
@@ -84,14 +85,14 @@ impl Case {
     }
 }
 
-/// The last looks are taken over so long.
+/// The final part of a fault, whose status samples decide the verdict.
 const JUDGED: Millis = Millis::secs(8);
-/// Wall clocks are put this far ahead, past what puts a region into quarantine; syncs take this long.
+/// The injected wall clock offset. It exceeds the threshold that quarantines a region.
 const AHEAD_MS: i64 = 12_000;
 const SYNC_MS: u64 = 1500;
-/// A starved node stands still and moves for so long, in turn.
+/// How long an overloaded node is frozen and how long it then runs, in each cycle.
 const STARVED: (Duration, Duration) = (Duration::from_millis(400), Duration::from_millis(200));
-/// A flapping link is cut and whole for so long, in turn.
+/// How long a flapping link stays cut, and how long it then stays up.
 const FLAPS: Millis = Millis::secs(5);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -118,9 +119,9 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         for (at, case) in cases.iter().enumerate() {
             verdicts.case(format!("diagnosis {}", case.word()));
             let done = one(&world, bends.as_deref(), *case, verdicts).await;
-            verdicts.result("the case comes to its end", done);
+            verdicts.result("the case completes", done);
             if at + 1 < cases.len() && *case != Case::Flapping {
-                verdicts.result("nothing is wrong afterwards", calm(&world).await);
+                verdicts.result("every diagnosis clears afterwards", calm(&world).await);
             }
         }
         world.down(verdicts).await;
@@ -138,7 +139,7 @@ async fn one(
     verdicts: &mut Verdicts,
 ) -> Result<(), Trouble> {
     let before = world.before().await?;
-    let holder = before.holder(&warm()).ok_or_else(|| Trouble::new("nobody holds warm/global"))?;
+    let holder = before.holder(&warm()).ok_or_else(|| Trouble::new("warm/global has no holder"))?;
     let act = Act { world, bends, case, holder };
     act.begin().await?;
     let mut seen: Vec<(Millis, Vec<Diagnosis>)> = Vec::new();
@@ -146,7 +147,7 @@ async fn one(
     let begun = now();
     while since(begun) < case.lasts() {
         act.keep_up(since(begun)).await?;
-        // One asked while it stands still does not answer; the next look does.
+        // A request to a frozen node may fail. Skip that sample.
         let asked = now();
         if let Ok(status) = world.status().await {
             seen.push((since(begun), status.diagnoses));
@@ -159,7 +160,7 @@ async fn one(
         let region = act.others().0.name;
         let said = |entry: &&AuditEntry| entry.action == "quarantine" && entry.subject == region;
         let said = audited.iter().find(said).map(|entry| entry.detail.as_str());
-        verdicts.check("its region is in quarantine", said.is_some(), said.unwrap_or("it is not"));
+        verdicts.check("the skewed region is quarantined", said.is_some(), said.unwrap_or("no quarantine entry in the audit log"));
     }
     let moved: Vec<String> = audited
         .iter()
@@ -169,32 +170,32 @@ async fn one(
     act.judge(&seen, longest, &moved, verdicts);
     let back = crate::world::Before { at: now(), ..before };
     let level = world.level_again(&back, LEVEL_WITHIN).await;
-    if let Some(level) = verdicts.result("level within 60 s", level) {
-        verdicts.check("level within 60 s", true, level);
+    if let Some(level) = verdicts.result("the cluster recovers within 60 s", level) {
+        verdicts.check("the cluster recovers within 60 s", true, level);
     }
     Ok(())
 }
 
-/// The next case begins where nothing is wrong.
+/// Waits until no diagnosis is left, so that the next case starts on a healthy cluster.
 async fn calm(world: &World) -> Result<(), Trouble> {
     let calm = async |world: &World| {
         let status = world.status().await.map_err(|why| why.to_string())?;
         Ok(status.diagnoses.is_empty().then_some(()))
     };
-    world.until("calm", Millis::secs(90), calm).await
+    world.until("a status without diagnoses", Millis::secs(90), calm).await
 }
 
-/// One case against a lab.
+/// Injects one case's fault into a lab, and checks the diagnosis.
 struct Act<'a> {
     world: &'a World,
     bends: Option<&'a Bends>,
     case: Case,
-    /// Whose worker holds warm/global.
+    /// The region that holds `warm/global`.
     holder: String,
 }
 
 impl Act<'_> {
-    /// Two other sites than the holder's, in order.
+    /// Returns the two sites that do not hold the scope, in the lab's order.
     fn others(&self) -> (&Site, &Site) {
         let mut rest = self.world.lab.sites.iter().filter(|site| site.name != self.holder);
         let first = rest.next().unwrap_or(&self.world.lab.sites[0]);
@@ -205,7 +206,7 @@ impl Act<'_> {
         self.world.site(&self.holder)
     }
 
-    /// The ends of the link that is cut: not the one that another case of the same lab needs.
+    /// Returns the two ends of the link to cut. Cases that share a lab use different links.
     fn link(&self) -> (&str, &str) {
         let (first, second) = self.others();
         match self.case {
@@ -228,7 +229,7 @@ impl Act<'_> {
     }
 
     fn bends(&self) -> Result<&Bends, Trouble> {
-        self.bends.ok_or_else(|| Trouble::new("nothing is preloaded here"))
+        self.bends.ok_or_else(|| Trouble::new("the time shim is not available"))
     }
 
     async fn silence_venue(&self, client: Option<String>) -> Result<(), Trouble> {
@@ -263,7 +264,7 @@ impl Act<'_> {
         Ok(())
     }
 
-    /// What goes on while it lasts, for about two looks.
+    /// Runs one cycle of a periodic fault. For other faults, only sleeps until the next sample.
     async fn keep_up(&self, at: Millis) -> Result<(), Trouble> {
         match self.case {
             Case::Overloaded => {
@@ -319,7 +320,7 @@ impl Act<'_> {
             (Case::Nothing, None) => true,
             (Case::LinkCut, Some(Class::LinkCut { a, b, .. }))
             | (Case::Flapping, Some(Class::Flapping { a, b }))
-            // Once TCP has given a connection up, neither end hears the other.
+            // Once TCP times out the connection, a one-way cut looks like a cut in both directions.
             | (Case::OneWayLink, Some(Class::LinkCut { a, b, .. })) => pair(a, b),
             (Case::OneWayLink, Some(Class::OneWayLink { from: a, to: b })) => {
                 is(a, from) && is(b, to)
@@ -358,18 +359,18 @@ impl Act<'_> {
         let since = seen.iter().find(|(_, said)| self.is_right(first(said).as_ref()));
         let since = since.map_or("never".to_owned(), |(at, _)| format!("after {at}"));
         let text = format!(
-            "{votes:?} in the last looks, first {since}; the longest wait for an answer {longest}"
+            "{votes:?} in the final samples, first correct {since}; slowest response {longest}"
         );
-        verdicts.check("it is called by its name", all > 0 && right * 2 > all, text);
+        verdicts.check("the fault is diagnosed correctly", all > 0 && right * 2 > all, text);
         let lost = |said: &[Diagnosis]| {
             said.iter().any(|d| d.confirmed && matches!(d.class, Class::RegionLost { .. }))
         };
         let wrongly = seen.iter().filter(|(_, said)| lost(said)).count();
         let may = self.case == Case::RegionLost;
-        let text = format!("{wrongly} of {} looks say region_lost", seen.len());
-        verdicts.check("nobody is called lost while a link works", may || wrongly == 0, text);
+        let text = format!("{wrongly} of {} samples report region_lost", seen.len());
+        verdicts.check("no reachable region is diagnosed as lost", may || wrongly == 0, text);
         let may = matches!(self.case, Case::RegionLost | Case::HolderLost);
         let text = if moved.is_empty() { "none".to_owned() } else { moved.join("; ") };
-        verdicts.check("nothing is asked for without a loss", may || moved.is_empty(), text);
+        verdicts.check("no promotion is requested without a loss", may || moved.is_empty(), text);
     }
 }

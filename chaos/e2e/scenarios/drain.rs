@@ -1,5 +1,5 @@
-//! A region is drained, restarted and taken back, again and again, by its runbook: no user is paged, and
-//! there is no promotion but the drain's own.
+//! Repeatedly drains, restarts and undrains a region by its runbook. Checks that no user is paged, and that the only
+//! promotions are the drain's own switchovers.
 
 use crate::Arguments;
 use crate::judge;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "drain";
 const TEXT: &str = include_str!("../../../docs/runbooks/drain-region.md");
-/// Where the warm scope is at home, and where the runbook's hosts stand.
+/// The region to drain: the warm scope's primary, where the runbook's commands run.
 const REGION: &str = "us-east-1";
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -23,7 +23,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
 }
 
 async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    // Longer than it takes to call a region lost, and to ask people about what it held.
+    // Stay down for longer than it takes to declare a region lost and request a failover.
     let away = Millis(world.options.detection().0 + 5_000);
     for round in 1..=rounds {
         let variables =
@@ -36,9 +36,9 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
             }
         }
     }
-    // The last one's scope is home; its remaining steps may still run.
+    // The scope has moved back, but the last promotion may still be running its remaining steps.
     let promotions = world
-        .until("the last promotion's end", Millis::secs(30), async |world| {
+        .until("the end of the last promotion", Millis::secs(30), async |world| {
             let promotions = world.ana().promotions().await?;
             let all_ended = promotions.iter().all(|p| matches!(p.promotion.state, State::Ended(_)));
             Ok(all_ended.then_some(promotions))
@@ -49,20 +49,20 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
             promotion.was_agreed_before() && promotion.state == State::Ended(Outcome::Done)
         });
     let text =
-        format!("{} of {} are switchovers of a drain, and done", own.len(), promotions.len());
+        format!("{} of {} are completed switchovers of a drain", own.len(), promotions.len());
     others.iter().for_each(|other| verdicts.note(format!("{}: {:?}", other.id, other.state)));
-    verdicts.check("no promotion but its own", others.is_empty() && own.len() == 2 * rounds, text);
+    verdicts.check("the only promotions are the drain's switchovers", others.is_empty() && own.len() == 2 * rounds, text);
     let pages = std::fs::read_to_string(world.lab.pages()).unwrap_or_default();
     let mut woken = Vec::new();
     for line in pages.lines() {
         let notice: NoticeSent = serde_json::from_str(line)
-            .map_err(|error| Trouble::new(format!("the pager was told '{line}': {error}")))?;
+            .map_err(|error| Trouble::new(format!("the pager received '{line}': {error}")))?;
         if !notice.subject.starts_with("R-") {
             woken.push(notice.text);
         }
     }
     let calls = pages.lines().count();
-    let text = format!("{} of {calls} calls are not about a drain's second person", woken.len());
+    let text = format!("{} of {calls} notifications are not approval requests for a drain", woken.len());
     verdicts.check("no user is paged", woken.is_empty(), text);
     woken.iter().for_each(|text| verdicts.note(text.clone()));
     Ok(())

@@ -1,5 +1,5 @@
-//! A region's feed loses frames, also while no control node runs, and falls silent; a link is cut, or all of a
-//! region's. Afterwards every region has the trades of the venue's own list, each once; and what that cost is counted.
+//! Injects dropped frames (also with all nodes frozen), a stalled feed and cut links in one region. Afterwards every
+//! region must have each trade on the venue's list exactly once. Also measures latency and traffic.
 
 mod many_pairs;
 
@@ -21,30 +21,29 @@ use std::time::Duration;
 
 const NAME: &str = "feeds";
 const SYMBOLS: [&str; 2] = ["BTC/USD", "ETH/USD"];
-/// Whose feed is hurt.
 const HURT: &str = REGIONS[1];
 const NEAREST: &str = REGIONS[0];
-/// Beyond the one-way delay.
+/// The latency allowed for a relayed trade, in addition to the link's one-way delay.
 const SOON: Duration = Duration::from_millis(100);
-/// More than one frame in a hundred.
+/// At this interval, more than 1 % of the frames are dropped.
 const DROP_EVERY: Duration = Duration::from_secs(1);
 const WHOLE_WITHIN: Millis = Millis::secs(60);
-/// A feed is silent for ten seconds before that is said, and for as long again before another's is served.
+/// Extra stall time for a feed failover: silence is reported after 10 s, and another region's feed is served 10 s
+/// later.
 const SILENCE: Millis = Millis::secs(30);
 const MOVED_WITHIN: Millis = Millis::secs(150);
 const LAG_MAX: Millis = Millis(500);
 const EVERYWHERE_WITHIN: Millis = Millis(250);
-/// Trades in one look.
 const AT_ONCE: usize = 50;
 /// The pairs that trade at least once a second.
 const BUSY: [&str; 2] = ["BTC/USD", "ETH/USD"];
-/// The age of a busy pair. Progress is reported twice a second, and waits for missing trades.
+/// Maximum staleness of a busy pair. Progress is reported twice a second, and waits for missing trades.
 const AGE_MAX: Millis = Millis::secs(5);
-/// The age of any pair. A quiet one is confirmed after 10 s of silence.
+/// Maximum staleness of any pair. A quiet pair is confirmed after 10 s of silence.
 const QUIET_AGE_MAX: Millis = Millis::secs(15);
-/// What came later is not compared yet.
+/// The age that a trade must reach before `hot reconcile` compares it.
 const SETTLED_AFTER: Duration = Duration::from_secs(11);
-/// Between two regions, in both directions, in a quiet market.
+/// The traffic limit between two regions in a quiet market, summed over both directions.
 const BYTES_AN_HOUR_MAX: u64 = 5_000_000;
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -67,10 +66,10 @@ async fn case(
     }
     lose_frames(&venue, span).await?;
     if !arguments.quick {
-        // One slow moment of a busy machine is not the product's.
+        // Skipped with `--quick`: in a short run, one stall of a busy host could fail this check.
         let lag = streams(world, HURT).await?.iter().map(|stream| stream.lag).max();
         let lag = lag.unwrap_or(Millis(u64::MAX));
-        verdicts.check("a lost trade is there soon", lag <= LAG_MAX, format!("after {lag}"));
+        verdicts.check("a dropped trade is repaired within the lag limit", lag <= LAG_MAX, format!("after {lag}"));
     }
 
     without_control_plane(world, &venue, span, verdicts).await?;
@@ -89,18 +88,18 @@ async fn case(
     served_by(world, "handed back", |holder| holder == HURT, verdicts).await;
     for symbol in SYMBOLS {
         let mut there_were = venue.trades(symbol, begins.0).await?;
-        // Whole seconds inside both moments.
+        // Compare only the whole seconds between the start and the end.
         there_were.retain(|trade| (begins.0 / 1000 + 1..ends.0 / 1000).contains(&trade.second));
         for region in REGIONS {
             let text = same(world, region, symbol, &there_were).await;
-            let name = format!("{symbol} is whole in {region}, each trade once");
+            let name = format!("{symbol} has every trade exactly once in {region}");
             verdicts.check(&name, text.is_ok(), text.unwrap_or_else(|wrong| wrong));
         }
     }
     disks_are_equal(world, verdicts).await
 }
 
-/// What is on the disks, compared twice: the second time nothing is left to be moved.
+/// Runs `hot reconcile` twice, and checks that the second run finds no difference between the regions' stored trades.
 async fn disks_are_equal(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     tokio::time::sleep(SETTLED_AFTER).await;
     let mut last = None;
@@ -120,11 +119,11 @@ async fn disks_are_equal(world: &World, verdicts: &mut Verdicts) -> Result<(), T
         with.iter().map(|it| format!("{} {}", it.compared, it.region)).collect();
     let holds = with.len() == REGIONS.len() - 1 && with.iter().all(is_same);
     let text = if holds { text.join(", ") } else { format!("{with:?}") };
-    verdicts.check("the trades on all disks are the same", holds, text);
+    verdicts.check("all regions store the same trades", holds, text);
     Ok(())
 }
 
-/// From one region, or from all others.
+/// Cuts the faulty region off for `span`, either from the region `from` or, with `None`, from all others.
 async fn cut_off(world: &World, from: Option<&str>, span: Millis) -> Result<(), Trouble> {
     let (a, b, direction) = (HURT.to_owned(), from.map(str::to_owned), Direction::Both);
     world.lab.links.act(&LinkAct::Cut { a: a.clone(), b: b.clone(), direction })?;
@@ -133,7 +132,7 @@ async fn cut_off(world: &World, from: Option<&str>, span: Millis) -> Result<(), 
     Ok(())
 }
 
-/// How long after the venue's own time for it each region has a trade.
+/// Checks the p99 delay from a trade's venue timestamp until each region serves the trade.
 async fn everywhere(world: &World, span: Millis, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let (mut holds, mut text) = (true, Vec::new());
     for (region, seen) in REGIONS.iter().zip(first_seen(world, REGIONS, span).await?) {
@@ -142,12 +141,13 @@ async fn everywhere(world: &World, span: Millis, verdicts: &mut Verdicts) -> Res
         holds &= most <= EVERYWHERE_WITHIN;
         text.push(format!("{region} {most}"));
     }
-    let text = format!("99 of 100 trades within: {}", text.join(", "));
-    verdicts.check("a trade is in every region soon", holds, text);
+    let text = format!("p99 latency: {}", text.join(", "));
+    verdicts.check("trades reach every region within the latency limit", holds, text);
     Ok(())
 }
 
-/// When each region first showed a trade, and when it happened, by its id. The first [`AT_ONCE`] were there before.
+/// Polls the regions for `span`. Returns, by region and trade id, when the trade was first seen and its venue
+/// timestamp. The first [`TRADES_PER_POLL`] trades predate the measurement.
 async fn first_seen<const N: usize>(
     world: &World,
     regions: [&str; N],
@@ -169,7 +169,6 @@ async fn first_seen<const N: usize>(
     Ok(all)
 }
 
-/// What 99 of 100 stay within.
 fn most_of(spans: impl Iterator<Item = Millis>) -> Millis {
     let mut spans: Vec<Millis> = spans.collect();
     spans.sort_unstable();
@@ -186,7 +185,7 @@ async fn lose_frames(venue: &Venue, span: Millis) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// The region hears nothing: another one's feed is served there.
+/// Stalls the faulty region's feed, and checks that the region serves prices from another region's feed.
 async fn stood_in_for(
     world: &World,
     arguments: &Arguments,
@@ -196,9 +195,9 @@ async fn stood_in_for(
 ) -> Result<(), Trouble> {
     let (begun, span) = (now(), Millis(span.0 + SILENCE.0));
     venue.fault(&VenueFault::Stall { ms: span.0, client: Some(HURT.to_owned()) }).await?;
-    let other = served_by(world, "stood in for", |holder| holder != HURT, verdicts).await;
+    let other = served_by(world, "replaced by another region's", |holder| holder != HURT, verdicts).await;
     let worker = world.site(HURT)?.worker_api.to_string();
-    let prices = world.until("its prices", WHOLE_WITHIN, async |world| {
+    let prices = world.until("prices from the replacement feed", WHOLE_WITHIN, async |world| {
         let quotes: Vec<HotQuote> = world.ana().of_worker(&worker, "/v1/hot/quotes").await?;
         let vias: Vec<_> = quotes.into_iter().map(|it| it.best.map(|best| best.via)).collect();
         let served = !vias.is_empty() && vias.iter().all(|via| *via == other);
@@ -206,7 +205,7 @@ async fn stood_in_for(
     });
     let prices = prices.await.map(|count| format!("{count} symbols"));
     let (holds, text) = (prices.is_ok(), prices.unwrap_or_else(|trouble| trouble.to_string()));
-    verdicts.check("prices come from whoever stands in", holds, text);
+    verdicts.check("prices come from the replacement feed", holds, text);
     if !arguments.quick {
         behind(world, Millis(span.0 / 3), verdicts).await?;
     }
@@ -214,7 +213,7 @@ async fn stood_in_for(
     Ok(())
 }
 
-/// How much later a region without a feed has a trade than the nearest one that heard it.
+/// Checks how much later a trade appears in a region without a feed than in the nearest region with one.
 async fn behind(world: &World, span: Millis, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let [heard, told] = first_seen(world, [NEAREST, HURT], span).await?;
     let both = heard.iter().skip(AT_ONCE);
@@ -222,8 +221,8 @@ async fn behind(world: &World, span: Millis, verdicts: &mut Verdicts) -> Result<
         both.filter_map(|(id, (heard, _))| Some(told.get(id)?.0.since(*heard))).collect();
     let (count, most) = (late.len(), most_of(late.into_iter()));
     let way = world.options.links().0[0] / 2;
-    let text = format!("{count} trades, 99 of 100 within {most}, one way {way:.0?}");
-    verdicts.check("a region without a feed hears soon", most.to_duration() <= way + SOON, text);
+    let text = format!("{count} trades, p99 {most}, one-way delay {way:.0?}");
+    verdicts.check("a region without a feed receives trades promptly", most.to_duration() <= way + SOON, text);
     Ok(())
 }
 
@@ -249,7 +248,7 @@ async fn served_by(
     served.ok()
 }
 
-/// Leases run out meanwhile; trades come, are shared and read as before.
+/// Drops frames while all nodes are frozen. Leases expire, but trades must still be ingested, replicated and served.
 async fn without_control_plane(
     world: &World,
     venue: &Venue,
@@ -281,16 +280,16 @@ async fn without_control_plane(
     world.status().await.map(drop)
 }
 
-/// Bytes that regions say to each other while all hear the venue.
+/// Checks the traffic between regions while all feeds are healthy.
 async fn traffic(world: &World, span: Millis, verdicts: &mut Verdicts) {
     let (_, before) = tiers::traffic(&world.lab, world.ana()).await;
     let begun = now();
     tokio::time::sleep(span.to_duration()).await;
     let (_, after) = tiers::traffic(&world.lab, world.ana()).await;
-    let pairs = REGIONS.len() as u64; // As many as regions, being three.
+    let pairs = REGIONS.len() as u64; // Three regions form three pairs.
     let an_hour = (after - before) * 3_600_000 / since(begun).0.max(1) / pairs;
     let text = format!("{} kB an hour between two regions", an_hour / 1000);
-    verdicts.check("healthy feeds cost little", an_hour <= BYTES_AN_HOUR_MAX, text);
+    verdicts.check("peer traffic stays within its limit while feeds are healthy", an_hour <= BYTES_AN_HOUR_MAX, text);
 }
 
 async fn streams(world: &World, region: &str) -> Result<Vec<HotStream>, Trouble> {
@@ -298,7 +297,7 @@ async fn streams(world: &World, region: &str) -> Result<Vec<HotStream>, Trouble>
     world.ana().of_worker(&worker, "/v1/hot/streams").await.map_err(Trouble::new)
 }
 
-/// Waits until a region has what the venue lists; how it differs where it does not come to that.
+/// Waits until a region has exactly the `listed` trades. On a timeout, the error describes the first difference.
 async fn same(
     world: &World,
     region: &str,
@@ -306,7 +305,7 @@ async fn same(
     listed: &[Listed],
 ) -> Result<String, String> {
     let (Some(first), Some(last)) = (listed.first(), listed.last()) else {
-        return Err("the venue lists nothing".to_owned());
+        return Err("the venue lists no trades".to_owned());
     };
     let whole = world.until("all of the venue's trades", WHOLE_WITHIN, async |world| {
         let kept = trades(world, region, ("kraken", symbol), first.id, last.id).await?;

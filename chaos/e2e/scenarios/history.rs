@@ -1,5 +1,5 @@
-//! History files are deleted and bent, their writer moves, is killed and loses its disk; each by the runbook where
-//! there is one. Afterwards every region has the same tables, and every trade is in them once.
+//! Deletes and corrupts cold-tier files, and moves, kills and wipes their writer, following the runbooks to recover.
+//! Afterwards all regions must have the same tables, with every trade exactly once.
 
 use crate::Arguments;
 use crate::judge;
@@ -22,15 +22,14 @@ const TEXT: &str = include_str!("../../../docs/runbooks/lost-history.md");
 const IMPORT: &str = include_str!("../../../docs/runbooks/import-history.md");
 const LOST_COPY: &str = include_str!("../../../docs/runbooks/lost-copy.md");
 const LEVEL_WITHIN: Millis = Millis::secs(60);
-/// Until the controller asks for people.
 const ASKED_WITHIN: Millis = Millis::secs(90);
-/// Of each kind of damage in a round, where there are so many files.
+/// The maximum number of files per round that get each kind of damage.
 const DAMAGED: usize = 5;
 const RECORDED: u64 = 5_000;
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let rounds = if arguments.quick { 2 } else { 20 };
-    // Whoever is killed so often would otherwise not get the lease back without people.
+    // The writer is killed so often that the default regrant limit would require an approval.
     let wish = Wish { limits: &[("regrant_max", "1000")], tables: true, ..Wish::default() };
     let act = async |world: &World, verdicts: &mut Verdicts| case(world, rounds, verdicts).await;
     judge::case(&wish, NAME, arguments, verdicts, act).await
@@ -55,22 +54,22 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
             let section = Runbook::section(&format!("{NAME} {round}"), TEXT, heading)?;
             section.follow(world, &variables, verdicts).await?;
         }
-        // In the middle of a version, perhaps.
+        // Kill the writer, possibly in the middle of a table commit.
         killed = world.before().await?.token(&cold());
         world.lab.supervisor.kill(&format!("worker-{target}"), KillSignal::Kill, false)?;
     }
     let writer = REGIONS[rounds % 2];
     level(world, writer, killed).await?;
     let Damaged { files, entries, checkpoints } = damaged;
-    let text = format!("{files} files, {entries} entries of logs, {checkpoints} checkpoints");
-    verdicts.check("every kind of damage was done", files > 2 && entries > 0, text);
+    let text = format!("{files} files, {entries} log entries, {checkpoints} checkpoints");
+    verdicts.check("data files and log entries were damaged", files > 2 && entries > 0, text);
     judge::history(world, verdicts).await;
     lose_the_disk(world, writer, verdicts).await?;
     judge::history(world, verdicts).await;
     lose_everywhere(world, verdicts).await
 }
 
-/// The writer's worker is gone with everything that it had, and gets an empty disk once another region writes.
+/// Kills the writer and deletes its data. It restarts with an empty disk after the scope has failed over.
 async fn lose_the_disk(
     world: &World,
     writer: &str,
@@ -81,7 +80,7 @@ async fn lose_the_disk(
     let before = world.before().await?.token(&cold());
     world.lab.supervisor.kill(&process, KillSignal::Kill, true)?;
     std::fs::remove_dir_all(&data)?;
-    let asked = world.until("a request of the controller", ASKED_WITHIN, async |world| {
+    let asked = world.until("the controller's failover request", ASKED_WITHIN, async |world| {
         let all = world.ana().promotions().await?;
         let mut waiting = all.into_iter().map(|it| it.promotion).filter(|it| it.scope == cold());
         Ok(waiting.find(|it| it.state == State::Waiting))
@@ -99,10 +98,10 @@ async fn lose_the_disk(
     level(world, &target, before).await
 }
 
-/// What the lost worker wrote besides is written again: there, or elsewhere where people are asked.
+/// Approves all waiting promotions until the cluster is healthy, so that the lost worker's other scopes get a writer.
 async fn others_go_on(world: &World) -> Result<(), Trouble> {
     let before = world.before().await?;
-    let level = world.until("writers of everything", LEVEL_WITHIN, async |world| {
+    let level = world.until("a writer for every scope", LEVEL_WITHIN, async |world| {
         for asked in world.ana().promotions().await? {
             if asked.promotion.state == State::Waiting {
                 for who in [&world.people.ben, &world.people.eve] {
@@ -115,7 +114,7 @@ async fn others_go_on(world: &World) -> Result<(), Trouble> {
     level.await.map(drop)
 }
 
-/// A file is deleted in every region: it is named until a person gives it up.
+/// Deletes one file in every region, and checks that it is reported until an operator marks it as lost.
 async fn lose_everywhere(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let tables = tiers::tables_of_trades(&world.lab, world.ana()).await.map_err(Trouble::new)?;
     let folders: Vec<&Path> = tables.iter().map(|table| Path::new(&table.folder)).collect();
@@ -129,7 +128,7 @@ async fn lose_everywhere(world: &World, verdicts: &mut Verdicts) -> Result<(), T
     let name = name.display().to_string();
     let named = said.code == 1 && said.out.contains(&name);
     let text = format!("exit {}; {name}", said.code);
-    verdicts.check("a file that nobody has is named", named, text);
+    verdicts.check("a file that is missing in every region is reported", named, text);
     let variables = BTreeMap::from([("FILE", name)]);
     let section = Runbook::section(NAME, TEXT, "When a file is gone everywhere")?;
     section.follow(world, &variables, verdicts).await?;
@@ -138,7 +137,7 @@ async fn lose_everywhere(world: &World, verdicts: &mut Verdicts) -> Result<(), T
     Ok(())
 }
 
-/// The region writes, under a later token than that of the writer who was killed, and every region has a table.
+/// Waits until `writer` holds the cold scope with a token above `killed`, and every region has a table.
 async fn level(world: &World, writer: &str, killed: Token) -> Result<(), Trouble> {
     let found = world.until("tables in every region", LEVEL_WITHIN, async |world| {
         let status = world.ana().status().await?;
@@ -147,12 +146,12 @@ async fn level(world: &World, writer: &str, killed: Token) -> Result<(), Trouble
         let tables = tiers::tables_of_trades(&world.lab, world.ana()).await?;
         let there = tables.iter().filter(|table| table.files > 0).count();
         let is_level = holder.is_some_and(|it| it.as_str() == writer) && there == REGIONS.len();
-        if is_level { Ok(Some(())) } else { Err(format!("{there} tables, {writer} to write")) }
+        if is_level { Ok(Some(())) } else { Err(format!("{there} tables, expected writer {writer}")) }
     });
     found.await
 }
 
-/// What was damaged in all rounds.
+/// Counts of the files damaged over all rounds.
 #[derive(Default)]
 struct Damaged {
     files: usize,
@@ -161,7 +160,7 @@ struct Damaged {
 }
 
 impl Damaged {
-    /// Files are gone, cut short and bent; an entry of the log is torn, and the last checkpoint bent.
+    /// Deletes, truncates and corrupts a region's data files, and damages its newest Delta log entry and checkpoint.
     async fn add(&mut self, world: &World, region: &str) -> Result<(), Trouble> {
         let tables =
             tiers::tables_of_trades(&world.lab, world.ana()).await.map_err(Trouble::new)?;

@@ -43,13 +43,13 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         while let Some(row) = rows.next_if(|row| row.all_venues == first.all_venues) {
             verdicts.case(row.name);
             let done = Trial::run(&world, &bends, row, verdicts).await;
-            verdicts.result("the row comes to its end", done);
+            verdicts.result("the row completes", done);
             if !verdicts.case_is_clean() {
                 break;
             }
         }
         let end = judge::the_end(&world, verdicts).await;
-        verdicts.result("the end", end);
+        verdicts.result("the final checks complete", end);
         world.down(verdicts).await;
     }
     bends.remove();

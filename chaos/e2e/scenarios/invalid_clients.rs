@@ -1,4 +1,4 @@
-//! Connections that a client of ours would never make: without a certificate, and with TLS 1.2.
+//! Invalid TLS clients that the servers must reject: one without a certificate, and one that offers only TLS 1.2.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring;
@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 
 const WITHIN: Duration = Duration::from_secs(5);
 
-/// Believes every server: what is tested is what the server believes.
+/// Accepts every server certificate, because only the server's verification is under test.
 #[derive(Debug)]
 struct Credulous;
 
@@ -53,7 +53,7 @@ impl ServerCertVerifier for Credulous {
     }
 }
 
-/// Says hello without a certificate and asks for something. What came back, or how it ended.
+/// Connects without a client certificate and sends a request. Returns the number of bytes received, or the failure.
 pub async fn without_certificate(to: SocketAddr, protocol: &[u8]) -> Result<usize, String> {
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
@@ -78,11 +78,11 @@ pub async fn without_certificate(to: SocketAddr, protocol: &[u8]) -> Result<usiz
     match timeout(WITHIN, exchange).await {
         Ok(Ok(0)) => Err("closed".to_owned()),
         Ok(done) => done,
-        Err(_) => Err("no answer".to_owned()),
+        Err(_) => Err("no response".to_owned()),
     }
 }
 
-/// A TLS 1.2 hello by the bytes; the alert that came back.
+/// Sends a hand-built TLS 1.2 `ClientHello`. Returns the level and code of the server's alert.
 pub async fn tls12(to: SocketAddr) -> Result<(u8, u8), String> {
     let exchange = async {
         let mut stream = TcpStream::connect(to).await.map_err(|error| error.to_string())?;
@@ -91,14 +91,13 @@ pub async fn tls12(to: SocketAddr) -> Result<(u8, u8), String> {
         stream.read_exact(&mut record).await.map_err(|error| error.to_string())?;
         match record {
             [21, _, _, _, _, level, alert] => Ok((level, alert)),
-            other => Err(format!("a record that is no alert: {other:?}")),
+            other => Err(format!("expected an alert record, got: {other:?}")),
         }
     };
-    timeout(WITHIN, exchange).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+    timeout(WITHIN, exchange).await.unwrap_or_else(|_| Err("no response".to_owned()))
 }
 
-/// RFC 5246 §7.4.1.2: version 3.3, one ECDHE suite, groups, points and signatures; no
-/// `supported_versions`, by which TLS 1.3 would be offered.
+/// Builds a TLS 1.2 `ClientHello` (RFC 5246 §7.4.1.2). It omits `supported_versions`, which would offer TLS 1.3.
 fn client_hello_12() -> Vec<u8> {
     let extensions: &[(u16, &[u8])] = &[
         (10, &[0, 2, 0, 29]),      // supported_groups: x25519
@@ -114,8 +113,8 @@ fn client_hello_12() -> Vec<u8> {
         listed.extend_from_slice(body);
     }
     let mut hello = vec![3, 3];
-    hello.extend([7; 32]); // Any random will do.
-    hello.push(0); // No session.
+    hello.extend([7; 32]); // Client random; its value is irrelevant.
+    hello.push(0); // Empty session id.
     hello.extend([0, 4, 0xc0, 0x2b, 0xc0, 0x2f]); // ECDHE with AES-128-GCM, ECDSA and RSA.
     hello.extend([1, 0]); // No compression.
     hello.extend((listed.len() as u16).to_be_bytes());

@@ -1,5 +1,5 @@
-//! The holder's region cut off where `partition_writes: fork`: its own readers go on getting what is traded,
-//! nobody else gets any of it, and once it is back all of that is in what leads.
+//! Isolates the holder's region under `partition_writes: fork`. Local readers must keep getting new data, and readers
+//! from other regions must get none of it. After the links heal, the primary must have all rows of the fork.
 
 use crate::Arguments;
 use crate::judge;
@@ -15,10 +15,10 @@ use cryptorun_lab::protocol::{Direction, LinkAct};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Where the lab's scope is held first, and where its people are.
+/// The region to isolate. It holds the scope initially, and the lab's users belong to it.
 const CUT: &str = REGIONS[0];
 const ELSEWHERE: &str = REGIONS[1];
-/// A lease, the time to be sure that nobody answers, and a look.
+/// Covers the lease's expiry, the time to confirm the isolation, and one poll.
 const FORK_WITHIN: Millis = Millis::secs(20);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -44,7 +44,7 @@ async fn case(
     let outside = Reader::of(world, CUT, &world.site(ELSEWHERE)?.worker_process())?;
     world.lab.links.act(&LinkAct::Cut { a: CUT.into(), b: None, direction: Direction::Both })?;
     let forked = world
-        .until("readers of the region are served a fork", FORK_WITHIN, async |_| {
+        .until("local readers are served a fork", FORK_WITHIN, async |_| {
             let candles = inside.candles().await?;
             match candles.authority.as_str() {
                 "fork" => Ok(Some(candles)),
@@ -62,21 +62,21 @@ async fn case(
         format!("{authority}, {staleness} old, complete to {watermark}, position {}", position.seq)
     };
     let goes_on = here.watermark > forked.watermark && here.staleness < Millis::secs(3);
-    verdicts.check("its own readers get what is traded", goes_on, told(&here));
+    verdicts.check("local readers keep getting new trades", goes_on, told(&here));
     let nothing = there.authority == "degraded" && there.watermark < forked.watermark;
-    verdicts.check("readers of other regions get none of it", nothing, told(&there));
+    verdicts.check("readers from other regions get no forked data", nothing, told(&there));
     let same = (here.position, here.token) == (forked.position, before.token(&warm()));
     verdicts.check("nothing is written without a lease", same, told(&here));
 
     world.lab.links.act(&LinkAct::Heal { a: None, b: None, direction: Direction::Both })?;
     let level = world.level_again(&Before { at: now(), ..before }, LEVEL_WITHIN).await;
-    if let Some(level) = verdicts.result("level within 60 s of healing", level) {
-        verdicts.check("level within 60 s of healing", true, level);
+    if let Some(level) = verdicts.result("the cluster recovers within 60 s of healing", level) {
+        verdicts.check("the cluster recovers within 60 s of healing", true, level);
     }
     settled(world, verdicts).await
 }
 
-/// It is listed, people are told, and `reconcile` finds all of it in what leads.
+/// Checks that `status` lists the fork, and that `reconcile` finds all of its rows in the primary's data.
 async fn settled(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let status = world.status().await?;
     let forks = scope_of(&status, &warm()).map(|scope| &scope.forks[..]).unwrap_or_default();
@@ -84,14 +84,14 @@ async fn settled(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> 
     let text = apart.map_or("no such fork".to_owned(), |kept| {
         format!("{} of {} rows in {}", kept.fork.name, kept.fork.rows, kept.region)
     });
-    verdicts.check("what was told is kept", apart.is_some_and(|kept| kept.fork.rows > 0), text);
+    verdicts.check("the rows served during the isolation are kept as a fork", apart.is_some_and(|kept| kept.fork.rows > 0), text);
     let words =
         ["reconcile", "apply", "--tier", "warm", "--yes", "--reason", "scenario", "-o", "json"];
     let said = world.types(world.ana(), &words, &[0]).await?;
     let known: Reconciliation = serde_json::from_str(&said.out)?;
     let holds = matches!(&known.ended, Some((End::Settled { fates, trades: 0, .. }, _))
         if fates.quarantined == 0 && fates.rows() > 0);
-    let text = known.ended.map_or("it has not ended".to_owned(), |(end, _)| end.to_string());
-    verdicts.check("all of it is in what leads", holds, text);
+    let text = known.ended.map_or("the reconciliation has not ended".to_owned(), |(end, _)| end.to_string());
+    verdicts.check("the primary has every row of the fork", holds, text);
     Ok(())
 }

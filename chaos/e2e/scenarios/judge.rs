@@ -1,4 +1,4 @@
-//! Judged at the end of every case, whatever it did: from journals, audit and the nodes' own state.
+//! The case runner, and the invariants checked after every case from journals, the audit log and node state.
 
 use crate::Arguments;
 use crate::verdict::Verdicts;
@@ -11,7 +11,7 @@ use cryptorun_lab::demo::stages::warm;
 use cryptorun_lab::demo::tiers;
 use std::collections::BTreeMap;
 
-/// One lab for one case: up, the case, the end's judgement, down.
+/// Starts a lab, runs `act`, checks the invariants and stops the lab. Does nothing if `--only` excludes the case.
 pub async fn case(
     wish: &Wish,
     name: &str,
@@ -25,19 +25,19 @@ pub async fn case(
     verdicts.case(name);
     let world = World::up(arguments, name, wish).await?;
     let done = act(&world, verdicts).await;
-    verdicts.result("the case comes to its end", done);
+    verdicts.result("the case completes", done);
     let end = the_end(&world, verdicts).await;
-    verdicts.result("the end", end);
+    verdicts.result("the final checks complete", end);
     world.down(verdicts).await;
     Ok(())
 }
 
-/// What must hold of every lab before it is taken down.
+/// Checks the invariants that must hold in every lab before it is stopped.
 pub async fn the_end(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     the_end_with(world, &|_, shown| shown, verdicts).await
 }
 
-/// The same where a region's worker had a clock of its own: `true_time` brings its stamps back.
+/// Like [`check_invariants`], for workers with skewed clocks. `true_time` converts a region's timestamps to real time.
 pub async fn the_end_with(
     world: &World,
     true_time: &dyn Fn(&str, u64) -> u64,
@@ -64,7 +64,7 @@ pub async fn the_end_with(
     Ok(())
 }
 
-/// Every region has the same history, and every trade in it once.
+/// Checks that all regions have the same cold tables, with every trade exactly once.
 pub async fn history(world: &World, verdicts: &mut Verdicts) {
     for invariant in [
         tiers::tables_agree(&world.lab, world.ana()).await,
@@ -74,7 +74,7 @@ pub async fn history(world: &World, verdicts: &mut Verdicts) {
     }
 }
 
-/// Accepted ranges of two tokens never overlap, and no token's writes come after a higher one's.
+/// Checks that the accepted writes of two tokens never overlap, and that no write follows one with a higher token.
 pub fn one_writer(scope: &ScopeId, journals: &BTreeMap<String, Journal>, verdicts: &mut Verdicts) {
     let accepted = proof::accepted(journals);
     let one = proof::one_accepted_writer(&accepted);
@@ -117,13 +117,13 @@ pub fn forks_are_named(
         }
         let names: Vec<String> =
             journal.forks.iter().map(|fork| format!("{} {} rows", fork.name, fork.rows)).collect();
-        let text = format!("{region}: {noted} rows noted as forked; kept: {}", names.join(", "));
+        let text = format!("{region}: {noted} rows journaled as forked; kept: {}", names.join(", "));
         let holds = forks_hold(scope, &forked, &journal.forks.iter().collect::<Vec<_>>());
         verdicts.check(&format!("{scope} forks are named and counted"), holds, text);
     }
 }
 
-/// Grants of a scope behind an audit entry: (subject, detail), promotions among them.
+/// Returns the subject and detail of each audited grant of `scope` since `before`, including grants by promotions.
 pub async fn grants(
     world: &World,
     before: &Before,
@@ -139,7 +139,7 @@ pub async fn grants(
         .collect())
 }
 
-/// The scope went on in its region by regrant: a new token, no promotion, nobody asked.
+/// Checks that the scope stayed in its region through a regrant: it has a higher token, and no promotion was requested.
 pub async fn by_regrant(
     world: &World,
     before: &Before,
@@ -162,10 +162,10 @@ pub async fn by_regrant(
         "{} -> {} at {}, {regrants} of {} grants without a promotion, requests opened: {}",
         before.token(scope),
         after.token(scope),
-        after.holder(scope).unwrap_or_else(|| "nobody".to_owned()),
+        after.holder(scope).unwrap_or_else(|| "no holder".to_owned()),
         grants.len(),
         if asked.is_empty() { "none".to_owned() } else { asked.join(", ") },
     );
-    verdicts.check(&format!("{scope} goes on by regrant"), holds, text);
+    verdicts.check(&format!("{scope} is regranted to the same region"), holds, text);
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! Nodes killed with SIGKILL while they write: a follower, the leader, all three at once. Whatever was
-//! acknowledged before, during or after is there on every node, once, as it was answered.
+//! Kills a follower, the leader, or all nodes with SIGKILL during writes. Every acknowledged write must then be on
+//! every node exactly once, at the acknowledged index.
 //!
-//! Each request has a key of its own and is repeated under that key until somebody answers, as the
-//! command line does; the log keeps what a key did, so each acknowledgement can be looked up.
+//! Like the CLI, clients retry each request under one idempotency key until they get a response. The log records the
+//! result for each key, so every acknowledgement can be verified.
 
 use crate::Arguments;
 use crate::judge;
@@ -15,10 +15,9 @@ use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::random::{OsRandom, Random};
 use std::cell::Cell;
 
-/// Writing goes on so long after the kill, unless the keys are used up.
+/// How long clients keep writing after the kill, unless they run out of keys first.
 const WRITE_AFTER: Millis = Millis::secs(4);
 
-/// Who is killed.
 #[derive(Clone, Copy, Debug)]
 enum Victims {
     Follower,
@@ -37,12 +36,12 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         let world = World::up(arguments, &name, &Wish::default()).await?;
         for round in 1..=rounds {
             let done = one(&world, victims, round, verdicts).await;
-            if verdicts.result("the round comes to its end", done).is_none() {
+            if verdicts.result("the round completes", done).is_none() {
                 break;
             }
         }
         let end = judge::the_end(&world, verdicts).await;
-        verdicts.result("the end", end);
+        verdicts.result("the final checks complete", end);
         world.down(verdicts).await;
     }
     Ok(())
@@ -65,7 +64,7 @@ async fn one(
     let name = format!("r{round}");
     let clients = write(world.ana(), &name, Pace::Flood, &over);
     let kill = async {
-        // Anywhere in the stream of writes, so in the middle of some of them.
+        // Kill at a random time, so that some writes are in flight.
         until_after(before.at, Millis(500 + OsRandom.below(1500))).await;
         for region in &killed {
             world.lab.supervisor.kill(&format!("node-{region}"), KillSignal::Kill, false)?;
@@ -79,7 +78,7 @@ async fn one(
     let (told, killed_at) = (told?, killed_at?);
     let level = world.level_again(&before, LEVEL_WITHIN).await?;
     verdicts.note(format!(
-        "round {round}: killed {}, {} writes acknowledged, {} of them asked again, level {} after the kill",
+        "round {round}: killed {}, {} writes acknowledged, {} of them retried, recovered {} after the kill",
         killed.join(", "),
         told.len(),
         told.values().filter(|told| told.repeated).count(),

@@ -1,10 +1,8 @@
 //! Scenarios that run the built program in three regions and inject faults.
 //!
 //! Each scenario starts its own labs (`world.rs`) and prints one line per check (`verdict.rs`). Checks use journals,
-//! the audit log and API responses. The exit code is 1 if a check failed, 8 if a lab did not start, and 77 if
-//! checks were skipped. No process outlives its scenario.
-//!
-//! `chaos.rs` injects random faults, `day_two.rs` types the runbooks, and each other scenario has its own file.
+//! the audit log and API responses. The exit code is 1 if a check failed, 8 if a lab did not start, and 77 if checks
+//! were skipped. No process outlives its scenario.
 
 mod candle_check;
 mod day_two;
@@ -46,25 +44,25 @@ use std::process::ExitCode;
 use verdict::Verdicts;
 use world::Trouble;
 
-/// Three regions of the built program, hurt on purpose
+/// Run the built program in three regions and inject faults
 #[derive(Clone, Debug, Parser)]
 pub struct Arguments {
-    /// Which
+    /// Scenario to run
     #[arg(value_enum)]
     scenario: Scenario,
-    /// The program to hurt
+    /// Binary under test
     #[arg(long, default_value = "target/release/cryptorun", value_name = "FILE")]
     program: PathBuf,
-    /// Folder for data and logs of each lab; by default one in the system's temporary folder
+    /// Folder for each lab's data and logs; defaults to a temporary folder
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// First port of each lab's block of 64
+    /// First of the 64 ports that each lab uses
     #[arg(long, default_value_t = 21_000, value_name = "PORT")]
     base_port: u16,
-    /// A released program to upgrade from; without it that case is skipped
+    /// Released binary to upgrade from; without it the upgrade case is skipped
     #[arg(long, value_name = "FILE")]
     older: Option<PathBuf>,
-    /// `program` is an earlier release.
+    /// Whether `program` is an earlier release.
     #[arg(skip)]
     is_released: bool,
     /// Run a soak without Prometheus, and so without checking alerts
@@ -78,68 +76,69 @@ pub struct Arguments {
         value_name = "DIR"
     )]
     samples: PathBuf,
-    /// Only cases whose name contains this, or one of several texts separated by `|`
+    /// Run only cases whose name contains this text; separate alternatives with `|`
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
-    /// Shorter cuts and stops; fewer rounds
+    /// Use shorter faults and fewer rounds
     #[arg(long)]
     quick: bool,
-    /// Profile near, round trips 70/130/140 ms, detection after 60 s, approvals after 2, 3 and 6 min
+    /// Use realistic times: profile `near`, round trips of 70/130/140 ms, detection after 60 s, approvals after 2, 3
+    /// and 6 min
     #[arg(long)]
     real_times: bool,
-    /// Keep the folders of labs whose checks all passed, too
+    /// Keep a lab's folder even if all its checks passed
     #[arg(long)]
     keep: bool,
-    /// How long `soak` (30m) or `chaos` (3m) goes on, or a region in `feeds` hears neither its venue nor the others
+    /// Duration of `soak` (default 30m), of `chaos` (default 3m), or of a region's total isolation in `feeds`
     #[arg(long = "for", value_name = "SPAN", value_parser = span)]
     span: Option<Millis>,
-    /// What `chaos` draws its order and targets from
+    /// Seed for the order and targets of the faults in `chaos`
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
     seed: u64,
 }
 
-/// `90s`, `20m`.
+/// Parses a duration such as `90s` or `20m`.
 fn span(text: &str) -> Result<Millis, String> {
     cryptorun_platform::settings::parse_duration(text).map(Millis::from)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Scenario {
-    /// Nodes killed while they write; every acknowledged write is looked up afterwards
+    /// Kill nodes during writes, and verify every acknowledged write afterwards
     KilledNodes,
-    /// Floods, endless requests, silent connections; leases and good clients do not notice
+    /// Overload a node with floods, endless requests and idle connections; leases and other clients are unaffected
     Overload,
-    /// A whole region gone, its approvals given early and late
+    /// Kill a whole region, and approve the failover early or late
     RegionLost,
-    /// The primary stopped longer than its lease and woken in the middle of a burst
+    /// Freeze the primary for longer than its lease, and resume it during a burst of trades
     StoppedPrimary,
-    /// Switchovers there and back under load, every trade counted by the venue's own history
+    /// Switch over repeatedly under load, and compare the candles with the venue's history
     BackAndForth,
-    /// A region drained, restarted and taken back by its runbook
+    /// Drain, restart and undrain a region by its runbook
     Drain,
-    /// Lost frames, a silent venue and a cut link; every region's trades against the venue's own list
+    /// Drop frames, stall a feed and cut a link, and compare each region's trades with the venue's list
     Feeds,
-    /// A second worker joins each region and takes a share of the symbols over
+    /// Add a second worker to each region, which takes over some of the symbols
     Shares,
-    /// Venues that lie, are silent or gone; what readers of prices get meanwhile
+    /// Check the prices that readers get while venues send bad data or stall
     Prices,
-    /// History files lost and damaged, their writer moved and killed
+    /// Delete and corrupt cold-tier files, and move and kill their writer
     History,
-    /// History that may not leave a region, looked for everywhere else
+    /// Check that data with a residency never leaves its region
     Residency,
     /// Clients follow the writer through a real HAProxy and a real DNS server
     Traffic,
-    /// The holder's region cut off where it may go on for its own readers
+    /// Isolate the holder's region, which keeps serving its local readers from a fork
     Apart,
-    /// One fault after the other, and what each is called
+    /// Inject one fault at a time, and check its diagnosis
     Diagnosis,
     /// Each SLO row, validation check and error label fires under its fault and clears afterwards
     Indicators,
-    /// Those who may not come in
+    /// Check that unauthenticated and unauthorized clients are rejected
     Strangers,
-    /// Upgrade, certificates, replacement, restore and lost quorum, each by its runbook
+    /// Follow the runbooks for upgrades, certificates, node replacement, restores and a lost quorum
     DayTwo,
-    /// One fault after the other for a given time, regions in network namespaces
+    /// Inject random faults for a given time, with each region in its own network namespace
     Chaos,
     /// Restarts, crashes and a duplicate certificate
     Operators,
@@ -151,7 +150,7 @@ enum Scenario {
     SoakFaults,
     /// The soak with the primary region killed: it fails over by itself and loses no trade
     SoakFailover,
-    /// One after the other, without `chaos`, `indicators`, `recorded` and the soaks
+    /// Run all scenarios except `chaos`, `indicators`, `recorded` and the soaks
     All,
 }
 
@@ -212,7 +211,7 @@ impl Scenario {
 }
 
 impl Arguments {
-    /// Whether a case was asked for.
+    /// Returns whether `--only` selects the case.
     pub fn wants(&self, case: &str) -> bool {
         self.only.as_ref().is_none_or(|only| only.split('|').any(|text| case.contains(text)))
     }
@@ -238,7 +237,7 @@ fn main() -> ExitCode {
         let mut verdicts = Verdicts::default();
         let ended = tokio::select! {
             ended = arguments.scenario.run(&arguments, &mut verdicts) => ended,
-            // Labs are dropped with the run, and with them every process.
+            // Cancelling the run drops its labs, which kills their processes.
             () = shutdown.draining() => Err(Trouble::new("stopped by a signal")),
         };
         let (passed, failed) = verdicts.count();

@@ -1,5 +1,5 @@
-//! Ordinary operator actions and mistakes, with real processes: none stops writes for good, and `status`
-//! names the next command.
+//! Ordinary operator actions and mistakes, with real processes. None may stop writes permanently, and `status` must
+//! name the next command to run.
 
 use crate::Arguments;
 use crate::verdict::Verdicts;
@@ -18,7 +18,7 @@ const REGRANTS_MAX: u32 = 3;
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     verdicts.case("operators");
-    // The controller must not ask for a failover while the worker is down.
+    // The controller must not request a failover while the worker is down.
     let wish = Wish { limits: &[("detection", "10m")], ..Wish::default() };
     let world = World::up(arguments, "operators", &wish).await?;
     let ran = async {
@@ -36,7 +36,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         crashes(&world, verdicts).await
     };
     let ran = ran.await;
-    verdicts.result("it runs to its end", ran);
+    verdicts.result("the case completes", ran);
     world.down(verdicts).await;
     Ok(())
 }
@@ -63,7 +63,7 @@ async fn duplicate(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble
     verdicts.check("status names both addresses", line.is_some(), line.unwrap_or(&shown));
     let after = token(&world.status().await?);
     verdicts.check(
-        "the first keeps its lease",
+        "the first worker keeps its lease",
         after.is_some() && after == before,
         format!("{after:?}"),
     );
@@ -86,7 +86,7 @@ async fn stopped_worker(world: &World, verdicts: &mut Verdicts) -> Result<(), Tr
     let shown = until_shown(world, "worker_down us-west-2").await?;
     let is_right = !shown.contains("link") && shown.contains("systemctl start cryptorun-worker");
     verdicts.check(
-        "a stopped worker is called that",
+        "status reports a stopped worker as worker_down",
         is_right,
         shown.lines().nth(1).unwrap_or_default(),
     );
@@ -119,7 +119,7 @@ async fn crashes(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> 
     let after = token(&world.status().await?);
     let is_granted = after > before && done.to.as_str() == "us-east-1";
     verdicts.check(
-        "the scope is granted in place",
+        "the scope is granted to the same region",
         is_granted,
         format!("{id} to {}: {:?}", done.to, done.state),
     );

@@ -1,8 +1,7 @@
-//! More than a node is meant to take: one identity asking ten times what it may, bodies beyond the
-//! bound, requests that never end, connections that never speak. No lease moves, nobody is answered
-//! with a 5xx, and somebody who behaves is answered as before.
+//! Overloads a node with ten times one user's rate limit, oversized bodies, endless requests and idle connections.
 //!
-//! The flood shares the machine's cores with the nodes, so what it costs itself is in the figures.
+//! No lease may move, no request may get a 5xx, and a well-behaved client must be served as before. The load generator
+//! shares CPU cores with the nodes, so the measured latencies include its own cost.
 
 use crate::Arguments;
 use crate::judge;
@@ -23,21 +22,21 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-/// What one identity may ask in a second, as a node has it by default; the flood asks ten times that.
+/// A node's default rate limit per identity. The flood sends ten times as many requests.
 const ALLOWED_PER_SECOND: u32 = 200;
 const FLOODERS: u64 = 20;
 const FLOOD_EVERY: Duration = Duration::from_millis(1000 * FLOODERS / (10 * 200));
 const SILENT_CONNECTIONS: usize = 200;
 const ENDLESS_REQUESTS: usize = 50;
 const ENDLESS_EVERY: Duration = Duration::from_secs(1);
-/// Twice what a body may be.
+/// Twice the server's limit for a request body.
 const HUGE_BYTES: usize = 2 << 20;
 const HUGE_EVERY: Duration = Duration::from_millis(250);
 const GOOD_EVERY: Duration = Duration::from_millis(10);
 const WITHIN: Duration = Duration::from_secs(10);
-/// A good client's slowest hundredth may take so many times what it took before.
+/// The factor by which a well-behaved client's p99 latency may grow under overload.
 const SLOWER_AT_MOST: f64 = 2.0;
-/// Below this a ratio says more about timers than about nodes.
+/// Latencies are rounded up to this value, because below it their ratio mostly measures timer noise.
 const NOISE: Duration = Duration::from_millis(10);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -53,7 +52,7 @@ async fn case(world: &World, lasting: Millis, verdicts: &mut Verdicts) -> Result
     let endpoint = world.site(&leader)?.node_api.to_string();
     let good = Someone::new(world, "eve", &endpoint)?;
     let bad = Someone::new(world, "ben", &endpoint)?;
-    // The flood has used up what ben may ask; a body is weighed for those who may ask.
+    // The flood exhausts ben's rate limit, which is checked before the body size, so large bodies need another user.
     let heavy = Someone::new(world, "ana", &endpoint)?;
 
     let calm = good.ask_until(after(lasting)).await?;
@@ -82,16 +81,16 @@ async fn case(world: &World, lasting: Millis, verdicts: &mut Verdicts) -> Result
     let counted = |status: u16| answers.get(&status).copied().unwrap_or(0);
     let asked: u64 = answers.values().sum();
     let text = format!(
-        "{asked} requests: {answers:?}; {held} silent connections, {ENDLESS_REQUESTS} endless requests"
+        "{asked} requests: {answers:?}; {held} idle connections, {ENDLESS_REQUESTS} endless requests"
     );
     let refused = counted(429) > counted(200) && counted(413) > 0;
-    verdicts.check("what is too much is turned away", refused, &text);
+    verdicts.check("excess requests and oversized bodies are rejected", refused, &text);
     let failed: u64 = answers.iter().filter(|(status, _)| **status >= 500).map(|(_, n)| n).sum();
-    verdicts.check("nobody is answered with a 5xx", failed == 0, format!("{failed} of {asked}"));
+    verdicts.check("no request gets a 5xx", failed == 0, format!("{failed} of {asked}"));
     let (calm, stormy) = (calm.p99(), stormy.p99());
     let ratio = stormy.max(NOISE).as_secs_f64() / calm.max(NOISE).as_secs_f64();
-    let text = format!("{calm:.1?} before, {stormy:.1?} meanwhile, ratio {ratio:.2}");
-    verdicts.check("a good client's p99 stays within 2x", ratio <= SLOWER_AT_MOST, text);
+    let text = format!("{calm:.1?} before, {stormy:.1?} under load, ratio {ratio:.2}");
+    verdicts.check("a well-behaved client's p99 stays within 2x", ratio <= SLOWER_AT_MOST, text);
 
     let status = world.status().await?;
     let ran_out = world.audited(before.audit).await?;
@@ -100,7 +99,7 @@ async fn case(world: &World, lasting: Millis, verdicts: &mut Verdicts) -> Result
         let now = cryptorun_lab::demo::stages::scope_of(&status, scope);
         now.is_some_and(|now| now.token == before.token(scope) && now.holder.is_some())
     });
-    let text = format!("{ran_out} leases ran out in {}", since(before.at));
+    let text = format!("{ran_out} leases expired in {}", since(before.at));
     verdicts.check("no lease moves", same && ran_out == 0, text);
     Ok(())
 }
@@ -109,7 +108,6 @@ fn after(lasting: Millis) -> BootTime {
     now() + lasting.to_duration()
 }
 
-/// How long each answer took.
 #[derive(Default)]
 struct Took(Vec<Duration>);
 
@@ -121,7 +119,7 @@ impl Took {
     }
 }
 
-/// A person with connections of their own.
+/// A user with a dedicated connection pool.
 struct Someone {
     client: HttpsClient,
     tls: Arc<ClientTls>,
@@ -139,7 +137,7 @@ impl Someone {
         })
     }
 
-    /// One linearizable read after the other, at a rate that everybody may have.
+    /// Sends linearizable reads until `end`, within the rate limit. Returns their latencies.
     async fn ask_until(&self, end: BootTime) -> Result<Took, Trouble> {
         let mut took = Took::default();
         while now() < end {
@@ -148,7 +146,7 @@ impl Someone {
                 self.client.send(&self.endpoint, Request::get("/v1/status"), WITHIN).await?;
             if answer.status != 200 {
                 let (status, body) = (answer.status, String::from_utf8_lossy(&answer.body));
-                return Err(Trouble::new(format!("a good client was answered {status}: {body}")));
+                return Err(Trouble::new(format!("a well-behaved client got status {status}: {body}")));
             }
             took.0.push(now() - begun);
             until_after(begun, Millis(GOOD_EVERY.as_millis() as u64)).await;
@@ -157,7 +155,7 @@ impl Someone {
     }
 
     async fn count(&self, request: Request, answers: &RefCell<BTreeMap<u16, u64>>) {
-        // A connection that was closed on what was too much is no answer; the next is a new one.
+        // The node may close an overloading connection without a response. The next request reconnects.
         if let Ok(answer) = self.client.send(&self.endpoint, request, WITHIN).await {
             *answers.borrow_mut().entry(answer.status.as_u16()).or_default() += 1;
         }
@@ -190,7 +188,7 @@ impl Someone {
         held
     }
 
-    /// A request whose head never ends.
+    /// Sends a request whose headers never end.
     async fn never_finish(&self, over: &Cell<bool>) {
         let Ok(mut stream) = self.tls.dial(&self.endpoint, WITHIN).await else { return };
         let begun = stream.write_all(b"GET /v1/status HTTP/1.1\r\nhost: x\r\nx-slow: ").await;

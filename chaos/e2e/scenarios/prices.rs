@@ -1,5 +1,5 @@
-//! What a reader of prices gets while venues fail, one after the other: the best that is verified, or the word that it
-//! is old, and why.
+//! Checks quotes while venues fail one after another. A reader must get the best verified price, or a price that is
+//! marked as stale with a reason.
 
 use crate::Arguments;
 use crate::judge;
@@ -13,13 +13,12 @@ use cryptorun_lab::protocol::VenueFault;
 use cryptorun_platform::clock::{Clock, SystemClock};
 
 const NAME: &str = "prices";
-/// Who reads.
 const HERE: &str = REGIONS[1];
 const PATH: &str = "/v1/hot/quotes?symbol=BTC/USD";
-/// A price that has not changed for a minute is old, whatever else is known.
+/// How long to wait for a quote. Exceeds the minute after which an unchanged price is always stale.
 const WITHIN: Millis = Millis::secs(100);
 const OLD: Millis = Millis::secs(62);
-/// Until nobody hears a venue that says nothing.
+/// Long enough for every region to detect that a venue is silent.
 const SILENT: Millis = Millis::secs(45);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -36,21 +35,21 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let lies = VenueFault::CorruptChecksum { frames: u32::MAX, client: here("kraken") };
     venue.fault(&lies).await?;
     let (of_kraken, old) = (format!("{PATH}&venue=kraken"), |first: &HotQuote| first.stale);
-    shown(world, "no price as good whose checksum is wrong", &of_kraken, verdicts, old).await;
+    shown(world, "a stale mark on a price with a bad checksum", &of_kraken, verdicts, old).await;
 
     let silent = first.map(|first| first.venue).unwrap_or_default();
     venue.fault(&VenueFault::Stall { ms: SILENT.0, client: here(&silent) }).await?;
     let another = |first: &HotQuote| heard(first) && first.venue != silent;
-    shown(world, "the next venue where one is silent", PATH, verdicts, another).await;
+    shown(world, "the next venue's price when one venue is silent", PATH, verdicts, another).await;
 
     let deaf = Some(HERE.to_owned());
     venue.fault(&VenueFault::Stall { ms: SILENT.0, client: deaf }).await?;
     let others = |first: &HotQuote| !first.stale && REGIONS.contains(&via(first));
-    shown(world, "another region's price where this one hears nobody", PATH, verdicts, others)
+    shown(world, "another region's price when all local feeds are silent", PATH, verdicts, others)
         .await;
 
     venue.fault(&VenueFault::Stall { ms: OLD.0, client: None }).await?;
-    shown(world, "the last price, called old, where nobody hears anybody", PATH, verdicts, old)
+    shown(world, "the last price, marked stale, when all feeds are silent", PATH, verdicts, old)
         .await;
     shown(world, "the region's own feed again", PATH, verdicts, heard).await;
     Ok(())
@@ -60,7 +59,8 @@ fn via(quote: &HotQuote) -> &str {
     quote.best.as_ref().map_or("", |best| &best.via)
 }
 
-/// Waits for what shall come first; meanwhile no answer may keep quiet about its age.
+/// Waits until the first quote satisfies `wanted`. Fails if a quote is outdated but unmarked, or stale without a
+/// reason.
 async fn shown(
     world: &World,
     what: &str,
@@ -88,7 +88,7 @@ async fn shown(
             let text = format!("{} via {} after {}{why}", first.venue, via(first), since(begun));
             (true, text)
         }
-        Ok(Err(first)) => (false, format!("an answer that hides its age: {first:?}")),
+        Ok(Err(first)) => (false, format!("a quote that misreports its staleness: {first:?}")),
         Err(trouble) => (false, trouble.to_string()),
     };
     verdicts.check(&format!("readers get {what}"), holds, text);

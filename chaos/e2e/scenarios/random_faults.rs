@@ -1,11 +1,8 @@
-//! Real processes under faults for a given time: every injection counted only if it showed, a verdict
-//! for every invariant at the end, from journals, the audit, histories and the nodes' own state.
+//! Injects random faults into real processes for a given time, and then checks every invariant from journals, the audit
+//! log, client histories and node state.
 //!
-//! Kinds come in a shuffled order, each once before any comes again. After each the links are
-//! healed and everything must be level again before the next.
-//!
-//! Next: `chaos/kind.rs` for what may happen, `act.rs` for how and by what evidence, `clients.rs` and
-//! `duty.rs` for who is at work meanwhile, `holders.rs` and `end.rs` for the verdicts.
+//! Fault kinds run in shuffled rounds, each kind once per round. An injection counts only if it had an observable
+//! effect. The cluster must recover from each fault before the next one starts.
 
 mod approvers;
 mod clients;
@@ -38,12 +35,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use time_shim::Bends;
 
-/// Batches often, so that each injection meets some.
+/// A short batch interval, so that every injection overlaps some batches.
 const SEAL_EVERY: &str = "2000ms";
-/// Unless told otherwise.
 const LASTS: Millis = Millis::secs(180);
 
-/// How often a kind was carried out, and showed.
+/// How often a fault kind was injected, and how often it had an observable effect.
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
     tried: u32,
@@ -71,14 +67,14 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         })
         .collect();
     if kinds.is_empty() {
-        return Err(Trouble::new("no kind of that name"));
+        return Err(Trouble::new("no runnable fault kind matches --only"));
     }
     verdicts.case("chaos");
     let span = arguments.span.unwrap_or(LASTS);
     let random = SeededRandom::new(arguments.seed);
     let disks = Rc::new(OnceCell::new());
     let wish = Wish {
-        // Holders are hurt in turn: what guards against a flapping primary must not end that.
+        // Holders fail repeatedly, so relax the limits that protect against a flapping primary.
         limits: &[("regrant_max", "1000"), ("cooldown", "10s"), ("daily_budget", "1000")],
         namespaces: ground.clone(),
         seal_every: Some(SEAL_EVERY),
@@ -121,26 +117,26 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     );
     print_counts(&counts);
     let looked_up = clients::look_up(&world, &told).await;
-    verdicts.result("the last look-up", looked_up);
+    verdicts.result("the final lookup of writes completes", looked_up);
     final_checks::effective(&counts, verdicts);
     final_checks::answers(&told, verdicts);
     final_checks::linearizable(&told, verdicts);
     let promotions = final_checks::promotions(&world, &asked, verdicts).await;
-    verdicts.result("promotions are judged", promotions);
+    verdicts.result("the promotion checks complete", promotions);
     if let Some(bends) = &bends {
         holders.right(bends);
     }
     let gaps = holders.judge(&world, verdicts).await;
-    verdicts.result("gaps are measured", gaps);
+    verdicts.result("the lease gap checks complete", gaps);
     judge::history(&world, verdicts).await;
     let one_chain = final_checks::one_chain(&world, verdicts).await;
-    verdicts.result("one chain in all regions", one_chain);
+    verdicts.result("all regions have the same chain", one_chain);
     let right = |region: &str, shown: u64| match &bends {
         Some(bends) => bends.true_time(&format!("worker-{region}"), shown),
         None => shown,
     };
     let end = judge::the_end_with(&world, &right, verdicts).await;
-    verdicts.result("the end", end);
+    verdicts.result("the final checks complete", end);
     if let Some(disks) = disks.get() {
         disks.unmount()?;
     }
@@ -151,7 +147,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     Ok(())
 }
 
-/// What is done to the lab before it starts: everything preloads, two processes get small disks.
+/// Returns a setup hook that preloads the time shim into all processes, and gives one node and one worker a small disk.
 fn equip(
     small_disks: bool,
     bends: Option<Rc<Bends>>,
@@ -171,7 +167,7 @@ fn equip(
     })
 }
 
-/// One injection after the other until the time is over.
+/// Injects one fault at a time until `span` has elapsed.
 async fn inject(
     actor: &Actor<'_>,
     kinds: &[Kind],
@@ -201,13 +197,13 @@ async fn inject(
                     Err(evidence) => ("NOT EFFECTIVE", evidence),
                 };
                 println!(
-                    "{number:>4} {:>7} {:<34} {target:<22} {word}: {evidence}; level {level} after",
+                    "{number:>4} {:>7} {:<34} {target:<22} {word}: {evidence}; recovered after {level}",
                     at.to_string(),
                     kind.name(),
                 );
             }
             Err(trouble) => {
-                let name = format!("injection {number}, {}, ends level", kind.name());
+                let name = format!("injection {number}, {}, is followed by recovery", kind.name());
                 verdicts.check(&name, false, trouble);
             }
         }
@@ -215,7 +211,7 @@ async fn inject(
     counts
 }
 
-/// One injection, with everything level before and after.
+/// Injects one fault and waits for the cluster to recover. Returns the result and the recovery time.
 async fn one(actor: &Actor<'_>, kind: Kind, told: &Told) -> Result<(Done, Millis), Trouble> {
     let world = actor.world;
     let status = world.status().await?;

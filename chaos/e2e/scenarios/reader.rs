@@ -1,4 +1,4 @@
-//! Somebody who reads a worker's candles and believes what it says of itself.
+//! A client that reads candles from one worker, and trusts the authority that the worker reports.
 
 use crate::world::{Trouble, World};
 use cryptorun_core::wire::{CandleRow, Candles};
@@ -8,7 +8,7 @@ use cryptorun_platform::identity::Class;
 use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
 use std::time::Duration;
 
-/// Longer than it takes to wake a stopped worker.
+/// Longer than it takes to resume a frozen worker.
 const WITHIN: Duration = Duration::from_secs(5);
 
 pub struct Reader {
@@ -21,7 +21,7 @@ impl Reader {
         Self::of(world, region, "ana")
     }
 
-    /// Under somebody's certificate, which says where they are.
+    /// Creates a reader with the certificate of `identity`, which determines the region that the reader belongs to.
     pub fn of(world: &World, region: &str, who: &str) -> Result<Self, Trouble> {
         let tls = TlsStore::load(TlsFiles::in_folder(&world.lab.identity(who)))?;
         let client = HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[Class::Worker]));
@@ -32,7 +32,7 @@ impl Reader {
         self.latest("BTC/USD", 1).await
     }
 
-    /// The latest rows, the oldest first.
+    /// Returns the latest `count` candles, oldest first.
     pub async fn rows(&self, symbol: &str, count: usize) -> Result<Vec<CandleRow>, String> {
         Ok(self.latest(symbol, count).await?.rows)
     }

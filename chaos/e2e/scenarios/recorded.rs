@@ -1,7 +1,7 @@
-//! Frames that real venues sent, replayed through real workers with shipped timers and mode `auto`.
+//! Replays frames recorded from real venues through real workers, with production timers and mode `auto`.
 //!
-//! The expected counts are those in the recordings' README. There are two labs, because a worker follows
-//! Kraken at one depth, and two recordings each share Binance's and OKX's protocol.
+//! The expected counts come from the recordings' README. Two labs are needed, because a worker subscribes to Kraken at
+//! a single depth, and the Binance and OKX protocols each have two recordings.
 
 mod recording;
 mod replay;
@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Checksums and trades that a recording has, by its README.
+/// The number of checksums and of trades in a recording, according to its README.
 type Counts = (u64, u64);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -71,12 +71,12 @@ async fn play(
         Ok::<_, Trouble>(())
     };
     let ran = ran.await;
-    verdicts.result("it runs to its end", ran);
+    verdicts.result("the case completes", ran);
     world.down(verdicts).await;
     Ok(())
 }
 
-/// Points every worker at the replay and at its pairs.
+/// Configures every worker to connect to the replay server and to subscribe to the recorded pairs.
 fn follow(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), Trouble> {
     let symbols = |it: &Recording| it.symbols.clone();
     let all: BTreeSet<String> = replay.recordings.iter().flat_map(symbols).collect();
@@ -127,7 +127,7 @@ async fn judge(
             .and_then(|it| it.report.as_ref());
         let reported =
             report.and_then(|it| it.feeds.get(venue)).ok_or(Trouble::new("no report"))?;
-        // A worker requests a quiet book again, and its frames are then sent again.
+        // A worker resubscribes to a quiet book, which replays the book's frames. Subtract those repeats.
         let counted = async |world: &World| {
             let repeated = replay.repeated_checksums(site.name, exchange);
             let feeds: Vec<HotFeed> = world.ana().of_worker(&worker, "/v1/hot/feeds").await?;

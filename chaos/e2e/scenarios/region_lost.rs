@@ -1,9 +1,10 @@
-//! A whole region killed and kept down: the controller asks, two people move the scope, early or
-//! late; `explain` names an allowed verb at every second from the detection on, and in the moments
-//! that it takes for a report of the loss to be applied says when one opens.
+//! Kills a whole region and keeps it down. The controller requests a failover, which two users approve early or late.
 //!
-//! With short times the bounds shrink with the detection, so that an approval given late passes the
-//! emergency line here as one after six minutes does with real ones.
+//! From the detection time on, `explain` must name an allowed command every second. While the report of the loss is
+//! still being applied, it may instead say when a command becomes allowed.
+//!
+//! Without `--real-times` the limits are scaled down with the detection time, so that a late approval still crosses the
+//! emergency threshold, as an approval after six minutes does with real times.
 
 use crate::Arguments;
 use crate::judge;
@@ -22,8 +23,7 @@ use std::time::Duration;
 const LOST: &str = REGIONS[0];
 const MOVE_WITHIN: Millis = Millis::secs(10);
 const EVERY: Duration = Duration::from_secs(1);
-/// From the moment a loss may be acted on to the moment `explain` must say so: one report and one
-/// second's look.
+/// The time allowed from detection until `explain` names a command: one report and one polling interval.
 const SAY_WITHIN: Millis = Millis::secs(3);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -63,26 +63,26 @@ async fn case(world: &World, delay: Millis, verdicts: &mut Verdicts) -> Result<(
     let detection = world.options.detection();
     let text = match explained.first {
         Some(first) => format!(
-            "first after {first}, then {} of {} looks; without: {}",
+            "first after {first}, then {} of {} polls; polls without a command: {}",
             explained.named,
             explained.looks,
             if explained.gaps.is_empty() { "none".into() } else { explained.gaps.join("; ") },
         ),
-        None => format!("moved before it was asked for, after {} looks", explained.looks),
+        None => format!("the scope moved before explain named a command, after {} polls", explained.looks),
     };
-    // Two people may use the verb before the first look after it opened.
+    // The approvers may start the failover before any poll has seen the allowed command.
     let first = explained.first.or(explained.moving);
-    // A look begins just after a whole second.
+    // Compare whole seconds, because each poll starts just after a whole second.
     let timely = first.is_some_and(|first| first.0 / 1000 <= (detection.0 + SAY_WITHIN.0) / 1000);
     let holds = timely && explained.gaps.is_empty();
-    verdicts.check("explain names an allowed verb from the detection on", holds, text);
+    verdicts.check("explain names an allowed command once the loss is detected", holds, text);
     moved?;
 
     world.lab.supervisor.start_again(LOST)?;
     let back = crate::world::Before { at: now(), ..before };
     let level = world.level_again(&back, LEVEL_WITHIN).await;
-    if let Some(level) = verdicts.result("the lost region is level again within 60 s", level) {
-        verdicts.check("the lost region is level again within 60 s", true, level);
+    if let Some(level) = verdicts.result("the lost region catches up within 60 s", level) {
+        verdicts.check("the lost region catches up within 60 s", true, level);
     }
     Ok(())
 }
@@ -95,19 +95,19 @@ async fn move_it(
 ) -> Result<(), Trouble> {
     let patience = Millis(world.options.detection().0 + 60_000);
     let asked = world
-        .until("a request of the controller", patience, async |world| {
+        .until("the controller's failover request", patience, async |world| {
             Ok(waiting(world).await?.into_iter().next())
         })
         .await;
-    let Some(asked) = verdicts.result("the controller asks", asked) else {
+    let Some(asked) = verdicts.result("the controller requests a failover", asked) else {
         return Err(Trouble::new("nothing to approve"));
     };
     let (mut id, mut to) = (asked.promotion.id, asked.promotion.to.to_string());
     let text = format!("{id} {} to {to} after {}", asked.promotion.kind, since(lost));
-    verdicts.check("the controller asks", true, text);
+    verdicts.check("the controller requests a failover", true, text);
     world.approve(&world.people.ben, id).await?;
     until_after(lost, delay).await;
-    // If the world changed, another request takes its place, approvals not carried over.
+    // If the facts changed, a new request has replaced the first one, without its approvals.
     if let Some(other) = waiting_now(world).await?
         && other.promotion.id != id
     {
@@ -131,17 +131,17 @@ async fn move_it(
             }
         })
         .await;
-    if let Some(holder) = verdicts.result("two people move it within 10 s", holder) {
+    if let Some(holder) = verdicts.result("the scope moves within 10 s of the second approval", holder) {
         let took = since(second);
         let holds = took <= MOVE_WITHIN && holder == to;
-        let text = format!("{holder} holds it {took} after the second approval was typed");
-        verdicts.check("two people move it within 10 s", holds, text);
+        let text = format!("{holder} holds the scope {took} after the second approval");
+        verdicts.check("the scope moves within 10 s of the second approval", holds, text);
     }
     let ended = world.ended(id, Millis::secs(120)).await?;
     let p = &ended.promotion;
     let done = p.state == State::Ended(Outcome::Done);
     let text = format!("{id} {} {:?}, loss {}", p.kind, p.state, p.loss);
-    verdicts.check("the promotion ends done", done, text);
+    verdicts.check("the promotion completes", done, text);
     Ok(())
 }
 
@@ -161,33 +161,33 @@ async fn waiting_now(world: &World) -> Result<Option<PromotionStatus>, Trouble> 
 
 #[derive(Default)]
 struct Explained {
-    /// When a verb was named first, after the loss.
+    /// Time from the loss until `explain` first named a command.
     first: Option<Millis>,
-    /// When the scope was first seen on its way.
+    /// Time from the loss until a promotion was first seen running.
     moving: Option<Millis>,
     looks: u32,
     named: u32,
     gaps: Vec<String>,
 }
 
-/// Each second, for both regions that are left, until it is over.
+/// Calls `explain` every second for both surviving regions, until `finished` is set.
 async fn explain_all_the_while(world: &World, lost: BootTime, over: &Cell<bool>) -> Explained {
     let mut found = Explained::default();
     let mut look = 0;
     loop {
         look += 1;
         until_after(lost, Millis(look * u64::try_from(EVERY.as_millis()).unwrap_or(1000))).await;
-        // Asked before looking: what was running when the look began may end during it.
+        // Check before calling `explain`, because a running promotion may finish during the call.
         if over.get() || moving(world).await {
             if over.get() {
                 return found;
             }
             found.moving = found.moving.or(Some(since(lost)));
-            continue; // Two people agreed: the verb has been used.
+            continue; // The failover is approved and running.
         }
         let at = since(lost);
         if at < world.options.detection() {
-            continue; // Until its lease runs out the lost holder may still be switched over from.
+            continue; // A switchover may be offered until the lease expires.
         }
         let mut why = Vec::new();
         let (mut named, mut opens) = (false, false);

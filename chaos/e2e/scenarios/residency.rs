@@ -1,5 +1,5 @@
-//! History that may not leave Europe: marked rows are looked for byte by byte on every disk and in every log of the
-//! other regions, and whoever wants to move them there is refused.
+//! Checks that cold data with a residency in Europe never leaves that region. Marked rows must appear in no file or log
+//! of the other regions, and requests to move the scope must be rejected.
 
 use crate::Arguments;
 use crate::judge;
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 const NAME: &str = "residency";
-/// Where the data is at home, and where it is not.
+/// The region that the data must stay in.
 const HOME: &str = REGIONS[2];
 const AWAY: &str = REGIONS[0];
-/// A pair that no venue has.
+/// The marker to search for: a currency that no venue lists.
 const MARK: &str = "EUMARK";
 const ROWS: u64 = 500;
 const WRITTEN_WITHIN: Millis = Millis::secs(60);
@@ -30,7 +30,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
 async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let marked = world.recorded_trades(ROWS)?;
     world
-        .until("a writer of the data that stays", WRITTEN_WITHIN, async |world| {
+        .until("the import into cold/eu", WRITTEN_WITHIN, async |world| {
             let (file, source) = (marked.display().to_string(), format!("kraken:{MARK}/EUR"));
             let words = ["cold", "import", "--group", "eu", "--source", &source, &file];
             let said = world.ana().types(&words).await.map_err(|error| error.to_string())?;
@@ -44,21 +44,21 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let holds =
         eu.iter().all(|it| it.region.as_str() == HOME) && eu.iter().any(|it| it.rows >= ROWS);
     let text = eu.iter().map(|it| format!("{} {}: {} rows", it.region, it.table, it.rows));
-    verdicts.check("one region alone has the rows", holds, text.collect::<Vec<_>>().join(", "));
+    verdicts.check("only the home region has the rows", holds, text.collect::<Vec<_>>().join(", "));
 
     for words in [&["--execute", "--reason", "to see"][..], &[]] {
         let ask = ["replication", "switchover", "--tier", "cold", "--group", "eu", "--to", AWAY];
         let said = world.ana().types(&[&ask[..], words].concat()).await?;
         let text = format!("exit {}: {}{}", said.code, said.out, said.err).replace('\n', " · ");
         let holds = said.code != 0 && text.contains(HOME);
-        verdicts.check("nobody may move them", holds, text);
+        verdicts.check("the CLI refuses to move the scope", holds, text);
     }
-    // The command line does not ask. Whoever asks the cluster itself is refused as well.
+    // The CLI rejects the move without sending it. A request sent directly to the API must be rejected too.
     let body = format!(
         r#"{{"tier":"cold","group":"eu","to":"{AWAY}","reason":"to see","dry_run":false}}"#
     );
     let (status, said) = world
-        .until("the leader's answer", WRITTEN_WITHIN, async |world| {
+        .until("the leader's response", WRITTEN_WITHIN, async |world| {
             for node in 0..REGIONS.len() {
                 let (body, path) = (body.clone().into_bytes(), "/v1/promotions");
                 let (status, said) = world.ana().post(node, path, "residency-1", body).await?;
@@ -66,32 +66,32 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
                     return Ok(Some((status, String::from_utf8_lossy(&said).into_owned())));
                 }
             }
-            Err("nobody leads".to_owned())
+            Err("there is no leader".to_owned())
         })
         .await?;
     let holds = (400..500).contains(&status) && said.contains("its data stays in");
-    verdicts.check("the cluster refuses alone", holds, format!("{status}: {said}"));
+    verdicts.check("the API refuses to move the scope", holds, format!("{status}: {said}"));
     let said = world.ana().types(&["compliance", "residency"]).await?;
     let holds = said.code == 0 && said.out.contains("cold/eu");
-    verdicts.check("an auditor sees where they are", holds, said.out.replace('\n', " · "));
+    verdicts.check("the residency report lists the scope", holds, said.out.replace('\n', " · "));
 
     let folder = world.lab.folder.clone();
-    // The regions' network runs on this thread.
+    // Search on another thread, because this thread runs the simulated links between the regions.
     let searched = tokio::task::spawn_blocking(move || marked_files(&folder, &marked)).await;
     let (home, away): (Vec<_>, Vec<_>) = searched
         .map_err(|error| Trouble::new(error.to_string()))??
         .into_iter()
         .partition(|name| name.contains(HOME));
-    let text = format!("in {} files at home, elsewhere in {away:?}", home.len());
-    verdicts.check("no byte of them is elsewhere", !home.is_empty() && away.is_empty(), text);
+    let text = format!("in {} files of the home region; elsewhere in {away:?}", home.len());
+    verdicts.check("no file outside the home region contains the marker", !home.is_empty() && away.is_empty(), text);
     Ok(())
 }
 
-/// The files of a folder that have the mark, but for the one that brought it.
+/// Returns the files under `folder` that contain the marker, except for the imported file `excluded`.
 fn marked_files(folder: &Path, but: &Path) -> io::Result<Vec<String>> {
     let mut marked = Vec::new();
     for file in files(folder)? {
-        let bytes = fs::read(&file).unwrap_or_default(); // Some go while this looks.
+        let bytes = fs::read(&file).unwrap_or_default(); // Files may be deleted during the search.
         if file != but && has_mark(&bytes)? {
             marked.push(file.strip_prefix(folder).unwrap_or(&file).display().to_string());
         }
@@ -124,7 +124,7 @@ fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// History of the European group, kept by one worker.
+/// Adds the scope `cold/eu`, whose only member is the home region.
 fn add_scope(lab: &mut Lab) -> Result<(), Trouble> {
     let scope = format!(
         "  cold/eu:\n    primary: {HOME}\n    members: [{HOME}]\n    residency: {HOME}\n    mode: approve\n    \

@@ -1,10 +1,11 @@
-//! Runbooks, followed to the letter: what stands in `docs/runbooks/` as a console is typed, with its
-//! exit code and what it must say.
+//! Executes the console blocks of the runbooks in `docs/runbooks/`, and checks their exit codes and output.
 //!
-//! A block begins with ```` ```console ````, perhaps followed by who types (`as ben`, else ana) and where
-//! (`on us-west-2`, `on each node`, `on each process`, `on each person`; else at the operator's desk). Lines with `$ `
-//! are typed into `sh`, `systemctl` goes to the lab's supervisor. ` # exit 6` behind a command says how
-//! it ends, if not with 0. Lines below it are found in what it says, in this order; `…` is anything.
+//! A block starts with ```` ```console ````, optionally followed by a user (`as ben`; default ana) and a place (`on
+//! us-west-2`, `on each node`, `on each process`, `on each person`; default the operator's workstation).
+//!
+//! Lines that start with `$ ` run in `sh`, except for `systemctl`, which goes to the lab's supervisor. A trailing ` #
+//! exit 6` sets the expected exit code (default 0). The lines below a command must appear in its output, in order; `…`
+//! matches any text.
 
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World, now, since};
@@ -16,9 +17,9 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-/// A command, with its waiting.
+/// The time limit for one command, including any waiting that it does.
 const COMMAND_WITHIN: Duration = Duration::from_secs(150);
-/// From a signal to the process's end or start.
+/// How long `systemctl` waits for a process to stop or start.
 const UNIT_WITHIN: Duration = Duration::from_secs(20);
 const ANYTHING: char = '…';
 
@@ -53,7 +54,7 @@ struct Command {
 }
 
 impl Runbook {
-    /// The commands below a heading, up to the next of its level.
+    /// Parses the commands between the `##` heading and the next `##` heading.
     pub fn section(name: &str, text: &str, heading: &str) -> Result<Self, Trouble> {
         let whole = format!("\n{text}");
         let begin = format!("\n## {heading}\n");
@@ -67,7 +68,7 @@ impl Runbook {
         Ok(Self { name, blocks })
     }
 
-    /// Types everything; a command that did not end as written is a failed check, and ends it.
+    /// Runs all commands. The first unexpected exit code or output fails the check and stops the section.
     pub async fn follow(
         &self,
         world: &World,
@@ -86,7 +87,7 @@ impl Runbook {
                 }
             }
         }
-        let text = format!("{typed} commands did what is written, in {}", since(begun));
+        let text = format!("{typed} commands behaved as documented, in {}", since(begun));
         verdicts.check(&self.name, typed > 0, text);
         Ok(())
     }
@@ -114,19 +115,19 @@ fn heading(words: &str) -> Result<Block, String> {
     let mut block = Block { who: "ana".to_owned(), ..Block::default() };
     let mut words = words.split_whitespace();
     while let Some(word) = words.next() {
-        let next = words.next().ok_or_else(|| format!("'{word}' what?"))?;
+        let next = words.next().ok_or_else(|| format!("'{word}' needs an argument"))?;
         match (word, next) {
             ("as", who) => block.who = who.to_owned(),
             ("on", "each") => match words.next() {
                 Some("node") => block.place = Place::EachNode,
                 Some("process") => block.place = Place::EachProcess,
                 Some("person") => block.place = Place::EachPerson,
-                other => return Err(format!("on each {other:?}?")),
+                other => return Err(format!("unknown target after 'on each': {other:?}")),
             },
             ("on", region) if REGIONS.contains(&region) => {
                 block.place = Place::Region(region.to_owned());
             }
-            _ => return Err(format!("'{word} {next}' is nobody and nowhere")),
+            _ => return Err(format!("'{word} {next}' is not a valid user or place")),
         }
     }
     Ok(block)
@@ -136,17 +137,17 @@ fn command(text: &str) -> Result<Command, String> {
     let (text, exit) = match text.rsplit_once(" # exit ") {
         None => (text, 0),
         Some((text, code)) => {
-            (text, code.trim().parse().map_err(|_| format!("'{code}' is no exit code"))?)
+            (text, code.trim().parse().map_err(|_| format!("'{code}' is not an exit code"))?)
         }
     };
     Ok(Command { text: text.trim().to_owned(), exit, says: Vec::new() })
 }
 
-/// Somebody at one place.
+/// The environment in which one user runs commands on one host.
 struct Hand<'a> {
     world: &'a World,
     env: BTreeMap<String, String>,
-    /// The process that `systemctl` means here.
+    /// Maps systemd unit names on this host to the lab's processes.
     unit: BTreeMap<&'static str, String>,
 }
 
@@ -183,7 +184,7 @@ fn hands<'a>(
     })
 }
 
-/// The whole name of an identity of the lab.
+/// Returns the full SPIFFE ID of a lab identity.
 fn name_of(rest: &str) -> String {
     format!("spiffe://{TRUST_DOMAIN}/cryptorun/{CLUSTER}/{rest}")
 }
@@ -217,7 +218,7 @@ impl<'a> Hand<'a> {
         Self { world, env, unit: BTreeMap::new() }
     }
 
-    /// On a region's host, where its node's files are.
+    /// Moves the shell to a region's host, with variables that point to the files of that region's node.
     fn at(mut self, site: &Site) -> Self {
         let folder = &self.world.lab.folder;
         let node = site.node_process();
@@ -235,7 +236,7 @@ impl<'a> Hand<'a> {
         self.with("cryptorun-node", &identity, id)
     }
 
-    /// One process of it.
+    /// Sets `UNIT`, `TLS` and `ID` to refer to one process or user.
     fn with(mut self, unit: &str, identity: &Path, id: String) -> Self {
         for (name, value) in
             [("UNIT", unit.to_owned()), ("TLS", identity.display().to_string()), ("ID", id)]
@@ -262,16 +263,16 @@ impl<'a> Hand<'a> {
         );
         let code = output.status.code().unwrap_or(-1);
         if code != command.exit {
-            return Err(Trouble::new(format!("exit {code}, written is {}\n{said}", command.exit)));
+            return Err(Trouble::new(format!("exit {code}, expected {}\n{said}", command.exit)));
         }
         match missing(&said, &command.says) {
             None => Ok(()),
-            Some(line) => Err(Trouble::new(format!("it does not say '{line}', but\n{said}"))),
+            Some(line) => Err(Trouble::new(format!("the output lacks '{line}':\n{said}"))),
         }
     }
 
     async fn systemctl(&self, words: &str) -> Result<(), Trouble> {
-        let no = || Trouble::new(format!("systemctl {words}: no such unit or verb here"));
+        let no = || Trouble::new(format!("systemctl {words}: unknown unit or subcommand"));
         let (verb, unit) = words.split_once(' ').ok_or_else(no)?;
         let unit = match unit.trim().trim_matches('"') {
             "$UNIT" => self.env.get("UNIT").map_or("", String::as_str),
@@ -290,7 +291,7 @@ impl<'a> Hand<'a> {
         }
     }
 
-    /// What is stopped already stays so.
+    /// Stops a process. Does nothing if the process is already down.
     async fn stop(&self, process: &str) -> Result<(), Trouble> {
         let down = |status: &ProcessStatus| status.state == ProcessState::Down;
         if self.world.lab.supervisor.status().iter().any(|s| s.name == process && down(s)) {
@@ -320,12 +321,12 @@ impl<'a> Hand<'a> {
         let pid = status.into_iter().find(|status| status.name == process).and_then(|s| s.pid);
         let pid = pid
             .and_then(Pid::from_raw)
-            .ok_or_else(|| Trouble::new(format!("{process} does not run")))?;
+            .ok_or_else(|| Trouble::new(format!("{process} is not running")))?;
         Ok(kill_process(pid, Signal::HUP)?)
     }
 }
 
-/// The first expected line that is not there, behind those before it.
+/// Returns the first expected line that is not found in the output after the previous match.
 fn missing<'a>(said: &str, expected: &'a [String]) -> Option<&'a str> {
     let mut lines = said.lines();
     expected
@@ -335,7 +336,7 @@ fn missing<'a>(said: &str, expected: &'a [String]) -> Option<&'a str> {
         .find(|pattern| !lines.any(|line| fits(line.trim(), pattern)))
 }
 
-/// Whether a line is as written, `…` standing for anything.
+/// Returns whether `line` matches `pattern`, in which `…` matches any text.
 fn fits(line: &str, pattern: &str) -> bool {
     let Some((first, rest)) = pattern.split_once(ANYTHING) else { return line == pattern };
     let (between, last) = rest.rsplit_once(ANYTHING).unwrap_or(("", rest));

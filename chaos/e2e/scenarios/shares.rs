@@ -1,5 +1,5 @@
-//! A second worker joins each region with a share of the symbols. It takes the share over from the first one, which
-//! is then restarted without it: nobody is asked, no trade is missed, and whoever reads finds both.
+//! Adds a second worker to each region, which takes over some symbols; the first worker then restarts without them. The
+//! handover must need no approval and lose no trade, and readers must find the symbols of both workers.
 
 use crate::Arguments;
 use crate::candle_check::{MINUTE_MS, counted_once, minute};
@@ -24,11 +24,9 @@ use std::time::Duration;
 
 const NAME: &str = "shares";
 const TEXT: &str = include_str!("../../../docs/runbooks/add-worker.md");
-/// The worker that joins, in each region.
 const JOINS: &str = "second";
 const SHARE: &str = "ETH/USD";
 const REST: &str = "BTC/USD";
-/// What a lab leaves free of its ports.
 const FREE_FROM: u16 = 50;
 const TAKEN_WITHIN: Millis = Millis::secs(90);
 
@@ -55,7 +53,7 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     for site in &world.lab.sites {
         join(world, site, verdicts).await?;
     }
-    let taken = world.until("the share is taken over", TAKEN_WITHIN, async |world| {
+    let taken = world.until("the second worker holds warm/alts", TAKEN_WITHIN, async |world| {
         let sessions = sessions(world).await?;
         let holder = sessions.iter().find(|it| it.holds.iter().any(|held| held.scope == alts()));
         match holder {
@@ -65,7 +63,7 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     });
     let region = taken.await?;
     by_regrant(world, &before, &alts(), verdicts).await?;
-    rest_is_untouched(world, &before, &warm(), "who keeps the rest does not notice", verdicts)
+    rest_is_untouched(world, &before, &warm(), "the takeover does not affect warm/global", verdicts)
         .await?;
 
     let before = world.before().await?;
@@ -78,7 +76,7 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         world.lab.supervisor.kill(&name, KillSignal::Term, false)?;
     }
     world
-        .until("the first workers without the share", TAKEN_WITHIN, async |world| {
+        .until("the first workers' restart without warm/alts", TAKEN_WITHIN, async |world| {
             let sessions = sessions(world).await?;
             let keep = |it: &&SessionStatus| !it.barred && it.scopes.contains(&alts());
             let keep: BTreeSet<&str> =
@@ -86,11 +84,11 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
             let held = sessions.iter().any(|it| it.holds.iter().any(|held| held.scope == warm()));
             match held && keep == BTreeSet::from([JOINS]) {
                 true => Ok(Some(())),
-                false => Err(format!("{keep:?} keep it; the rest is held: {held}")),
+                false => Err(format!("{keep:?} store warm/alts; warm/global is held: {held}")),
             }
         })
         .await?;
-    let what = "who has taken the share does not notice the other's restart";
+    let what = "the first worker's restart does not affect warm/alts";
     rest_is_untouched(world, &before, &alts(), what, verdicts).await?;
 
     let last_minute = minute(SystemClock.wall()).max(first_minute);
@@ -109,7 +107,7 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     everything_is_found(world, verdicts).await?;
     let section = Runbook::section(NAME, TEXT, "Verification")?;
     section.follow(world, &BTreeMap::new(), verdicts).await?;
-    verdicts.note(format!("the share is led in {region}"));
+    verdicts.note(format!("warm/alts is held in {region}"));
     Ok(())
 }
 
@@ -117,7 +115,7 @@ async fn sessions(world: &World) -> Result<Vec<SessionStatus>, String> {
     world.ana().get_at(0, "/v1/sessions").await
 }
 
-/// The scope goes on under the token that it had.
+/// Checks that the scope's token has not changed since `before`.
 async fn rest_is_untouched(
     world: &World,
     before: &Before,
@@ -132,7 +130,7 @@ async fn rest_is_untouched(
     Ok(())
 }
 
-/// One command shows what both workers of a region have.
+/// Checks that one `hot gaps` command lists the symbols of both workers in every region.
 async fn everything_is_found(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let said = world.ana().types(&["hot", "gaps", "-o", "json"]).await?;
     let streams: Vec<HotStream> = serde_json::from_str(&said.out)
@@ -143,11 +141,11 @@ async fn everything_is_found(world: &World, verdicts: &mut Verdicts) -> Result<(
         REGIONS.iter().flat_map(|region| [SHARE, REST].map(|symbol| (*region, symbol))).collect();
     let holds = found == all && streams.len() == all.len() && said.code == 0;
     let text = format!("exit {}, {} of {}", said.code, streams.len(), all.len());
-    verdicts.check("a region's symbols are found whoever keeps them", holds, text);
+    verdicts.check("the symbols of both workers are listed in every region", holds, text);
     Ok(())
 }
 
-/// Each first worker keeps two scopes with a symbol each, and knows where the second one of a region will be.
+/// Splits the symbols into two scopes with one symbol each, and adds the other regions' future second workers as peers.
 fn split(lab: &mut Lab) -> Result<(), Trouble> {
     let change = |name: &str, pairs: &[(&str, &str)]| -> Result<(), Trouble> {
         let path = lab.folder.join(format!("{name}.yaml"));
@@ -177,14 +175,15 @@ fn split(lab: &mut Lab) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Where the second worker of a region listens: API, data, health.
+/// Returns the API, data and health addresses of a region's second worker.
 fn places(lab: &Lab, site: &Site) -> [SocketAddr; 3] {
     let at = REGIONS.iter().position(|region| *region == site.name).unwrap_or_default() as u16;
     let port = |which: u16| lab.control.port() + FREE_FROM + 3 * at + which;
     [0, 1, 2].map(|which| SocketAddr::new(site.worker_api.ip(), port(which)))
 }
 
-/// As the first worker of the region, with a name, a disk and ports of its own, and the share alone.
+/// Starts a region's second worker. It copies the first worker's configuration, with its own name, data folder and
+/// ports, and without `warm/global` and `warm/eu`.
 async fn join(world: &World, site: &Site, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let lab = &world.lab;
     let (first, name) = (site.worker_process(), format!("{JOINS}-{}", site.name));

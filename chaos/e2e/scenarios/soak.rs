@@ -1,5 +1,5 @@
-//! A cluster with shipped timers, mode `auto`, and 100 pairs at four venues, watched as an on-call
-//! engineer would: `status --check`, `slo --check`, and Prometheus with the shipped rules.
+//! Soak tests: a cluster with production timers, mode `auto`, and 100 pairs at four venues. It is monitored as in
+//! production, with `status --check`, `slo --check`, and Prometheus with the shipped rules.
 
 pub mod failover;
 pub mod faults;
@@ -22,8 +22,8 @@ use watch::Watch;
 
 const PAIRS: u16 = 100;
 
-/// Without faults, nothing may raise an alarm, and candles become complete in time. `--for` needs at
-/// least three minutes, so that one minute is due.
+/// Runs the soak without faults. No alarm may fire, and candles must become complete in time. `--for` must be at least
+/// three minutes, so that at least one minute of candles is checked.
 pub async fn quiet(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let span = arguments.span.unwrap_or(Millis::mins(30));
     Soak::run("soak", arguments, verdicts, async |soak, verdicts| {
@@ -36,7 +36,7 @@ pub async fn quiet(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(),
     .await
 }
 
-/// Shipped timers, and every scope that can move in mode `auto`.
+/// Selects production timers, all tiers and venues, and mode `auto` for every scope that can move.
 pub fn as_shipped(options: &mut DemoOptions) {
     (options.fast, options.shipped_timers) = (false, true);
     (options.tables, options.feeds, options.all_venues) = (true, true, true);
@@ -47,7 +47,7 @@ struct Soak {
     world: World,
     venue: Venue,
     prometheus: Option<Prometheus>,
-    /// Every trade from here on has to be stored.
+    /// The start of the soak. Every later trade must be stored.
     begun: WallTime,
 }
 
@@ -75,11 +75,11 @@ impl Soak {
             verdicts.part(format!("{name}, at the end"));
             let exceeded = soak.venue.status().await?.limits_exceeded;
             let exceeded = exceeded.iter().map(|(limit, count)| format!("{limit}: {count} times"));
-            verdicts.none("the venues' limits are kept", exceeded, "none was exceeded");
+            verdicts.none("no venue's rate limit is exceeded", exceeded, "none was exceeded");
             Ok::<_, Trouble>(())
         };
         let ran = ran.await;
-        verdicts.result("it runs to its end", ran);
+        verdicts.result("the case completes", ran);
         soak.world.down(verdicts).await;
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! The worker that writes candles and history, stopped with SIGSTOP for longer than its lease and woken
-//! while the venue's held-back frames burst in; with another region promoted meanwhile, and without.
+//! Freezes the primary worker with SIGSTOP for longer than its lease, and resumes it into a burst of buffered venue
+//! frames. One case promotes another region meanwhile, and the other does not.
 //!
-//! A reader's request waits in the stopped worker's sockets and is answered first thing after it
-//! wakes, before any timer of its own: the hardest moment to tell the truth about authority.
+//! A read request waits in the frozen worker's socket, so that it is served before any timer fires. This is when the
+//! worker is most likely to claim an authority that it has lost.
 
 use crate::Arguments;
 use crate::judge;
@@ -22,15 +22,15 @@ use cryptorun_platform::random::{OsRandom, Random};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A signal is on its way for moments; what ran meanwhile ran before the stop.
+/// Allowance for signal delivery. A write within this time counts as made before the freeze.
 const STOP_TAKES_NS: u64 = 5_000_000;
-/// Read this often and this long after the wake.
+/// The interval between reads after the worker resumes.
 const READ_EVERY: Duration = Duration::from_millis(10);
 const READ_FOR: Millis = Millis::secs(4);
 const PROMOTE_WITHIN: Millis = Millis::secs(120);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    // Many stops in one lab: what guards against a flapping primary must not end the experiment.
+    // The primary is frozen repeatedly, so relax the limits that protect against a flapping primary.
     let wish = Wish {
         limits: &[("regrant_max", "1000"), ("cooldown", "1s"), ("daily_budget", "1000")],
         tables: true,
@@ -48,21 +48,21 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         for round in 1..=rounds {
             verdicts.note(format!("round {round}"));
             let done = case(&world, promoted, verdicts).await;
-            if verdicts.result("the round comes to its end", done).is_none() {
+            if verdicts.result("the round completes", done).is_none() {
                 break;
             }
         }
         let end = judge::the_end(&world, verdicts).await;
-        verdicts.result("the end", end);
+        verdicts.result("the final checks complete", end);
         world.down(verdicts).await;
     }
     Ok(())
 }
 
-/// A stop, by `CLOCK_BOOTTIME`.
+/// One freeze of a holder. Times are from `CLOCK_BOOTTIME`.
 struct Stop {
     holder: String,
-    /// What it wrote, and under which tokens.
+    /// The scopes that the worker held, with their tokens.
     held: Vec<(ScopeId, Token)>,
     stopped: BootTime,
     woken: BootTime,
@@ -70,13 +70,13 @@ struct Stop {
 
 async fn case(world: &World, promoted: bool, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let before = world.before().await?;
-    let holder = before.holder(&warm()).ok_or_else(|| Trouble::new("nobody holds warm/global"))?;
+    let holder = before.holder(&warm()).ok_or_else(|| Trouble::new("warm/global has no holder"))?;
     let held =
         [warm(), cold()].into_iter().filter(|it| before.holder(it).as_ref() == Some(&holder));
     let held: Vec<_> = held.map(|scope| (scope.clone(), before.token(&scope))).collect();
     let worker = format!("worker-{holder}");
     let reader = Reader::new(world, &holder)?;
-    // At any moment of a batch's life.
+    // Freeze at a random point in the batch interval.
     let sealing = world.options.seal_every().0;
     tokio::time::sleep(Millis(OsRandom.below(sealing)).to_duration()).await;
     world.lab.supervisor.freeze(&worker)?;
@@ -90,7 +90,7 @@ async fn case(world: &World, promoted: bool, verdicts: &mut Verdicts) -> Result<
         }
     }
     until_after(stopped, ran_out).await;
-    // Already in its sockets when it wakes.
+    // Send the read first, so that it is waiting in the socket when the worker resumes.
     let (asked, woken) = tokio::join!(reader.candles(), async {
         tokio::time::sleep(LOOK * 3).await;
         let woken = now();
@@ -99,12 +99,12 @@ async fn case(world: &World, promoted: bool, verdicts: &mut Verdicts) -> Result<
     let woken = woken?;
     let stop = Stop { holder, held: held.clone(), stopped, woken };
     let lies = read_on(&reader, &stop, asked.ok()).await;
-    let text = format!("{} answers in {READ_FOR} after the wake: {}", lies.answers, lies.told());
-    verdicts.check("no answer as primary under the old token", lies.lies.is_empty(), text);
+    let text = format!("{} responses in {READ_FOR} after resuming: {}", lies.answers, lies.told());
+    verdicts.check("no response claims to be primary under the old token", lies.lies.is_empty(), text);
     let again = Before { at: woken, ..world.before().await? };
     let level = world.level_again(&again, LEVEL_WITHIN).await;
-    if let Some(level) = verdicts.result("level again within 60 s of the wake", level) {
-        verdicts.check("level again within 60 s of the wake", true, level);
+    if let Some(level) = verdicts.result("the cluster recovers within 60 s of resuming", level) {
+        verdicts.check("the cluster recovers within 60 s of resuming", true, level);
     }
     for (scope, token) in &held {
         match moved.get(scope) {
@@ -113,7 +113,7 @@ async fn case(world: &World, promoted: bool, verdicts: &mut Verdicts) -> Result<
                 let after = world.before().await?;
                 let stays = after.holder(scope).as_ref() == Some(to);
                 let text = format!("{to}: {token} -> {}", after.token(scope));
-                verdicts.check(&format!("{scope} stays where it was promoted"), stays, text);
+                verdicts.check(&format!("{scope} stays in the promoted region"), stays, text);
             }
         }
         judge_journals(&stop, scope, *token, &world.journals(scope).await?, verdicts);
@@ -121,10 +121,10 @@ async fn case(world: &World, promoted: bool, verdicts: &mut Verdicts) -> Result<
     Ok(())
 }
 
-/// The controller's request, approved by two; the region that holds it then.
+/// Waits for the controller's failover request, approves it as two users, and returns the new holder's region.
 async fn promote(world: &World, scope: &ScopeId, holder: &str) -> Result<String, Trouble> {
     let asked = world
-        .until("a request of the controller", PROMOTE_WITHIN, async |world| {
+        .until("the controller's failover request", PROMOTE_WITHIN, async |world| {
             let all = world.ana().promotions().await?;
             let mut waits = all
                 .into_iter()
@@ -176,15 +176,15 @@ fn judge_journals(
         let taken = [of(journal, Fate::Visible), of(journal, Fate::Replicated)].concat();
         for range in taken {
             if range.to_seq > end || first_forked.is_some_and(|from| range.to_seq >= from) {
-                elsewhere.push(format!("{region} took {}–{}", range.from_seq, range.to_seq));
+                elsewhere.push(format!("{region} accepted {}–{}", range.from_seq, range.to_seq));
             }
         }
     }
     let text = match elsewhere.is_empty() {
-        true => format!("no other sink took a record of {token} beyond {end}"),
+        true => format!("no other sink accepted a record of {token} beyond {end}"),
         false => elsewhere.join("; "),
     };
-    let name = format!("{scope}: nothing accepted at any other sink");
+    let name = format!("{scope}: no other sink accepts a late write");
     verdicts.check(&name, elsewhere.is_empty(), text);
 
     let fenced: u64 = of(own, Fate::Fenced).iter().map(|range| range.rows).sum();
@@ -195,10 +195,10 @@ fn judge_journals(
         .map(|fork| format!("{} {} rows {} bytes", fork.name, fork.rows, fork.bytes))
         .collect();
     let text = match kept.is_empty() {
-        true => format!("it had written none; {fenced} rows fenced"),
+        true => format!("no rows forked; {fenced} rows fenced"),
         false => format!("{rows} rows forked, {fenced} fenced; {}", names.join(", ")),
     };
-    let name = format!("{scope}: its own bytes are in a named fork with their count");
+    let name = format!("{scope}: the old holder's late writes are in a named fork");
     verdicts.check(
         &name,
         judge::forks_hold(scope, &forked.iter().collect::<Vec<_>>(), &kept),
@@ -219,12 +219,12 @@ impl Lies {
             self.authorities.iter().map(|(word, count)| format!("{count} {word}")).collect();
         match self.lies.is_empty() {
             true => seen.join(", "),
-            false => format!("{}; LIES: {}", seen.join(", "), self.lies.join("; ")),
+            false => format!("{}; STALE CLAIMS: {}", seen.join(", "), self.lies.join("; ")),
         }
     }
 }
 
-/// Reads for a while after the wake and believes what the worker says of itself.
+/// Reads from the resumed worker for a while, and records each response that claims to be primary under the old token.
 async fn read_on(reader: &Reader, stop: &Stop, first: Option<Candles>) -> Lies {
     let mut lies = Lies::default();
     let old = stop.held.iter().find(|(scope, _)| *scope == warm()).map(|(_, token)| *token);

@@ -13,17 +13,17 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-/// A gap may wait this long for its repair.
+/// How long the repair of a gap may take.
 const REPAIRED_WITHIN: Millis = Millis::mins(2);
-/// Two commits of the cold tier, and their copying.
+/// Covers two commits of the cold tier and their replication.
 const COMMITTED_WITHIN: Millis = Millis::mins(8);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// From the tables' unit of 10^-18 to [`units`].
+/// The divisor that converts the tables' unit of 10^-18 to the 10^-8 of [`parse_units`].
 const TABLE_UNIT: u128 = 10_000_000_000;
 
-/// Id, price and quantity.
+/// A trade's id, price and quantity.
 type Row = (u64, u128, u128);
-/// By venue and symbol, in order of id.
+/// Trades by venue and symbol, sorted by id.
 type Trades = BTreeMap<(String, String), Vec<Row>>;
 
 /// Checks that every listed trade of the span is in each region's event log exactly once.
@@ -38,7 +38,7 @@ pub async fn judge_event_logs(
     Ok(())
 }
 
-/// Checks the same of each region's `trades` table, read from its files.
+/// Checks that every listed trade of the span is in each region's `trades` table exactly once, by reading its files.
 pub async fn judge_tables(
     world: &World,
     span: &Range<WallTime>,
@@ -72,7 +72,7 @@ async fn judge(
             }
             tokio::time::sleep(RETRY_AFTER).await;
         };
-        let name = format!("every trade is once in the {store} of {}", site.name);
+        let name = format!("every trade is exactly once in the {store} of {}", site.name);
         verdicts.none(&name, problems, format!("{count} trades of {} sources", listed.len()));
     }
 }
@@ -87,7 +87,7 @@ fn differences(listed: &Trades, stored: &Trades) -> Vec<String> {
         (found != *wanted).then(|| {
             let (want, has) = (wanted.get(same), found.get(same));
             format!(
-                "{venue} {symbol} has {} of {}, and {has:?} for {want:?}",
+                "{venue} {symbol} has {} of {}, and {has:?} instead of {want:?}",
                 found.len(),
                 wanted.len()
             )
@@ -96,7 +96,7 @@ fn differences(listed: &Trades, stored: &Trades) -> Vec<String> {
     listed.iter().filter_map(differs).collect()
 }
 
-/// Leaves out the rows that a fault has made unreadable, and sources without a trade.
+/// Returns the venues' own trades in `span`, without the rows that a fault has made unreadable.
 async fn listed(world: &World, span: &Range<WallTime>) -> Result<Trades, Trouble> {
     tokio::time::sleep(Duration::from_secs(1)).await; // Venues publish with a delay.
     let mut all = Trades::new();

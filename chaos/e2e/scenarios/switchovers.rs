@@ -1,8 +1,7 @@
-//! One switchover after the other, there and back, while trades come in and people write.
+//! Switches a scope back and forth between two regions while trades arrive and users write.
 //!
-//! What was lost or counted twice is judged by the venue's own books: every trade of every full minute,
-//! as its REST history has it, against the candles that each region serves. Nothing that the product
-//! says of its own promotions enters that.
+//! Lost and duplicated trades are detected by comparing each region's candles with the venue's REST history, for every
+//! full minute. This comparison does not rely on the promotions' own reports.
 
 use crate::Arguments;
 use crate::candle_check::{MINUTE_MS, counted_once, minute};
@@ -21,9 +20,9 @@ use std::time::Duration;
 const NAME: &str = "back-and-forth";
 const SYMBOLS: [&str; 2] = ["BTC/USD", "ETH/USD"];
 const ENDS_WITHIN: Millis = Millis::secs(60);
-/// Write pauses, on loopback and at 150 ms: what one in two must keep.
+/// Targets for the median write pause: on loopback, and with a 150 ms round trip.
 const PAUSE_AIM_MS: (u64, u64) = (200, 1000);
-/// Seven processes share few cores with whatever else runs there: no pause may be so many times longer.
+/// The longest pause may exceed the target by this factor, because seven processes share a few cores with other load.
 const LONGEST: u64 = 5;
 const WRITES_EVERY: Duration = Duration::from_millis(50);
 
@@ -34,7 +33,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
 }
 
 async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    // The minute in which the feeds began is not whole.
+    // Skip the minute in which the feeds started, because it is incomplete.
     let first_minute = minute(SystemClock.wall()) + 1;
     let begins = WallTime(first_minute * MINUTE_MS);
     tokio::time::sleep(begins.since(SystemClock.wall()).to_duration()).await;
@@ -53,10 +52,10 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
     let median = pauses.get(pauses.len() / 2).copied().unwrap_or(u64::MAX);
     let longest = pauses.last().copied().unwrap_or(u64::MAX);
     verdicts.check(
-        "writes pause no longer than they may",
+        "write pauses stay within their target",
         median <= aim && longest <= aim * LONGEST,
         format!(
-            "{} switchovers: {least} ms, median {median} ms of {aim}, {longest} ms at most; {} writes beside \
+            "{} switchovers: min {least} ms, median {median} ms (target {aim}), max {longest} ms; {} writes during \
              them",
             pauses.len(),
             written.len()
@@ -73,7 +72,7 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
     Ok(())
 }
 
-/// Each asked by ana and approved by ben; the write pauses in ms.
+/// Runs `rounds` switchovers, each requested by ana and approved by ben. Returns the write pauses in milliseconds.
 async fn there_and_back(world: &World, rounds: usize) -> Result<Vec<u64>, Trouble> {
     let mut pauses = Vec::new();
     for round in 0..rounds {
@@ -83,10 +82,10 @@ async fn there_and_back(world: &World, rounds: usize) -> Result<Vec<u64>, Troubl
         let ended = world.ended(id, ENDS_WITHIN).await?;
         let promotion = &ended.promotion;
         if promotion.state != State::Ended(Outcome::Done) {
-            return Err(Trouble::new(format!("{id}, number {round}: {:?}", promotion.state)));
+            return Err(Trouble::new(format!("{id}, round {round}: {:?}", promotion.state)));
         }
         if promotion.measured.lost_rows != Some(0) {
-            return Err(Trouble::new(format!("{id} says it lost: {:?}", promotion.measured)));
+            return Err(Trouble::new(format!("{id} reports lost rows: {:?}", promotion.measured)));
         }
         let pause = promotion.measured.write_pause_ms;
         pauses.push(pause.ok_or_else(|| Trouble::new(format!("{id} measured no pause")))?);

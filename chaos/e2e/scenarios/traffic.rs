@@ -1,5 +1,5 @@
-//! Clients follow the writer: through a real HAProxy and a real DNS server, over switchovers, over a balancer
-//! that is down meanwhile, and over one that begins anew while nothing moves and has forgotten where it led.
+//! Checks that a real HAProxy and a real DNS server route clients to the current holder. Covers switchovers, a balancer
+//! that is down during a switchover, and a balancer that restarts and loses its state.
 
 use crate::Arguments;
 use crate::judge;
@@ -17,13 +17,12 @@ use tokio::process::{Child, Command};
 
 const NAME: &str = "traffic";
 const TEXT: &str = include_str!("../../../docs/runbooks/traffic.md");
-/// What the runbook's programs and servers need.
 const NEEDS: [&str; 6] = ["haproxy", "socat", "knotd", "keymgr", "nsupdate", "dig"];
 const ALIAS: &str = "warm.trading.test";
 const ENDS_WITHIN: Millis = Millis::secs(60);
-/// A call, and what it takes to look.
+/// Covers one call of a traffic driver and the polling delay.
 const FOLLOWS_WITHIN: Millis = Millis::secs(5);
-/// The longest pause between two tries of a driver or two repetitions, and a call.
+/// Covers a traffic driver's longest retry or refresh interval, and one call.
 const MENDED_WITHIN: Millis = Millis::secs(70);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -65,7 +64,7 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         moved(world, to).await?;
         outside.leads_to(to, FOLLOWS_WITHIN, world, verdicts).await?;
     }
-    // Down while the scope moves: it leads wrongly when it is back, until the next try.
+    // The balancer is down during the move, so after its restart it routes wrongly until the driver retries.
     outside.balancer.kill().await?;
     let to = REGIONS[2];
     moved(world, to).await?;
@@ -86,7 +85,7 @@ async fn moved(world: &World, to: &str) -> Result<(), Trouble> {
     }
 }
 
-/// What stands between clients and regions, and belongs to somebody else.
+/// The third-party servers between clients and regions: HAProxy and Knot DNS.
 struct Outside {
     folder: PathBuf,
     front: SocketAddr,
@@ -102,14 +101,14 @@ impl Outside {
             std::fs::create_dir_all(folder.join(name))?;
         }
         let local = |port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
-        // Behind the lab's own block.
+        // Use ports at the end of the lab's block, which the lab leaves free.
         let (front, dns) =
             (local(world.options.base_port + 62), local(world.options.base_port + 63));
         std::fs::write(folder.join("haproxy.cfg"), haproxy(world, &folder, front))?;
         let key = Command::new("keymgr").args(["-t", "traffic", "hmac-sha256"]).output().await?;
         let key = String::from_utf8_lossy(&key.stdout).into_owned();
         let secret = key.lines().find_map(|line| line.trim().strip_prefix("secret: "));
-        let secret = secret.ok_or_else(|| Trouble::new(format!("keymgr says '{key}'")))?;
+        let secret = secret.ok_or_else(|| Trouble::new(format!("keymgr printed no secret: '{key}'")))?;
         std::fs::write(
             folder.join("update.key"),
             format!("key \"traffic\" {{ algorithm hmac-sha256; secret \"{secret}\"; }};\n"),
@@ -120,7 +119,7 @@ impl Outside {
         Ok(Self { front, dns, balancer: balancer(&folder)?, _names: names, folder })
     }
 
-    /// Both lead there: a client's request ends at the writer, and the name is that region's.
+    /// Waits until HAProxy routes a request to the holder, and the DNS alias points to `region`.
     async fn leads_to(
         &self,
         region: &str,
@@ -130,7 +129,7 @@ impl Outside {
     ) -> Result<(), Trouble> {
         let begun = now();
         world
-            .until("clients at the writer", within, async |_| {
+            .until("HAProxy routes to the holder", within, async |_| {
                 let said = page(self.front, "/holder?scope=warm/global").await?;
                 let head = said.lines().next().unwrap_or_default().to_owned();
                 head.contains(" 200 ").then_some(Some(())).ok_or(head)
@@ -139,17 +138,17 @@ impl Outside {
         let balancer = since(begun);
         let wanted = format!("{region}.{ALIAS}.");
         world
-            .until("the name of the writer", within, async |_| {
+            .until("the DNS alias points to the holder", within, async |_| {
                 let said = self.asked().await.map_err(|error| error.to_string())?;
                 (said == wanted).then_some(Some(())).ok_or(said)
             })
             .await?;
-        let text = format!("HAProxy after {balancer}, the name after {}", since(begun));
-        verdicts.check(&format!("clients are led to {region}"), true, text);
+        let text = format!("HAProxy after {balancer}, DNS after {}", since(begun));
+        verdicts.check(&format!("clients are routed to {region}"), true, text);
         Ok(())
     }
 
-    /// HAProxy has every other server in maintenance: one request that ends well may be luck.
+    /// Waits until HAProxy has every server except `region` in maintenance. A single successful request could be luck.
     async fn alone(&self, region: &str, world: &World) -> Result<(), Trouble> {
         let socket = format!("UNIX-CONNECT:{}", self.folder.join("haproxy.sock").display());
         let states = async |_: &World| {
@@ -164,7 +163,7 @@ impl Outside {
                 .collect();
             (open == [region]).then_some(Some(())).ok_or_else(|| open.join(", "))
         };
-        world.until("one server alone after a restart", MENDED_WITHIN, states).await
+        world.until("a single enabled server after a restart", MENDED_WITHIN, states).await
     }
 
     async fn asked(&self) -> std::io::Result<String> {
@@ -193,7 +192,7 @@ fn haproxy(world: &World, folder: &Path, front: SocketAddr) -> String {
         .iter()
         .map(|site| format!("  server {} {}\n", site.name, site.worker_health));
     format!(
-        // One more waits for an address, which is maintenance as well.
+        // The extra server has no address yet, which HAProxy also treats as maintenance.
         "global\n  stats socket {} mode 600 level admin\ndefaults\n  mode tcp\n  timeout connect 1s\n  \
          timeout client 5s\n  timeout server 5s\nfrontend clients\n  bind {front}\n  default_backend \
          warm\nbackend warm\n  server to-come nowhere.invalid:1 init-addr none\n{}",

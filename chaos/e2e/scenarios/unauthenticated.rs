@@ -1,5 +1,5 @@
-//! Those who may not come in: each is turned away, counted and logged, at every port where they
-//! could knock, and stands in the audit where a node turned it away.
+//! Checks that every TLS port rejects, counts and logs clients without valid credentials, and that nodes also record
+//! the rejections in the audit log.
 
 use crate::Arguments;
 use crate::invalid_clients;
@@ -34,12 +34,12 @@ use std::time::Duration;
 const HTTP: &[u8] = b"http/1.1";
 const FRAMED: &[u8] = b"cryptorun-framed/1";
 const WITHIN: Duration = Duration::from_secs(5);
-/// A refusal is counted when its handshake is over, a moment after the stranger knows.
+/// The server counts a rejection when the handshake ends, shortly after the client sees the failure.
 const COUNTED_WITHIN: Millis = Millis::secs(3);
 const REFUSED: &str = "cryptorun_tls_refused_total";
 const FORWARDS: &str = "cryptorun_forwards_refused_total";
 
-/// A port and who counts there.
+/// A TLS port, with the process that owns it and the health address that serves its metrics.
 struct Port {
     name: String,
     address: SocketAddr,
@@ -72,10 +72,10 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     verdicts.case("strangers");
     let world = World::up(arguments, "strangers", &Wish::default()).await?;
     let done = knock(&world, verdicts).await;
-    verdicts.result("the case comes to its end", done);
+    verdicts.result("the case completes", done);
     verdicts.case("strangers forwarding");
     let done = forge(&world, verdicts).await;
-    verdicts.result("the case comes to its end", done);
+    verdicts.result("the case completes", done);
     world.down(verdicts).await;
     Ok(())
 }
@@ -84,7 +84,7 @@ async fn knock(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let strangers = Strangers::make(world)?;
     for port in ports(world.site(REGIONS[0])?) {
         let no = |answer: Result<usize, String>| match answer {
-            Ok(bytes) => Err(format!("answered {bytes} bytes")),
+            Ok(bytes) => Err(format!("responded with {bytes} bytes")),
             Err(why) => Ok(why),
         };
         let none = counted(&port, "no_certificate", verdicts, "no certificate", async || {
@@ -114,20 +114,19 @@ async fn knock(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
             });
             tried.await;
             let tried =
-                counted(&port, "wrong_class", verdicts, "a person's certificate", async || {
+                counted(&port, "wrong_class", verdicts, "a user's certificate", async || {
                     try_with(&port, &strangers.person).await
                 });
             tried.await;
         }
     }
     told(world, "login", &["unknown_ca: ", "other_cluster: ", "wrong_class: "], verdicts).await;
-    // Those who belong still come in.
     let status = world.ana().status().await;
-    verdicts.check("those who belong still come in", status.is_ok(), "GET /v1/status");
+    verdicts.check("valid clients are still accepted", status.is_ok(), "GET /v1/status");
     Ok(())
 }
 
-/// Knocks, and judges that it was turned away, counted once under its reason, and logged.
+/// Runs `connect`, and checks that the server rejects the client and counts the rejection under `reason`.
 async fn counted(
     port: &Port,
     reason: &str,
@@ -146,13 +145,13 @@ async fn counted(
     }
     let text = match &answer {
         Ok(how) => format!("{how}; {REFUSED}{{{label}}} {before} -> {after}"),
-        Err(why) => format!("NOT TURNED AWAY: {why}; {REFUSED}{{{label}}} {before} -> {after}"),
+        Err(why) => format!("NOT REJECTED: {why}; {REFUSED}{{{label}}} {before} -> {after}"),
     };
     let name = format!("{who} at the {}", port.name);
     verdicts.check(&name, answer.is_ok() && after > before, text);
 }
 
-/// The audit tells of refusals about `subject`, one that begins with each of these words at least.
+/// Checks that, for each of the `prefixes`, the audit log has a refusal about `subject` whose detail starts with it.
 async fn told(world: &World, subject: &str, words: &[&str], verdicts: &mut Verdicts) {
     let path = format!("/v1/audit?about={subject}&limit=1000");
     let begun = now();
@@ -171,17 +170,17 @@ async fn told(world: &World, subject: &str, words: &[&str], verdicts: &mut Verdi
         }
     }
     let text = match missing.is_empty() {
-        true => format!("the last: {last}"),
-        false => format!("no entry with {}; the last: {last}", missing.join(", ")),
+        true => format!("last entry: {last}"),
+        false => format!("no entry with {}; last entry: {last}", missing.join(", ")),
     };
     verdicts.check(
-        &format!("the audit tells of refusals about {subject}"),
+        &format!("the audit log records refusals about {subject}"),
         missing.is_empty(),
         text,
     );
 }
 
-/// The value of a sample on a health port's page.
+/// Returns a sample's value from a health port's metrics page, or 0 if the sample is absent.
 async fn metric(health: SocketAddr, name: &str, label: &str) -> Result<u64, String> {
     let page = page(health, "/metrics").await?;
     let line = page.lines().find(|line| line.starts_with(name) && line.contains(label));
@@ -191,7 +190,7 @@ async fn metric(health: SocketAddr, name: &str, label: &str) -> Result<u64, Stri
         .unwrap_or(0))
 }
 
-/// Credentials that must not open any port.
+/// Credentials that the ports under test must reject.
 struct Strangers {
     other_ca: Arc<TlsStore>,
     other_cluster: Arc<TlsStore>,
@@ -211,7 +210,7 @@ impl Strangers {
         leaf.write(&other, &folder.join("other-ca"))?;
         let leaf = ours.issue(&node("another")?, life)?;
         leaf.write(&ours, &folder.join("other-cluster"))?;
-        // It believes the demo's authority too, so that it is the server who turns it away.
+        // The client also trusts the lab's CA, so that the rejection comes from the server.
         let roots = format!("{}{}", other.cert_pem(), ours.cert_pem());
         std::fs::write(folder.join("other-ca").join("ca.pem"), roots)?;
         let store = |path: &Path| TlsStore::load(TlsFiles::in_folder(path));
@@ -224,14 +223,14 @@ impl Strangers {
     }
 }
 
-/// Knocks with a certificate; how it was turned away.
+/// Connects with the certificate in `store`. Returns `Ok` with the cause if the server rejects the connection.
 async fn try_with(port: &Port, store: &Arc<TlsStore>) -> Result<String, String> {
     let expect = Expect::any_of(CLUSTER, &Class::ALL);
     if port.protocol == HTTP {
         let client = HttpsClient::new(store, expect);
         let request = Request::get("/v1/status");
         return match client.send(&port.address.to_string(), request, WITHIN).await {
-            Ok(answer) => Err(format!("answered {}", answer.status)),
+            Ok(answer) => Err(format!("responded with {}", answer.status)),
             Err(error) => Ok(chain(&error)),
         };
     }
@@ -245,7 +244,7 @@ async fn try_with(port: &Port, store: &Arc<TlsStore>) -> Result<String, String> 
 }
 
 fn framed(store: &Arc<TlsStore>, expect: Expect, to: SocketAddr) -> Arc<FramedPeers> {
-    // One attempt: each is counted.
+    // Prevent retries, because the server counts every attempt.
     let patience = Duration::from_secs(600);
     let timing = Timing { retry: (patience, patience), ..Timing::default() };
     let peers = BTreeMap::from([(1, Target::at(to.to_string()))]);
@@ -262,7 +261,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// A node that belongs here forwards what it may not, in names that are not its own.
+/// Checks that the leader rejects commands that a valid node forwards in the name of another actor.
 async fn forge(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let id = world.ask_switchover(REGIONS[1]).await?;
     let status = world.status().await?;
@@ -288,9 +287,9 @@ async fn forge(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         .find(|node| Some(*node) != world.site(liar).ok().map(|site| site.node));
     let cases = [
         ("an approval in ben's name", Actor::Person("ben".into()), approve(id), "leader_only"),
-        ("an approval in the controller's", Actor::Controller, approve(id), "leader_only"),
-        ("a resume in another node's", Actor::Node(other.unwrap_or(0)), resume(), "other_node"),
-        ("a resume in the controller's", Actor::Controller, resume(), "controller"),
+        ("an approval in the controller's name", Actor::Controller, approve(id), "leader_only"),
+        ("a resume in another node's name", Actor::Node(other.unwrap_or(0)), resume(), "other_node"),
+        ("a resume in the controller's name", Actor::Controller, resume(), "controller"),
     ];
     for (what, actor, command, reason) in cases {
         let reasons = [reason];
@@ -305,7 +304,7 @@ async fn forge(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let logged = world.log_of(&leader.node_process());
     let lines = logged.lines().filter(|line| line.contains("forwarded command rejected"));
     let lines = lines.count();
-    verdicts.check("each is logged by the leader", lines >= 4, format!("{lines} lines"));
+    verdicts.check("the leader logs each forged command", lines >= 4, format!("{lines} lines"));
     told(world, &id.to_string(), &["leader_only: approve in the name of ben"], verdicts).await;
     let after = world.promotion(id).await?.promotion;
     let by: Vec<String> = after.approvals.keys().map(ToString::to_string).collect();
@@ -341,21 +340,20 @@ async fn forwards(leader: &Site, reasons: &[&str]) -> u64 {
     sum
 }
 
-/// As a node's own forwarding would write it: a version byte, JSON, the peers' frame.
-/// Which disk a node is on, as it says; whoever has taken a node over knows it.
+/// Returns the disk id that a node reports. A compromised node would know its own disk id.
 async fn disk_of(world: &World, node: u64) -> Result<u64, Trouble> {
     let nodes: Vec<NodeSeen> =
         world.ana().get_at(0, "/v1/cluster/nodes").await.map_err(Trouble::new)?;
     let disk = nodes.into_iter().find(|seen| seen.node == node).and_then(|n| n.standing?.disk);
     let disk = disk.and_then(|disk| u64::from_str_radix(&disk, 16).ok());
-    disk.ok_or_else(|| Trouble::new(format!("node {node} does not say its disk")))
+    disk.ok_or_else(|| Trouble::new(format!("node {node} does not report its disk id")))
 }
 
 async fn send(peers: &FramedPeers, disk: u64, message: &Forwarded) -> Result<Reply, String> {
     let mut body = vec![1];
     serde_json::to_writer(&mut body, message).map_err(|error| error.to_string())?;
     let framed = rpc::opaque(Kind::Forward, &body).map_err(|error| error.to_string())?;
-    // From which disk, to whichever (docs/formats.md).
+    // The header has the sender's disk id, and 0 to leave the receiver's unspecified (`docs/formats.md`).
     let message = [&disk.to_be_bytes()[..], &[0; 8], &framed].concat();
     let answer = peers
         .call(1, lane::FORWARD, Bytes::from(message), WITHIN)
@@ -364,6 +362,6 @@ async fn send(peers: &FramedPeers, disk: u64, message: &Forwarded) -> Result<Rep
     let answer = rpc::read_opaque(&answer, Kind::Forwarded).map_err(|error| error.to_string())?;
     match answer.split_first() {
         Some((1, json)) => serde_json::from_slice(json).map_err(|error| error.to_string()),
-        _ => Err("an answer of another version".to_owned()),
+        _ => Err("the response has an unexpected version".to_owned()),
     }
 }

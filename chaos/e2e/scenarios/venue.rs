@@ -1,4 +1,4 @@
-//! The lab's venue: its own list of trades, which judges ours, and its faults.
+//! A client for the lab's simulated venue. It injects faults and reads the venue's own trade list, the source of truth.
 
 use crate::world::{Trouble, World};
 use cryptorun_core::types::time::WallTime;
@@ -10,17 +10,17 @@ use std::ops::Range;
 use std::time::Duration;
 
 const WITHIN: Duration = Duration::from_secs(5);
-/// A stored id is the venue's id plus this much for each restart of its numbering.
+/// The offset added to a venue's trade ids for each restart of its numbering, to form the stored ids.
 const SERIES_SPAN: u64 = 1_000_000_000_000_000;
 
-/// A trade as the venue's REST history has it.
+/// A trade from the venue's REST history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
     pub id: u64,
-    /// In units of the eighth decimal.
+    /// The price in units of 10^-8.
     pub price: u128,
     pub quantity: u128,
-    /// Since 1970.
+    /// Unix time in seconds.
     pub second: u64,
 }
 
@@ -36,7 +36,7 @@ impl Venue {
         let rest = venue.and_then(|process| process.addresses.get("rest").copied());
         match (rest, world.lab.venue_control) {
             (Some(rest), Some(control)) => Ok(Self { rest, control }),
-            _ => Err(Trouble::new("the lab has no venue of its own")),
+            _ => Err(Trouble::new("the lab has no simulated venue")),
         }
     }
 
@@ -49,7 +49,7 @@ impl Venue {
         Ok(http::get(self.control, "/status", WITHIN).await?)
     }
 
-    /// Returns a venue's own list of a pair's trades within a time span, under their stored ids.
+    /// Returns a venue's own list of a pair's trades within `span`, with the ids converted to stored ids.
     pub async fn listed(
         &self,
         (venue, symbol): (&str, &str),
@@ -62,7 +62,7 @@ impl Venue {
         Ok(listed)
     }
 
-    /// Its trades from a moment on, page by page.
+    /// Returns all trades of a symbol since `from_ms`, by paging through the venue's REST history.
     pub async fn trades(&self, symbol: &str, from_ms: u64) -> Result<Vec<Listed>, Trouble> {
         let wrong = |what: &str| Trouble::new(format!("the venue's history has {what}"));
         let mut found = Vec::new();
@@ -79,10 +79,10 @@ impl Venue {
                         id: row[6].as_u64()?,
                         price: units(row[0].as_str()?).ok()?,
                         quantity: units(row[1].as_str()?).ok()?,
-                        second: row[2].as_f64()? as u64, // Whole seconds are exact in it.
+                        second: row[2].as_f64()? as u64, // An `f64` represents whole seconds exactly.
                     })
                 };
-                found.push(listed().ok_or_else(|| wrong("a trade without time, number or price"))?);
+                found.push(listed().ok_or_else(|| wrong("a trade without a time, id or price"))?);
             }
             if rows.is_empty() {
                 return Ok(found);
@@ -92,12 +92,12 @@ impl Venue {
     }
 }
 
-/// A decimal of at most eight places in units of the eighth.
+/// Parses a decimal with at most eight places into units of 10^-8.
 pub fn units(text: &str) -> Result<u128, String> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = format!("{whole}{fraction:0<8}");
     match digits.parse() {
         Ok(units) if fraction.len() <= 8 => Ok(units),
-        _ => Err(format!("'{text}' is no quantity")),
+        _ => Err(format!("'{text}' is not a valid quantity")),
     }
 }

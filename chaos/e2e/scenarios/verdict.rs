@@ -1,4 +1,4 @@
-//! Checks and the numbers behind their verdicts, printed as they come.
+//! Counts check results, and prints each result with its evidence as soon as it is known.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ pub fn has_skipped() -> bool {
     SKIPPED.load(Ordering::Relaxed)
 }
 
-/// All verdicts of a run.
+/// The pass and failure counts of a run.
 #[derive(Default)]
 pub struct Verdicts {
     passed: usize,
@@ -26,24 +26,24 @@ pub struct Verdicts {
 }
 
 impl Verdicts {
-    /// What follows belongs to this case.
+    /// Starts a new case. Later checks are reported under its name.
     pub fn case(&mut self, name: impl Into<String>) {
         self.failed_in_case = 0;
         self.part(name);
     }
 
-    /// Starts another part of the same case: a failure so far still keeps the lab's folder.
+    /// Starts another part of the same case. Earlier failures still count for the case, so its lab folder is kept.
     pub fn part(&mut self, name: impl Into<String>) {
         self.case = name.into();
         println!("\n== {}", self.case);
     }
 
-    /// Whether all checks of the present case held.
+    /// Returns whether all checks of the current case have passed.
     pub fn case_is_clean(&self) -> bool {
         self.failed_in_case == 0
     }
 
-    /// One check.
+    /// Records and prints the result of one check.
     pub fn check(&mut self, name: &str, holds: bool, evidence: impl Display) {
         let word = if holds { "pass" } else { "FAIL" };
         match holds {
@@ -56,7 +56,7 @@ impl Verdicts {
         println!("{word}  {}: {name}: {evidence}", self.case);
     }
 
-    /// Checks that there is no problem, and shows the first few if there are.
+    /// Checks that `problems` is empty. Prints the first five problems, or `otherwise` if there are none.
     pub fn none<T: Display>(
         &mut self,
         name: &str,
@@ -72,7 +72,7 @@ impl Verdicts {
         }
     }
 
-    /// A check that could not be made is one that failed.
+    /// Returns the `Ok` value, or records the error as a failed check. A check that could not run has failed.
     pub fn result<T>(&mut self, name: &str, found: Result<T, impl Display>) -> Option<T> {
         match found {
             Ok(found) => Some(found),
@@ -83,7 +83,7 @@ impl Verdicts {
         }
     }
 
-    /// For a person who reads; judges nothing.
+    /// Prints an informational line that does not count as a check.
     pub fn note(&self, text: impl Display) {
         println!("      {text}");
     }

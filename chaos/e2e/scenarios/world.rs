@@ -1,4 +1,4 @@
-//! One lab of a scenario: up, looked at, down with nothing left behind.
+//! Starts, inspects and stops the lab (a local three-region cluster) that a scenario runs against.
 
 use crate::Arguments;
 use crate::verdict::Verdicts;
@@ -27,18 +27,17 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Between two looks.
 pub const LOOK: Duration = Duration::from_millis(100);
-/// Everything within target again after whatever was done to it.
+/// How long the cluster may take to become healthy again after a fault.
 pub const LEVEL_WITHIN: Millis = Millis::secs(60);
-/// A health port answers from memory.
+/// A short timeout is enough, because health endpoints respond from memory.
 const HEALTH_WITHIN: Duration = Duration::from_millis(1500);
-/// Sinks whose ends differ by no more than what is under way are level.
+/// Sinks count as caught up if their positions differ by at most this many records, which may be in flight.
 const RECORDS_APART: u64 = 3;
-/// Reports come once a second at most, or every five when nothing changes.
+/// Reports are sent at most once a second, and every five seconds if nothing changes.
 const REPORT_AGE_MAX: Millis = Millis::secs(6);
 
-/// Why a scenario cannot go on.
+/// An error that prevents a scenario from continuing.
 #[derive(Debug)]
 pub struct Trouble(String);
 
@@ -74,30 +73,29 @@ pub fn since(then: BootTime) -> Millis {
     (now() - then).into()
 }
 
-/// Until `span` after `then`.
 pub async fn until_after(then: BootTime, span: Millis) {
     tokio::time::sleep(span.to_duration().saturating_sub(now() - then)).await;
 }
 
-/// How times and bounds differ from the demo's.
+/// The settings in which a scenario's lab differs from the demo.
 #[derive(Clone, Default)]
 pub struct Wish {
-    /// Lines for `limits:` of `cluster.yaml`.
+    /// Keys and values to set under `limits:` in `cluster.yaml`.
     pub limits: &'static [(&'static str, &'static str)],
-    /// Requests a second of one person; by default what the demo allows.
+    /// The rate limit per user. Defaults to the demo's limit.
     pub requests_per_second: Option<u32>,
-    /// A namespace for each region.
+    /// The network namespaces to run the regions in.
     pub namespaces: Option<Namespaces>,
-    /// How often primaries seal a batch; by default as the demo does.
+    /// How often primaries seal a batch. Defaults to the demo's interval.
     pub seal_every: Option<&'static str>,
-    /// Keeps history as tables, too.
+    /// Whether to enable the cold tier's tables.
     pub tables: bool,
     pub feeds: bool,
-    /// All four, beside each other.
+    /// Whether to simulate all four venues instead of only Kraken.
     pub venues: bool,
-    /// Changes the lab's options.
+    /// Adjusts the lab's options before the lab is prepared.
     pub options: Option<fn(&mut DemoOptions)>,
-    /// What else is done to a lab before anything of it is started.
+    /// A hook that modifies the prepared lab before any process starts.
     pub equip: Option<Equip>,
 }
 
@@ -112,7 +110,7 @@ pub struct World {
     keep: bool,
 }
 
-/// What is true before an act, to tell afterwards what it changed.
+/// A snapshot of the cluster before an action, for comparison afterwards.
 #[derive(Clone, Debug)]
 pub struct Before {
     pub at: BootTime,
@@ -143,13 +141,12 @@ pub fn warm_eu() -> ScopeId {
     ScopeId::new(Tier::Warm, "eu")
 }
 
-/// Where the lab keeps tables.
 pub fn cold() -> ScopeId {
     ScopeId::new(Tier::Cold, "global")
 }
 
 impl World {
-    /// A lab of its own, with everything level.
+    /// Starts a new lab, and waits until all regions are in sync.
     pub async fn up(arguments: &Arguments, name: &str, wish: &Wish) -> Result<Self, Trouble> {
         let name: String =
             name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
@@ -211,7 +208,8 @@ impl World {
         }
     }
 
-    /// Stops everything and judges that nothing is left. The folder goes when all went well.
+    /// Stops the lab and checks that no process survives. Deletes the lab's folder if the case passed, unless `--keep`
+    /// is set.
     pub async fn down(self, verdicts: &mut Verdicts) {
         let pids: Vec<(String, i32)> = self
             .lab
@@ -230,7 +228,7 @@ impl World {
             .collect();
         let text = match alive.is_empty() {
             true => format!("{} processes stopped", pids.len()),
-            false => format!("still there: {}", alive.join(", ")),
+            false => format!("still running: {}", alive.join(", ")),
         };
         verdicts.check("no process is left behind", alive.is_empty(), text);
         if verdicts.case_is_clean() && !self.keep {
@@ -248,7 +246,7 @@ impl World {
         self.lab.site(region).ok_or_else(|| Trouble::new(format!("no region {region}")))
     }
 
-    /// Looks until `see` finds what it wants; what was last seen is in the error.
+    /// Polls `probe` until it returns a value. The timeout error includes the probe's last error.
     pub async fn until<T>(
         &self,
         what: &str,
@@ -272,7 +270,7 @@ impl World {
         }
     }
 
-    /// A status that a quorum confirmed, whoever answers.
+    /// Returns a quorum-confirmed status from any node.
     pub async fn status(&self) -> Result<Status, Trouble> {
         self.until("a status", Millis::secs(20), async |world| world.ana().status().await.map(Some))
             .await
@@ -294,7 +292,7 @@ impl World {
 
     pub async fn promotion(&self, id: PromotionId) -> Result<PromotionStatus, Trouble> {
         let found = self.promotions().await?.into_iter().find(|p| p.promotion.id == id);
-        found.ok_or_else(|| Trouble::new(format!("{id} is not there")))
+        found.ok_or_else(|| Trouble::new(format!("promotion {id} does not exist")))
     }
 
     pub async fn audit_end(&self) -> Result<u64, Trouble> {
@@ -304,7 +302,7 @@ impl World {
         Ok(page.end.seq)
     }
 
-    /// Audit entries behind `after`.
+    /// Returns the audit entries with a sequence number above `after`.
     pub async fn audited(
         &self,
         after: u64,
@@ -315,7 +313,7 @@ impl World {
         Ok(page.entries.into_iter().filter(|entry| entry.seq > after).collect())
     }
 
-    /// Journals of a scope's sinks, by region.
+    /// Returns the journals of a scope's sinks, by region.
     pub async fn journals(&self, scope: &ScopeId) -> Result<BTreeMap<String, Journal>, Trouble> {
         let mut journals = BTreeMap::new();
         for site in &self.lab.sites {
@@ -333,16 +331,17 @@ impl World {
         Ok(journals)
     }
 
-    /// What a node or a worker says of its own quorum.
+    /// Returns the partition state that a node or worker reports on its health port.
     pub async fn partition(&self, health: SocketAddr) -> Result<PartitionState, String> {
         http::get(health, "/partition", HEALTH_WITHIN).await.map_err(|e| e.to_string())
     }
 
-    /// Everything answers, follows, grows and is within target; by fresh facts alone.
+    /// Returns the status if the cluster is healthy: all processes respond, all feeds are live, and every sink is
+    /// caught up and has advanced since `before`. Only reports made after `before` count.
     pub async fn look(&self, before: &Before) -> Result<Status, String> {
         for process in self.lab.supervisor.status() {
             if process.pid.is_none() {
-                return Err(format!("{} does not run", process.name));
+                return Err(format!("{} is not running", process.name));
             }
         }
         let status = self.ana().status().await?;
@@ -419,15 +418,15 @@ impl World {
         Ok(())
     }
 
-    /// Waits until all is level again; how long after `before` that was.
+    /// Waits until the cluster is healthy. Returns the time elapsed since `before`.
     pub async fn level_again(&self, before: &Before, within: Millis) -> Result<Millis, Trouble> {
-        self.until("all within target", within, async |world| world.look(before).await.map(Some))
+        self.until("a healthy cluster", within, async |world| world.look(before).await.map(Some))
             .await?;
         Ok(since(before.at))
     }
 
-    /// Asks for a switchover and has a second person agree; its number. The request is repeated
-    /// while the cluster has no leader, as a person would.
+    /// Requests a switchover of the warm scope as ana, and returns its id without waiting for a second approval.
+    /// Retries while the cluster has no leader.
     pub async fn ask_switchover(&self, to: &str) -> Result<PromotionId, Trouble> {
         let known: Vec<_> = self.promotions().await?.iter().map(|p| p.promotion.id).collect();
         let words = [
@@ -445,10 +444,11 @@ impl World {
         let newest = self.promotions().await?.into_iter().map(|p| p.promotion.id).max();
         newest
             .filter(|id| !known.contains(id))
-            .ok_or_else(|| Trouble::new(format!("no request after: {}{}", said.out, said.err)))
+            .ok_or_else(|| Trouble::new(format!("no promotion was created: {}{}", said.out, said.err)))
     }
 
-    /// Types a verb until it ends with one of these codes; 4 and 5 are tried again.
+    /// Runs a CLI command as `user`, and expects one of the exit `codes`. Retries on 4 (unreachable) and 5 (outcome
+    /// unknown).
     pub async fn types(
         &self,
         who: &Operator,
@@ -467,33 +467,32 @@ impl World {
                 }
             }
         }
-        Err(Trouble::new(format!("no answer to {words:?}")))
+        Err(Trouble::new(format!("no response to {words:?}")))
     }
 
-    /// Somebody approves.
+    /// Approves a promotion as `user`. A refused, pending or rolled-back promotion is not an error.
     pub async fn approve(&self, who: &Operator, id: PromotionId) -> Result<CommandOutput, Trouble> {
         let id = id.to_string();
         let words = ["replication", "approve", &id, "--yes", "--reason", "scenario"];
         self.types(who, &words, &[0, 3, 6, 7]).await
     }
 
-    /// Waits for a promotion's end.
     pub async fn ended(&self, id: PromotionId, within: Millis) -> Result<PromotionStatus, Trouble> {
         self.until(&format!("the end of {id}"), within, async |world| {
             let found = world.ana().promotions().await?.into_iter().find(|p| p.promotion.id == id);
             match found {
                 Some(p) if !p.promotion.is_open() => Ok(Some(p)),
                 Some(p) if p.promotion.state == State::Waiting => {
-                    Err(format!("waiting, {} more people", p.people_missing))
+                    Err(format!("waiting for {} more approvals", p.people_missing))
                 }
                 Some(p) => Err(format!("at {:?}", p.promotion.current())),
-                None => Err("it is not there".to_owned()),
+                None => Err("the promotion does not exist".to_owned()),
             }
         })
         .await
     }
 
-    /// Kills a process for good, and its disk with it.
+    /// Kills a process without restarting it, and deletes its data folder.
     pub async fn lose_disk(&self, process: &str) -> Result<(), Trouble> {
         self.lab.supervisor.kill(process, KillSignal::Kill, true)?;
         let down = |status: &ProcessStatus| status.state == ProcessState::Down;
@@ -501,7 +500,7 @@ impl World {
         Ok(std::fs::remove_dir_all(self.lab.folder.join(process))?)
     }
 
-    /// A file of trades, as somebody's recorder wrote it.
+    /// Writes a CSV file with `rows` synthetic trades to import, and returns its path.
     pub fn recorded_trades(&self, rows: u64) -> std::io::Result<PathBuf> {
         let path = self.lab.folder.join("recorded.csv");
         let row = |id: u64| format!("{id},{},48613.5279,0.25,buy\n", 1_766_000_000 + id);
@@ -510,14 +509,14 @@ impl World {
         Ok(path)
     }
 
-    /// Text of a process's log.
+    /// Returns a process's log, or an empty string if the log cannot be read.
     pub fn log_of(&self, process: &str) -> String {
         let path: PathBuf = self.lab.folder.join("logs").join(format!("{process}.log"));
         std::fs::read_to_string(path).unwrap_or_default()
     }
 }
 
-/// A page of a health port, with its head.
+/// Sends a plain HTTP GET, and returns the raw response including its headers.
 pub async fn page(address: SocketAddr, path: &str) -> Result<String, String> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -530,11 +529,11 @@ pub async fn page(address: SocketAddr, path: &str) -> Result<String, String> {
     };
     match tokio::time::timeout(HEALTH_WITHIN, exchange).await {
         Ok(done) => done.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("{address} does not answer")),
+        Err(_) => Err(format!("{address} does not respond")),
     }
 }
 
-/// A record at which two chains of equal length differ.
+/// Returns a sequence number at which two sinks end with different chain hashes, if there is one.
 fn diverged(ends: impl Iterator<Item = Position>) -> Option<u64> {
     let mut known: BTreeMap<u64, Position> = BTreeMap::new();
     for end in ends {
@@ -545,7 +544,7 @@ fn diverged(ends: impl Iterator<Item = Position>) -> Option<u64> {
     None
 }
 
-/// Puts lines into `limits:`, the last section of the file.
+/// Writes the configured limits to `cluster.yaml`. Assumes that `limits:` is the file's last section.
 fn adjust(path: &std::path::Path, wish: &Wish) -> Result<(), Trouble> {
     let mut text = std::fs::read_to_string(path)?;
     for (key, value) in wish.limits {

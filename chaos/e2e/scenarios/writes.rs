@@ -1,5 +1,5 @@
-//! Clients whose every write is known by a key of its own, repeated under that key until somebody
-//! answers, and looked up afterwards on every node.
+//! A write workload. Each write is retried under its own idempotency key until it gets a response, and can later be
+//! verified on every node.
 
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World, now, since, warm_eu};
@@ -12,17 +12,16 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The log remembers this many requests of one person and more; what is older cannot be asked for.
+/// The maximum number of writes. The log retains at least this many keys per user, and older keys cannot be looked up.
 const KEYS_MAX: usize = 900;
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
 
-/// How fast.
 #[derive(Clone, Copy, Debug)]
 pub enum Pace {
-    /// Eight at a time, each as fast as it is answered.
+    /// Eight concurrent clients that write without pausing.
     Flood,
-    /// One after the other, with a rest between.
+    /// One client that pauses for this long between writes.
     Every(Duration),
 }
 
@@ -35,17 +34,17 @@ impl Pace {
     }
 }
 
-/// What a request was told, by its key.
+/// The acknowledged writes, by idempotency key.
 pub type Acknowledged = BTreeMap<String, Told>;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Told {
     pub index: u64,
-    /// It was asked more than once: an earlier attempt may have been the one that counted.
+    /// Whether the write was retried, in which case an earlier attempt may be the one that was applied.
     pub repeated: bool,
 }
 
-/// Writes until it is over, or the keys are used up; what was acknowledged.
+/// Writes until `finished` is set or the keys are used up. Returns the acknowledged writes.
 pub async fn write(
     ana: &Operator,
     name: &str,
@@ -95,11 +94,11 @@ async fn client(
                 }
                 Ok(_) | Err(_) if now() - begun > ANSWERS_WITHIN => {
                     return Err(Trouble::new(format!(
-                        "{key} was not answered in {}",
+                        "{key} got no response in {}",
                         since(begun)
                     )));
                 }
-                // On its way out, electing, or gone: ask the next.
+                // The node is shutting down, in an election, or dead. Try the next node.
                 Ok(_) | Err(_) => tokio::time::sleep(ASK_AGAIN).await,
             }
         }
@@ -110,7 +109,7 @@ async fn client(
     Ok(told)
 }
 
-/// That each acknowledged write stands on three nodes as it was answered, and that there were any.
+/// Checks that at least one write was acknowledged, and that all three nodes have each write at its acknowledged index.
 pub async fn all_there(
     world: &World,
     told: &Acknowledged,
@@ -119,13 +118,13 @@ pub async fn all_there(
     let lost = look_up(world, told).await?;
     let text = match lost.first() {
         None => format!("{} writes, each on three nodes", told.len()),
-        Some(first) => format!("{} of {} are not: {first}", lost.len(), told.len()),
+        Some(first) => format!("{} of {} are missing: {first}", lost.len(), told.len()),
     };
-    verdicts.check("every acknowledged write is there", lost.is_empty() && !told.is_empty(), text);
+    verdicts.check("every acknowledged write is on all nodes", lost.is_empty() && !told.is_empty(), text);
     Ok(())
 }
 
-/// Those which some node does not have as they were answered.
+/// Returns a message for each write that a node lacks or has at the wrong index.
 async fn look_up(world: &World, told: &Acknowledged) -> Result<Vec<String>, Trouble> {
     let last = told.values().map(|told| told.index).max().unwrap_or(0);
     let mut lost = Vec::new();
@@ -137,7 +136,7 @@ async fn look_up(world: &World, told: &Acknowledged) -> Result<Vec<String>, Trou
                 Ok(found) if found.index == told.index => {}
                 Ok(found) if told.repeated && found.index < told.index => {}
                 Ok(found) => lost.push(format!(
-                    "{key} was told index {}, {region} has it at {}",
+                    "{key} was acknowledged at index {}, {region} has it at {}",
                     told.index, found.index
                 )),
                 Err(why) => lost.push(format!("{key} of index {}: {region}: {why}", told.index)),

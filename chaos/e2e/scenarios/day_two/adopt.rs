@@ -11,7 +11,7 @@ const TEXT: &str = include_str!("../../../../docs/runbooks/adopt-data.md");
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     case(&format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
-        // The new cluster's file still names the first primary.
+        // Move the scope first, so that the new cluster's configuration file names an outdated primary.
         let id = world.ask_switchover("us-west-2").await?;
         world.approve(&world.people.ben, id).await?;
         world.ended(id, LEVEL_WITHIN).await?;

@@ -1,4 +1,4 @@
-//! A region's clocks are wrong: said, harmless, and over once they are right.
+//! Skews one region's clocks, and checks that the skew is reported, does no harm, and clears once it is corrected.
 
 use super::Book;
 use crate::Arguments;
@@ -20,7 +20,7 @@ const WRONG: &str = REGIONS[2];
 const AHEAD_MS: i64 = 3000;
 const SAID_WITHIN: Millis = Millis::secs(60);
 const ASKED_WITHIN: Millis = Millis::secs(20);
-/// What stands in for a time service leaves this file in the lab's folder.
+/// The file that the stub `set_clock` command creates in the lab's folder when the node runs it.
 const ASKED: &str = "set-clock";
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -38,10 +38,10 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     let done = judge::case(&wish, &name, arguments, verdicts, async |world, verdicts| {
         let book = Book::new(NAME, TEXT);
         set(world, &bends, AHEAD_MS)?;
-        world.until("what is wrong", SAID_WITHIN, is_said).await?;
+        world.until("the clock diagnosis", SAID_WITHIN, is_said).await?;
         let asked = world.lab.folder.join(ASKED);
         let is_asked = async |_: &World| Ok(asked.exists().then_some(()));
-        world.until("the host's program that sets clocks", ASKED_WITHIN, is_asked).await?;
+        world.until("the call of the set_clock command", ASKED_WITHIN, is_asked).await?;
         book.follow("Procedure", world, verdicts).await?;
         set(world, &bends, 0)?;
         book.follow("Verification", world, verdicts).await
@@ -58,7 +58,7 @@ fn has_a_program(lab: &Lab) -> Result<(), Trouble> {
     Ok(writeln!(node, "set_clock: [/bin/sh, -c, 'cat > {}']", asked.display())?)
 }
 
-/// Whoever keeps time for a region keeps it for its node and its worker.
+/// Sets the wall clock offset of the region's node and worker, which share a time source.
 fn set(world: &World, bends: &Bends, ahead_ms: i64) -> Result<(), Trouble> {
     let site = world.site(WRONG)?;
     bends.clock(&site.node_process(), 0, ahead_ms)?;
@@ -69,7 +69,7 @@ async fn is_said(world: &World) -> Result<Option<()>, String> {
     let status = world.status().await.map_err(|why| why.to_string())?;
     let bad = |found: &&Diagnosis| matches!(found.class, Class::ClockBad { .. });
     let found = status.diagnoses.iter().find(bad);
-    // A blink, and what is for the record only, `status` does not show in its second line.
+    // The second line of `status` omits unconfirmed and informational diagnoses.
     let shown = |found: &Diagnosis| found.confirmed && found.severity == Severity::Page;
     Ok(found.is_some_and(shown).then_some(()))
 }

@@ -1,4 +1,4 @@
-//! The people table changes while the cluster runs, by the hands of two.
+//! Changes the user table of a running cluster, with the approval of two users.
 
 use super::{Book, case};
 use crate::Arguments;

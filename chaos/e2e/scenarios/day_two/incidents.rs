@@ -1,5 +1,4 @@
-//! What an operator is notified for, and what is done on purpose before it: a worker restarted, a switchover; a
-//! lost region, a region cut off from both others. One after the other in one lab, each by its runbook.
+//! Follows the runbooks for a worker restart, a switchover, a lost region and an isolated region, in one lab.
 
 use super::{Book, case};
 use crate::Arguments;
@@ -15,10 +14,10 @@ const LOST_REGION: &str = include_str!("../../../../docs/runbooks/lost-region.md
 const FORKS: &str = include_str!("../../../../docs/runbooks/forks.md");
 const PROOF: &str = include_str!("../../../../docs/runbooks/proof.md");
 const LINK_CUT: &str = include_str!("../../../../docs/runbooks/link-cut.md");
-/// Where the scope is at home, and where it is moved on purpose.
+/// The scope's initial primary region. The switchover moves the scope to [`TARGET`].
 const HOME: &str = REGIONS[0];
 const TARGET: &str = REGIONS[1];
-/// Detection, and what it takes to notice.
+/// Covers the failure detection time and the delay until the failure is reported.
 const SAID_WITHIN: Millis = Millis::secs(90);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -38,9 +37,9 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     .await
 }
 
-/// The region that it was moved to is lost, and comes back later.
+/// Loses the switchover's target region, fails over, and then brings the region back.
 async fn lost_region(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    // It stands still, so that it writes on for a moment when it is back, and that is cut off.
+    // Freeze the region instead of killing it: when it resumes it writes briefly, and those writes become a fork.
     world.lab.supervisor.freeze(TARGET)?;
     let (id, to) = asked(world).await?;
     let book =
@@ -54,10 +53,10 @@ async fn lost_region(world: &World, verdicts: &mut Verdicts) -> Result<(), Troub
     forks.follow("Verification", world, verdicts).await
 }
 
-/// What the controller asks people for, and where to.
+/// Waits for the controller to request a failover. Returns the promotion's id and target region.
 async fn asked(world: &World) -> Result<(PromotionId, String), Trouble> {
     world
-        .until("a request of the controller", SAID_WITHIN, async |world| {
+        .until("the controller's failover request", SAID_WITHIN, async |world| {
             let all = world.ana().promotions().await?;
             let waits = all.iter().map(|status| &status.promotion).find(|promotion| {
                 promotion.state == State::Waiting && promotion.kind != Kind::Switchover
@@ -67,8 +66,9 @@ async fn asked(world: &World) -> Result<(PromotionId, String), Trouble> {
         .await
 }
 
-/// A region is cut off from both others: it says so itself, and nothing is split. Their nodes stand still:
-/// on one loopback a node whose link is cut finds another way after some seconds.
+/// Isolates a region from both others, and checks that it reports partition mode without a split brain.
+///
+/// The other nodes are frozen, because on a shared loopback a node finds another route seconds after a link is cut.
 async fn cut_off(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let site = world.site(HOME)?;
     let others = || world.lab.sites.iter().filter(|site| site.name != HOME);

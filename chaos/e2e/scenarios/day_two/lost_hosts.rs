@@ -11,9 +11,9 @@ use std::time::Duration;
 
 const NAME: &str = "lost-hosts";
 const TEXT: &str = include_str!("../../../../docs/runbooks/lost-hosts.md");
-/// No venue has these trades, so only the backup can bring them back.
+/// The number of imported trades. No venue has them, so only the backup can restore them.
 const IMPORTED: u64 = 500;
-/// Trades that only the lost disks and the venue have.
+/// Time between the backup and the loss. Trades from this period must be fetched from the venue again.
 const AFTER_BACKUP: Duration = Duration::from_secs(25);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -69,7 +69,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         world.until("every trade from before the loss", LEVEL_WITHIN, compare).await?;
         let text = format!("{} trades, {IMPORTED} of them imported", before.len());
         verdicts.check(
-            "every trade from before the loss is back",
+            "every trade from before the loss is restored",
             before.len() as u64 > IMPORTED,
             text,
         );
@@ -84,7 +84,7 @@ async fn trades(world: &World) -> Result<BTreeSet<String>, Trouble> {
     Ok(said.out.lines().skip(1).map(str::to_owned).collect())
 }
 
-/// Kraken's history rounds times, so a trade that was fetched again may differ in them.
+/// Removes the timestamp columns. Kraken's history rounds times, so they may differ in a refetched trade.
 fn without_times(trades: &BTreeSet<String>) -> BTreeSet<String> {
     let others = |line: &String| {
         line.split(',').filter(|it| !it.ends_with('Z')).collect::<Vec<_>>().join(",")

@@ -1,4 +1,4 @@
-//! Two of three nodes gone for good: what the third knows becomes a new cluster.
+//! Destroys two of the three nodes, and builds a new cluster from the state of the third.
 
 use super::restore_backup::tokens_are_higher;
 use super::{Book, PACE, case};
@@ -28,7 +28,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         let last = told.values().map(|told| told.index).max().unwrap_or(0);
         let left = world.site(LEFT)?.node_api.to_string();
         world
-            .until("the last write on the node that stays", Millis::secs(10), async |world| {
+            .until("the last write on the surviving node", Millis::secs(10), async |world| {
                 let seen: ClusterStatus = world.ana().cluster_at(&left, Consistency::Stale).await?;
                 Ok((seen.at.index >= last).then_some(()))
             })
@@ -42,16 +42,16 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         book.follow("Procedure", world, verdicts).await?;
         book.follow("Verification", world, verdicts).await?;
         tokens_are_higher(world, &before, verdicts).await?;
-        // The audit comes along; what a key did is forgotten with the log that it stood in.
+        // Look for the writes in the audit log, which is restored. Idempotency keys are lost with the old Raft log.
         let audit = world.audited(0).await?;
         let there = |key: &str| audit.iter().any(|entry| entry.detail.contains(key));
         let lost: Vec<&str> = told.keys().map(String::as_str).filter(|key| !there(key)).collect();
         let text = match lost.first() {
-            None => format!("{} writes in the audit of the new cluster", told.len()),
-            Some(first) => format!("{} of {} are not, {first} first", lost.len(), told.len()),
+            None => format!("{} writes in the new cluster's audit log", told.len()),
+            Some(first) => format!("{} of {} are missing, starting with {first}", lost.len(), told.len()),
         };
         let none = lost.is_empty() && !told.is_empty();
-        verdicts.check("every acknowledged write that the node had is there", none, text);
+        verdicts.check("every acknowledged write of the surviving node is restored", none, text);
         Ok(())
     })
     .await

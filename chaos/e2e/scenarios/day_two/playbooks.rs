@@ -1,4 +1,4 @@
-//! A venue that one region does not hear, and a copy that is lost: each by its runbook.
+//! Follows the runbooks for a feed that fails in one region and for a lost copy of a scope.
 
 use super::Book;
 use crate::Arguments;
@@ -16,10 +16,10 @@ use std::time::Duration;
 
 const FEED_FAILS: &str = include_str!("../../../../docs/runbooks/feed-fails.md");
 const LOST_COPY: &str = include_str!("../../../../docs/runbooks/lost-copy.md");
-/// Where the scope is at home, and where it goes; then the first loses its copy.
+/// The scope's initial primary region. It loses its copy after the scope has moved to [`TARGET`].
 const HOME: &str = REGIONS[0];
 const TARGET: &str = REGIONS[1];
-/// Long enough for the page to be followed while it lasts.
+/// Long enough to follow the runbook while the feed is still stalled.
 const DEAF_FOR: Millis = Millis::secs(60);
 const SAID_WITHIN: Millis = Millis::secs(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -36,13 +36,12 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     .await
 }
 
-/// The writer's region hears nothing of the venue.
 async fn deaf(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let control = world.lab.venue_control.ok_or_else(|| Trouble::new("no venue"))?;
     let fault = VenueFault::Stall { ms: DEAF_FOR.0, client: Some(HOME.to_owned()) };
     let _: VenueFaultAnswer = http::post(control, "/fault", &fault, ANSWER_WITHIN).await?;
     world
-        .until("that the venue is not heard", SAID_WITHIN, async |world| {
+        .until("the diagnosis of the stalled feed", SAID_WITHIN, async |world| {
             let status = world.status().await.map_err(|trouble| trouble.to_string())?;
             let deaf = |found: &Diagnosis| {
                 found.confirmed && matches!(found.class, Class::ProviderDegradedLocal { .. })
@@ -52,7 +51,7 @@ async fn deaf(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         .await?;
     let feed = ScopeId::new(Tier::Hot, HOME);
     world
-        .until("a region that stands in", SAID_WITHIN, async |world| {
+        .until("the failover to another region's feed", SAID_WITHIN, async |world| {
             let status = world.status().await.map_err(|trouble| trouble.to_string())?;
             let feed = scope_of(&status, &feed);
             let holder = feed.and_then(|scope| scope.holder.as_ref());

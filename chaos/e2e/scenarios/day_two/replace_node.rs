@@ -1,4 +1,4 @@
-//! A node whose disk is gone: it cannot come back as who it was, and another takes its place.
+//! Wipes a node's disk, checks that the node cannot rejoin under its old id, and replaces it with a new node.
 
 use super::{Book, case, no_lease_moved, nothing_is_lost, under_load};
 use crate::Arguments;
@@ -40,14 +40,14 @@ async fn replace(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> 
     book.follow("Verification", world, verdicts).await
 }
 
-/// Its vote is not counted: it could undo what it acknowledged and forgot.
+/// Checks that a wiped node is rejected as a voter. Its vote could undo entries that it acknowledged before the wipe.
 async fn comes_back_wiped(
     world: &World,
     node: &str,
     verdicts: &mut Verdicts,
 ) -> Result<(), Trouble> {
     let seen = world
-        .until("the wiped node's refusal", REFUSED_WITHIN, async |world| {
+        .until("the rejection of the wiped node", REFUSED_WITHIN, async |world| {
             let log = world.log_of(node);
             Ok(log.lines().find(|line| line.contains("but this node has disk")).map(str::to_owned))
         })
@@ -59,11 +59,11 @@ async fn comes_back_wiped(
         })
         .await;
     if let (Some(line), Some(voters)) = (
-        verdicts.result("a wiped node is turned away", seen),
-        verdicts.result("it has no voice", voters),
+        verdicts.result("a wiped node is rejected", seen),
+        verdicts.result("a wiped node does not vote", voters),
     ) {
         let text = format!("{voters} of 3 voters up; {}", line.trim());
-        verdicts.check("a wiped node is turned away", true, text);
+        verdicts.check("a wiped node is rejected", true, text);
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The whole cluster gone, and another made from its last backup.
+//! Destroys the whole cluster, and restores a new one from its last backup.
 
 use super::{Book, case};
 use crate::Arguments;
@@ -13,7 +13,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     case(&format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
         let book = Book::new(NAME, TEXT).with_path("BACKUP", &world.lab.folder.join("backup"));
         book.follow("Take a backup", world, verdicts).await?;
-        // What comes after it is lost with the cluster; it must not be able to contradict.
+        // Issue a token after the backup. The restored cluster does not know this token, but must still outrank it.
         let id = world.ask_switchover("us-west-2").await?;
         world.approve(&world.people.ben, id).await?;
         world.ended(id, LEVEL_WITHIN).await?;
@@ -25,8 +25,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     .await
 }
 
-/// Everything is level, under tokens above all of the cluster that is gone, those included that the
-/// backup does not know of.
+/// Waits for recovery, and checks that the new token exceeds the old cluster's last one, which the backup may lack.
 pub async fn tokens_are_higher(
     world: &World,
     before: &Before,
@@ -35,6 +34,6 @@ pub async fn tokens_are_higher(
     world.level_again(before, LEVEL_WITHIN).await?;
     let after = world.before().await?;
     let (was, is) = (before.token(&warm()), after.token(&warm()));
-    verdicts.check("every token is above those of before", is > was, format!("{was} -> {is}"));
+    verdicts.check("the new token is higher than the old cluster's", is > was, format!("{was} -> {is}"));
     Ok(())
 }

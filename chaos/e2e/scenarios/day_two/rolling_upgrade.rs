@@ -1,4 +1,4 @@
-//! From the program of one cluster version to that of the next, host after host, under load.
+//! Upgrades a cluster from an earlier release to the current binary, one host at a time and under load.
 
 use super::{Book, case, nothing_is_lost, under_load};
 use crate::Arguments;
@@ -13,7 +13,7 @@ use std::path::Path;
 
 const NAME: &str = "rolling-upgrade";
 const TEXT: &str = include_str!("../../../../docs/runbooks/rolling-upgrade.md");
-/// A released program stops at the cluster version or at a log record of that version, whichever it reads first.
+/// An older binary fails with one of these errors, depending on whether it first reads the new version or a new record.
 const REFUSALS: [&str; 2] = ["cluster version", "start the program that wrote it, or a newer one"];
 const REFUSED_WITHIN: Millis = Millis::secs(15);
 
@@ -23,7 +23,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         return Ok(());
     }
     let Some(older) = &arguments.older else {
-        crate::verdict::skip(format!("{name}: --older FILE names the program to begin with"));
+        crate::verdict::skip(format!("{name}: pass --older FILE, the binary to upgrade from"));
         return Ok(());
     };
     let new = arguments.program.canonicalize()?;
@@ -50,15 +50,15 @@ async fn upgrade(world: &World, new: &Path, verdicts: &mut Verdicts) -> Result<(
     let before = cluster_version(world).await?;
     book.follow("Upgrade each host", world, verdicts).await?;
     let between = cluster_version(world).await?;
-    let text = format!("cluster version {between} before it is finished, as before: {before}");
-    verdicts.check("new programs speak the old version", between == before, text);
+    let text = format!("cluster version {between} before finalizing, initially {before}");
+    verdicts.check("upgraded nodes keep the old cluster version", between == before, text);
     for rule in 1..=CLUSTER_VERSION - before {
         let book = Book::new(NAME, TEXT).with("RULE", format!("R-{rule}"));
         book.follow("Finalise", world, verdicts).await?;
     }
     let after = cluster_version(world).await?;
-    let text = format!("cluster version {after} once it is finished, {before} before");
-    verdicts.check("the cluster takes up the new version", after == CLUSTER_VERSION, text);
+    let text = format!("cluster version {after} after finalizing, initially {before}");
+    verdicts.check("finalizing raises the cluster version", after == CLUSTER_VERSION, text);
     Ok(())
 }
 
@@ -67,7 +67,7 @@ async fn cluster_version(world: &World) -> Result<u32, Trouble> {
     Ok(status.version)
 }
 
-/// From then on a node with the older program does not start.
+/// Checks that a node refuses to start with the older binary once the upgrade is finalized.
 async fn older_is_refused(
     world: &World,
     older: &Path,
@@ -79,7 +79,7 @@ async fn older_is_refused(
     let before = world.log_of(&node).len();
     world.lab.supervisor.kill(&node, KillSignal::Term, false)?;
     let seen = world
-        .until("the older program's refusal", REFUSED_WITHIN, async |world| {
+        .until("the older binary's refusal to start", REFUSED_WITHIN, async |world| {
             let log = world.log_of(&node);
             let new = log.get(before..).unwrap_or(&log);
             let is_refusal = |line: &&str| REFUSALS.iter().any(|text| line.contains(text));
@@ -87,14 +87,14 @@ async fn older_is_refused(
         })
         .await;
     install(new, &world.lab.program)?;
-    if let Some(line) = verdicts.result("the older program does not take part", seen) {
-        verdicts.check("the older program does not take part", true, line.trim());
+    if let Some(line) = verdicts.result("the older binary refuses to start", seen) {
+        verdicts.check("the older binary refuses to start", true, line.trim());
     }
     let before = world.before().await?;
     world.level_again(&before, crate::world::LEVEL_WITHIN).await.map(drop)
 }
 
-/// As `install` does it: whoever runs the old file goes on with it.
+/// Replaces the binary by a rename, like `install(1)`, so that running processes keep the old file.
 fn install(from: &Path, to: &Path) -> Result<(), Trouble> {
     let next = to.with_extension("next");
     std::fs::copy(from, &next)?;

@@ -1,4 +1,4 @@
-//! Every certificate, what was taken back, and the authority itself, exchanged under load.
+//! Renews every certificate, revokes one, and replaces the CA, all under load.
 
 use super::{Book, case, no_lease_moved, nothing_is_lost, under_load};
 use crate::Arguments;
@@ -38,15 +38,14 @@ async fn rotate(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let first = presented(world).await?;
     book.follow("Renew one certificate", world, verdicts).await?;
     let second = presented(world).await?;
-    changed("every certificate is another", &first, &second, verdicts);
+    changed("every certificate is renewed", &first, &second, verdicts);
     book.follow("Revoke a certificate", world, verdicts).await?;
     book.follow("Replace the CA", world, verdicts).await?;
     let third = presented(world).await?;
-    changed("every certificate is of the new authority", &second, &third, verdicts);
+    changed("every certificate is reissued by the new CA", &second, &third, verdicts);
     Ok(())
 }
 
-/// Serial numbers that processes present.
 async fn presented(world: &World) -> Result<BTreeSet<String>, Trouble> {
     let nodes: Vec<NodeCredentials> =
         world.ana().get_at(0, "/v1/cluster/certs").await.map_err(Trouble::new)?;
@@ -69,10 +68,10 @@ fn changed(
 ) {
     let kept = before.intersection(after).count();
     let all = before.len() == 6 && after.len() == 6 && kept == 0;
-    verdicts.check(what, all, format!("{} of 6, {kept} of them from before", after.len()));
+    verdicts.check(what, all, format!("{} of 6, {kept} of them unchanged", after.len()));
 }
 
-/// How workers' renewals ended, all workers together.
+/// Lease renewal counts by outcome, summed over all workers.
 #[derive(Debug, Default)]
 struct Renewals {
     answered: u64,
@@ -97,7 +96,7 @@ async fn renewals(world: &World) -> Result<Renewals, Trouble> {
         let count = |outcome: &str| -> Result<u64, Trouble> {
             let sample = format!("{RENEWALS}{{outcome=\"{outcome}\"}} ");
             let found = page.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok());
-            found.ok_or_else(|| Trouble::new(format!("no {sample}on the page of {}", site.name)))
+            found.ok_or_else(|| Trouble::new(format!("no {sample}on the metrics page of {}", site.name)))
         };
         all.answered += count("answered")?;
         all.retried += count("retried")?;

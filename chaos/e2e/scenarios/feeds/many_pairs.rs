@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const PAIRS: u16 = 600;
 const SYMBOL: &str = "BTC/USD";
-/// Every venue trades the pair in this time, and no pair counts as silent yet.
+/// How long trades are withheld: long enough for the pair to trade at every venue, but too short to count as silence.
 const WITHHELD: Millis = Millis::secs(3);
 const REPAIRED_WITHIN: Millis = Millis::secs(5);
 const GIVEN_UP_AFTER: Millis = Millis::mins(3);
@@ -24,7 +24,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     let wish = Wish { venues: true, options: Some(|it| it.pairs = PAIRS), ..Wish::default() };
     judge::case(&wish, "many pairs", arguments, verdicts, async |world, verdicts| {
         let venue = Venue::of(world)?;
-        // After a new connection, every quiet pair waits for a request.
+        // A reconnect queues a request for every quiet pair.
         venue.fault(&VenueFault::Disconnect { client: None }).await?;
         let took = join_all(Exchange::ALL.map(|it| repair_time(world, &venue, it))).await;
         for (exchange, took) in Exchange::ALL.into_iter().zip(took) {
@@ -37,7 +37,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
             );
         }
         let exceeded = venue.status().await?.limits_exceeded;
-        verdicts.check("the venues' limits are kept", exceeded.is_empty(), format!("{exceeded:?}"));
+        verdicts.check("no venue's rate limit is exceeded", exceeded.is_empty(), format!("{exceeded:?}"));
         Ok(())
     })
     .await

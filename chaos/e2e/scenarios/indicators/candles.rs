@@ -11,10 +11,10 @@ use cryptorun_platform::clock::{Clock, SystemClock};
 use rusqlite::{Connection, params};
 
 const SYMBOL: &str = "BTC/USD";
-/// Kraken's code is the lowest.
+/// Selects Kraken's candle for one minute. Kraken has the lowest venue code.
 const ROW_KEY: &str =
     "venue = (SELECT min(venue) FROM candle) AND symbol = 'BTC/USD' AND open_us = ?1";
-/// In a stored row, open, high, low and close follow the venue, the symbol, two times and two scales.
+/// Byte offset of open, high, low and close in a stored row, after the venue, the symbol, two times and two scales.
 const PRICES_OFFSET: usize = 2 + SYMBOL.len() + 16 + 2;
 const CLOSE: usize = 3;
 const CACHE_MISSES: usize = 200;
@@ -25,7 +25,7 @@ pub struct EditedCandle {
     stored: Vec<u8>,
 }
 
-/// Makes the close ten times the high, leaving the checksum as it was.
+/// Multiplies a replica's close by ten without updating the checksum, and switches over to that replica.
 pub async fn edit_and_switch_over(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let mut row = choose_candle(trial).await?;
     let checksum = checksum(&row);
@@ -49,7 +49,7 @@ pub async fn forge_in_replica(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     write(trial, trial.replica, &row, checksum(&row))
 }
 
-/// The copies agree, so only the trades, the cache and the other venues contradict them.
+/// Forges the same candle in every copy, so that only the trades, the cache and the other venues contradict it.
 pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     choose_candle(trial).await?;
     // Venues are compared on their newest closed minute, which must last until the next scheduled validation.
@@ -70,7 +70,7 @@ pub async fn is_restored(trial: &mut Trial<'_>) -> Result<(), Trouble> {
             (read(trial, site, &original)?, served(trial, site).await.map_err(Trouble::new)?);
         let is_original = served.as_ref() == Some(&original) && stored == edited(trial)?.stored;
         let evidence = format!("{} serves the close {:?}", site.name, served.map(|row| row.close));
-        trial.verdicts.check("the candle is as it was", is_original, evidence);
+        trial.verdicts.check("the original candle is restored", is_original, evidence);
     }
     Ok(())
 }
@@ -85,7 +85,7 @@ pub async fn accept_inserts(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     Ok(open(trial, trial.replica)?.execute_batch("DROP TRIGGER fault")?)
 }
 
-/// A young store fits into the cache, so only a symbol without candles is looked up on disk every time.
+/// Causes cache misses. A new store fits into the cache, so only a symbol without candles is read from disk every time.
 pub async fn read_absent_symbol(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let reader = Reader::new(trial.world, trial.replica.name)?;
     for _ in 0..CACHE_MISSES {
@@ -104,7 +104,7 @@ pub async fn read_recent(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Deletes a running replica's data. Its open files would go on accepting writes.
+/// Deletes a running replica's data, and checks that the worker exits, although its open files still accept writes.
 pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let (world, process) = (trial.world, trial.replica.worker_process());
     let status = || world.lab.supervisor.status().into_iter().find(|it| it.name == process);
@@ -118,11 +118,11 @@ pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let end =
         world.until("the worker's exit", PATIENCE, restarted).await?.last_end.unwrap_or_default();
     let is_explained = world.log_of(&process).contains("is gone; start the worker again");
-    trial.verdicts.check("the worker stops and says why", is_explained && end != "exit 0", end);
+    trial.verdicts.check("the worker exits and logs the cause", is_explained && end != "exit 0", end);
     Ok(())
 }
 
-/// In the middle of a minute, so that the new disk lacks the first trades of the open candle.
+/// Wipes the holder's disk in the middle of a minute, so that the new disk lacks the first trades of the open candle.
 pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     choose_candle(trial).await?;
     trial.candle = None;
@@ -191,7 +191,7 @@ fn checksum(row: &[u8]) -> i64 {
     i64::from_le_bytes(std::array::from_fn(|at| hash[at]))
 }
 
-/// Doubles all prices and the quote volume, which follows the volume, so that the candle stays possible.
+/// Doubles all prices and the quote volume (stored after the volume), so that the candle stays self-consistent.
 fn doubled(mut row: Vec<u8>) -> Vec<u8> {
     (0..=CLOSE).for_each(|index| scale_price(&mut row, index, 2));
     let at = PRICES_OFFSET + 4 * 8 + 16;

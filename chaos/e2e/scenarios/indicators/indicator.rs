@@ -1,4 +1,4 @@
-//! The indicators, read as an operator reads them: from commands, the audit and metrics pages.
+//! Reads health indicators as an operator would: from commands, the audit log and metrics pages.
 
 use super::trial::Trial;
 use crate::world::page;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 const ERRORS_TOTAL: &str = "cryptorun_data_consistency_errors_total";
-/// The values of its `check` label. Each row compares them with a worker's page.
+/// The values of the `check` label of [`ERRORS_TOTAL`]. A worker's metrics page must have exactly these.
 const ERROR_LABELS: [&str; 9] = [
     "anomaly",
     "cache",
@@ -26,9 +26,9 @@ const ERROR_LABELS: [&str; 9] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Indicator {
-    /// A row of `cryptorun slo` is past its warning.
+    /// An objective in `cryptorun slo` exceeds its warning threshold.
     Slo(Objective),
-    /// The watched worker times a breach of this objective. Readable while its region is cut off.
+    /// The watched worker's breach timer for this objective is running. Readable while its region is isolated.
     Breach(Objective),
     /// A validation check fails in the watched region.
     Fails(Check),
@@ -38,7 +38,7 @@ pub enum Indicator {
     Command(&'static [&'static str]),
 }
 
-/// What an indicator shows, with the evidence.
+/// The state of an indicator, with the evidence.
 pub enum Reading {
     Green(String),
     Red(String),
@@ -46,7 +46,7 @@ pub enum Reading {
     Unknown(String),
 }
 
-/// Returns the indicators that must have a row.
+/// Returns the indicators that some row of the fault table must cover.
 pub fn required() -> Vec<Indicator> {
     let objectives = Objective::ALL.map(Indicator::Slo).into_iter();
     objectives
@@ -88,7 +88,7 @@ impl Indicator {
             Reading::Red(evidence) => return Ok(evidence),
             Reading::Green(evidence) | Reading::Unknown(evidence) => evidence,
         };
-        // Damage that is repaired at once shows only in the audit.
+        // Damage that is repaired immediately shows only in the audit log.
         let Self::Fails(check) = self else { return Err(evidence) };
         let prefix = format!("{check} in {}:", trial.watched.name);
         trial.audited("check_failed", &prefix).await.map_err(|_| evidence)
@@ -107,7 +107,7 @@ impl fmt::Display for Indicator {
     }
 }
 
-/// Returns the watched worker's error counts by label. A label that the table does not know is an error.
+/// Returns the watched worker's error counts by label. Fails if the labels differ from [`ERROR_LABELS`].
 pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>, String> {
     let page = page(trial.watched.worker_health, "/metrics").await?;
     let sample = |line: &str| {
@@ -155,7 +155,7 @@ async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading, String> 
     let mut statuses =
         copies.into_iter().filter(|copy| copy.scope == *scope).flat_map(|copy| copy.checks);
     let status =
-        statuses.find(|status| status.check == check.as_str()).ok_or("it has not run yet")?;
+        statuses.find(|status| status.check == check.as_str()).ok_or("the check has not run yet")?;
     let (tier, group, region) = (scope.tier.as_str(), scope.group.as_str(), site.name);
     let gauge = format!(
         "cryptorun_check_failing{{tier=\"{tier}\",group=\"{group}\",region=\"{region}\",check=\"{check}\"}} {}",

@@ -5,14 +5,14 @@ use crate::venue::Venue;
 use crate::world::Trouble;
 use cryptorun_lab::protocol::{Direction, Exchange, KillSignal, LinkAct, VenueChannel, VenueFault};
 
-/// Past the warning of 200 ms, and within what the lab's leases tolerate.
+/// A round trip above the 200 ms warning threshold that the lab's leases still tolerate.
 const SLOW_RTT_US: u64 = 260_000;
 const CLOCK_AHEAD_MS: i64 = 2_000;
 const RATE_LIMIT_MS: u64 = 25_000;
 const DROPPED_FRAMES: u32 = 15;
-/// Outlasts the warm tier's warning of 90 s. A stall cannot be ended early.
+/// Longer than the warm tier's 90 s warning threshold. A stall cannot be ended early.
 const STALL_MS: u64 = 105_000;
-/// Outlasts the time in which a worker gives up a silent feed.
+/// Longer than a worker's timeout for a silent feed.
 const SHORT_STALL_MS: u64 = 40_000;
 
 pub async fn slow_link(trial: &mut Trial<'_>) -> Result<(), Trouble> {
@@ -24,7 +24,7 @@ pub async fn restore_link(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     set_round_trip(trial, u64::try_from(usual.as_micros())?)
 }
 
-/// Only the worker's clock is wrong; the nodes' clocks agree.
+/// Advances only the replica worker's wall clock. The nodes' clocks still agree.
 pub async fn advance_clock(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     trial.bends.clock(&trial.replica.worker_process(), 0, CLOCK_AHEAD_MS)
 }
@@ -33,7 +33,7 @@ pub async fn restore_clock(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     trial.bends.clock(&trial.replica.worker_process(), 0, 0)
 }
 
-/// All regions lose the same trades, and cannot fetch them until the rate limit ends.
+/// Drops the same trades in all regions, which cannot fetch them until the rate limit ends.
 pub async fn drop_frames(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let venue = Venue::of(trial.world)?;
     venue
@@ -48,7 +48,7 @@ pub async fn drop_frames(trial: &mut Trial<'_>) -> Result<(), Trouble> {
         .await
 }
 
-/// No trade can reach the replica, but operators can: its feed stalls, and the other workers stop.
+/// Stalls the replica's feed and stops the other workers. The replica gets no trades, but operators can still reach it.
 pub async fn starve(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     for site in trial.world.lab.sites.iter().filter(|site| site.name != trial.replica.name) {
         trial.stop_worker(site, KillSignal::Term).await?;
@@ -62,7 +62,7 @@ pub async fn start_others(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     others.try_for_each(|site| trial.start_worker(site))
 }
 
-/// Nobody approves the failover until the fault is removed.
+/// Kills the holder's worker. The failover is not approved until the fault is removed.
 pub async fn stop_holder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     trial.stop_worker(trial.holder, KillSignal::Kill).await
 }

@@ -1,4 +1,4 @@
-//! The faults, and the indicators that each must raise.
+//! The table of faults, and the indicators that each fault must raise.
 
 use super::indicator::Indicator::{self, Breach, Command, Errors, Fails, Slo};
 use super::trial::Trial;
@@ -27,12 +27,12 @@ pub struct Row {
     pub indicators: &'static [Indicator],
     pub inject: Option<Step>,
     pub fires_within: Millis,
-    /// `None` where the product repairs the damage by itself.
+    /// Removes the fault. `None` if the system recovers without help.
     pub remove: Option<Step>,
     /// Runs once the indicators have cleared, before the comparison with the venue.
     pub verify: Option<Step>,
     pub all_venues: bool,
-    /// Left out by `--quick`.
+    /// Whether `--quick` skips this row.
     pub is_slow: bool,
 }
 

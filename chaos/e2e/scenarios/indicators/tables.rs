@@ -32,7 +32,7 @@ pub async fn import_without_followers(trial: &mut Trial<'_>) -> Result<(), Troub
     for site in followers() {
         trial.stop_worker(site, KillSignal::Kill).await?;
     }
-    // Once their sessions have expired, the holder has no peer in its directive.
+    // Once the followers' sessions have expired, the holder's directive lists no peer.
     let alone = world.until("the followers' sessions expired", PATIENCE, async |world| {
         let status =
             world.ana().types(&["replication", "status"]).await.map_err(|it| it.to_string())?.out;
@@ -53,7 +53,7 @@ pub async fn import_survives_failover(trial: &mut Trial<'_>) -> Result<(), Troub
     world.types(world.ana(), &["cold", "import", &file, "--source", IMPORTED_SOURCE], &[0]).await?;
     trial.stop_worker(trial.holder, KillSignal::Kill).await?;
     expect_audited(trial, "import", "SOL/USD").await;
-    // A request made while the lease lasts would begin by draining the dead holder.
+    // Wait for the lease to expire. An earlier request would start by draining the dead holder.
     let vacant = world.until("the lease expired", PATIENCE, async |world| {
         let status = world.ana().status().await?;
         Ok(scope_of(&status, &trial.scope).filter(|scope| scope.holder.is_none()).map(drop))
@@ -90,7 +90,7 @@ pub async fn import_survives_failover(trial: &mut Trial<'_>) -> Result<(), Troub
     Ok(())
 }
 
-/// Puts a file in the place of the staging folder. Unlike permissions, that also stops a process run by root.
+/// Replaces the staging folder with a file. Unlike permissions, this also blocks writes by root.
 pub async fn block_writes(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let stage = trial.scope_folder(trial.holder).join(".stage");
     frozen(trial, trial.holder, || {
@@ -116,7 +116,7 @@ pub async fn fail_over_and_unblock(trial: &mut Trial<'_>) -> Result<(), Trouble>
 }
 
 pub async fn flip_bit(trial: &mut Trial<'_>) -> Result<(), Trouble> {
-    // Every file, because compaction may replace any one of them before the scrub reaches it.
+    // Corrupt every file, because compaction may replace any single file before the scrub reaches it.
     let table = trades_table(trial, trial.replica);
     frozen(trial, trial.replica, || {
         for (file, _) in tiers::files(&table)? {
@@ -129,7 +129,7 @@ pub async fn flip_bit(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     })
 }
 
-/// Changes the word `add` in the newest entry of the table's log that has it, which hides a file from readers.
+/// Corrupts the newest `add` action in the table's Delta log, which hides a file from readers.
 pub async fn flip_bit_in_log(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let log = trades_table(trial, trial.replica).join("_delta_log");
     frozen(trial, trial.replica, || {
@@ -149,14 +149,14 @@ pub async fn flip_bit_in_event_log(trial: &mut Trial<'_>) -> Result<(), Trouble>
         let segment = files_in(&queue, "seg")?.into_iter().next();
         let segment = segment.ok_or_else(|| io::Error::other("the event log has no segment"))?;
         let bytes = fs::read(&segment)?;
-        // A segment is allocated ahead, so its end is empty.
+        // Segments are preallocated, so skip the zeros at the end.
         let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2;
         let file = fs::OpenOptions::new().write(true).open(segment)?;
         file.write_all_at(&[bytes[middle] ^ 1], middle as u64)
     })
 }
 
-/// Returns a folder's files with that extension, in the order of their names.
+/// Returns the files in `folder` that have `extension`, sorted by name.
 fn files_in(folder: &Path, extension: &str) -> io::Result<BTreeSet<PathBuf>> {
     let mut files: BTreeSet<_> =
         fs::read_dir(folder)?.map(|it| Ok(it?.path())).collect::<io::Result<_>>()?;
@@ -195,7 +195,7 @@ pub async fn mark_lost(trial: &mut Trial<'_>) -> Result<(), Trouble> {
 async fn expect_audited(trial: &mut Trial<'_>, action: &str, text: &str) {
     let entry = trial.audited(action, text).await.unwrap_or_else(|missing| missing);
     trial.verdicts.check(
-        &format!("the audit names who asked for the {action}"),
+        &format!("the audit log names the requester of the {action}"),
         entry.contains("ana"),
         entry,
     );
@@ -212,7 +212,7 @@ async fn reconfigure_holder(trial: &Trial<'_>, from: &str, to: &str) -> Result<(
     trial.start_worker(trial.holder)
 }
 
-/// Changes a worker's files while it cannot touch them.
+/// Runs `change` while the site's worker is frozen, so that the worker cannot touch its files.
 fn frozen(
     trial: &Trial<'_>,
     site: &Site,

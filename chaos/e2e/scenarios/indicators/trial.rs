@@ -1,4 +1,4 @@
-//! One row of the table on a running lab, and the operations that its faults share.
+//! Runs one row of the fault table on a lab, and provides the operations that the faults share.
 
 use super::candles::EditedCandle;
 use super::indicator::{Indicator, Reading, error_counts};
@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Only detects a hang.
+/// A generous timeout whose only purpose is to detect a hang.
 pub const PATIENCE: Millis = Millis::secs(150);
-/// Most readings start a process, so they are paced.
+/// Pause between indicator readings, because most readings start a process.
 const READING_INTERVAL: Duration = Duration::from_millis(700);
 
 pub struct Trial<'a> {
@@ -29,11 +29,11 @@ pub struct Trial<'a> {
     pub bends: &'a Bends,
     pub verdicts: &'a mut Verdicts,
     pub scope: ScopeId,
-    /// The roles when the row began. The replica is never the third region, whose `warm/eu` has no other copy.
+    /// The holder when the row began. `replica` is never the third region, whose `warm/eu` has no other copy.
     pub holder: &'a Site,
     pub replica: &'a Site,
     pub watched: &'a Site,
-    /// The values that `Indicator::Errors` compares with.
+    /// The baseline counts for `Indicator::Errors`.
     pub error_counts: BTreeMap<String, u64>,
     pub candle: Option<EditedCandle>,
     /// The history file that was damaged, relative to its table.
@@ -87,7 +87,8 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Waits for each indicator in the row's order, so that a general one is read only after a specific one has fired.
+    /// Waits for each indicator to fire, in the row's order, so that a general indicator is read only after a specific
+    /// one.
     async fn expect_red(&mut self, row: &Row) {
         let begun = now();
         for indicator in row.indicators {
@@ -102,7 +103,7 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Waits until each indicator is green, in the row's order. A counter is green once it stands still.
+    /// Waits until each indicator is green, in the row's order. A counter is green once it stops increasing.
     async fn expect_not_red(
         &mut self,
         what: &str,
@@ -139,7 +140,7 @@ impl<'a> Trial<'a> {
         if tier != Tier::Warm {
             return Ok(());
         }
-        // The first minute is incomplete, and a minute that is still open needs a wait of its own.
+        // Skip the first minute, which is incomplete. Comparing a minute that is still open takes an extra wait.
         let first = minute(world.ready_at) + 1;
         let last = first.max(minute(end) - u64::from(self.candle.is_some()));
         for symbol in world.options.symbols() {
@@ -151,7 +152,7 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    /// Approves every request of the controller until all scopes are written and in sync.
+    /// Approves all waiting promotions until every scope has a writer and is in sync.
     pub async fn settle(&self) -> Result<(), Trouble> {
         let before = self.world.before().await?;
         let settled = self.world.until("all scopes in sync", PATIENCE, async |world| {
@@ -170,7 +171,7 @@ impl<'a> Trial<'a> {
         settled.await.map(drop)
     }
 
-    /// Moves the scope to the replica by `switchover` or `failover`, joining a request that is already open.
+    /// Moves the scope to the replica by `switchover` or `failover`. Reuses a promotion that is already open.
     pub async fn promote_replica(&mut self, verb: &str) -> Result<(), Trouble> {
         let (world, tier, target) = (self.world, self.scope.tier.as_str(), self.replica.name);
         let words = [
@@ -209,7 +210,7 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    /// Returns the first audit entry of this row and scope with that action whose detail contains `text`.
+    /// Returns the scope's first audit entry since the row began that has `action` and whose detail contains `text`.
     pub async fn audited(&self, action: &str, text: &str) -> Result<String, String> {
         let entries = self.world.audited(self.audit_start).await.map_err(|it| it.to_string())?;
         let mut of_scope = entries.into_iter().filter(|it| it.subject == self.scope.to_string());

@@ -1,5 +1,5 @@
-//! People on call: they approve whatever waits, knowing no more than the cluster tells them. So a
-//! request that should not have been made is carried out, and shows.
+//! Simulated on-call users who approve every waiting promotion, so that an unjustified request is executed and
+//! detected.
 
 use super::outages::Truth;
 use crate::world::World;
@@ -11,14 +11,14 @@ use std::time::Duration;
 
 const EVERY: Duration = Duration::from_millis(400);
 
-/// What the controller asked for, and what was true then.
+/// The controller's promotion requests, each with the outage that justified it, if any.
 #[derive(Default)]
 pub struct Asked(RefCell<BTreeMap<PromotionId, Cause>>);
 
 #[derive(Clone, Debug)]
 pub struct Cause {
     pub line: String,
-    /// Why the holder was away, in truth; none makes it a false promotion.
+    /// The injected fault that made the holder unavailable. `None` means that the promotion was unjustified.
     pub away: Option<String>,
 }
 
@@ -28,7 +28,7 @@ impl Asked {
     }
 }
 
-/// Until it is over.
+/// Records the controller's requests and approves all waiting promotions, until `finished` is set.
 pub async fn on_call(world: &World, truth: &Truth, asked: &Asked, over: &Cell<bool>) {
     while !over.get() {
         tokio::time::sleep(EVERY).await;
@@ -44,7 +44,7 @@ pub async fn on_call(world: &World, truth: &Truth, asked: &Asked, over: &Cell<bo
                 continue;
             }
             for person in [&world.people.ben, &world.people.eve] {
-                // What it binds may change meanwhile; then it is asked for again.
+                // Approval can fail if the promotion's facts change. The controller then makes a new request.
                 let _ = world.approve(person, p.id).await;
             }
         }

@@ -1,7 +1,7 @@
-//! Clients who write and read one register through the API all the while: the reason of a pause.
+//! Background clients that write and read one register through the API. The register is the reason text of a pause.
 //!
-//! Each request has a key of its own and is repeated under it until somebody answers. What was
-//! acknowledged is looked up afterwards on every node; what was asked and answered when is kept.
+//! Each write is retried under one idempotency key until it gets a response. Acknowledged writes are later verified on
+//! every node, and all operations are recorded for the linearizability check.
 
 use crate::world::{Trouble, World, now, since, warm_eu};
 use cryptorun_core::model::record::Request as Remembered;
@@ -19,17 +19,16 @@ use std::time::Duration;
 pub const CLIENTS: usize = 4;
 const EVERY: Duration = Duration::from_millis(300);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
-/// Then its outcome stays unknown.
+/// How long a write is retried before its outcome is recorded as unknown.
 const ANSWERS_WITHIN: Millis = Millis::secs(40);
-/// A register's value stands so long.
+/// The duration of each pause, long enough that the register's value does not expire during a run.
 const LONG: Millis = Millis::mins(600);
-/// Looked up at once.
 const LOOK_UPS: usize = 12;
 
-/// What clients did and were told.
+/// The operations of all clients, and their results.
 #[derive(Default)]
 pub struct Told {
-    /// Writes acknowledged since they were last looked up.
+    /// Acknowledged writes that have not been verified yet.
     fresh: RefCell<Vec<Acknowledged>>,
     history: RefCell<Vec<Operation>>,
     pub writes: Cell<u64>,
@@ -45,7 +44,7 @@ pub struct Told {
 struct Acknowledged {
     key: String,
     index: u64,
-    /// It was asked more than once: an earlier attempt may have been the one that counted.
+    /// Whether the write was retried, in which case an earlier attempt may be the one that was applied.
     repeated: bool,
 }
 
@@ -62,7 +61,7 @@ impl Told {
         self.looked_up.get()
     }
 
-    /// Every operation, those without an answer too.
+    /// Returns all operations, including writes that got no response.
     pub fn history(&self) -> Vec<Operation> {
         self.history.borrow().clone()
     }
@@ -84,7 +83,7 @@ fn count(what: &Cell<u64>) {
     what.set(what.get() + 1);
 }
 
-/// Writes and reads by turns until it is over.
+/// Alternates writes and reads until `finished` is set.
 pub async fn client(world: &World, n: usize, told: &Told, over: &Cell<bool>) {
     for turn in 0_usize.. {
         tokio::time::sleep(EVERY).await;
@@ -113,7 +112,7 @@ async fn write(world: &World, n: usize, turn: usize, told: &Told) {
         match world.ana().post(endpoint, "/v1/pauses", &key, body.clone()).await {
             Ok((200, answer)) => {
                 let Ok(Accepted { index, .. }) = serde_json::from_slice(&answer) else {
-                    told.refused.borrow_mut().push(format!("{key}: an answer without an index"));
+                    told.refused.borrow_mut().push(format!("{key}: the response has no index"));
                     return;
                 };
                 count(&told.writes);
@@ -132,7 +131,7 @@ async fn write(world: &World, n: usize, turn: usize, told: &Told) {
                 told.operation(n, begun, What::Write { value: key }, None);
                 return;
             }
-            // On its way out, electing, or gone: ask the next.
+            // The node is shutting down, in an election, or dead. Try the next node.
             Ok(_) | Err(_) => {
                 count(&told.asked_again);
                 tokio::time::sleep(ASK_AGAIN).await;
@@ -144,7 +143,7 @@ async fn write(world: &World, n: usize, turn: usize, told: &Told) {
 async fn read(world: &World, n: usize, turn: usize, told: &Told) {
     let (begun, endpoint) = (now(), (n + turn) % REGIONS.len());
     let answer: Result<Status, String> = world.ana().get_at(endpoint, "/v1/status").await;
-    // A read that was not answered says nothing.
+    // A failed read does not constrain the history.
     let Ok(status) = answer else { return };
     let Some(scope) = scope_of(&status, &warm_eu()) else { return };
     let value = scope.pause.as_ref().map(|pause| pause.reason.clone());
@@ -152,7 +151,7 @@ async fn read(world: &World, n: usize, turn: usize, told: &Told) {
     told.operation(n, begun, What::Read { value }, Some(status.at.index));
 }
 
-/// Looks up on every node what was acknowledged since the last time. Everybody must be level.
+/// Verifies on every node the writes acknowledged since the last call. All nodes must be caught up.
 pub async fn look_up(world: &World, told: &Told) -> Result<(), Trouble> {
     let fresh: Vec<Acknowledged> = told.fresh.borrow_mut().drain(..).collect();
     let last = fresh.iter().map(|told| told.index).max().unwrap_or(0);
@@ -163,7 +162,7 @@ pub async fn look_up(world: &World, told: &Told) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// What is wrong with one acknowledgement on some node.
+/// Returns an error message if some node lacks the write or has it at the wrong index.
 async fn look_up_one(world: &World, told: &Acknowledged, last: u64) -> Option<String> {
     for (endpoint, region) in REGIONS.iter().enumerate() {
         let path = format!("/v1/requests/{}?consistency=stale&wait_index={last}", told.key);
@@ -173,7 +172,7 @@ async fn look_up_one(world: &World, told: &Acknowledged, last: u64) -> Option<St
             Ok(found) if told.repeated && found.index < told.index => {}
             Ok(found) => {
                 let (key, index, at) = (&told.key, told.index, found.index);
-                return Some(format!("{key} was told index {index}, {region} has it at {at}"));
+                return Some(format!("{key} was acknowledged at index {index}, {region} has it at {at}"));
             }
             Err(why) => {
                 return Some(format!("{} of index {}: {region}: {why}", told.key, told.index));

@@ -1,6 +1,6 @@
-//! Small disks: memory file systems under one node's and one worker's data, to be filled up.
+//! Small tmpfs disks for the data folders of one node and one worker, used to inject disk-full faults.
 //!
-//! They belong to the hub's mount namespace and go with it.
+//! The mounts belong to the test's own mount namespace, and disappear with it.
 
 use crate::world::Trouble;
 use cryptorun_lab::demo::layout::{Lab, Site};
@@ -9,7 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Some minutes of everything, segments made in advance included.
+/// Enough for a few minutes of data, including preallocated segments.
 const SIZE: &str = "size=512m";
 const PIECE: usize = 1 << 20;
 const FILLER: &str = "filler";
@@ -26,7 +26,7 @@ pub struct Disk {
 }
 
 impl Disks {
-    /// Under a lab that is not started yet.
+    /// Mounts the disks. Call this before the lab starts.
     pub fn mount(lab: &Lab, node: &Site, worker: &Site) -> Result<Self, Trouble> {
         let mount = |site: &Site, process: String| -> Result<Disk, Trouble> {
             let at = lab.folder.join(&process);
@@ -40,7 +40,7 @@ impl Disks {
         })
     }
 
-    /// So that the folder can go; who still writes there goes on.
+    /// Unmounts lazily, so that the lab's folder can be deleted while processes still have files open.
     pub fn unmount(&self) -> Result<(), Trouble> {
         run("umount", &["-l"], &self.node.at)?;
         run("umount", &["-l"], &self.worker.at)
@@ -48,7 +48,7 @@ impl Disks {
 }
 
 impl Disk {
-    /// Until nothing more fits.
+    /// Writes a filler file until the disk is full.
     pub fn fill(&self) -> Result<(), Trouble> {
         let mut filler = std::fs::File::create(self.at.join(FILLER))?;
         let piece = vec![0; PIECE];

@@ -1,4 +1,4 @@
-//! The verdicts of a run, from what is on record.
+//! The checks at the end of a random-fault run.
 
 use super::Counts;
 use super::approvers::Asked;
@@ -11,9 +11,9 @@ use cryptorun_lab::demo::stages::warm;
 use cryptorun_linearizability::wgl::{self, Verdict};
 use serde::Deserialize;
 
-/// Whatever waits for people or steps is over by then.
+/// How long to wait for open promotions to be approved and to finish.
 const ENDS_WITHIN: Millis = Millis::secs(120);
-/// Sinks follow a primary that goes on; they are caught at one position.
+/// How long to poll for a moment when all sinks are at the same position. The primary keeps writing meanwhile.
 const CAUGHT_WITHIN: Millis = Millis::secs(60);
 
 pub fn effective(counts: &Counts, verdicts: &mut Verdicts) {
@@ -26,31 +26,31 @@ pub fn effective(counts: &Counts, verdicts: &mut Verdicts) {
         true => format!("{} kinds", counts.len()),
         false => format!("never: {}", never.join(", ")),
     };
-    verdicts.check("each kind was effective", never.is_empty() && !counts.is_empty(), text);
+    verdicts.check("every fault kind had an effect", never.is_empty() && !counts.is_empty(), text);
 }
 
 pub fn answers(told: &Told, verdicts: &mut Verdicts) {
     let (lost, refused) = (told.lost(), told.refused());
     let text = match lost.first() {
         None => format!("{} acknowledged writes, each on three nodes", told.looked_up()),
-        Some(first) => format!("{} of {} are not: {first}", lost.len(), told.looked_up()),
+        Some(first) => format!("{} of {} are missing: {first}", lost.len(), told.looked_up()),
     };
     let holds = lost.is_empty() && told.looked_up() > 0 && told.looked_up() == told.writes.get();
-    verdicts.check("no answer is lost", holds, text);
+    verdicts.check("no acknowledged write is lost", holds, text);
     let text = match refused.first() {
         None => format!(
-            "{} writes, {} reads; asked again {} times, {} outcomes unknown",
+            "{} writes, {} reads; {} retries, {} outcomes unknown",
             told.writes.get(),
             told.reads.get(),
             told.asked_again.get(),
             told.unknown.get(),
         ),
-        Some(first) => format!("{} were: {first}", refused.len()),
+        Some(first) => format!("{} requests were refused: {first}", refused.len()),
     };
     verdicts.check("no client was refused", refused.is_empty(), text);
 }
 
-/// Whether some order of what clients asked explains what they were told.
+/// Checks that the clients' history is linearizable.
 pub fn linearizable(told: &Told, verdicts: &mut Verdicts) {
     let history = told.history();
     let verdict = wgl::check(&history);
@@ -70,16 +70,16 @@ pub async fn promotions(
     let wrong: Vec<&str> =
         asked.values().filter(|c| c.away.is_none()).map(|c| c.line.as_str()).collect();
     for cause in asked.values() {
-        let why = cause.away.as_deref().unwrap_or("ITS HOLDER WAS THERE");
-        verdicts.note(format!("the controller asked: {}: {why}", cause.line));
+        let why = cause.away.as_deref().unwrap_or("THE HOLDER WAS AVAILABLE");
+        verdicts.note(format!("the controller requested {}: {why}", cause.line));
     }
     let text = match wrong.is_empty() {
-        true => format!("the controller asked {} times, each time rightly", asked.len()),
-        false => format!("asked for while the holder was there: {}", wrong.join("; ")),
+        true => format!("the controller made {} requests, all justified", asked.len()),
+        false => format!("requested while the holder was available: {}", wrong.join("; ")),
     };
     verdicts.check("no false promotion", wrong.is_empty(), text);
     let ended = world
-        .until("every promotion ending", ENDS_WITHIN, async |world| {
+        .until("the end of every promotion", ENDS_WITHIN, async |world| {
             let all = world.ana().promotions().await?;
             let open: Vec<String> = all
                 .iter()
@@ -102,9 +102,9 @@ struct Digest {
     rows: u64,
 }
 
-/// All sinks at one position: one chain hash, one digest of what readers are shown.
+/// Checks that all sinks, at the same position, have the same chain hash and the same digest of visible rows.
 pub async fn one_chain(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let name = "one chain in all regions";
+    let name = "all regions have the same chain";
     let found = world
         .until("the sinks at one position", CAUGHT_WITHIN, async |world| {
             let mut found = Vec::new();

@@ -1,9 +1,8 @@
-//! How far apart two holders were in true time, from what each worker says it believed and from when
-//! its process ended.
+//! Measures the real-time gap between consecutive holders of a scope, from the lease spans that workers report and the
+//! times when their processes ended.
 //!
-//! Beliefs are asked for all the while, since a process that is killed takes its own along. A lease
-//! that ran out must leave the guard between two holders; one that was let go of is free at once,
-//! and must only never overlap.
+//! Spans are polled continuously, because a killed worker loses its own. After an expired lease the gap must be at
+//! least the guard interval. After a released lease the next holder may start at once, but must not overlap.
 
 use super::time_shim::Bends;
 use crate::verdict::Verdicts;
@@ -21,7 +20,7 @@ use std::time::Duration;
 
 const EVERY: Duration = Duration::from_millis(250);
 
-/// As `GET /v1/beliefs` shows it.
+/// A period in which a worker believed that it held a lease, as returned by `GET /v1/beliefs`.
 #[derive(Clone, Debug, Deserialize)]
 struct LeaseSpan {
     scope: ScopeId,
@@ -32,21 +31,21 @@ struct LeaseSpan {
 
 #[derive(Default)]
 pub struct Holders {
-    /// By region and first moment.
+    /// The reported spans, keyed by region, scope and start time.
     seen: RefCell<BTreeMap<(String, ScopeId, u64), LeaseSpan>>,
     ends: RefCell<Vec<End>>,
 }
 
-/// A worker's process ended.
+/// The exit of a worker's process.
 struct End {
     region: String,
     at_ns: u64,
-    /// By SIGTERM: it let go at some moment before that nobody can ask it for.
+    /// Whether the worker was stopped by SIGTERM. It then released its leases at an unknown time.
     orderly: bool,
 }
 
 impl Holders {
-    /// In true time, whatever the clock showed.
+    /// Converts all recorded spans from the workers' skewed clocks to real time.
     pub fn right(&self, bends: &Bends) {
         let mut seen = self.seen.borrow_mut();
         for ((region, _, _), belief) in seen.iter_mut() {
@@ -56,7 +55,7 @@ impl Holders {
         }
     }
 
-    /// A worker's process ended by now, at the latest.
+    /// Records that a region's worker has just been killed or told to stop.
     pub fn ended(&self, region: &str, orderly: bool) {
         let end = End { region: region.to_owned(), at_ns: now().0, orderly };
         self.ends.borrow_mut().push(end);
@@ -75,18 +74,18 @@ impl Holders {
 
     async fn watch_one(&self, world: &World, site: &Site, over: &Cell<bool>) {
         while !over.get() {
-            // Stopped, cut off or gone: asked again.
+            // Ignore errors: the worker may be frozen, isolated or dead, and the next poll retries.
             let _ = self.ask(world, site).await;
             tokio::time::sleep(EVERY).await;
         }
     }
 
-    /// Asks every worker until it is over.
+    /// Polls every worker for its lease spans until the run ends.
     pub async fn watch(&self, world: &World, over: &Cell<bool>) {
         join_all(world.lab.sites.iter().map(|site| self.watch_one(world, site, over))).await;
     }
 
-    /// From when to when each token was believed in; none where its end cannot be known.
+    /// Returns the start and end of each token's lease, as its holder saw it. The end is `None` if it is unknown.
     fn epochs(&self, scope: &ScopeId) -> BTreeMap<Token, (u64, Option<u64>)> {
         let mut epochs: BTreeMap<Token, (u64, Option<u64>)> = BTreeMap::new();
         for ((region, _, _), belief) in self.seen.borrow().iter() {
@@ -110,10 +109,10 @@ impl Holders {
         epochs
     }
 
-    /// The smallest gap between two holders of a scope, and what it must be.
+    /// Checks the smallest gap between consecutive holders, separately for expired and for released leases.
     pub async fn judge(&self, world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         let told = self.seen.borrow().len();
-        verdicts.check("workers tell what they believed", told > 0, format!("{told} spans"));
+        verdicts.check("workers report their lease spans", told > 0, format!("{told} spans"));
         let guard = Timing::of(world.options.profile()).guard;
         let audited = world.audited(0).await?;
         let (mut ran_out, mut let_go, mut unknown) = (Vec::new(), Vec::new(), 0);
@@ -140,16 +139,16 @@ impl Holders {
                 }
             }
         }
-        judge(verdicts, "a lease that ran out leaves the guard", &ran_out, guard);
-        judge(verdicts, "one that was let go of never overlaps", &let_go, Millis::ZERO);
-        verdicts.note(format!("{unknown} ends unknown: the process was told to stop and did"));
+        judge(verdicts, "an expired lease is followed by the guard interval", &ran_out, guard);
+        judge(verdicts, "a released lease never overlaps the next", &let_go, Millis::ZERO);
+        verdicts.note(format!("{unknown} lease ends are unknown because the worker stopped gracefully"));
         Ok(())
     }
 }
 
 fn judge(verdicts: &mut Verdicts, name: &str, gaps: &[(i128, String)], least: Millis) {
     let Some((smallest, line)) = gaps.iter().min() else {
-        verdicts.note(format!("{name}: there was none"));
+        verdicts.note(format!("{name}: no such lease in this run"));
         return;
     };
     let text = format!(

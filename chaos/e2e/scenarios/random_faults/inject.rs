@@ -1,5 +1,6 @@
-//! Each kind carried out on a target drawn from the seed, held for a while and healed, with the
-//! evidence that it did something: a fault nobody felt proves nothing.
+//! Injects each kind of fault into a random target, holds it for a while, and removes it.
+//!
+//! Every injection returns evidence of its effect, because a fault without an effect tests nothing.
 
 use super::disks::{Disk, Disks};
 use super::holders::Holders;
@@ -23,26 +24,24 @@ use cryptorun_platform::random::{Random, SeededRandom};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// A process that was ended runs again, a promotion or a leader is where it was sent.
+/// How long to wait for a process to restart, or for a leadership transfer to complete.
 const AGAIN_WITHIN: Millis = Millis::secs(30);
-/// A health port answers from memory.
+/// A short timeout is enough, because health endpoints respond from memory.
 const HEALTH_WITHIN: Duration = Duration::from_millis(400);
-/// Of packets, in percent.
 const LOST: u32 = 25;
 const FLAPS: u32 = 6;
-/// As the kernel says it, in whatever line.
+/// The text of `ENOSPC`, searched for anywhere in a process's log.
 const DISK_FULL: &str = "No space left on device";
-/// A rate error that the lease bound allows (1 %), not quite used up.
+/// A clock rate error just below the 1 % that leases tolerate.
 const BENT_PPM: i64 = 9000;
-/// A region's report says what its clock shows.
+/// The time that a clock offset needs to appear in the regions' reports.
 const REPORTED_WITHIN: Millis = Millis::secs(8);
-/// A table of rules of ours; there is one at a time.
+/// The name of the firewall table for packet-drop rules. Only one such table exists at a time.
 const TABLE: &str = "chaos";
 
-/// What came of an injection.
 pub struct Done {
     pub target: String,
-    /// How it showed, or that it did not.
+    /// Evidence of the fault's effect: `Ok` if there was an effect, and `Err` if there was none.
     pub effect: Result<String, String>,
 }
 
@@ -128,12 +127,11 @@ impl Actor<'_> {
         Timing::of(self.world.options.profile()).ttl
     }
 
-    /// Something up to `most`.
     fn some(&self, most: Millis) -> u64 {
         self.random.below(most.0)
     }
 
-    /// How long links are hurt: past the lease, with detection still far.
+    /// Returns a random fault duration: longer than a lease, but well below the failure detection time.
     fn hurt(&self) -> Millis {
         Millis(self.ttl().0 + 1000 + self.some(self.ttl()))
     }
@@ -156,7 +154,7 @@ impl Actor<'_> {
 
     async fn holder_site(&self) -> Result<&Site, Trouble> {
         let status = self.world.status().await?;
-        self.world.site(&holder(&status).ok_or_else(|| Trouble::new("nobody holds warm/global"))?)
+        self.world.site(&holder(&status).ok_or_else(|| Trouble::new("warm/global has no holder"))?)
     }
 
     fn process(&self, name: &str) -> Option<ProcessStatus> {
@@ -177,7 +175,7 @@ impl Actor<'_> {
     }
 
     async fn kill(&self, target: &str, processes: Vec<String>) -> Result<Done, Trouble> {
-        // At any moment of a batch's and a renewal's life.
+        // Kill at a random point in the batch and renewal cycles.
         tokio::time::sleep(Duration::from_millis(self.random.below(1000))).await;
         let before: Vec<u64> = processes.iter().map(|name| self.starts(name)).collect();
         self.world.lab.supervisor.kill(target, KillSignal::Kill, false)?;
@@ -194,7 +192,7 @@ impl Actor<'_> {
         Ok(Done::new(target, by_signal, text))
     }
 
-    /// Killed by now: whatever was held under it is over.
+    /// Records the exit of each worker in `processes`, which ends the worker's leases.
     fn killed(&self, processes: &[String]) {
         for region in processes.iter().filter_map(|name| name.strip_prefix("worker-")) {
             self.holders.ended(region, false);
@@ -214,7 +212,7 @@ impl Actor<'_> {
         let frozen = process.as_ref().is_some_and(|p| p.state == ProcessState::Frozen);
         let sleeping = process.and_then(|p| p.pid).and_then(kernel_state) == Some('T');
         self.world.lab.supervisor.thaw(name)?;
-        let text = format!("state T for {}, {answers} of {looks} looks answered", since(stopped));
+        let text = format!("state T for {}, {answers} of {looks} probes succeeded", since(stopped));
         Ok(Done::new(name, frozen && sleeping && answers == 0, text))
     }
 
@@ -227,7 +225,7 @@ impl Actor<'_> {
         self.act(&LinkAct::Heal { a: None, b: None, direction: Direction::Both })
     }
 
-    /// The paths of a cut between `a` and `b`, or all of `a`.
+    /// Returns the status of the directed links between `a` and `b`, or between `a` and all regions if `b` is `None`.
     fn paths(&self, (a, b): (&str, Option<&str>), direction: Direction) -> Vec<LinkStatus> {
         let is = |from: &str, to: &str| from == a && b.is_none_or(|b| b == to);
         let all = self.world.lab.links.status().into_iter();
@@ -253,7 +251,7 @@ impl Actor<'_> {
         let flowed = self.arrived((a, b), direction) - was;
         self.act(&LinkAct::Cut { a: a.into(), b: b.map(Into::into), direction })?;
         let cut = now();
-        // What was being handed over at the moment of the cut is through.
+        // Let the bytes that were in flight at the cut arrive before counting.
         until_after(cut, Millis(100)).await;
         let at_cut = self.arrived((a, b), direction);
         until_after(cut, self.hurt()).await;
@@ -312,7 +310,7 @@ impl Actor<'_> {
         }
         self.act(&delay(usual))?;
         let text = format!(
-            "round trip {} ms -> {} ms, {} ms by its own report",
+            "round trip {} ms -> {} ms, {} ms in the region's report",
             usual / 1000,
             slowed / 1000,
             seen / 1000
@@ -321,10 +319,10 @@ impl Actor<'_> {
     }
 
     fn spaces(&self) -> Result<&Namespaces, Trouble> {
-        self.namespaces.ok_or_else(|| Trouble::new("regions have no namespaces here"))
+        self.namespaces.ok_or_else(|| Trouble::new("network namespaces are not available"))
     }
 
-    /// Where a region connects to reach others, by purpose.
+    /// Returns the ports that region `from` connects to, as an nftables set. An empty `purposes` selects all ports.
     fn ports(&self, from: &str, to: Option<&str>, purposes: &[&str]) -> String {
         let routes = self.world.lab.routes.iter().filter(|route| {
             route.from == from
@@ -381,7 +379,7 @@ impl Actor<'_> {
         let matches = [
             format!("tcp dport {ports}"),
             format!("tcp sport {ports}"),
-            // At home: people still reach the node.
+            // Match only traffic within the region, so that users can still reach the node.
             format!("ip saddr {at} ip daddr {at} tcp dport {own}"),
             format!("ip saddr {at} ip daddr {at} tcp sport {own}"),
         ];
@@ -392,7 +390,7 @@ impl Actor<'_> {
         Ok(Done::new(site.worker_process(), lost > 0 && said.is_some(), text))
     }
 
-    /// When a process first said that it has no quorum, while it is hurt.
+    /// Polls a process for the duration of a fault. Returns when it first reported partition mode, and the total time.
     async fn says_partition(&self, health: SocketAddr) -> (Option<Millis>, Millis) {
         let (begun, span) = (now(), Millis(self.hurt().0 + self.ttl().0));
         let mut said = None;
@@ -420,7 +418,7 @@ impl Actor<'_> {
             tokio::time::sleep(LOOK).await;
         }
         spaces.plug(site.name, true)?;
-        let text = format!("out for {}, {answers} of {looks} looks answered", since(begun));
+        let text = format!("unplugged for {}, {answers} of {looks} probes succeeded", since(begun));
         Ok(Done::new(site.name, answers == 0, text))
     }
 
@@ -475,7 +473,7 @@ impl Actor<'_> {
             ends.push(end);
             let health = if worker { site.worker_health } else { site.node_health };
             self.world
-                .until(&format!("{name} answering"), AGAIN_WITHIN, async |world| {
+                .until(&format!("{name} responding"), AGAIN_WITHIN, async |world| {
                     let state = world.partition(health).await?;
                     if state.partition_mode { Err("no quorum".to_owned()) } else { Ok(Some(())) }
                 })
@@ -486,20 +484,19 @@ impl Actor<'_> {
     }
 
     fn bends(&self) -> Result<&Bends, Trouble> {
-        self.bends.ok_or_else(|| Trouble::new("nothing is preloaded here"))
+        self.bends.ok_or_else(|| Trouble::new("the time shim is not available"))
     }
 
     fn disks(&self) -> Result<&Disks, Trouble> {
-        self.disks.ok_or_else(|| Trouble::new("there are no small disks here"))
+        self.disks.ok_or_else(|| Trouble::new("the small disks are not mounted"))
     }
 
-    /// Some process of any region.
     fn some_process(&self) -> String {
         let site = self.site();
         if self.random.below(2) == 0 { site.node_process() } else { site.worker_process() }
     }
 
-    /// A follower's wall clock jumps, and back.
+    /// Steps a follower's wall clock forward or backward, and later restores it.
     async fn shift_wall_clock(&self) -> Result<Done, Trouble> {
         let (leader, bends) = (self.leader().await?, self.bends()?);
         let others: Vec<&Site> =
@@ -515,7 +512,7 @@ impl Actor<'_> {
             let others = regions.iter().filter(|region| region.region.as_str() != site.name);
             let reports = others.filter_map(|region| region.report.as_ref());
             let measured = reports.filter_map(|r| r.offsets.get(site.name).map(|o| o.ms));
-            // What both agree on.
+            // Use the smaller of the offsets that the two other regions measure.
             let offset = measured.min_by_key(|offset| offset.abs()).unwrap_or(0);
             if (offset - by).abs() < (seen - by).abs() {
                 seen = offset;
@@ -523,11 +520,11 @@ impl Actor<'_> {
             tokio::time::sleep(LOOK * 3).await;
         }
         bends.clock(&name, 0, 0)?;
-        let text = format!("by {by} ms for {}, {seen} ms by the others' reports", since(begun));
+        let text = format!("by {by} ms for {}, {seen} ms in the other regions' reports", since(begun));
         Ok(Done::new(name, (seen - by).abs() < by.abs() / 2, text))
     }
 
-    /// A clock runs fast or slow, by what leases allow for and the process cannot notice.
+    /// Makes a process's clock run fast or slow, at a rate that leases tolerate and the process cannot detect.
     async fn bend_clock(&self) -> Result<Done, Trouble> {
         let (name, bends) = (self.some_process(), self.bends()?);
         let ppm = if self.random.below(2) == 0 { BENT_PPM } else { -BENT_PPM };
@@ -555,8 +552,8 @@ impl Actor<'_> {
         Ok(Done::new(name, slowed > 0, text))
     }
 
-    /// A worker's files are made in advance, so it may not notice: who did not is killed, and must
-    /// start again where nothing fits.
+    /// Fills a process's disk. A worker preallocates its files and may not notice, so a process that logs no error is
+    /// killed and must restart on the full disk.
     async fn fill(&self, disk: &Disk) -> Result<Done, Trouble> {
         let named = || self.world.log_of(&disk.process).matches(DISK_FULL).count();
         let (starts, named_before) = (self.starts(&disk.process), named());
@@ -565,7 +562,7 @@ impl Actor<'_> {
         let (mut full, mut killed, mut reported) = (true, false, false);
         while since(begun) < span {
             tokio::time::sleep(LOOK * 3).await;
-            // What a process gives up when it ends is taken at once.
+            // Refill any space that the process freed by exiting.
             disk.fill()?;
             full &= disk.free_bytes()? < 4096;
             let regions = self.world.ana().regions().await.unwrap_or_default();
@@ -583,7 +580,7 @@ impl Actor<'_> {
         let ends = self.starts(&disk.process) - starts;
         let named = named() - named_before;
         let text = format!(
-            "full for {}{}; ended {ends} times, its log names it {named} times, reported: {reported}",
+            "full for {}{}; exited {ends} times, logged the error {named} times, reported: {reported}",
             since(begun),
             if killed { ", killed meanwhile" } else { "" },
         );
@@ -591,7 +588,7 @@ impl Actor<'_> {
         Ok(Done::new(disk.process.clone(), full && felt, text))
     }
 
-    /// Down until people have moved what it held: the controller asks, two people agree.
+    /// Kills the holder's region, and keeps it down until the approved failover has moved the scope.
     async fn lose(&self, kind: Kind) -> Result<Done, Trouble> {
         let site = self.holder_site().await?;
         self.truth.away(site.name, kind.name());
@@ -605,13 +602,13 @@ impl Actor<'_> {
                 let status = world.ana().status().await?;
                 match holder(&status) {
                     Some(holder) if holder != site.name => Ok(Some(holder)),
-                    _ => Err("nobody else holds it".to_owned()),
+                    _ => Err("no other region holds the scope".to_owned()),
                 }
             })
             .await;
         self.world.lab.supervisor.start_again(site.name)?;
         Ok(match moved {
-            Ok(to) => Done::new(site.name, true, format!("{to} holds it {} later", since(lost))),
+            Ok(to) => Done::new(site.name, true, format!("{to} holds the scope {} later", since(lost))),
             Err(trouble) => Done::new(site.name, false, trouble.to_string()),
         })
     }
@@ -620,7 +617,7 @@ impl Actor<'_> {
 fn told(said: Option<Millis>) -> String {
     match said {
         Some(after) => format!("partition_mode after {after}"),
-        None => "partition_mode never said".to_owned(),
+        None => "partition_mode never reported".to_owned(),
     }
 }
 
@@ -636,7 +633,7 @@ async fn answers_at(health: SocketAddr) -> bool {
     http::get::<PartitionState>(health, "/partition", HEALTH_WITHIN).await.is_ok()
 }
 
-/// The state letter of a process, as the kernel shows it.
+/// Returns a process's state letter from `/proc/PID/stat`.
 fn kernel_state(pid: i32) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()

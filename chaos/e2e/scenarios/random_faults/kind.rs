@@ -1,6 +1,5 @@
-//! What may happen to three regions.
+//! The kinds of fault that the `chaos` scenario injects.
 
-/// One kind of fault or disturbance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     KillNode,
@@ -29,13 +28,13 @@ pub enum Kind {
     FillWorkerDisk,
 }
 
-/// What a kind takes beyond processes and links.
+/// A host capability that a fault kind requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
     Nothing,
-    /// Namespaces: one of networks for each region, one of mounts.
+    /// A network namespace for each region, and a mount namespace.
     Namespaces,
-    /// A C compiler, for what is preloaded.
+    /// A C compiler, to build the preloaded time shim.
     Compiler,
 }
 

@@ -1,11 +1,11 @@
-//! What the run knows because it did it: whose worker was dead, stopped or out of reach, and when.
+//! The record of injected outages: which region's worker was dead, frozen or unreachable, and when.
 
 use crate::world::{now, since};
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
 use std::cell::RefCell;
 
-/// A request may be on its way when its cause ends.
+/// How long an ended outage still justifies a promotion request, which may have been in flight.
 const ON_ITS_WAY: Millis = Millis::secs(3);
 
 #[derive(Default)]
@@ -19,20 +19,20 @@ struct Away {
 }
 
 impl Truth {
-    /// From now on nobody can expect a region's worker to hold anything.
+    /// Records that a region's worker is unavailable from this moment.
     pub fn away(&self, region: &str, why: &'static str) {
         let away = Away { region: region.to_owned(), why, since: now(), until: None };
         self.0.borrow_mut().push(away);
     }
 
-    /// Everybody is back and level.
+    /// Ends all open outages. Call this once the cluster has recovered.
     pub fn all_back(&self) {
         for away in self.0.borrow_mut().iter_mut().filter(|away| away.until.is_none()) {
             away.until = Some(now());
         }
     }
 
-    /// Why a region's worker cannot be expected to hold anything now, and for how long.
+    /// Returns the cause and age of the region's current or just-ended outage, if there is one.
     pub fn why_away(&self, region: &str) -> Option<String> {
         let known = self.0.borrow();
         let stands = |away: &&Away| away.until.is_none_or(|until| since(until) < ON_ITS_WAY);
@@ -52,7 +52,7 @@ mod tests {
         truth.away("a", "kill -9 a worker");
         assert!(truth.why_away("a").is_some_and(|why| why.starts_with("kill -9 a worker since")));
         assert_eq!(truth.why_away("b"), None);
-        // A request may still be on its way a moment later, and not for ever.
+        // An ended outage still counts during the grace period, but not after it.
         truth.all_back();
         assert!(truth.why_away("a").is_some());
         truth.0.borrow_mut()[0].until = Some(BootTime(1));

@@ -1,8 +1,8 @@
-//! Clocks that run wrong, clocks that show wrong, syncs that take long: in real processes, by a small
-//! library that is preloaded and reads a page which the run writes.
+//! Injects clock drift, wall clock offsets and slow syncs into real processes. A preloaded library reads its settings
+//! from a shared page that the test writes.
 //!
-//! A bent clock stays bent: when its rate is right again it keeps what it gained or lost, as a real
-//! one would. Stamps of such a process are brought back to true time before they are compared.
+//! Like a real clock, a clock keeps the time that it gained or lost after its rate is corrected. The timestamps of such
+//! a process must be converted to real time before they are compared.
 
 use crate::world::{Trouble, now};
 use cryptorun_lab::demo::layout::Lab;
@@ -15,18 +15,18 @@ use std::process::Command;
 use std::rc::Rc;
 
 const SOURCE: &str = include_str!("time_shim.c");
-/// Names a process's page to the library.
+/// The environment variable that gives the library the path of a process's page.
 const VARIABLE: &str = "CRYPTORUN_BEND";
 const PAGE_BYTES: u64 = 4096;
 
-/// Where the library's `struct page` has what.
+/// Byte offsets and sizes in `struct page` of `time_shim.c`.
 const SETTINGS: u64 = 8;
 const SETTING_BYTES: u64 = 32;
 const SYNC_US: u64 = 72;
 const READS: u64 = 80;
 const SYNCS: u64 = 88;
 
-/// From a moment of true time on: how far a clock is ahead then, and how fast it runs.
+/// A clock's offset at the real time `anchor_ns`, and its drift rate from then on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Setting {
     anchor_ns: i64,
@@ -42,7 +42,7 @@ impl Setting {
         self.shift_ns + i64::try_from(gained).unwrap_or(0)
     }
 
-    /// The moment of true time at which the clock showed this.
+    /// Converts a reading of the skewed clock to real time.
     fn true_time(&self, shown_ns: i64) -> i64 {
         let since = i128::from(shown_ns - self.anchor_ns - self.shift_ns);
         let since = since * 1_000_000 / (1_000_000 + i128::from(self.ppm));
@@ -50,7 +50,7 @@ impl Setting {
     }
 }
 
-/// The pages of one lab's processes.
+/// The compiled shim library, and the control pages of a lab's processes.
 pub struct Bends {
     library: PathBuf,
     folder: PathBuf,
@@ -58,7 +58,7 @@ pub struct Bends {
 }
 
 impl Bends {
-    /// Those of this run; none, which is said, where there is no C compiler.
+    /// Builds the shim for this run. If that fails, reports the dependent faults as skipped and returns `None`.
     pub fn of_this_run() -> Option<Rc<Self>> {
         let folder = std::env::temp_dir().join(format!("cryptorun-bends-{}", std::process::id()));
         match Self::build(&folder) {
@@ -70,7 +70,7 @@ impl Bends {
         }
     }
 
-    /// Builds the library; why not, where there is no C compiler.
+    /// Compiles the library in `folder`. Fails if there is no working C compiler.
     fn build(folder: &Path) -> Result<Self, String> {
         let cannot = |error: std::io::Error| error.to_string();
         std::fs::create_dir_all(folder).map_err(cannot)?;
@@ -87,12 +87,12 @@ impl Bends {
         Ok(Self { library, folder, settings: RefCell::default() })
     }
 
-    /// After the last process has ended.
+    /// Deletes the library and the pages. Call this after the last process has exited.
     pub fn remove(&self) {
         let _ = std::fs::remove_dir_all(&self.folder);
     }
 
-    /// Has every process of a lab that is not started yet load the library.
+    /// Configures every node and worker to preload the library. Call this before the lab starts.
     pub fn equip(&self, lab: &mut Lab) -> Result<(), Trouble> {
         for site in lab.sites.clone() {
             for name in [site.node_process(), site.worker_process()] {
@@ -114,7 +114,7 @@ impl Bends {
         Ok(OpenOptions::new().read(true).write(true).open(self.page(process))?)
     }
 
-    /// From now on a process's clocks run fast by `ppm` and its wall clock is ahead by `wall_ms`.
+    /// Makes a process's clocks run fast by `ppm`, and sets its wall clock ahead by `wall_ms`.
     pub fn clock(&self, process: &str, ppm: i64, wall_ms: i64) -> Result<(), Trouble> {
         let mut all = self.settings.borrow_mut();
         let settings = all.entry(process.to_owned()).or_default();
@@ -122,7 +122,7 @@ impl Bends {
         let shift_ns = settings.last().map_or(0, |setting| setting.shift_at(anchor_ns));
         let setting = Setting { anchor_ns, shift_ns, ppm, wall_ns: wall_ms * 1_000_000 };
         let page = self.open(process)?;
-        // Written beside the one in use, which is then turned to at once.
+        // Write the inactive slot first and then switch to it, so that the process never reads a partial setting.
         let next = settings.len() as u64 + 1;
         let at = SETTINGS + next % 2 * SETTING_BYTES;
         let numbers = [setting.anchor_ns, setting.shift_ns, setting.ppm, setting.wall_ns];
@@ -133,7 +133,7 @@ impl Bends {
         Ok(())
     }
 
-    /// How far a process's clock is ahead now, in milliseconds.
+    /// Returns the time that a process's clock has gained through drift, in milliseconds.
     pub fn ahead_ms(&self, process: &str) -> i64 {
         let at = i64::try_from(now().0).unwrap_or(i64::MAX);
         let all = self.settings.borrow();
@@ -141,17 +141,16 @@ impl Bends {
         last.map_or(0, |setting| setting.shift_at(at) / 1_000_000)
     }
 
-    /// Each sync of a process takes this much longer.
+    /// Delays every sync of a process by `by_ms`.
     pub fn slow_syncs(&self, process: &str, by_ms: u64) -> Result<(), Trouble> {
         Ok(self.open(process)?.write_all_at(&(by_ms * 1000).to_ne_bytes(), SYNC_US)?)
     }
 
-    /// Syncs that took longer so far.
     pub fn slowed(&self, process: &str) -> Result<u64, Trouble> {
         self.counter(process, SYNCS)
     }
 
-    /// How often a process has read a clock of ours so far.
+    /// Returns how often a process has read a clock through the shim.
     pub fn reads(&self, process: &str) -> Result<u64, Trouble> {
         self.counter(process, READS)
     }
@@ -162,7 +161,6 @@ impl Bends {
         Ok(u64::from_ne_bytes(bytes))
     }
 
-    /// The moment of true time at which a process's clock showed this.
     pub fn true_time(&self, process: &str, shown_ns: u64) -> u64 {
         let all = self.settings.borrow();
         let Some(settings) = all.get(process) else { return shown_ns };
@@ -195,7 +193,7 @@ mod tests {
         for moment in [at, 500 * second] {
             assert_eq!(bends.true_time("w", shown(&right, moment)), moment as u64);
         }
-        assert_eq!(bends.true_time("w", 50), 50, "before it was bent");
+        assert_eq!(bends.true_time("w", 50), 50, "before the drift began");
         assert_eq!(bends.true_time("other", 50), 50);
     }
 }

@@ -1,7 +1,7 @@
-//! Reads recordings as frames of today's protocols.
+//! Loads recorded venue frames and converts them to the venues' current protocols.
 //!
-//! Prices, quantities, ids and checksums stay as recorded. Frames of Kraken's v1 and of Coinbase Exchange
-//! get the envelopes of Kraken's v2 and of Advanced Trade. Every time becomes a placeholder for the replay.
+//! Prices, quantities, ids and checksums stay as recorded. Kraken v1 and Coinbase Exchange frames are wrapped as Kraken
+//! v2 and Advanced Trade frames. Timestamps become placeholders that the replay fills in.
 
 use crate::world::Trouble;
 use cryptorun_core::types::symbol::Symbol;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
 
-/// Stands for a frame's time in milliseconds, and as RFC 3339.
+/// Placeholders for a frame's timestamp, in milliseconds and in RFC 3339 format.
 pub const MILLIS: &str = "7777777777777";
 pub const RFC3339: &str = "@time";
 
@@ -28,14 +28,14 @@ pub struct Recording {
 }
 
 pub struct Frame {
-    /// As subscriptions name it.
+    /// The pair's name as it appears in subscriptions.
     pub pair: String,
     pub channel: VenueChannel,
-    /// From 0, the start of the recording, to 1. A first snapshot is at 0.
+    /// The frame's position in the recording, from 0 (start) to 1 (end). Initial snapshots are at 0.
     pub at: f64,
     pub text: String,
     pub has_checksum: bool,
-    /// Its trades as REST lists them.
+    /// The frame's trades in the format of the venue's REST API.
     pub rows: Vec<Value>,
 }
 
@@ -60,7 +60,7 @@ impl Recording {
 pub struct Samples<'a>(pub &'a Path);
 
 impl Samples<'_> {
-    /// Ten pairs at depth 1000.
+    /// Loads the Kraken recording of ten pairs at depth 1000.
     pub fn kraken_deep(&self) -> Result<Recording, Trouble> {
         let frames = self.received("KRAKEN.ws.50.0.gz")?;
         let mut kraken = KrakenBooks::default();
@@ -68,7 +68,7 @@ impl Samples<'_> {
         Ok(kraken.finish())
     }
 
-    /// BTC/USD in both versions, and three hard pairs, at depth 10.
+    /// Loads the Kraken recordings at depth 10: BTC/USD in both protocol versions, and three pairs with edge cases.
     pub fn kraken_shallow(&self) -> Result<Recording, Trouble> {
         let mut kraken = KrakenBooks::default();
         let text = self.read("python-kraken-sdk/orderbook-v2.json.gz")?;
@@ -89,7 +89,7 @@ impl Samples<'_> {
         let file: Value =
             serde_json::from_str(&self.read("python-kraken-sdk/orderbook-v1.json.gz")?)?;
         let frames = items(&file["init"]).chain(items(&file["updates"])).collect();
-        // The two versions write prices with different decimals, so they need two names.
+        // The two protocol versions format prices with different decimals, so the v1 pair needs its own name.
         spread(frames).try_for_each(|(at, frame)| kraken.add_v1(at, frame, Some("BTCV1/USD")))?;
         for pair in ["xdg-usd", "luna-eur", "gst-eur"] {
             let text = self.read(&format!("gocryptotrader/kraken-v1-{pair}.jsonl"))?;
@@ -167,7 +167,7 @@ impl Samples<'_> {
         Ok(recording)
     }
 
-    /// Derivatives become spot pairs: `UNI-USD-SWAP` is `UNISWAP-USD`.
+    /// Loads an OKX recording. Derivatives are renamed to spot pairs: `UNI-USD-SWAP` becomes `UNISWAP-USD`.
     pub fn okx(&self, frames: &str, instruments: &str) -> Result<Recording, Trouble> {
         let names = |id: &Value| {
             let parts: Vec<&str> = text(id).split('-').chain(["", ""]).collect();
@@ -210,7 +210,7 @@ impl Samples<'_> {
         Ok(recording)
     }
 
-    /// Returns the received frames of a cryptofeed file, each with its place in the recording.
+    /// Returns the received frames of a cryptofeed file, each with its relative position from 0 to 1.
     fn received(&self, name: &str) -> Result<Vec<(f64, Value)>, Trouble> {
         let frame = |line: &str| {
             let (time, text) = line.split_once(": ")?;
@@ -224,7 +224,7 @@ impl Samples<'_> {
         Ok(frames.into_iter().map(|(at, frame)| ((at - first) / (last - first), frame)).collect())
     }
 
-    /// Returns the URLs and bodies of a cryptofeed file's REST responses; at least one.
+    /// Returns the URLs and bodies of a cryptofeed file's REST responses. Fails if there are none.
     fn responses(&self, name: &str) -> Result<Vec<(String, Value)>, Trouble> {
         let response = |line: &str| {
             let (url, rest) = line.split_once(" -> ")?;
@@ -250,7 +250,7 @@ impl Samples<'_> {
 
 #[derive(Default)]
 struct KrakenBooks {
-    /// Decimals of price and quantity, as the frames write them: checksums are over these digits.
+    /// The decimal places of price and quantity in each pair's frames. Checksums are computed over these digits.
     precisions: BTreeMap<String, (usize, usize)>,
     frames: Vec<Frame>,
 }
@@ -303,7 +303,7 @@ impl KrakenBooks {
     }
 }
 
-/// Places frames that have no receive time at equal distances.
+/// Assigns evenly spaced positions to frames that have no receive time.
 fn spread<T>(frames: Vec<T>) -> impl Iterator<Item = (f64, T)> {
     let count = frames.len() as f64;
     frames.into_iter().enumerate().map(move |(index, frame)| (index as f64 / count, frame))

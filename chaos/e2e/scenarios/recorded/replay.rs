@@ -23,9 +23,9 @@ use tokio::task::JoinSet;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::{Request, Response};
 
-/// For the lab to come up.
+/// Time for the lab to start before playback begins.
 const STARTS_AFTER: Millis = Millis::secs(10);
-/// Six batches of the warm tier.
+/// The playback time of every recording: six batches of the warm tier.
 const LENGTH: Millis = Millis::secs(120);
 const TICK: Duration = Duration::from_millis(20);
 const TICKS_PER_HEARTBEAT: u64 = 50;
@@ -40,7 +40,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// The servers run until the returned set is dropped.
+    /// Starts the WebSocket and REST servers, which run until the returned set is dropped.
     pub async fn serve(recordings: Vec<Recording>) -> Result<(Arc<Self>, JoinSet<()>), Trouble> {
         let (sockets, requests) =
             (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
@@ -131,7 +131,7 @@ async fn respond(
 
 async fn connection(replay: Arc<Replay>, stream: TcpStream) -> Option<()> {
     let mut uri = Uri::default();
-    #[allow(clippy::result_large_err)] // The signature is tungstenite's.
+    #[allow(clippy::result_large_err)] // The callback's signature is required by tungstenite.
     let read_uri = |request: &Request, response: Response| {
         uri = request.uri().clone();
         Ok(response)
@@ -172,7 +172,7 @@ struct Subscriber<'a> {
     client: String,
     /// By subscription: the index of the next frame to consider.
     next: BTreeMap<(VenueChannel, String), usize>,
-    /// The number of Coinbase's next frame.
+    /// The sequence number of the next Coinbase frame.
     sequence: u64,
     out: Vec<String>,
 }

@@ -1,5 +1,5 @@
-//! The soak with the primary region killed: warm and cold fail over without an operator, and no trade is
-//! lost or doubled.
+//! Kills the primary region during a soak. The warm and cold scopes must fail over without an operator, and no trade
+//! may be lost or duplicated.
 
 use super::Soak;
 use crate::Arguments;
@@ -16,10 +16,10 @@ use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::{Clock, SystemClock};
 
 const PRIMARY: &str = "us-east-1";
-/// After the first commit of the cold tier, and in the middle of the next.
+/// Places the kill between the cold tier's first and second commits.
 const KILLED_AFTER: Millis = Millis::secs(230);
 const DOWN_FOR: Millis = Millis::mins(3);
-/// Allowed beyond the detection time.
+/// The time allowed for a failover, in addition to the detection time.
 const MARGIN: Millis = Millis::secs(15);
 const CALM_WITHIN: Millis = Millis::mins(12);
 
@@ -37,8 +37,8 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         let is_calm = watch.until_calm(CALM_WITHIN).await;
         let after = Millis(watch.elapsed().0 - DOWN_FOR.0);
         verdicts.note(format!("alerts: {:?}", watch.alerts.keys()));
-        let evidence = format!("{after} after its return; firing: {:?}", watch.firing);
-        verdicts.check("every alert and diagnosis ends", is_calm, evidence);
+        let evidence = format!("{after} after the region's restart; firing: {:?}", watch.firing);
+        verdicts.check("every alert and diagnosis clears", is_calm, evidence);
 
         let span = soak.begun..SystemClock.wall();
         stored::judge_event_logs(&soak.world, &span, verdicts).await?;

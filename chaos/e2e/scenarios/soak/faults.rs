@@ -1,5 +1,5 @@
-//! The soak with each venue fault in turn. A fault raises its own alert and no other, the alert ends, no
-//! lease moves, and other pairs miss nothing.
+//! Injects each venue fault in turn during a soak. A fault must raise only its own alert, the alert must clear, no
+//! lease may move, and other pairs must be unaffected.
 
 use super::Soak;
 use super::watch::{Sightings, listed};
@@ -14,23 +14,23 @@ use cryptorun_lab::protocol::{PairFault, VenueChannel, VenueFault};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use std::collections::BTreeSet;
 
-/// Long enough for a poll of the venue's list, a scrape, and a rule's `for`.
+/// Long enough for one poll of the venue's trade list, one scrape, and an alert rule's `for` period.
 const LONG: u64 = 170_000;
 const SHORT: u64 = 70_000;
-/// A pair that is set aside is retried after five minutes at most, and `CryptorunTradesLost` lasts as long.
+/// An excluded pair is retried within five minutes, and `CryptorunTradesLost` also fires for five minutes.
 const CALM_WITHIN: Millis = Millis::mins(7);
 
 struct Case {
     name: &'static str,
     faults: Vec<VenueFault>,
-    /// A fault that follows the others after this long.
+    /// An additional fault, and the delay after which it is injected.
     later: Option<(Millis, VenueFault)>,
     lasts: Millis,
-    /// As [`super::prometheus::Prometheus::firing`] names it.
+    /// The expected alert, in the format of [`super::prometheus::Prometheus::firing`].
     alert: Option<&'static str>,
-    /// Further alerts that are true in some runs.
+    /// Other alerts that fire legitimately in some runs.
     may_fire: &'static [&'static str],
-    /// The venue, and the pair unless it is all of them, whose quotes may be stale.
+    /// The venues and pairs whose quotes may become stale. `None` means all pairs of the venue.
     affected: Vec<(Exchange, Option<&'static str>)>,
 }
 
@@ -78,11 +78,11 @@ fn cases() -> Vec<Case> {
         ["us-east-1", "us-west-2", "eu-west-1"].map(|region| Some(format!("{region}/{client}")))
     };
     let limited = |name, ban| {
-        // Every region loses the same trades, so each needs REST at once.
+        // Every region loses the same trades, so each region needs the REST API immediately.
         let drop = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
         let mut faults = vec![VenueFault::RateLimit { venue: Binance, ms: LONG, ban }];
         faults.extend(each("binance").map(drop));
-        // The gap stays open until REST is allowed again, and its share depends on the pair that it hits.
+        // The gap stays open until the rate limit ends, and its relative size depends on the affected pair.
         let may_fire = &["CryptorunGaps", "CryptorunGapsCritical", "CryptorunRecoveryOverdue"];
         let alert = Some("CryptorunVenueRateLimit binance");
         Case { may_fire, ..case(name, LONG, alert, faults, vec![(Binance, None)]) }
@@ -224,7 +224,7 @@ async fn play(soak: &Soak, case: &Case, verdicts: &mut Verdicts) -> Result<(), T
     if let (Some(alert), Some(_)) = (case.alert, &soak.prometheus) {
         let first = watch.alerts.get(alert);
         let evidence = format!("{alert} {}", first.map_or("never fired", String::as_str));
-        verdicts.check("its alert fires", first.is_some(), evidence);
+        verdicts.check("the expected alert fires", first.is_some(), evidence);
     }
     let samples = format!("{} samples", watch.samples);
     let others =
@@ -232,7 +232,7 @@ async fn play(soak: &Soak, case: &Case, verdicts: &mut Verdicts) -> Result<(), T
     verdicts.none("no other alert fires", others, &samples);
     let after = Millis(watch.elapsed().0 - case.lasts.0);
     let evidence = format!("{after} after the fault's end; firing: {:?}", watch.firing);
-    verdicts.check("every alert and diagnosis ends", has_ended, evidence);
+    verdicts.check("every alert and diagnosis clears", has_ended, evidence);
     let moved = listed(&watch.moved, |scope| !scope.starts_with("hot/"));
     verdicts.none("no warm or cold lease moves", moved, &samples);
     verdicts.none("other pairs keep their quotes", listed(&stale, |_| true), &samples);

@@ -20,7 +20,7 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts it under the lab's supervisor, and waits until it has every target and every rule.
+    /// Starts Prometheus under the lab's supervisor, and waits until all targets are up and all rules are healthy.
     pub async fn start(world: &World) -> Result<Self, Trouble> {
         let folder = world.lab.folder.join("prometheus");
         let address = SocketAddr::from(([127, 0, 0, 1], world.options.base_port + PORT_OFFSET));

@@ -1,4 +1,4 @@
-//! Counts the candles that are complete a minute after their end, against the venues' own lists.
+//! Measures how many candles are complete one minute after they close, compared with the venues' own trade lists.
 
 use super::Soak;
 use crate::verdict::Verdicts;
@@ -12,13 +12,13 @@ use std::ops::Range;
 
 const MINUTE_MS: u64 = 60_000;
 const COMPLETE_WITHIN: Millis = Millis::secs(60);
-/// The request is sent this much earlier, so that its response is in time.
+/// The request is sent this long before the deadline, so that the response arrives in time.
 const READ_TAKES: Millis = Millis::secs(1);
 const PERCENT_MIN: usize = 99;
 /// A pair with at most this many trades in a minute counts as quiet.
 const QUIET_TRADES_MAX: u64 = 4;
 
-/// Each candle counts once for each region.
+/// Counts of the checked candles. Each candle counts once per region.
 #[derive(Default)]
 pub struct Timeliness {
     candles: usize,
@@ -27,7 +27,7 @@ pub struct Timeliness {
 }
 
 impl Timeliness {
-    /// Reads each minute that begins and becomes due within `span` from now.
+    /// Checks the candles of each minute that starts and reaches its deadline within the next `span`.
     pub(super) async fn measure(soak: &Soak, span: Millis) -> Result<Self, Trouble> {
         let (begun, mut counted) = (SystemClock.wall(), Self::default());
         for start in (begun.0.next_multiple_of(MINUTE_MS)..).step_by(MINUTE_MS as usize) {

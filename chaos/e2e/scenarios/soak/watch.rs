@@ -1,4 +1,4 @@
-//! Samples everything that could alarm an operator, and remembers when each thing was first seen.
+//! Samples alerts, diagnoses, lease moves and failed checks, and records when each was first seen.
 
 use super::prometheus::Prometheus;
 use crate::verdict::Verdicts;
@@ -12,11 +12,11 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Shorter than Prometheus' evaluation interval, and no divisor of the batch interval.
+/// Shorter than Prometheus' evaluation interval, and not a divisor of the batch interval.
 const SAMPLE_EVERY: Duration = Duration::from_secs(3);
 const PROGRESS_EVERY: Millis = Millis::mins(5);
 
-/// By name: when it was first seen, and the details then.
+/// Maps the name of a problem to the time and details of its first occurrence.
 pub type Sightings = BTreeMap<String, String>;
 
 pub struct Watch<'a> {
@@ -26,14 +26,14 @@ pub struct Watch<'a> {
     tokens: BTreeMap<ScopeId, Token>,
     pub samples: u32,
     pub alerts: Sightings,
-    /// Confirmed or not, as `status -o json` lists them.
+    /// All diagnoses in `status -o json`, including unconfirmed ones.
     pub diagnoses: Sightings,
     /// Scopes that changed their epoch or had no holder.
     pub moved: Sightings,
     pub failed_checks: Sightings,
     /// The alerts of the last sample.
     pub firing: BTreeSet<String>,
-    /// The last sample showed nothing at all.
+    /// Whether the last sample showed no problem.
     pub is_calm: bool,
 }
 
@@ -77,7 +77,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Samples until nothing is shown any more; returns whether that came in time.
+    /// Samples until no problem is left. Returns `false` if that takes longer than `within`.
     pub async fn until_calm(&mut self, within: Millis) -> bool {
         let begun = now();
         self.sample().await;
@@ -105,7 +105,7 @@ impl<'a> Watch<'a> {
         })
         .await;
         if let Some(prometheus) = self.prometheus {
-            let failed = |why| BTreeSet::from([format!("Prometheus does not answer: {why}")]);
+            let failed = |why| BTreeSet::from([format!("Prometheus does not respond: {why}")]);
             self.firing = prometheus.firing().await.unwrap_or_else(failed);
             for alert in self.firing.clone() {
                 self.note(|it| &mut it.alerts, alert, String::new());
@@ -149,7 +149,7 @@ impl<'a> Watch<'a> {
         list(self).entry(name).or_insert(first.trim_end().to_owned());
     }
 
-    /// Checks that nothing at all was seen.
+    /// Checks that no alert, diagnosis, epoch change or failed check was seen.
     pub fn judge_silence(&self, verdicts: &mut Verdicts) {
         let samples = format!("{} samples in {}", self.samples, self.elapsed());
         match self.prometheus {
@@ -163,7 +163,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// Returns the sightings whose name is wanted, as text.
+/// Formats the sightings whose name satisfies `is_wanted`.
 pub fn listed(sightings: &Sightings, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let wanted = sightings.iter().filter(|(name, _)| is_wanted(name));
     wanted.map(|(name, first)| format!("{name} ({first})")).collect()
