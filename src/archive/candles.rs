@@ -1,6 +1,6 @@
-//! The table `candles`: closed candles of one minute.
+//! The `candles` table: closed one-minute candles.
 //!
-//! One that late trades changed comes again, under a higher `revision`; the highest one of a minute counts.
+//! A candle that late trades change is written again with a higher `revision`. Readers use the highest revision.
 
 use crate::file::{self, Columns, FileError, Group, Kind, Layout, decimal, put, text};
 use crate::merge::{self, Column};
@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 pub const TABLE: &str = "candles";
 
-/// What candles of all intervals say, behind the columns that tell which one it is.
+/// The columns that follow the key columns in both candle tables.
 pub(crate) const NUMBERS: Columns = &[
     ("open", Kind::Decimal),
     ("high", Kind::Decimal),
@@ -31,28 +31,28 @@ pub(crate) const LAYOUT: Layout = Layout {
     sorted_by: &[0, 1, 2, 11],
 };
 
-/// A row. Plain data; prices and volumes in units of 10^-18. Also one of a longer interval.
+/// A candle of any interval, as stored in a table. Prices and volumes are in units of 10^-18.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableCandle {
     pub venue: Cow<'static, str>,
     pub symbol: Symbol,
-    /// When it begins, in microseconds since 1970.
+    /// The start of the interval, in microseconds since 1970.
     pub open_us: u64,
     pub open: i128,
     pub high: i128,
     pub low: i128,
     pub close: i128,
     pub volume: i128,
-    /// What was paid for it.
+    /// The sum of price times quantity, in the quote currency.
     pub quote_volume: i128,
     pub trades: u64,
-    /// Whether no trade of it is missing.
+    /// Whether the candle includes every trade of its interval.
     pub complete: bool,
     pub revision: u32,
 }
 
 impl TableCandle {
-    /// Returns what the table is sorted by, apart from the revision.
+    /// Returns the table's sort key, without the revision.
     pub fn key(&self) -> (&str, &Symbol, u64) {
         (&self.venue, &self.symbol, self.open_us)
     }
@@ -61,16 +61,13 @@ impl TableCandle {
         self.symbol == other.symbol && self.venue == other.venue
     }
 
-    /// Returns the source as versions name it: `kraken:BTC/USD`.
+    /// Returns the source's name as used in table versions, such as `kraken:BTC/USD`.
     pub fn source(&self) -> String {
         format!("{}:{}", self.venue, self.symbol)
     }
 }
 
-/// One file with these rows, in their order.
-///
-/// # Errors
-/// The rows do not fit the format; those of a venue do.
+/// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[TableCandle]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
         put::<ByteArrayType, _>(group, rows, |it| text(&it.venue))?;
@@ -80,7 +77,7 @@ pub fn write(rows: &[TableCandle]) -> Result<Vec<u8>, FileError> {
     })
 }
 
-/// The columns of `NUMBERS`.
+/// Writes the columns of [`VALUE_COLUMNS`].
 pub(crate) fn put_numbers<R>(
     group: &mut Group<'_>,
     rows: &[R],
@@ -97,11 +94,10 @@ pub(crate) fn put_numbers<R>(
     put::<Int32Type, _>(group, rows, |it| of(it).revision.cast_signed())
 }
 
-/// Shows every row of these files, in the table's order: by pair, time and revision. As little is in memory as for
-/// merging, and files must be whole as well.
+/// Calls `visit` for every row of these files, ordered by source, time and revision.
 ///
-/// # Errors
-/// A file is none of this table's, or cannot be read.
+/// Only a small batch of each file is in memory. Files must be verified first: the Parquet reader panics on damaged
+/// bytes. Fails if a file is unreadable or has another table's schema.
 pub fn scan<R: ChunkReader + 'static>(
     files: Vec<R>,
     mut see: impl FnMut(TableCandle),
@@ -167,7 +163,7 @@ mod tests {
             let file = SerializedFileReader::new(Bytes::from(bytes)).unwrap();
             let columns = file.metadata().file_metadata().schema_descr().columns();
             let columns = columns.iter().map(|column| column.name());
-            // The date is the folder's.
+            // `date` is the partition column: it is in the folder name, not in the file.
             assert!(columns.chain(["date"]).eq(layout.in_log().map(|(name, _)| name)));
         }
     }

@@ -1,7 +1,7 @@
-//! A table's state at one version in one file, so that readers need not read every entry before it.
+//! Delta Lake checkpoints: a table's state at one version in one file, so that readers can skip earlier log entries.
 //!
-//! Each region makes its own from what it has. Replaced files that readers may still go back to are listed as
-//! tombstones, as the protocol requires.
+//! Each region builds checkpoints from its own copy. Replaced files that are still within the retention period are
+//! listed as tombstones, as the protocol requires.
 
 use crate::file::FileError;
 use crate::schema::description;
@@ -21,7 +21,7 @@ use parquet::schema::parser::parse_message_type;
 use serde_json::json;
 use std::sync::Arc;
 
-/// As Delta Lake's protocol names the actions of a table's log.
+/// The Parquet schema of a checkpoint, with the action names of the Delta Lake protocol.
 const SCHEMA: &str = "message checkpoint {
   OPTIONAL group protocol {
     OPTIONAL INT32 minReaderVersion;
@@ -68,14 +68,12 @@ const SCHEMA: &str = "message checkpoint {
 
 const CREATED_BY: &str = concat!("cryptorun ", env!("CARGO_PKG_VERSION"));
 
-/// Actions before those of files: the protocol, then the table's settings.
+/// The number of rows before the file actions: `protocol` and `metaData`.
 const HEAD: usize = 2;
 
-/// A checkpoint of a table with these files, each with the time of the version that brought or `removed` it. `schema` is what the
-/// table's log says then: a later program may have added columns.
+/// Encodes a checkpoint. Each file comes with the time of the version that added or removed it.
 ///
-/// # Errors
-/// What the format's library refuses; nothing of a table that versions describe.
+/// `schema` is the schema in the table's log at that version, which may have columns that a newer release added.
 pub fn write(
     table: &str,
     settings: TableSettings,
@@ -106,7 +104,7 @@ pub fn write(
         texts([table]),
         texts([description(table)]),
         texts([crate::schema::provider(table)]),
-        Vec::new(), // The format's options: none, by key and by value.
+        Vec::new(), // `format.options` is an empty map: no keys, no values.
         Vec::new(),
         texts([schema]),
         texts([PARTITIONED_BY]),
@@ -136,7 +134,7 @@ pub fn write(
     Ok(file.into_inner()?)
 }
 
-/// Returns whether another release wrote a checkpoint, which then differs from this one's without being damaged.
+/// Returns whether another release wrote the checkpoint. Its bytes may then differ from ours without being damaged.
 pub fn is_of_other_release(checkpoint: Bytes) -> bool {
     SerializedFileReader::new(checkpoint).is_ok_and(|file| {
         let writer = file.metadata().file_metadata().created_by();
@@ -144,10 +142,9 @@ pub fn is_of_other_release(checkpoint: Bytes) -> bool {
     })
 }
 
-/// The files that a checkpoint names; what else it says of them is left out.
+/// Returns the live data files that a checkpoint lists. Only the fields that the path encodes are filled in.
 ///
-/// # Errors
-/// It is no checkpoint of ours.
+/// Fails if the bytes are not a checkpoint written by cryptorun.
 pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
     let file = SerializedFileReader::new(checkpoint)?;
     let columns = file.metadata().file_metadata().schema_descr().columns();
@@ -168,11 +165,11 @@ pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
     paths.iter().enumerate().map(named).collect()
 }
 
-/// How checkpoints are made. Those of programs before have the columns that the program knew, whatever the table's
-/// log said, and are made again.
+/// The version of the checkpoint layout. Checkpoints with another layout are rebuilt: older ones have the columns that
+/// their writer knew instead of the schema in the table's log.
 const LAYOUT: u64 = 2;
 
-/// What `_last_checkpoint` says of a checkpoint, so that readers find it without listing the log.
+/// Returns the content of `_last_checkpoint`, which lets readers find the checkpoint without listing the log.
 pub fn pointer(version: u64, checkpoint: &[u8], files: usize, removed: usize) -> Vec<u8> {
     let pointer = json!({
         "version": version,
@@ -184,7 +181,7 @@ pub fn pointer(version: u64, checkpoint: &[u8], files: usize, removed: usize) ->
     pointer.to_string().into_bytes()
 }
 
-/// The version and the hash of the checkpoint that a pointer names; none where it is none of ours.
+/// Returns the checkpoint's version and hash from `_last_checkpoint`, or `None` if it is invalid or has another layout.
 pub fn parse_pointer(pointer: &[u8]) -> Option<(u64, Hash)> {
     let pointer: serde_json::Value = serde_json::from_slice(pointer).ok()?;
     let tags = &pointer["tags"];
@@ -198,7 +195,7 @@ fn texts<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<ByteArray> {
     texts.into_iter().map(|text| ByteArray::from(text.as_bytes().to_vec())).collect()
 }
 
-/// The next column. Where `of` has nothing for a row, the row is another action.
+/// Writes the next column. `of` returns a row's values, or `None` if the row holds another kind of action.
 fn put<T: DataType>(
     group: &mut SerializedRowGroupWriter<'_, Vec<u8>>,
     rows: usize,
@@ -208,7 +205,7 @@ fn put<T: DataType>(
     let to = column.typed::<T>();
     let (whole, repeats) =
         (to.get_descriptor().max_def_level(), to.get_descriptor().max_rep_level());
-    // A list without elements exists as far as the group above the one that repeats.
+    // An empty list is defined down to the parent of the repeated group.
     let elements = to.get_descriptor().self_type().is_optional();
     let empty = whole - 1 - i16::from(elements);
     let (mut values, mut defined, mut repeated) = (Vec::new(), Vec::new(), Vec::new());

@@ -29,7 +29,7 @@ impl Format {
     }
 }
 
-/// One value. Times are microseconds, and decimals count units of 10^-18.
+/// One value of an exported row. Times are in microseconds, and decimals in units of 10^-18.
 #[derive(Clone, Copy, Debug)]
 pub enum Cell<'a> {
     Text(&'a str),
@@ -46,7 +46,7 @@ pub type Column<R> = (&'static str, for<'a> fn(&'a R) -> Cell<'a>);
 pub trait Row: Sized + 'static {
     const COLUMNS: &'static [Column<Self>];
 
-    /// Returns any row; it tells the columns' types when there are no others.
+    /// Returns a placeholder row, from which the column types are derived even if the response has no rows.
     fn example() -> Self;
 }
 
@@ -66,7 +66,8 @@ enum Target {
 }
 
 impl<R: Row> Encoder<R> {
-    /// `header` is a JSON object with at least one member. Parquet keeps it under the metadata key `cryptorun`.
+    /// Creates an encoder. `header` is a JSON object with at least one member; Parquet stores it under the metadata key
+    /// `cryptorun`.
     pub fn new(format: Format, header: &str) -> Result<Self, FileError> {
         let (target, pending) = match format {
             Format::Json => {
@@ -88,7 +89,7 @@ impl<R: Row> Encoder<R> {
         })
     }
 
-    /// Returns the bytes of these rows.
+    /// Encodes the next chunk of rows.
     pub fn encode(&mut self, rows: &[R]) -> Result<Vec<u8>, FileError> {
         let mut out = std::mem::take(&mut self.pending);
         match &mut self.target {
@@ -116,7 +117,7 @@ impl<R: Row> Encoder<R> {
         Ok(out)
     }
 
-    /// Returns the last bytes.
+    /// Returns the bytes that end the response.
     pub fn finish(mut self) -> Result<Vec<u8>, FileError> {
         match self.target {
             Target::Parquet(writer) => return writer.finish(),

@@ -1,7 +1,7 @@
 //! Momentum factors of one source, as a pure function of its candles.
 //!
-//! Only addition, subtraction, multiplication and division are used, so every region gets the same bits.
-//! A span without candles counts as a quiet market only where it is known to be one.
+//! Only addition, subtraction, multiplication and division are used, so every region gets bit-identical results. A span
+//! without candles counts as a quiet market only if it is known to have had no trades.
 
 use crate::export::IntervalCandle;
 use crate::intervals::Interval;
@@ -13,24 +13,25 @@ use std::ops::Range;
 
 /// The look-back of each return, in hours.
 pub const RETURN_HOURS: [u64; 5] = [1, 4, 12, 24, 168];
-/// The closed hours that the other factors are computed from.
+/// The number of closed hourly candles that RSI, ATR, VWAP and relative volume are computed from.
 pub const WINDOW_HOURS: u64 = 200;
 /// The period of RSI and ATR.
 const PERIOD: usize = 14;
-/// The hours of VWAP and of the average volume.
+/// The window of VWAP and of the average volume, in hours.
 const DAY: usize = 24;
 
-/// The candles of one source.
+/// The candles of one source that its factors are computed from.
 pub struct FactorInput<'a> {
     /// The end of the last closed minute.
     pub as_of_us: u64,
-    /// The closed hours of the window, oldest first.
+    /// The closed hourly candles of the window, oldest first.
     pub hours: &'a [IntervalCandle],
-    /// The last hour with trades before the window, if the window does not reach back to a price for every return.
+    /// The last hourly candle before the window, if the window lacks a starting price for some return.
     pub earlier: Option<&'a IntervalCandle>,
-    /// Sorted minutes, covering the start of the hour up to each of [`reference_times`].
+    /// Sorted one-minute candles that cover each of [`reference_times`] from the start of its hour.
     pub minutes: &'a [IntervalCandle],
-    /// Returns the doubt that a span had no trade, given whether a candle beside it is proven.
+    /// Returns why a span without candles may be missing trades, or `None` if it is proven empty. The flag tells
+    /// whether an adjacent candle is proven.
     pub gap_doubt: &'a dyn Fn(Range<u64>, bool) -> Option<Doubt>,
 }
 
@@ -41,7 +42,7 @@ pub fn reference_times(as_of_us: u64) -> impl Iterator<Item = u64> {
         .map(move |hours| as_of_us.saturating_sub(hours * Interval::Hour.micros()))
 }
 
-/// An hour in floating point. One without trades repeats the previous close.
+/// An hourly candle in floating point. An hour without trades repeats the previous close.
 #[derive(Clone, Copy)]
 struct Bar {
     high: f64,
@@ -59,7 +60,7 @@ struct Reasons {
     too_short: Vec<&'static str>,
 }
 
-/// Returns the factors, or `None` if the source has no known price. The caller fills in what depends on the clock.
+/// Returns the factors, or `None` if the source has no known price. The caller fills in the clock-dependent fields.
 pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let references: Vec<_> =
         reference_times(input.as_of_us).map(|at| input.last_before(at)).collect();
@@ -118,7 +119,8 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
 }
 
 impl Reasons {
-    /// Returns a factor's value unless its inputs' doubt voids it. `None` stands for a history that is too short.
+    /// Records a factor's doubt, and returns its value unless that doubt voids it. `factor` is `None` if the history is
+    /// too short.
     fn keep(
         &mut self,
         name: &'static str,
@@ -146,7 +148,7 @@ impl Reasons {
 }
 
 impl FactorInput<'_> {
-    /// Returns the candle whose close is the last price before a minute's start, and the doubt that it is.
+    /// Returns the last candle before the minute `at_us`, and any doubt that its close is the last price before then.
     fn last_before(&self, at_us: u64) -> Option<(&IntervalCandle, Option<Doubt>)> {
         let hour = Interval::Hour.floor(at_us);
         let minute =
@@ -180,12 +182,13 @@ impl FactorInput<'_> {
     }
 }
 
-/// Returns the part of an hour's doubt that the span after it does not show: its last minutes may be left out.
+/// Returns an hourly candle's doubt if it affects the close: withheld or lost data may include the last minutes, which
+/// the check of the following span does not detect.
 fn doubt_of_close(hour: Option<Doubt>) -> Option<Doubt> {
     hour.filter(|doubt| *doubt >= Doubt::Withheld)
 }
 
-/// Wilder's average of a measure of consecutive bars, seeded with the mean of the first period.
+/// Returns Wilder's moving average of a measure of consecutive bars, seeded with the mean of the first period.
 fn wilder(bars: &[Bar], measure: impl Fn(&Bar, &Bar) -> f64) -> Option<f64> {
     let (mut values, period) =
         (bars.windows(2).map(|two| measure(&two[0], &two[1])), PERIOD as f64);

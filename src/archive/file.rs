@@ -1,7 +1,7 @@
-//! What the files of all tables have in common: Parquet, compressed with zstd.
+//! The file format shared by all tables: Parquet, compressed with zstd.
 //!
-//! Numbers of money are `DECIMAL(38,18)`, whatever the scale of a pair: exact, and one type for all. They are
-//! encoded plain, because polars and DuckDB read no other encoding of a decimal of that width.
+//! Prices and quantities are `DECIMAL(38,18)` regardless of the pair's scale, which is exact and gives all pairs one
+//! type. They use plain encoding, because polars and DuckDB read no other encoding for decimals of that width.
 
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 
-/// Decimals of prices and quantities.
+/// The number of decimal places of prices and quantities.
 pub const SCALE: u8 = 18;
 
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,6 @@ pub enum FileError {
 
 pub(crate) type Group<'a, W = Vec<u8>> = SerializedRowGroupWriter<'a, W>;
 
-/// What is in a column.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
     Text,
@@ -64,7 +63,7 @@ impl Kind {
         }
     }
 
-    /// Returns a required column in Parquet's schema language.
+    /// Returns the definition of a required column in Parquet's schema language.
     pub fn field(self, name: &str) -> String {
         let (stored, means) = self.in_files();
         format!("REQUIRED {stored} {name} {means};")
@@ -84,15 +83,15 @@ impl Kind {
 
 pub(crate) type Columns = &'static [(&'static str, Kind)];
 
-/// How a table's files are laid out.
+/// The schema and sort order of a table's files.
 pub(crate) struct Layout {
-    /// What the format calls a row.
+    /// The name of the Parquet schema's root message.
     pub row: &'static str,
-    /// In parts, since tables share some.
+    /// The columns, in groups so that tables can share them.
     pub columns: &'static [Columns],
-    /// Columns with numbers that grow.
+    /// Columns with increasing values, which are delta-encoded.
     pub grow: &'static [&'static str],
-    /// Columns that rows are sorted by, the first one first.
+    /// Indexes of the columns that rows are sorted by, most significant first.
     pub sorted_by: &'static [usize],
 }
 
@@ -101,18 +100,17 @@ impl Layout {
         Ok(Arc::new(parse_message_type(&format!("message {} {{ {} }}", self.row, self.fields()))?))
     }
 
-    /// The columns as the format's text names them.
+    /// Returns the column definitions in Parquet's schema language.
     pub fn fields(&self) -> String {
         self.columns.iter().copied().flatten().map(|(name, kind)| kind.field(name)).collect()
     }
 
-    /// The same as a table's log names them, with the one that folders are named by.
+    /// Returns the column names and Delta Lake types, followed by the partition column `date`.
     pub fn in_log(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let columns = self.columns.iter().copied().flatten();
         columns.map(|(name, kind)| (*name, kind.in_log())).chain([("date", "date")])
     }
 
-    /// A file without rows yet, with these columns.
     pub fn begin<W: Write + Send>(
         &self,
         to: W,
@@ -122,7 +120,7 @@ impl Layout {
     }
 }
 
-/// Returns a file without rows. The columns in `grow` have increasing numbers.
+/// Creates a Parquet writer. The `increasing` columns are delta-encoded.
 pub(crate) fn begin<W: Write + Send>(
     to: W,
     schema: TypePtr,
@@ -146,7 +144,7 @@ pub(crate) fn begin<W: Write + Send>(
     Ok(SerializedFileWriter::new(to, schema, properties)?)
 }
 
-/// A file whose columns `fill` puts in their order.
+/// Encodes a file with one row group. `fill` must write the columns in schema order.
 pub(crate) fn write(
     layout: &Layout,
     fill: impl FnOnce(&mut Group<'_>) -> Result<(), FileError>,
@@ -158,7 +156,7 @@ pub(crate) fn write(
     Ok(file.into_inner()?)
 }
 
-/// The next column, of all rows.
+/// Writes the next column, taking each row's value from `of`.
 pub(crate) fn put<T: DataType, R>(
     group: &mut Group<'_>,
     rows: &[R],
@@ -167,7 +165,7 @@ pub(crate) fn put<T: DataType, R>(
     put_values::<T>(group, rows.iter().map(of).collect(), None)
 }
 
-/// Writes the next column. For an optional one, `levels` has a 1 for each row with a value.
+/// Writes the next column. For an optional column, `levels` has a 1 for each row with a value.
 pub(crate) fn put_values<T: DataType>(
     group: &mut Group<'_>,
     values: Vec<T::T>,
@@ -180,7 +178,7 @@ pub(crate) fn put_values<T: DataType>(
     Ok(())
 }
 
-/// Writes a column with few distinct texts, without an allocation per row.
+/// Writes a string column with few distinct values, without an allocation per row.
 pub(crate) fn put_texts<'a>(
     group: &mut Group<'_>,
     texts: impl Iterator<Item = &'a str>,

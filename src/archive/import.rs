@@ -1,12 +1,10 @@
-//! History that people have already: trades in files that others wrote, as rows of the table `trades`.
+//! Imports historical trades from third-party files into the `trades` table.
 //!
-//! A file is read as it was meant, or refused with the line and the cause. What could mean two things is never
-//! guessed: the refusal names the option that settles it.
+//! A file is either read correctly or rejected with the line and the cause. Ambiguous input is never guessed: the error
+//! names the option that resolves it.
 //!
-//! `files.rs` unpacks, `text.rs` decodes, `dialect.rs` tells columns apart, `columns.rs` knows what is in them,
-//! `numbers.rs` and `times.rs` read a cell, `columnar.rs` reads Parquet, and `rows.rs` makes trades of it all.
-//! `collect.rs` puts them into batches for the table's writer, in the form of `batch.rs`; `compare.rs` finds what
-//! the table has of them.
+//! [`files`] unpacks the input, [`rows`] parses it into trades, [`collect`] groups them into a [`batch`] for the
+//! table's writer, and [`compare`] checks them against the stored trades.
 
 pub mod batch;
 pub mod collect;
@@ -32,7 +30,7 @@ use numbers::DecimalSign;
 use source::Venue;
 use times::{DayOrder, Unit, Zone};
 
-/// What somebody says of their files; the rest is found out.
+/// The user's options for an import. Options that are not set are detected from the file.
 #[derive(Clone, Debug, Default)]
 pub struct ImportOptions {
     pub venue: Option<Venue>,
@@ -44,25 +42,25 @@ pub struct ImportOptions {
     pub zone: Option<Zone>,
     pub days: Option<DayOrder>,
     pub side: Option<SideOf>,
-    /// Rows are told apart by their time, whatever numbers they have.
+    /// Identifies rows by their time, and ignores any id column.
     pub without_ids: bool,
-    /// Later times are in the future.
+    /// Rows after this time are rejected as being in the future.
     pub latest_us: Option<u64>,
 }
 
-/// Why a file, or a row of it, is not taken.
+/// The reason why a file or one of its rows is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct ImportError {
-    /// Of a text; in Parquet the number of the row. None where it is about the whole file.
+    /// The line number, or the row number in Parquet. `None` if the error concerns the whole file.
     pub line: Option<u64>,
     pub why: String,
-    /// The option that settles it.
+    /// Advice for the user, such as the option that resolves the error.
     pub hint: Option<String>,
 }
 
 impl ImportError {
-    /// Returns whether the file has nothing but white space.
+    /// Returns whether the error is that the file contains only white space.
     pub fn is_empty_file(&self) -> bool {
         *self == Self::empty_file()
     }
@@ -84,7 +82,7 @@ impl ImportError {
     }
 }
 
-/// Somebody's text in a message: no longer than tells what it is.
+/// Quotes text from a file for an error message, truncated to 40 characters.
 fn quoted(text: &str) -> String {
     const LONG: usize = 40;
     match text.chars().count() {

@@ -1,7 +1,7 @@
-//! The table `candles_by_interval`: candles of five minutes to a day.
+//! The `candles_by_interval` table: candles of five minutes to one day.
 //!
-//! One table for all intervals: each of its own would have files of a few rows. Rows are sorted by interval first, so
-//! readers who ask for one pass over the others.
+//! All intervals share one table, because separate tables would have files of only a few rows. Rows are sorted by
+//! interval first, so a reader of one interval can skip the others.
 
 use crate::candles::{self, TableCandle};
 use crate::file::{self, FileError, Kind, Layout, put, text};
@@ -24,7 +24,7 @@ pub(crate) const LAYOUT: Layout = Layout {
     sorted_by: &[2, 0, 1, 3, 12],
 };
 
-/// Of whole minutes, and a whole part of a day in UTC.
+/// A candle interval. Each is a whole number of minutes and divides a UTC day evenly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interval {
     Minute,
@@ -36,7 +36,7 @@ pub enum Interval {
 }
 
 impl Interval {
-    /// The intervals of this table.
+    /// The intervals longer than a minute, which this table stores.
     pub const LONGER: [Self; 5] =
         [Self::FiveMinutes, Self::QuarterHour, Self::Hour, Self::FourHours, Self::Day];
 
@@ -66,12 +66,12 @@ impl Interval {
         self.minutes() * 60_000_000
     }
 
-    /// Returns the start of the interval that holds a time.
+    /// Rounds a time down to the start of its interval.
     pub fn floor(self, at_us: u64) -> u64 {
         at_us - at_us % self.micros()
     }
 
-    /// Returns the first start of an interval that is not before a time.
+    /// Rounds a time up to an interval boundary.
     pub fn ceil(self, at_us: u64) -> u64 {
         self.floor(at_us.saturating_add(self.micros() - 1))
     }
@@ -86,7 +86,7 @@ impl std::str::FromStr for Interval {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // `1M` is a month at most venues.
+        // `M` is not folded to lower case, because `1M` is a month at most venues.
         let name = text.trim().replace('H', "h").replace('D', "d").replace("min", "m");
         let is_named = |it: &Self| name == it.as_str() || name == format!("{}m", it.minutes());
         let found = [Self::Minute].into_iter().chain(Self::LONGER).find(is_named);
@@ -94,10 +94,7 @@ impl std::str::FromStr for Interval {
     }
 }
 
-/// One file with these rows, in their order.
-///
-/// # Errors
-/// The rows do not fit the format; sums of a venue's do.
+/// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[(Interval, TableCandle)]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
         put::<ByteArrayType, _>(group, rows, |(_, it)| text(&it.venue))?;

@@ -23,7 +23,7 @@ pub mod version;
 
 use file::Layout;
 
-/// How the files of a table are laid out.
+/// Returns the file layout of a table.
 fn layout(table: &str) -> &'static Layout {
     match table {
         candles::TABLE => &candles::LAYOUT,

@@ -1,7 +1,7 @@
-//! Many files of a table into one, with the same rows in the table's order.
+//! Compaction: merges many files of a table into one, with the same rows in the table's sort order.
 //!
-//! Each file is sorted already, so one row of each has to be looked at to know which comes next. What is in
-//! memory is some thousand rows of each file and one row group of the new one, however long the files are.
+//! The inputs are already sorted, so this is a k-way merge. Memory holds about a thousand rows of each input and one
+//! row group of the output, regardless of the file sizes.
 
 mod input;
 
@@ -21,18 +21,18 @@ use std::io::Write;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Rows of each file in memory.
+/// The number of rows of each input file that are in memory.
 const READ_ROWS: usize = 1_024;
-/// What DuckDB reads in one piece.
+/// The number of rows per output row group, which is DuckDB's row group size.
 const GROUP_ROWS: usize = 122_880;
 
-/// Writes the rows of all `files` of a table into one, and says how many there were. Files must be whole: the
-/// format's reader panics on bytes that nobody wrote.
+/// Merges `files` into one file, and returns the number of rows. The output has the union of the inputs' columns,
+/// including those that a newer release added.
 ///
-/// Some files may have columns that others lack, because a later program added them. The new file has them all.
+/// Files must be verified first: the Parquet reader panics on damaged bytes.
 ///
 /// # Errors
-/// A file is none of this table's, the disk fails, or `is_off` said that nobody wants it any more.
+/// Fails if a file has another table's schema, if I/O fails, or if `is_cancelled` returns true.
 pub fn merge<R: ChunkReader + 'static>(
     table: &str,
     files: Vec<R>,
@@ -68,8 +68,8 @@ pub(crate) fn open<R: ChunkReader + 'static>(
     files.into_iter().map(|file| Ok(SerializedFileReader::new(file)?)).collect()
 }
 
-/// Shows the rows of all files, whose [`schema`] this is, in the table's order and in stretches of one file. `see` says how many rows of a stretch
-/// it took; the others come again.
+/// Passes the rows of all files to `visit` in the table's sort order, as ranges of rows from one file. `visit` returns
+/// how many rows it consumed; the rest are passed again. `schema` must come from [`schema`].
 pub(crate) fn in_order<R: ChunkReader + 'static>(
     layout: &Layout,
     schema: &TypePtr,
@@ -90,7 +90,7 @@ pub(crate) fn in_order<R: ChunkReader + 'static>(
     Ok(())
 }
 
-/// The table's columns, and behind them those that only some files have.
+/// Returns the table's columns, followed by the optional columns that only some files have.
 pub(crate) fn schema<R: ChunkReader + 'static>(
     layout: &Layout,
     files: &[SerializedFileReader<R>],
@@ -116,21 +116,20 @@ pub(crate) fn schema<R: ChunkReader + 'static>(
     Ok(Arc::new(Type::group_type_builder(own.name()).with_fields(columns).build()?))
 }
 
-/// A file that is being read.
+/// The read position in one input file.
 struct Run<'a, R: ChunkReader> {
     file: &'a SerializedFileReader<R>,
     schema: &'a TypePtr,
-    /// The next row group.
     group: usize,
-    /// None of a column that the file lacks.
+    /// A reader for each column of `schema`; `None` if the file lacks the column.
     columns: Vec<Option<ColumnReader>>,
-    /// Those in memory, by column, and the first one that is not taken yet.
+    /// The buffered rows, by column. `at` is the first row that has not been consumed.
     rows: Vec<Column>,
     at: usize,
 }
 
 impl<'a, R: ChunkReader + 'static> Run<'a, R> {
-    /// None where it has no rows.
+    /// Reads the first rows of a file. Returns `None` if it is empty.
     fn open(
         schema: &'a TypePtr,
         file: &'a SerializedFileReader<R>,
@@ -140,7 +139,7 @@ impl<'a, R: ChunkReader + 'static> Run<'a, R> {
         Ok(run.read()?.then_some(run))
     }
 
-    /// Reads on; false at the end.
+    /// Reads the next batch of rows. Returns false at the end of the file.
     fn read(&mut self) -> Result<bool, FileError> {
         self.at = 0;
         loop {
@@ -175,7 +174,7 @@ impl<'a, R: ChunkReader + 'static> Run<'a, R> {
     }
 }
 
-/// The file whose row comes next, and where its rows end that come before those of all others.
+/// Returns the index of the input with the smallest next row, and the end of its rows that precede all other inputs.
 fn next<R: ChunkReader>(layout: &Layout, runs: &[Run<'_, R>]) -> Option<(usize, usize)> {
     let compare = |(a, at): (&Run<'_, R>, usize), b: &Run<'_, R>| {
         let mut columns = layout.sorted_by.iter();
@@ -229,14 +228,14 @@ fn flush<W: Write + Send>(
     Ok(())
 }
 
-/// Rows of one column in memory.
+/// The buffered values of one column.
 pub(crate) struct Column {
     values: Values,
-    /// 1 for each row that has a value and 0 for the others, as the format has it. Empty where every row must.
+    /// Parquet definition levels: 1 for a row with a value, 0 for a null. Empty for a required column.
     filled: Vec<i16>,
 }
 
-/// One for each row, whatever it is where the row has none.
+/// One value per row, with a placeholder for each null.
 enum Values {
     Bool(Vec<bool>),
     Int32(Vec<i32>),
@@ -245,7 +244,7 @@ enum Values {
     Decimal(Vec<FixedLenByteArray>),
 }
 
-/// The same for each kind of column.
+/// Evaluates an expression on the vector inside any variant of `Values`.
 macro_rules! each {
     ($values:expr, $of:ident => $do:expr) => {
         match $values {
@@ -274,7 +273,7 @@ impl Column {
         Self { values, filled: Vec::new() }
     }
 
-    /// Of a file that lacks it.
+    /// Returns a column of nulls, for a file that lacks the column.
     fn without_values(kind: PhysicalType, rows: usize) -> Result<Self, FileError> {
         let values = match kind {
             PhysicalType::BOOLEAN => Values::Bool(vec![false; rows]),
@@ -329,7 +328,7 @@ impl Column {
         Ok(())
     }
 
-    /// The value of a row, in a column that has one for each.
+    /// Returns a row's value as a string. The column must have no nulls.
     pub fn text(&self, row: usize) -> Option<&str> {
         let Values::Text(values) = &self.values else { return None };
         std::str::from_utf8(values[row].data()).ok()
@@ -356,7 +355,7 @@ impl Column {
     }
 }
 
-/// Values in the places of their rows, where the format has those alone that are there.
+/// Expands Parquet's non-null values to one value per row, with a placeholder for each null.
 fn spread<T: Clone + Default>(values: Vec<T>, filled: &[i16]) -> Vec<T> {
     if values.len() == filled.len() || filled.is_empty() {
         return values;
@@ -366,7 +365,7 @@ fn spread<T: Clone + Default>(values: Vec<T>, filled: &[i16]) -> Vec<T> {
     filled.iter().map(value).collect()
 }
 
-/// The other way round.
+/// Removes the placeholders that [`pad_nulls`] inserted.
 fn there<'a, T: Clone>(values: &'a [T], filled: Option<&[i16]>) -> Cow<'a, [T]> {
     let Some(filled) = filled else { return values.into() };
     let there = values.iter().zip(filled).filter(|(_, filled)| **filled > 0);
@@ -379,7 +378,7 @@ impl Values {
             (Self::Int32(a), Self::Int32(b)) => a[at].cmp(&b[row]),
             (Self::Int64(a), Self::Int64(b)) => a[at].cmp(&b[row]),
             (Self::Text(a), Self::Text(b)) => a[at].data().cmp(b[row].data()),
-            _ => Ordering::Equal, // Nothing is sorted by the others.
+            _ => Ordering::Equal, // No table is sorted by a column of another type.
         }
     }
 
@@ -388,7 +387,7 @@ impl Values {
             (Self::Bool(to), Self::Bool(of)) => to.extend_from_slice(&of[rows]),
             (Self::Int32(to), Self::Int32(of)) => to.extend_from_slice(&of[rows]),
             (Self::Int64(to), Self::Int64(of)) => to.extend_from_slice(&of[rows]),
-            // These are lent by the page that they were read from, which stays as long.
+            // Byte arrays share the buffer of the page that they were read from, and keep it in memory.
             (Self::Text(to), Self::Text(of)) => to.extend_from_slice(&of[rows]),
             (Self::Decimal(to), Self::Decimal(of)) => to.extend_from_slice(&of[rows]),
             _ => {} // Files of one table have the same columns.
@@ -420,7 +419,7 @@ mod tests {
     fn all_rows_are_there_once_and_in_order_however_many_groups_they_fill() {
         let of = |symbol: &str, id: u64| Trade { symbol: symbol.parse().unwrap(), ..trade(id) };
         let mut files = vec![Vec::new(); 5];
-        // Stretches and single rows that alternate between files.
+        // Spread both long runs and single rows over the files.
         for id in 0..GROUP_ROWS as u64 + 9_000 {
             let file = if id % 7 == 0 { id / 7 % 4 } else { id / 10_000 % 4 };
             files[file as usize].push(of("BTC/USD", id));
@@ -446,7 +445,7 @@ mod tests {
         ));
     }
 
-    /// As a later program may write it: with a fee that old files lack.
+    /// Encodes a file as a newer release might: with a `fee` column that older files lack.
     fn with_fees(trades: &[Trade], fees: &[Option<i128>]) -> Bytes {
         let own = trades::LAYOUT.fields();
         let fee = "OPTIONAL FIXED_LEN_BYTE_ARRAY(16) fee (DECIMAL(38,18));";
@@ -473,10 +472,10 @@ mod tests {
             let mut to = Vec::new();
             assert_eq!(merge(TABLE, files, &mut to, &|| false).unwrap(), 30);
             let merged = Bytes::from(to);
-            // Who does not know the column reads all others.
+            // A reader that does not know the new column still reads the others.
             let hash = Hash::of(&merged);
             assert_eq!(trades::read(merged.clone(), hash).unwrap(), of(0..30));
-            // Merged again, it is still there.
+            // The new column survives a second merge.
             let mut to = Vec::new();
             merge(TABLE, vec![merged, old()], &mut to, &|| false).unwrap();
             let file = SerializedFileReader::new(Bytes::from(to)).unwrap();

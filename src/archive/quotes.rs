@@ -1,4 +1,4 @@
-//! The table `quotes`: the best bid and ask of each pair, once a second.
+//! The `quotes` table: the best bid and ask of each pair, once a second.
 
 use crate::file::{self, FileError, Kind, Layout, decimal, put, text};
 use cryptorun_core::types::symbol::Symbol;
@@ -22,12 +22,12 @@ pub(crate) const LAYOUT: Layout = Layout {
     sorted_by: &[0, 1, 2],
 };
 
-/// A row. Plain data; prices and quantities in units of 10^-18.
+/// A row of the `quotes` table. Prices and quantities are in units of 10^-18.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quote {
     pub venue: Cow<'static, str>,
     pub symbol: Symbol,
-    /// The second, in microseconds since 1970.
+    /// The second that was sampled, in microseconds since 1970.
     pub at_us: u64,
     pub bid: i128,
     pub bid_quantity: i128,
@@ -35,10 +35,7 @@ pub struct Quote {
     pub ask_quantity: i128,
 }
 
-/// One file with these rows, in their order.
-///
-/// # Errors
-/// The rows do not fit the format; those of a venue do.
+/// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[Quote]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
         put::<ByteArrayType, _>(group, rows, |it| text(&it.venue))?;

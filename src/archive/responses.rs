@@ -1,4 +1,4 @@
-//! Responses of the workers' read API and about imports.
+//! Response types of the workers' read API and import API.
 
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::quality::Quality;
@@ -229,7 +229,7 @@ pub struct ImportProgress {
     pub done: bool,
 }
 
-/// The time of a row is text in JSON, as it is in CSV.
+/// Serializes a row's time as RFC 3339 text, as in CSV.
 mod rfc3339 {
     use cryptorun_core::types::time::WallTime;
     use serde::{Deserialize, Deserializer, Serializer, de::Error};

@@ -22,7 +22,7 @@ use std::ops::Range;
 const VENUE: usize = 0;
 const SYMBOL: usize = 1;
 
-/// The rows that a reader wants. An empty set selects all venues or all symbols.
+/// A filter on venue, symbol and time. An empty set selects all venues or all symbols.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
     pub venues: BTreeSet<String>,
@@ -41,7 +41,7 @@ impl Selection {
             && (self.symbols.is_empty() || self.symbols.contains(symbol))
     }
 
-    /// Selects sources that are named like `kraken:BTC/USD`, and other combinations of their venues and symbols.
+    /// Selects the sources with names such as `kraken:BTC/USD`, and all other combinations of their venues and symbols.
     pub fn of_sources<'a>(names: impl IntoIterator<Item = &'a String>) -> Self {
         let sources = names
             .into_iter()
@@ -55,7 +55,7 @@ impl Selection {
         split(name).is_some_and(|(venue, symbol)| self.has_source(venue, &symbol))
     }
 
-    /// Returns whether a file's range of symbols has a selected one.
+    /// Returns whether the file's symbol range may contain a selected symbol.
     pub fn may_be_in_file(&self, file: &DataFile) -> bool {
         let range = file.symbols.as_ref().filter(|_| !self.symbols.is_empty());
         range.is_none_or(|(least, most)| {
@@ -104,9 +104,9 @@ pub struct Scanner<R: ChunkReader> {
 /// The selected rows of one row group.
 struct Picked<'a> {
     group: Box<dyn RowGroupReader + 'a>,
-    /// From the first selected row to the last.
+    /// The rows of the group from the first selected row to the last.
     span: Range<usize>,
-    /// Each row's offset in `span`, its index in `sources` and its time.
+    /// Each selected row's offset in `span`, its index in `sources` and its time.
     rows: Vec<(usize, usize, u64)>,
     sources: Vec<(Cow<'static, str>, Symbol)>,
 }
@@ -177,7 +177,7 @@ impl<R: ChunkReader + 'static> Scanner<R> {
             .reduce(|all, more| (all.0.min(more.0), all.1.max(more.1)))
     }
 
-    /// Fails for a file with columns that a later program added, which a rewrite would lose.
+    /// Fails if the file has columns that a newer release added, because a rewrite would lose them.
     pub fn ensure_known_columns(&self, table: &str) -> Result<(), FileError> {
         let columns = self.file.metadata().file_metadata().schema_descr().num_columns();
         let known = crate::layout(table).columns.iter().map(|part| part.len()).sum::<usize>();

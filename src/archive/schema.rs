@@ -1,11 +1,11 @@
-//! What a table's log says of its columns: their types, what they mean, and in which unit they are.
+//! The table schemas in the Delta Lake log: column types, descriptions and units.
 //!
-//! A schema only grows. A later program adds columns that may be empty; old files stay as they are, and rows in them
-//! are read without those columns. A program that does not know a column leaves it in the schema.
+//! A schema only grows. A newer release may add nullable columns; old files stay unchanged, and their rows have nulls
+//! there. A release that does not know a column keeps it in the schema.
 
 use serde_json::{Value, json};
 
-/// What a reader should know of a table before its columns.
+/// Returns the table's description for the Delta Lake metadata.
 pub(crate) fn description(table: &str) -> &'static str {
     match table {
         crate::candles::TABLE => {
@@ -63,13 +63,13 @@ fn text(fields: &[Value]) -> String {
     json!({ "type": "struct", "fields": fields }).to_string()
 }
 
-/// A table's columns as this program knows them: JSON in a text, as Delta Lake's protocol has it.
+/// Returns this release's schema of a table, as a Delta Lake `schemaString`.
 pub fn schema(table: &str) -> String {
     text(&own(table))
 }
 
-/// What a table's log is to say next, where it says `known` now: this program's columns, and those of `known` that
-/// it has never heard of. None where the log says all that already.
+/// Returns the logged schema `known` updated with this release's columns, or `None` if nothing changes. Columns that
+/// this release does not know are kept.
 pub fn evolve(table: &str, known: &str) -> Option<String> {
     let said: Value = serde_json::from_str(known).unwrap_or_default();
     let said = said["fields"].as_array().cloned().unwrap_or_default();
@@ -83,7 +83,7 @@ pub fn evolve(table: &str, known: &str) -> Option<String> {
     (fields != said).then(|| text(&fields))
 }
 
-/// What an entry says of its table's columns, if it does.
+/// Returns the schema in a log entry, if the entry has a `metaData` action.
 pub fn from_entry(entry: &[u8]) -> Option<String> {
     let mut actions = entry.split(|byte| *byte == b'\n').filter_map(|line| {
         let action: Value = serde_json::from_slice(line).ok()?;
@@ -113,7 +113,7 @@ mod tests {
     fn a_schema_grows_and_loses_nothing() {
         for table in TABLES {
             assert_eq!(evolve(table, &schema(table)), None);
-            // As a program before said it, without comments and without the last column of the files.
+            // An older release's schema, without comments and without the first column.
             let bare = |name: &Value| json!({"name": name, "type": "string", "metadata": {}});
             let old: Vec<Value> = own(table).iter().skip(1).map(|it| bare(&it["name"])).collect();
             let now: Value = serde_json::from_str(&evolve(table, &text(&old)).unwrap()).unwrap();
@@ -122,7 +122,7 @@ mod tests {
                 own(table).iter().all(|field| now.contains(field)) && now.len() == own(table).len()
             );
 
-            // As a later one says it.
+            // A newer release's schema, with an additional column.
             let mut later = own(table);
             later.insert(2, bare(&json!("fee")));
             assert_eq!(evolve(table, &text(&later)), None);

@@ -11,7 +11,7 @@ const ONE: i128 = 1_000_000_000_000_000_000;
 /// The largest value of a `DECIMAL(38,18)`.
 const DECIMAL_MAX: i128 = 10_i128.pow(38) - 1;
 
-/// Returns the longer candle that begins with this minute.
+/// Starts a candle of a longer interval from its first one-minute candle.
 pub fn begin(interval: Interval, minute: &TableCandle) -> TableCandle {
     TableCandle {
         open_us: interval.floor(minute.open_us),
@@ -20,7 +20,7 @@ pub fn begin(interval: Interval, minute: &TableCandle) -> TableCandle {
     }
 }
 
-/// Adds the next minute. The revision grows with every minute that is new or revised.
+/// Adds the next one-minute candle to `sum`. The revision grows with every minute that is new or revised.
 pub fn add(sum: &mut TableCandle, minute: &TableCandle) {
     sum.high = sum.high.max(minute.high);
     sum.low = sum.low.min(minute.low);
@@ -32,7 +32,7 @@ pub fn add(sum: &mut TableCandle, minute: &TableCandle) {
     sum.revision += minute.revision + 1;
 }
 
-/// Sums minutes, which are sorted by source and time.
+/// Aggregates one-minute candles, which must be sorted by source and time, into candles of `interval`.
 pub fn roll_up(interval: Interval, minutes: &[TableCandle]) -> Vec<TableCandle> {
     if interval == Interval::Minute {
         return minutes.to_vec();
@@ -54,7 +54,7 @@ pub fn keep_latest(candles: &mut Vec<TableCandle>) {
     candles.dedup_by(|a, b| a.open_us == b.open_us && a.has_source_of(b));
 }
 
-/// Sums the trades of one minute, in any order.
+/// Aggregates the trades of one minute into a candle. Trades may be added in any order.
 pub struct MinuteSum {
     candle: TableCandle,
     /// The ids and times of the opening and the closing trade.
@@ -87,7 +87,7 @@ impl MinuteSum {
     }
 
     pub fn add(&mut self, trade: &Trade) {
-        // Ids give the venue's order. Only a trade with an id and one without are ordered by time.
+        // Ids give the venue's order. Times are compared only between a venue id and a synthetic id.
         let precedes = |a: (u64, u64), b: (u64, u64)| {
             if is_timed(a.0) == is_timed(b.0) { a.0 < b.0 } else { a.1 < b.1 }
         };
@@ -101,7 +101,7 @@ impl MinuteSum {
         (candle.high, candle.low) = (candle.high.max(trade.price), candle.low.min(trade.price));
         candle.volume = plus(candle.volume, trade.quantity);
         candle.trades += 1;
-        // The whole product would need 256 bits.
+        // Multiply integer and fractional parts separately, because the full product would need 256 bits.
         let split = |value: i128| (value / ONE, value - value / ONE * ONE);
         let ((price, price_part), (quantity, quantity_part)) =
             (split(trade.price), split(trade.quantity));
@@ -113,12 +113,12 @@ impl MinuteSum {
             (plus(plus(candle.quote_volume, whole), carry), remainder);
     }
 
-    /// Returns the ids of the opening and the closing trade, unless a trade has none.
+    /// Returns the ids of the opening and the closing trade, or `None` if either is synthetic.
     pub fn id_range(&self) -> Option<(u64, u64)> {
         Some((self.first.0, self.last.0)).filter(|(first, last)| !is_timed(*first.max(last)))
     }
 
-    /// Returns the candle. It is complete if its ids are consecutive and `is_stored` has the id on either side.
+    /// Returns the candle. It is complete if its ids are consecutive and the ids just before and after them are stored.
     pub fn finish(self, is_stored: impl Fn(u64) -> bool) -> TableCandle {
         let (first, last) = (self.first.0, self.last.0);
         let complete = !is_timed(first.max(last))

@@ -1,4 +1,4 @@
-//! The table `trades`: its columns, and one Parquet file of them.
+//! The `trades` table: its schema, and reading and writing its Parquet files.
 
 use crate::file::{self, FileError, Kind, Layout, put, put_decimals, put_texts};
 use crate::scan::{Scanner, Selection};
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 pub const TABLE: &str = "trades";
-/// Holds CSV copies of this table's files.
+/// The table that holds CSV copies of the `trades` files.
 pub const CSV_TABLE: &str = "trades_csv";
 
 pub(crate) const LAYOUT: Layout = Layout {
@@ -30,7 +30,7 @@ pub(crate) const LAYOUT: Layout = Layout {
     sorted_by: &[0, 1, 2],
 };
 
-/// A row. Plain data.
+/// A row of the `trades` table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trade {
     pub venue: Cow<'static, str>,
@@ -38,14 +38,14 @@ pub struct Trade {
     pub id: u64,
     /// Microseconds since 1970.
     pub at_us: u64,
-    /// In units of 10^-18, as `quantity`.
+    /// The price in units of 10^-18. `quantity` has the same unit.
     pub price: i128,
     pub quantity: i128,
     pub taker: Taker,
 }
 
 impl Trade {
-    /// As versions name it: `kraken:BTC/USD`.
+    /// Returns the source's name as used in table versions, such as `kraken:BTC/USD`.
     pub fn source(&self) -> String {
         format!("{}:{}", self.venue, self.symbol)
     }
@@ -55,9 +55,9 @@ impl Trade {
     }
 }
 
-/// Returns a venue's name in a form that is cloned without an allocation.
+/// Interns a venue's name, so that it can be cloned without an allocation.
 pub fn venue_name(name: &str) -> Cow<'static, str> {
-    /// The names are never freed.
+    /// Limits the number of interned names, because they are never freed.
     const SHARED_MAX: usize = 1_024;
     static SHARED: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
     let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -72,7 +72,7 @@ pub fn venue_name(name: &str) -> Cow<'static, str> {
 pub enum Taker {
     Buy,
     Sell,
-    /// Of imported history alone.
+    /// Occurs only in imported history.
     Unknown,
 }
 
@@ -92,10 +92,7 @@ impl Taker {
     }
 }
 
-/// One file with these rows, in their order.
-///
-/// # Errors
-/// The rows do not fit the format; those of a venue do.
+/// Encodes the trades as one Parquet file, in the given order.
 pub fn write(trades: &[Trade]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| put_rows(group, trades))
 }
@@ -110,11 +107,8 @@ fn put_rows(group: &mut file::Group<'_>, trades: &[Trade]) -> Result<(), FileErr
     put_texts(group, trades.iter().map(|it| it.taker.as_str()))
 }
 
-/// The rows of the file with that hash. Nothing of another one is looked at: the format's reader panics on
-/// bytes that nobody wrote.
-///
-/// # Errors
-/// It is damaged, or no file of trades.
+/// Verifies a file against `hash` and returns its trades. The hash is checked first, because the Parquet reader panics
+/// on damaged bytes.
 pub fn read(file: Bytes, hash: Hash) -> Result<Vec<Trade>, FileError> {
     let mut trades = Vec::new();
     read_in_parts(file, hash, |part| {
@@ -124,11 +118,9 @@ pub fn read(file: Bytes, hash: Hash) -> Result<Vec<Trade>, FileError> {
     Ok(trades)
 }
 
-/// Returns a file with the rows of a verified file that `keep` accepts, and their number. One row group is in memory
-/// at a time.
+/// Rewrites a verified file with only the rows that `keep` accepts, and returns the new file and its row count.
 ///
-/// # Errors
-/// It has other columns than this program knows.
+/// One row group is in memory at a time. Fails if the file has columns that this release does not know.
 pub fn filter<R: ChunkReader + 'static>(
     file: R,
     mut keep: impl FnMut(&Trade) -> bool,
@@ -148,10 +140,7 @@ pub fn filter<R: ChunkReader + 'static>(
     Ok((out.into_inner()?, rows))
 }
 
-/// Passes the rows of [`read`] on, one row group at a time.
-///
-/// # Errors
-/// As [`read`], or what `each` returns.
+/// Works like [`read`], but passes the trades to `each` one row group at a time, and stops at the first error.
 pub fn read_in_parts(
     file: Bytes,
     hash: Hash,

@@ -1,12 +1,11 @@
-//! One version of a table: an entry of its log, as Delta Lake's protocol lays it out.
+//! Table versions: the entries of a table's Delta Lake log.
 //!
-//! An entry is a file of JSON lines that readers of any make understand. What only we need stands in a field
-//! that they pass over: who wrote it under which token, the hash of all entries before it, and the ids of the
-//! trades that came with it.
+//! An entry is a file of JSON lines that any Delta Lake reader understands. A `cryptorun` field, which other readers
+//! ignore, holds the writer's fencing token, the hash of all earlier entries, and the ids of the rows added.
 //!
-//! What always holds:
-//!  1. `parse(number, render()) == version`, and a file's path never leads out of its table;
-//!  2. each entry names the head before it, so equal heads mean equal histories.
+//! Invariants:
+//!  1. `parse(number, render()) == version`, and a data file's path never leaves the table's folder.
+//!  2. Each entry contains the hash of the log before it, so equal head hashes mean equal histories.
 
 use crate::schema::{description, schema};
 use cryptorun_core::types::chain::Chain;
@@ -20,46 +19,48 @@ use std::collections::BTreeMap;
 
 const DAY_S: u64 = 24 * 60 * 60;
 
-/// What a table has already: ids of trades by their source, as `kraken:BTC/USD`; seconds of quotes and minutes of
-/// candles in the same way, and of candles the numbers of the warm chain's records that brought them, by their token.
+/// Id ranges that identify a table's rows, keyed by source such as `kraken:BTC/USD`: trade ids, seconds of quotes, or
+/// minutes of candles. For candles, the numbers of the warm log's records that supplied them are also kept, keyed by
+/// token.
 pub type Ids = BTreeMap<String, Vec<IdSpan>>;
 
-/// Plain data.
+/// One commit to a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// From zero.
+    /// The version number, starting at zero.
     pub number: u64,
-    /// Later than that of the version before.
+    /// The commit time, which is later than that of the previous version.
     pub at: WallTime,
     pub token: Token,
-    /// The head of the table's log before it.
+    /// The head hash of the table's log before this version.
     pub previous: Hash,
-    /// With the first version, and with each that changes something of it.
+    /// Present in the first version and in every version that changes the table's metadata.
     pub settings: Option<TableSettings>,
-    /// New rows; where files are replaced, all rows of those and no other. Replaced by nothing, they are lost.
+    /// The added files. They hold new rows, or the rows of the `replaced` files if there are any. Files that are
+    /// replaced by nothing are lost, unless `notes.corrects` is set.
     pub files: Vec<DataFile>,
     pub replaced: Vec<DataFile>,
-    /// Of what is in them.
+    /// The ids of the rows in the added files.
     pub ids: Ids,
     pub notes: VersionNotes,
 }
 
-/// What few versions say.
+/// Optional metadata that only some versions have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionNotes {
-    /// The ids of trades in lost files. The table may take these trades again.
+    /// The ids of trades in lost files. The table may store these trades again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub released: Ids,
-    /// The new files hold the rows of the replaced ones, with some corrected or removed.
+    /// Whether the added files hold the rows of the replaced files with some rows corrected or removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub corrects: bool,
-    /// How far the writer's wall clock was off, where that was past the warning level.
+    /// The offset of the writer's wall clock, if it exceeded the warning threshold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_ms: Option<i64>,
-    /// The import that this version adds rows of, or reverts.
+    /// The import whose rows this version adds or reverts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<ImportNote>,
-    /// Ids that no longer belong to an import, under `ID SOURCE`.
+    /// Trade ids that no longer belong to an import, keyed by `IMPORT_ID SOURCE`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub disowned: Ids,
     /// By source, the minutes since 1970 whose candles must be rebuilt from imported trades.
@@ -70,13 +71,13 @@ pub struct VersionNotes {
     pub rebuilt: Ids,
 }
 
-/// A version's part in an import.
+/// The part of an import that one version adds or reverts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportNote {
     pub id: String,
     /// The user who imported or reverted.
     pub by: String,
-    /// The names of the files.
+    /// The names of the imported files.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -85,12 +86,12 @@ pub struct ImportNote {
     pub rows: BTreeMap<String, u64>,
 }
 
-/// What a table tells its readers about itself.
+/// The table properties in the Delta Lake metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableSettings {
-    /// When its first version was made.
+    /// The time of the table's first version.
     pub created: WallTime,
-    /// How long readers may go back: replaced files and old entries stay so many seconds.
+    /// The retention of replaced files and old log entries, in seconds. It limits how far readers can time travel.
     pub keep_s: u64,
 }
 
@@ -140,7 +141,7 @@ impl TableSettings {
 /// Names the columns that have statistics. Without it, `deltalake` finds no rows when it filters by another column.
 const STATS_COLUMNS: &str = "delta.dataSkippingStatsColumns";
 
-/// Returns whether an entry has a table's settings, with everything that this program states in them.
+/// Returns whether a log entry has table metadata with all the properties that this release writes.
 pub fn has_current_settings(entry: &[u8]) -> bool {
     entry.split(|byte| *byte == b'\n').any(|line| match serde_json::from_slice(line) {
         Ok(Action::MetaData(metadata)) => metadata["configuration"][STATS_COLUMNS].is_string(),
@@ -149,7 +150,7 @@ pub fn has_current_settings(entry: &[u8]) -> bool {
 }
 
 pub(crate) const PARTITIONED_BY: &str = "date";
-/// Others may read; the feature that nobody else has keeps them from writing.
+/// Other Delta Lake clients can read the tables, but the custom feature `cryptorun` keeps them from writing.
 pub(crate) const WRITER_FEATURES: [&str; 2] = ["inCommitTimestamp", "cryptorun"];
 pub(crate) const READER_VERSION: i32 = 1;
 pub(crate) const WRITER_VERSION: i32 = 7;
@@ -157,22 +158,22 @@ pub(crate) const WRITER_VERSION: i32 = 7;
 /// An immutable file that a version adds. Its name is its hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DataFile {
-    /// The day of its rows, as `2026-01-10`.
+    /// The date of the file's rows, such as `2026-01-10`.
     pub date: String,
     pub hash: Hash,
     pub bytes: u64,
     pub rows: u64,
-    /// The first and last time in it, in microseconds.
+    /// The times of the file's earliest and latest row, in microseconds.
     pub first_us: u64,
     pub last_us: u64,
-    /// No symbol in it is below the first or above the second. Earlier programs did not record them.
+    /// The lowest and highest symbol in the file. `None` in entries of older releases.
     pub symbols: Option<(String, String)>,
-    /// For a CSV file, the hash of the Parquet file whose rows it has.
+    /// For a CSV copy, the hash of the original Parquet file.
     pub csv_of: Option<Hash>,
 }
 
 impl DataFile {
-    /// In the table's folder.
+    /// Returns the path relative to the table's folder.
     pub fn path(&self) -> String {
         format!(
             "date={}/{}.{}",
@@ -182,7 +183,7 @@ impl DataFile {
         )
     }
 
-    /// One that another region asks for, by its path; what else a table's log says of it is unknown.
+    /// Parses a path in the format of [`Self::path`]. Fields that the path does not encode get placeholder values.
     pub fn named(path: &str) -> Option<Self> {
         let (date, name) =
             path.strip_prefix("date=")?.split_once('/').filter(|(date, _)| is_day(date))?;
@@ -194,7 +195,7 @@ impl DataFile {
         Some(Self { date: date.to_owned(), hash: hash.parse().ok()?, csv_of, ..Self::default() })
     }
 
-    /// What readers are told of its rows, as JSON in a text.
+    /// Returns the file's Delta Lake statistics as a JSON string.
     pub(crate) fn stats(&self) -> String {
         let (least, most) = self.symbols.clone().unzip();
         let bounded = ["symbol", "time"].into_iter().filter(|_| self.symbols.is_some());
@@ -202,7 +203,7 @@ impl DataFile {
             num_records: self.rows,
             null_count: bounded.map(|column| (column.to_owned(), 0)).collect(),
             min_values: Bounds { symbol: least, time: WallTime(self.first_us / 1000).to_string() },
-            // Rounded up: readers leave out files that end before what they look for.
+            // Round up, because readers skip files whose maximum is below the time that they search for.
             max_values: Bounds {
                 symbol: most,
                 time: WallTime(self.last_us.div_ceil(1000)).to_string(),
@@ -227,7 +228,7 @@ impl DataFile {
     }
 }
 
-/// Bytes that are no entry of ours.
+/// An error in parsing a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VersionError {
     #[error("line {line} of a table's log cannot be read: {why}")]
@@ -293,7 +294,7 @@ struct FileInfo {
     path: String,
     partition_values: BTreeMap<String, String>,
     size: u64,
-    /// JSON in a text, as the protocol wants it.
+    /// JSON encoded in a string, as the Delta Lake protocol requires.
     stats: String,
     tags: BTreeMap<String, String>,
 }
@@ -304,7 +305,7 @@ struct Stats {
     num_records: u64,
     min_values: Bounds,
     max_values: Bounds,
-    /// Trino ignores the bounds of a column that has no count.
+    /// Trino ignores the bounds of a column that has no null count.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     null_count: BTreeMap<String, u64>,
 }
@@ -313,32 +314,33 @@ struct Stats {
 struct Bounds {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     symbol: Option<String>,
-    /// As `2026-01-10T03:00:00.000Z`.
+    /// An RFC 3339 time, such as `2026-01-10T03:00:00.000Z`.
     time: String,
 }
 
 impl Version {
-    /// The head of the log with this version, `entry` being its bytes.
+    /// Returns the log's head hash after this version. `entry` is the version's encoded log entry.
     pub fn head(&self, entry: &[u8]) -> Hash {
         Chain::Manifest.append(Position { seq: self.number, hash: self.previous }, entry).hash
     }
 
-    /// Whether it brings no new rows: it arranges them in other files, or corrects one.
+    /// Returns whether the version rewrites existing rows into new files, as a compaction or a correction does.
     pub fn merges(&self) -> bool {
         !self.replaced.is_empty() && !self.files.is_empty()
     }
 
-    /// Whether it leaves out files that nobody has any more.
+    /// Returns whether the version removes files of which no copy is left.
     pub fn drops_lost_files(&self) -> bool {
         !self.replaced.is_empty() && self.files.is_empty() && !self.notes.corrects
     }
 
-    /// The bytes of its entry, the same in every region.
+    /// Encodes the version as a log entry. The bytes are the same in every region.
     pub fn render(&self, table: &str) -> Vec<u8> {
         self.render_with(table, &schema(table))
     }
 
-    /// The same of a table that has other columns than this program knows, where it says them.
+    /// Works like [`Self::render`], but writes `schema` in the metadata, which may have columns unknown to this
+    /// release.
     pub fn render_with(&self, table: &str, schema: &str) -> Vec<u8> {
         let (operation, parameters) = match (self.merges(), self.drops_lost_files()) {
             _ if self.notes.corrects => ("UPDATE", json!({})),
@@ -386,10 +388,7 @@ impl Version {
         lines.flat_map(|line| line.into_iter().chain([b'\n'])).collect()
     }
 
-    /// Reads an entry back.
-    ///
-    /// # Errors
-    /// It is damaged, or not one that this program wrote.
+    /// Parses a log entry. Fails if it is damaged or was not written by cryptorun.
     pub fn parse(number: u64, entry: &[u8]) -> Result<Self, VersionError> {
         let (mut info, mut settings) = (None, None);
         let (mut files, mut replaced) = (Vec::new(), Vec::new());
@@ -421,7 +420,7 @@ impl Version {
 }
 
 impl FileInfo {
-    /// The file of a line of an entry.
+    /// Converts the action on the given line of a log entry into a [`DataFile`].
     fn read(self, line: usize) -> Result<DataFile, VersionError> {
         let wrong = |why: String| VersionError::Line { line, why };
         let Some(named) = DataFile::named(&self.path) else {
@@ -450,7 +449,7 @@ fn is_day(text: &str) -> bool {
 
 fn uuid(hash: &Hash) -> String {
     let hex = hash.to_string();
-    // Version 8 of RFC 9562: bits by whoever makes it.
+    // UUID version 8 (RFC 9562), whose bits are application-defined.
     format!("{}-{}-8{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..32])
 }
 

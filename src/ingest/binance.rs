@@ -1,8 +1,8 @@
-//! Binance.US, spot streams. binance.com speaks the same, and has no pair that is paid in dollars.
+//! The adapter for Binance.US spot streams. binance.com uses the same protocol, but has no pairs quoted in USD.
 //!
-//! Trades come as the venue puts them together for one taker and price: those are numbered by one and are listed by
-//! number, so a loss is known trade by trade and repaired over REST. Each change of a book says which numbers it
-//! covers; what they go on from is a snapshot by REST.
+//! Trades are the venue's aggregated trades, one per taker order and price. Their ids are consecutive and REST lists
+//! them by id, so each missing trade is known and can be fetched. A book starts from a REST snapshot, and each update
+//! names the range of update ids that it covers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::venue::{
     UpdateRange, Venue, VenueEvent,
 };
 
-/// The most trades in one answer.
+/// The maximum number of trades in one REST response.
 const PAGE: usize = 1_000;
 
 /// Keeps a request below 4 kB; larger ones have been ignored without an answer.
@@ -31,14 +31,14 @@ pub const DEPTHS: [u16; 4] = [100, 500, 1_000, 5_000];
 
 #[derive(Debug, Default)]
 pub struct Binance {
-    /// By the venue's name: `BTCUSD`.
+    /// The pairs by their Binance name, such as `BTCUSD`.
     pairs: BTreeMap<String, Instrument>,
     requests: u64,
-    /// Subscriptions that were not answered yet: answers name the request alone.
+    /// Unanswered subscription requests by request id, because a response contains only that id.
     asked: BTreeMap<u64, (Channel, Vec<Symbol>)>,
 }
 
-/// Data of a stream, or the answer to a request.
+/// A WebSocket message: stream data, or the response to a request.
 #[derive(Deserialize)]
 struct Envelope<'a> {
     #[serde(borrow)]
@@ -66,7 +66,7 @@ struct TradeData<'a> {
     q: &'a str,
     #[serde(rename = "T")]
     at_ms: u64,
-    /// The buyer was there first.
+    /// Whether the buyer was the maker.
     m: bool,
 }
 
@@ -201,20 +201,20 @@ impl Venue for Binance {
         Capabilities {
             venue: VenueId::Binance,
             channels: Channel::ALL,
-            // 1 024 streams by one connection, two for each pair.
+            // A connection may have 1 024 streams, and each pair needs two.
             pairs_max: 500,
             pairs_per_request: STREAMS_PER_REQUEST,
             paging: Paging::Forwards(PAGE as u64),
             lives_for: Some(Duration::from_secs(24 * 3_600)),
             lists_pairs: false,
             cuts_books: false,
-            // Each ping is answered.
+            // The venue responds to every ping.
             silence_max: Duration::from_secs(15),
             quiet_max: Duration::from_secs(15),
-            // 300 attempts in 5 min per address.
+            // The venue allows 300 connection attempts in 5 min per IP address.
             connect_every: Duration::from_secs(2),
             connect_burst: 10,
-            // A weight of 1 200 a minute is allowed; this is at most 300 + 600.
+            // The venue allows a weight of 1 200 a minute; these limits use at most 300 + 600.
             rest: RestLimits {
                 per_weight: Duration::from_millis(100),
                 burst: 300,
@@ -241,7 +241,7 @@ impl Venue for Binance {
         self.request("UNSUBSCRIBE", channel, symbols)
     }
 
-    /// The venue has no ping of the application's; this is answered too, though without a time.
+    /// Binance has no application-level ping, so this sends a harmless request. The response contains no time.
     fn ping(&mut self) -> Option<String> {
         self.requests += 1;
         Some(json!({ "method": "LIST_SUBSCRIPTIONS", "id": self.requests }).to_string())
@@ -310,7 +310,7 @@ impl Venue for Binance {
         "/api/v3/exchangeInfo"
     }
 
-    /// Prices are read with all the decimals that the venue writes.
+    /// Decodes the list of pairs. The price scale is the full precision that the venue writes, not the tick size.
     fn decode_pairs(&self, body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
         let listing: PairsListing = read(Channel::Instrument, body)?;
         let instrument = |pair: PairData| {
@@ -322,7 +322,7 @@ impl Venue for Binance {
                 status: match pair.status.as_str() {
                     "TRADING" => PairStatus::Trading,
                     "AUCTION_MATCH" | "CANCEL_ONLY" => PairStatus::Restricted,
-                    // Delisted pairs stay in the list as `BREAK`, like those on a break.
+                    // Delisted pairs stay in the list with the status `BREAK`, the same as paused pairs.
                     _ => PairStatus::Suspended,
                 },
             })

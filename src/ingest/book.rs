@@ -1,8 +1,7 @@
-//! One order book: levels by price on either side.
+//! An order book: the price levels of both sides.
 //!
-//! Kraken maintains a window of fixed depth. The other venues send every level, and all are kept. If
-//! their snapshot was truncated, nothing is known beyond its worst level, and the book needs a new
-//! snapshot when the price moves there.
+//! Kraken maintains a window of fixed depth. The other venues send every level, and all are kept. If their snapshot was
+//! truncated, nothing is known beyond its worst level, and the book needs a new snapshot when the price moves there.
 //!
 //! A snapshot replaces the book; it is never merged with older levels.
 
@@ -12,14 +11,14 @@ use super::model::Level;
 
 /// Levels kept per side. Coinbase's deepest book has about 40 000.
 const LEVELS_MAX: usize = 200_000;
-/// A truncated side is refilled at this size, while its best levels are still exact.
+/// A truncated side needs a new snapshot when it shrinks to this many levels, while its best levels are still exact.
 const REFILL_AT: usize = 25;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Book {
-    /// The depth at which the venue cuts the book, if it does.
+    /// The depth at which the venue truncates the book, if it does.
     window: Option<usize>,
-    /// price → quantity, never zero.
+    /// The quantity at each price; never zero.
     asks: BTreeMap<i64, i64>,
     bids: BTreeMap<i64, i64>,
     /// The worst prices up to which each side is known, if it was truncated.
@@ -28,7 +27,7 @@ pub struct Book {
 }
 
 impl Book {
-    /// Creates a book that the venue cuts at `depth` levels per side.
+    /// Creates a book that the venue truncates to `depth` levels per side.
     pub fn new(depth: usize) -> Self {
         Self { window: Some(depth), ..Self::of_all_levels() }
     }
@@ -55,8 +54,8 @@ impl Book {
         }
     }
 
-    /// Applies one message. The same level may occur twice in it, and the later one counts; levels
-    /// that leave the window are cut after the whole message, because no venue deletes them.
+    /// Applies one update. If a price occurs twice, the later entry wins. Levels outside the window are removed here,
+    /// because venues send no deletion for them, and only after the whole update is applied.
     pub fn apply(&mut self, bids: &[Level], asks: &[Level]) {
         let (bid_end, ask_end) = (self.bid_end, self.ask_end);
         set_levels(&mut self.bids, bids.iter().filter(|it| bid_end.is_none_or(|e| it.price >= e)));
@@ -71,18 +70,18 @@ impl Book {
         self.truncated_at(LEVELS_MAX);
     }
 
-    /// Returns whether the price has moved close to the end of what is known.
+    /// Returns whether a truncated side has so few known levels left that the book needs a new snapshot.
     pub fn runs_short(&self) -> bool {
         (self.bid_end.is_some() && self.bids.len() <= REFILL_AT)
             || (self.ask_end.is_some() && self.asks.len() <= REFILL_AT)
     }
 
-    /// Lowest price first.
+    /// Returns the asks, lowest price first.
     pub fn asks(&self) -> impl Iterator<Item = Level> + '_ {
         self.asks.iter().map(|(&price, &qty)| Level { price, qty })
     }
 
-    /// Highest price first.
+    /// Returns the bids, highest price first.
     pub fn bids(&self) -> impl Iterator<Item = Level> + '_ {
         self.bids.iter().rev().map(|(&price, &qty)| Level { price, qty })
     }
@@ -95,7 +94,7 @@ impl Book {
         self.bids().next()
     }
 
-    /// A book whose best bid is not below its best ask cannot be true for longer than a message.
+    /// Returns whether the best bid is at or above the best ask. A correct book is crossed for at most one message.
     pub fn is_crossed(&self) -> bool {
         matches!((self.best_bid(), self.best_ask()), (Some(bid), Some(ask)) if bid.price >= ask.price)
     }
@@ -128,7 +127,7 @@ mod tests {
     fn levels_beyond_the_depth_are_cut_after_the_whole_message() {
         let mut book = Book::new(2);
         book.restart(&[level(9, 1), level(8, 1)], &[level(11, 1), level(12, 1)]);
-        // 10 comes in and 9 goes in one message: 8 stays, it never left the window.
+        // One update adds price 10 and deletes price 9, so price 8 never leaves the window.
         book.apply(&[level(10, 1), level(9, 0)], &[]);
         assert_eq!(book.bids().map(|l| l.price).collect::<Vec<_>>(), [10, 8]);
         book.apply(&[], &[level(10, 3)]);
@@ -167,7 +166,7 @@ mod tests {
             assert!(all.asks().zip(kept.asks()).all(|(all, kept)| all == kept));
             assert_eq!((all.best_bid(), all.best_ask()), (kept.best_bid(), kept.best_ask()));
         }
-        assert!(refills > 1, "it never ran short");
+        assert!(refills > 1, "the book never needed a refill");
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! Coinbase, Advanced Trade.
+//! The adapter for Coinbase Advanced Trade.
 //!
-//! Every frame of a connection is numbered, whatever it is about. So a lost one is always noticed, and as nobody can
-//! tell what it said, the connection begins anew. Trades are numbered by one for each pair and are listed by number.
-//! The venue names the side that was there first; the taker's is the other.
+//! All frames of a connection share one sequence number. A lost frame is therefore always detected, but its channel is
+//! unknown, so the client reconnects. Trade ids are consecutive per pair, and REST lists trades by id. The venue
+//! reports the maker's side, which the adapter inverts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use super::venue::{
 };
 use super::venue_time::rfc3339_us;
 
-/// The most trades in one answer.
+/// The maximum number of trades in one REST response.
 const PAGE: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub struct Coinbase {
     pairs: BTreeMap<Symbol, Instrument>,
-    /// The number of the next frame; not known before the first.
+    /// The expected sequence number of the next frame; `None` before the first frame.
     next: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ struct Envelope<'a> {
     sequence_num: Option<u64>,
     #[serde(borrow)]
     events: Option<&'a RawValue>,
-    /// Of what is no data: `error`.
+    /// The type of a message without data, such as `error`.
     #[serde(borrow, rename = "type")]
     kind: Option<&'a str>,
     message: Option<String>,
@@ -78,12 +78,12 @@ struct TradesEvent<'a> {
     trades: Vec<TradeData<'a>>,
 }
 
-/// By the stream and by REST, which leaves out the pair.
+/// A trade from the stream or from REST. REST omits `product_id`.
 #[derive(Deserialize)]
 struct TradeData<'a> {
     #[serde(borrow, default)]
     product_id: &'a str,
-    /// A number here and a text there.
+    /// A JSON string in the stream, and a number in REST.
     #[serde(borrow)]
     trade_id: &'a RawValue,
     #[serde(borrow)]
@@ -216,7 +216,7 @@ impl Coinbase {
                 trade(instrument, data)
             });
             let mut trades = trades.collect::<Result<Vec<_>, _>>()?;
-            // The newest comes first.
+            // The venue sends the newest trade first.
             trades.sort_by(|a, b| (&a.source.symbol, a.id).cmp(&(&b.source.symbol, b.id)));
             out.push(VenueEvent::Trades { snapshot: event.kind == "snapshot", trades });
         }
@@ -224,7 +224,7 @@ impl Coinbase {
     }
 }
 
-/// All that the connection is subscribed to now.
+/// Decodes a `subscriptions` message, which lists all current subscriptions of the connection.
 fn subscribed(envelope: &Envelope<'_>, out: &mut Vec<VenueEvent>) -> Result<(), DecodeError> {
     for event in events::<Subscriptions>(Channel::Instrument, envelope)? {
         for channel in [Channel::Trade, Channel::Book] {
@@ -250,10 +250,10 @@ impl Venue for Coinbase {
             lives_for: None,
             lists_pairs: false,
             cuts_books: false,
-            // A heartbeat comes each second.
+            // The venue sends a heartbeat every second.
             silence_max: Duration::from_secs(5),
             quiet_max: Duration::from_secs(10),
-            // A new connection sends three messages, and an address may send eight a second.
+            // A new connection sends three messages, and an IP address may send eight a second.
             connect_every: Duration::from_secs(1),
             connect_burst: 1,
             rest: RestLimits::per_pair(Duration::from_millis(200)),
@@ -264,7 +264,7 @@ impl Venue for Coinbase {
         Box::<Self>::default()
     }
 
-    /// Whoever asks for nothing within five seconds is cut off.
+    /// Subscribes to heartbeats, because the venue closes a connection that has no subscription after five seconds.
     fn hello(&mut self) -> Vec<String> {
         self.next = None;
         vec![json!({ "type": "subscribe", "channel": "heartbeats" }).to_string()]
@@ -306,7 +306,7 @@ impl Venue for Coinbase {
         self.pairs.insert(instrument.symbol.clone(), instrument);
     }
 
-    /// The venue lists what is older than a number, the newest first.
+    /// The venue lists the trades below the id `after`, newest first.
     fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String> {
         let behind = from.id?.saturating_add(PAGE as u64);
         Some(format!("/products/{}/trades?limit={PAGE}&after={behind}", dashed(symbol)))

@@ -1,4 +1,4 @@
-//! A venue over as many connections as its limits and its protocol ask for, told as one feed.
+//! Runs as many connections to a venue as its limits and protocol require, and presents them as one feed.
 
 use super::feed::{FeedEvent, FeedReport};
 use super::history::VenueHistory;
@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// What several connections say within this is joined at once: each says it a few times a second.
+/// The minimum time between merges of the connections' reports. Each connection publishes a few reports a second.
 const TOGETHER: Duration = Duration::from_millis(100);
 
 pub struct Connections {
@@ -31,19 +31,19 @@ pub struct Connections {
     several: Option<Several>,
 }
 
-/// More than one, as who follows the venue sees one.
+/// Presents several connections as one feed: merges their reports and routes region updates to them.
 struct Several {
-    /// What each says, those of trades first.
+    /// The report of each connection. Connections that carry trades come first.
     reports: Vec<watch::Receiver<Arc<FeedReport>>>,
     joined: watch::Sender<Arc<FeedReport>>,
-    /// What other regions tell, and who follows the trades that it is about.
+    /// Updates from other regions. `router` forwards each to the connection that carries the pair's trades.
     told: mpsc::Receiver<RegionUpdate>,
     followers: UpdateRouter,
 }
 
 impl Connections {
-    /// `resume` says where each symbol's stored trades end; what was missed since is fetched. Events go to
-    /// `events`, which several venues may share.
+    /// Creates the venue's sessions. `resume` gives the end of each symbol's stored trades, so that later trades are
+    /// fetched. Several venues may share the `events` channel.
     pub fn open(
         platform: Platform,
         dial: Arc<dyn Dial>,
@@ -85,12 +85,12 @@ impl Connections {
         Ok((Self { rest, sessions, several }, Feed { report, updates }))
     }
 
-    /// The venue's history, asked in the same line as everything else.
+    /// Returns a client for the venue's trade history that shares this feed's REST rate limit.
     pub fn history(&self, settings: &VenueSettings) -> VenueHistory {
         VenueHistory::new(settings.adapter(), Arc::clone(&self.rest))
     }
 
-    /// Runs until told to stop or until nobody listens any more.
+    /// Runs until `stop` is cancelled or the event receiver is dropped.
     #[boxed]
     pub async fn run(self, stop: CancellationToken) {
         let running = join_all(self.sessions.into_iter().map(|it| it.run(stop.clone())));
@@ -102,7 +102,7 @@ impl Connections {
 }
 
 impl Several {
-    /// Until the sessions have ended.
+    /// Runs until a session ends.
     async fn run(self) {
         let Self { mut reports, joined, mut told, followers } = self;
         let join_reports = async {

@@ -1,19 +1,19 @@
-//! Fixed point read from the wire text: an integer and the scale its instrument declares.
+//! Parses decimal text into fixed point: an integer at the scale that the instrument declares.
 //!
-//! A venue sends `0.00005100`; at scale 8 that is 5 100. Going through a binary float would lose
-//! what checksums and sums depend on, so no float occurs on any path from the socket to a candle.
+//! `0.00005100` at scale 8 is 5 100. A binary float would lose digits that checksums and sums depend on, so no float is
+//! used between the socket and a candle.
 //!
-//! What always holds:
-//!  1. `render(parse_fixed(t, s)?, s)` is the same number as `t`, at exactly `s` decimals;
-//!  2. a number that does not fit its scale is an error, never rounded: the venue's declared
-//!     precision is then out of date, and the caller decides what that means.
+//! Invariants:
+//!  1. `render(parse_fixed(t, s)?, s)` is the same number as `t`, with exactly `s` decimals.
+//!  2. A number that does not fit its scale is an error and is never rounded. The known precision is then out of date,
+//!     which the caller must handle.
 
 pub use cryptorun_core::types::decimal::render;
 
-/// Scales above this cannot occur: 10^18 is the largest power of ten an `i64` holds.
+/// The maximum scale: 10^18 is the largest power of ten that fits an `i64`.
 pub const SCALE_MAX: u8 = 18;
 
-/// Longer texts are not numbers a market uses; refusing them early bounds the work per level.
+/// The maximum length of a number. No market uses longer ones, and the limit bounds the work per price level.
 const TEXT_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +41,7 @@ pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
 
     let parts = split(text).ok_or_else(not_a_number)?;
     let digits = parts.whole.bytes().chain(parts.fraction.bytes());
-    // The position of the last digit kept, counted from the first digit of `digits`.
+    // The number of digits to keep, counted from the first of `digits`.
     let keep = parts.whole.len() as i64 + parts.exponent + i64::from(scale);
 
     let mut mantissa: i64 = 0;
@@ -51,14 +51,14 @@ pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
         if taken < keep {
             mantissa = mantissa
                 .checked_mul(10)
-                .and_then(|m| m.checked_sub(value)) // Negative all along: `i64::MIN` has no positive twin.
+                .and_then(|m| m.checked_sub(value)) // Accumulate negatively, because `-i64::MIN` overflows.
                 .ok_or_else(overflow)?;
         } else if value != 0 {
             return Err(DecimalError::NeedsRounding { text: shown(text), scale });
         }
         taken += 1;
     }
-    // Digits the text left out, because they are zero: `45281` at one decimal is 452 810.
+    // Append the trailing zeros that the text omits: `45281` at one decimal is 452 810.
     while taken < keep && mantissa != 0 {
         mantissa = mantissa.checked_mul(10).ok_or_else(overflow)?;
         taken += 1;
@@ -66,9 +66,9 @@ pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
     if parts.negative { Ok(mantissa) } else { mantissa.checked_neg().ok_or_else(overflow) }
 }
 
-/// The same of what markets send: a few digits, and perhaps a point among them.
+/// Parses the common case quickly: a few digits with an optional decimal point. Returns `None` for anything else.
 fn parse_plain(text: &str, scale: u8) -> Option<i64> {
-    const TEXT_MAX: usize = 18; // So many digits fit.
+    const TEXT_MAX: usize = 18; // 18 digits always fit an `i64`.
     let (mut number, mut point) = (0i64, None);
     if text.len() > TEXT_MAX {
         return None;
@@ -89,13 +89,13 @@ fn parse_plain(text: &str, scale: u8) -> Option<i64> {
     number.checked_mul(10i64.checked_pow(u32::try_from(missing).ok()?)?)
 }
 
-/// The same number at a finer scale. A coarser one would round, so it is refused.
+/// Converts a number to a finer scale. Returns `None` on overflow, or for a coarser scale, which would round.
 pub fn rescale(mantissa: i128, from: u8, to: u8) -> Option<i128> {
     let steps = to.checked_sub(from)?;
     mantissa.checked_mul(10i128.checked_pow(u32::from(steps))?)
 }
 
-/// How many decimals a number's text carries; for venues that declare precision by example.
+/// Returns the number of decimal places in `text`, for venues that declare precision by an example number.
 pub fn decimals_of(text: &str) -> Option<u8> {
     let parts = split(text)?;
     u8::try_from(parts.fraction.len() as i64 - parts.exponent.min(0)).ok()
@@ -129,7 +129,7 @@ fn split(text: &str) -> Option<Parts<'_>> {
     Some(Parts { negative, whole, fraction, exponent })
 }
 
-/// At most three digits: anything larger is zero or out of range for every instrument there is.
+/// Parses an exponent of at most three digits. Larger ones are zero or out of range for every instrument.
 fn exponent(text: &str) -> Option<i64> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if digits.is_empty() || digits.len() > 3 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -138,7 +138,7 @@ fn exponent(text: &str) -> Option<i64> {
     text.strip_prefix('+').unwrap_or(text).parse().ok()
 }
 
-/// What an error quotes of a text that a stranger sent.
+/// Truncates untrusted text for use in an error message.
 fn shown(text: &str) -> String {
     text.chars().take(TEXT_MAX).collect()
 }
@@ -191,7 +191,7 @@ mod tests {
         for text in ["", "-", ".", "1.", ".5", "0.-10000", "1e", "1e+", "NaN", "1_0", "+1", "१"] {
             assert!(
                 matches!(parse_fixed(text, 8), Err(DecimalError::NotANumber { .. })),
-                "{text:?} was taken for a number"
+                "{text:?} was parsed as a number"
             );
         }
     }

@@ -1,14 +1,14 @@
-//! How long what a venue says takes to come here, by its clock and ours: whichever of them is wrong, all that comes from
-//! there is off by the same.
+//! Estimates a feed's latency as the local receive time minus the venue's timestamp.
+//!
+//! An offset between the two clocks shifts all samples by the same amount.
 
 use super::intake::Now;
 use cryptorun_platform::clock::BootTime;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// One of those that come is taken so often.
 const EVERY: Duration = Duration::from_millis(500);
-/// What the last minute brought counts.
+/// The number of samples kept: one minute at the sample interval.
 const KEPT: usize = 120;
 
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub struct Delay {
 }
 
 impl Delay {
-    /// Something has come that happened then.
+    /// Samples the delay of an event with venue time `at_us`, unless the last sample is too recent.
     pub fn take(&mut self, now: Now, at_us: u64) {
         if self.taken.is_some_and(|taken| now.boot - taken < EVERY) {
             return;
@@ -29,7 +29,7 @@ impl Delay {
         self.last_us.push_front(now_us.wrapping_sub(at_us).cast_signed());
     }
 
-    /// The usual one. Negative where the venue's clock is ahead of ours.
+    /// Returns the median delay. It can be negative if the venue's clock is ahead of ours.
     pub fn usual_us(&self) -> Option<i64> {
         let mut all: Vec<i64> = self.last_us.iter().copied().collect();
         let middle = all.len() / 2;
@@ -50,7 +50,7 @@ mod tests {
             let boot = BootTime(second * 1_000_000_000);
             let now = Now { boot, wall: WallTime(1_000_000 + second * 1_000) };
             delay.take(now, (now.wall.0 - took_ms) * 1_000);
-            delay.take(now, 0); // Too soon after the last.
+            delay.take(now, 0); // Ignored: within the sample interval.
             delay.usual_us()
         };
         assert_eq!(come(1, 40), Some(40_000));

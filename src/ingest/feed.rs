@@ -1,4 +1,4 @@
-//! What leaves ingest: events for consumers, and the state of the feed for reports and metrics.
+//! The output of ingestion: events for consumers, and the feed's state for reports and metrics.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 use super::model::{IdRange, Quote, Source, Symbol, Trade, VenueId};
 use super::sequence::TradeMark;
 
-/// In the order things were learnt. A trade is sent once; a gap is named before what follows it.
+/// An event of a feed, in the order of discovery. Each trade is sent once, and a gap is reported before the trade that
+/// follows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FeedEvent {
     Trade(Trade, Via),
-    /// The connection has reached `at_us`, so earlier candles may close. This proves nothing: a pair's trades can
-    /// stop while the connection lives.
+    /// The connection has reached `at_us`, so earlier candles may close. This does not prove completeness: a pair's
+    /// trades can stop while the connection stays up.
     Watermark {
         source: Source,
         at_us: u64,
@@ -32,19 +33,20 @@ pub enum FeedEvent {
         source: Source,
         gap: Gap,
     },
-    /// Ids that the venue itself no longer gives.
+    /// The trades with these ids are missing, and the venue no longer lists them.
     GapLost {
         source: Source,
         ids: IdRange,
     },
-    /// Follows the trades that it refers to. It is kept in the coverage ledger, not in the event log.
+    /// A fact from the venue, sent after the trades that it refers to. It is stored in the coverage ledger, not in the
+    /// event log.
     Evidence {
         source: Source,
         fact: Fact,
     },
 }
 
-/// A venue's own answer about one source. Regions send these to each other, so variants are only added at the end.
+/// Evidence from a venue about one source's trade ids. Regions exchange it, so add variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fact {
     Latest(Latest),
@@ -64,16 +66,16 @@ pub struct Latest {
     pub is_halted: bool,
 }
 
-/// How a trade came here.
+/// The route by which a trade reached this worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Via {
     /// This region's own connection.
     Feed,
-    /// The venue's history, asked about a gap.
+    /// The venue's REST trade history.
     History,
-    /// Another region that had it.
+    /// Another region's copy.
     Region(RegionName),
-    /// The event log, which does not keep how it came.
+    /// An event log record that does not store the original route.
     Log,
 }
 
@@ -90,22 +92,22 @@ impl fmt::Display for Via {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gap {
-    /// Exactly these trades.
+    /// The trades with exactly these ids are missing.
     Trades(IdRange),
-    /// The book, by an unknown amount.
+    /// An unknown number of order book updates is missing.
     Book(BookGap),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BookGap {
     Checksum,
-    /// A frame that may have been the book's could not be read.
+    /// A frame that may have been a book update could not be decoded.
     Unreadable,
-    /// Changes came, or nothing did, where a snapshot was due.
+    /// A snapshot was expected, but only updates or nothing arrived.
     NoSnapshot,
-    /// Bid at or above ask for longer than a message in flight explains.
+    /// The best bid stayed at or above the best ask for longer than an in-flight message can explain.
     Crossed,
-    /// The venue numbers the changes, and some did not come.
+    /// The venue's update sequence numbers have a gap.
     Missing,
 }
 
@@ -121,13 +123,13 @@ impl BookGap {
     }
 }
 
-/// How one symbol stands. A reader may trust `Live` alone.
+/// The feed's state for one symbol. Readers may trust its data only in `Live`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SymbolState {
-    /// Its book or its last trade has not been confirmed on this connection yet.
+    /// The book or the last trade has not been confirmed on this connection yet.
     #[default]
     Waiting,
-    /// Subscribed and verified, however rarely it trades.
+    /// Subscribed and verified, even if the pair rarely trades.
     Live,
     Gap {
         since: BootTime,
@@ -136,15 +138,15 @@ pub enum SymbolState {
     Stale {
         since: BootTime,
     },
-    /// The venue does not stream its trades; see [`SymbolReport::set_aside`].
+    /// The venue does not stream the pair's trades; see [`SymbolReport::set_aside`].
     Refused,
 }
 
-/// Why a pair, or its book, is not streamed now. It is retried with backoff.
+/// The reason why a pair or its book is currently not streamed. The subscription is retried with backoff.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetAside {
     pub cause: SetAsideCause,
-    /// The venue's own text, or ours.
+    /// The venue's error message, or a description of the cause.
     pub reason: String,
 }
 
@@ -186,25 +188,25 @@ impl SetAsideCause {
 pub enum Phase {
     #[default]
     Disconnected,
-    /// Connected, learning the precision of the pairs.
+    /// Connected, and waiting for the precision of the pairs.
     Instruments,
-    /// Asked for channels, not all are acknowledged.
+    /// Subscription requests were sent, and the venue has not responded to any yet.
     Subscribing,
     Live,
 }
 
-/// Counts since the process started.
+/// The state of a venue's feed. Counters are totals since the process started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FeedReport {
     pub venue: Option<VenueId>,
     pub phase: Phase,
     /// Whether a connection for trades works. Quiet and set-aside pairs do not change this.
     pub live: bool,
-    /// The venue's word for its state while it is not in normal operation.
+    /// The venue's status, such as `maintenance`, while it is not in normal operation.
     pub maintenance: Option<String>,
     /// Why the last connection ended.
     pub last_error: Option<String>,
-    /// The end of the last REST pause that the venue asked for.
+    /// The end of the last rate-limit pause of REST requests.
     pub rest_paused_until: BootTime,
     /// Why the last REST request failed, until one succeeds.
     pub rest_error: Option<String>,
@@ -216,7 +218,7 @@ pub struct FeedReport {
     pub refused: u64,
     /// When a stream was last shown to work: by market data, or by REST confirming that there was none.
     pub last_data: Option<BootTime>,
-    /// What it says usually comes so long after, by the venue's clock and ours.
+    /// The median time from the venue's timestamp to local receipt, including any clock offset.
     pub delay_us: Option<i64>,
     pub symbols: BTreeMap<Symbol, SymbolReport>,
 }
@@ -236,18 +238,19 @@ pub struct SymbolReport {
     pub checksums_passed: u64,
     pub checksums_failed: u64,
     pub resyncs: u64,
-    /// None while the book is in doubt.
+    /// The current quote; `None` while the book is unverified.
     pub quote: Option<Quote>,
-    /// The last one that was not, and for how long of the last five minutes there was none.
+    /// The last quote of a verified book. `unverified_for` is how long the book was unverified in the last five
+    /// minutes.
     pub last_quote: Option<Quote>,
     pub doubted: Duration,
     pub set_aside: Option<SetAside>,
-    /// The venue's list of pairs has been read, so `set_aside` can tell whether the pair is traded.
+    /// Whether the venue's list of pairs has been read, so that `set_aside` shows whether the pair is traded.
     pub is_listing_known: bool,
 }
 
 impl SymbolReport {
-    /// Its trades, and the book of another connection.
+    /// Combines this report's trade fields with the book fields from another connection's report.
     fn with_book(&self, book: Self) -> Self {
         let state = match (self.state, book.state) {
             // The two connections refresh the listing at different times.
@@ -272,7 +275,7 @@ impl SymbolReport {
 }
 
 impl FeedReport {
-    /// One venue by several connections, those of trades first.
+    /// Merges the reports of one venue's connections. Connections that carry trades must come first.
     pub fn joined(mut reports: impl Iterator<Item = Arc<Self>>) -> Self {
         let mut all = reports.next().map_or_else(Self::default, Arc::unwrap_or_clone);
         for other in reports {
@@ -297,7 +300,7 @@ impl FeedReport {
         all
     }
 
-    /// What another connection has counted, as well.
+    /// Adds another connection's counters to this report.
     pub fn add(&mut self, other: &Self) {
         self.connections += other.connections;
         self.frames += other.frames;
@@ -308,7 +311,7 @@ impl FeedReport {
         self.last_data = self.last_data.max(other.last_data);
     }
 
-    /// The form in which a worker tells its node, with each renewal.
+    /// Returns the summary that a worker sends to its node with each lease renewal.
     pub fn summary(&self, now: BootTime) -> FeedState {
         let symbols = || self.symbols.values();
         let sum = |field: fn(&SymbolReport) -> u64| symbols().map(field).sum::<u64>();

@@ -1,11 +1,11 @@
-//! What a venue writes of one pair, as numbers at the pair's precision; errors name the pair and the field.
+//! Parses a pair's fields from venue messages at the pair's precision. Errors name the pair and the field.
 
 use super::decimal::{SCALE_MAX, decimals_of, parse_fixed};
 use super::model::{Instrument, Level, Side, Source, Symbol, Trade, VenueId};
 use super::venue::{Channel, DecodeError};
 use serde::Deserialize;
 
-/// More decimals than this, beyond those declared, are damage: no venue's tick is that fine.
+/// The maximum scale of a number with more decimals than declared. No venue's tick is finer, so more is corruption.
 const UNDECLARED_SCALE_MAX: u8 = 12;
 
 pub struct Fields<'a> {
@@ -38,7 +38,7 @@ impl Fields<'_> {
         })
     }
 
-    /// A price level; without a quantity it is gone.
+    /// Parses a price level. A zero quantity means that the level is deleted.
     pub fn level(&self, price: &str, qty: &str) -> Result<Level, DecodeError> {
         let level = Level {
             price: self.number("price", price, self.instrument.price_scale)?,
@@ -50,7 +50,7 @@ impl Fields<'_> {
         }
     }
 
-    /// `taker` and `at_us` are None where the venue's text is neither side or no time.
+    /// Parses and validates a trade. The caller passes `None` for a `taker` or `at_us` that it could not parse.
     pub fn trade(
         &self,
         venue: VenueId,
@@ -71,18 +71,18 @@ impl Fields<'_> {
     }
 }
 
-/// Decimals beyond those of today's smallest step, up to the eighth: orders from before a venue made its steps
-/// coarser keep their numbers.
+/// Extra decimals to allow beyond the current step size, up to eight in total, because orders placed before a venue
+/// made its step coarser keep their precision.
 const OLDER_STEPS: u8 = 4;
 
-/// The decimals to read numbers with whose smallest step is declared: `0.01000000`, `1.0`.
+/// Returns the scale for parsing numbers with the given step size, such as `0.01000000` or `1.0`.
 pub fn scale_of_step(step: &str) -> Option<u8> {
     let plain = if step.contains('.') { step.trim_end_matches('0') } else { step };
     let declared = decimals_of(plain.trim_end_matches('.'))?;
     Some(declared.saturating_add(OLDER_STEPS).min(declared.max(8))).filter(|it| *it <= SCALE_MAX)
 }
 
-/// A pair as some venues write it: `BTC-USD`.
+/// Formats a pair with a dash, such as `BTC-USD`.
 pub fn dashed(symbol: &Symbol) -> String {
     format!("{}-{}", symbol.base(), symbol.quote())
 }
@@ -91,7 +91,7 @@ pub fn from_dashed(text: &str) -> Option<Symbol> {
     Symbol::exact(&text.replacen('-', "/", 1)).ok()
 }
 
-/// What a text about that channel holds.
+/// Deserializes JSON, and attributes any error to `channel`.
 pub fn read<'a, T: Deserialize<'a>>(channel: Channel, text: &'a [u8]) -> Result<T, DecodeError> {
     serde_json::from_slice(text).map_err(|source| DecodeError::Shape { channel, source })
 }

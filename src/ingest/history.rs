@@ -1,4 +1,4 @@
-//! A venue's own list of trades, by REST: the last resort for a hole, and the arbiter between regions.
+//! A venue's REST trade history: the last resort for filling a gap, and the authority when regions disagree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -13,39 +13,35 @@ use super::rest::{Priority, RestClient};
 use super::series::{in_series_of, is_out_of_order, venue_id};
 use super::venue::{Cursor, Paging, TradePage, Venue};
 
-/// A page holds a thousand trades; a minute with more than twenty of them is a mistake.
+/// The maximum number of pages per query. A page holds a thousand trades, so more than this in a minute is an error.
 const PAGES_MAX: usize = 20;
 
-/// Requests to find an id at a venue that lists by time; each halves the span.
+/// The maximum number of requests in a binary search for an id at a venue that pages by time.
 const SEARCH_STEPS_MAX: usize = 48;
-/// An id that is at most this many pages ahead is reached by paging.
+/// The search pages forward instead of bisecting when the id is at most this many pages ahead.
 const NEAR_PAGES: u64 = 3;
-/// A row this far outside the expected times has the same id in another series.
+/// A trade more than this long after the expected times belongs to a later id series that reuses the id.
 const OTHER_SERIES_US: u64 = 1_000_000;
 
-/// A venue's answer about a range of ids.
+/// A venue's response to a request for a range of ids.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ListedTrades {
     pub trades: Vec<Trade>,
-    /// The venue has no other trade among these ids. Empty if its list does not reach the range.
+    /// The ids that the response covers: the venue has no other trades among them. Empty if its list does not reach the
+    /// range.
     pub answered: IdSet,
-    /// Those of the answered ids that the venue did not issue.
+    /// The covered ids that the venue never issued.
     pub skipped: IdSet,
 }
 
 #[async_trait]
 pub trait History: Send + Sync + 'static {
-    /// Returns all trades in `from_us..to_us`, with the venue's ids.
-    ///
-    /// # Errors
-    /// Why they are not to be had, in a sentence.
+    /// Returns all trades in `from_us..to_us` with the venue's ids, or a sentence that explains the failure.
     async fn trades(&self, source: &Source, from_us: u64, to_us: u64)
     -> Result<Vec<Trade>, String>;
 
-    /// Returns one page of the trades with these ids, which happened within `times_us`.
-    ///
-    /// # Errors
-    /// Why the venue gave no usable answer, in a sentence.
+    /// Returns one page of the trades with these ids, which happened within `times_us`, or a sentence that explains the
+    /// failure.
     async fn trades_by_id(
         &self,
         source: &Source,
@@ -53,13 +49,13 @@ pub trait History: Send + Sync + 'static {
         times_us: RangeInclusive<u64>,
     ) -> Result<ListedTrades, String>;
 
-    /// What each venue lists to be traded now, or why it is not known.
+    /// Returns the pairs that each venue currently trades, or the reason why its list is unavailable.
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {
         BTreeMap::new()
     }
 }
 
-/// What the venues that are connected from here say, each of its own sources.
+/// Routes each request to the trade history of the source's venue.
 pub struct Histories(pub BTreeMap<VenueId, Arc<dyn History>>);
 
 #[async_trait]
@@ -89,7 +85,7 @@ impl History for Histories {
     }
 }
 
-/// A venue's, in the same line as the requests that repair its stream.
+/// One venue's trade history. It shares the REST rate limit with the feed's gap repair.
 pub struct VenueHistory {
     rest: Arc<RestClient>,
     adapter: Mutex<Adapter>,
@@ -97,7 +93,7 @@ pub struct VenueHistory {
 
 struct Adapter {
     venue: Box<dyn Venue>,
-    /// Pairs whose precision it has learnt.
+    /// Pairs whose precision the adapter has loaded.
     known: BTreeSet<Symbol>,
 }
 
@@ -150,12 +146,12 @@ impl VenueHistory {
         times_us: &RangeInclusive<u64>,
     ) -> Result<TradePage, String> {
         let at = |at_us| Cursor { at_us, id: None };
-        // A page from `early` cannot begin after the wanted trade.
+        // Invariant: the page at `early` does not begin after the wanted trade.
         let (mut early, mut late_us) = (at(*times_us.start()), *times_us.end());
         let mut from = early;
         for _ in 0..SEARCH_STEPS_MAX {
             let mut page = self.page(source, from).await?;
-            // A page in which the ids restart has both series.
+            // A page may span a restart of the ids. Keep only the series that is closest to the wanted id.
             page.trades.sort_by_key(|trade| (trade.at_us, trade.id));
             let runs = page.trades.chunk_by(|a, b| !is_out_of_order(a.mark(), b.mark()));
             let distance = |run: &&[Trade]| run.iter().map(|trade| trade.id.abs_diff(wanted)).min();
@@ -210,14 +206,14 @@ impl History for VenueHistory {
             }
             match page.next.filter(|next| *next > from) {
                 Some(next) => from = next,
-                // The list may trail the market, so its end is not the end of the trades there.
+                // The REST list may lag behind the market, so later trades may exist beyond its end.
                 None => return Err(format!("{source} is not listed beyond that time yet")),
             }
         }
         Err(format!("{source} has more than {PAGES_MAX} pages of trades there"))
     }
 
-    /// A venue that lists by id answers the first request. One that lists by time is searched by bisection.
+    /// Needs one request at a venue that pages by id, and a binary search at a venue that pages by time.
     async fn trades_by_id(
         &self,
         source: &Source,
@@ -240,7 +236,7 @@ impl History for VenueHistory {
         let (first, last) =
             (page.trades.first().map(|it| it.id), page.trades.last().map(|it| it.id));
         let listed = match (paging, first.zip(last)) {
-            // A page that is not full is the start of the venue's history.
+            // A full page covers only its own ids. A shorter page reaches the start of the venue's history.
             (Paging::Backwards(_), Some((first, last))) if page.next.is_some() => {
                 IdSet::span(first, last)
             }

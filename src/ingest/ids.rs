@@ -1,7 +1,7 @@
-//! A set of venue ids kept as intervals: a feed without gaps costs one interval, however long.
+//! A set of trade ids stored as intervals, so a feed without gaps needs only one interval.
 //!
-//! Trade de-duplication, gap detection and "which ids is this candle made of" are the same set
-//! arithmetic; this is the one place that does it. Intervals never touch or overlap.
+//! Deduplication, gap detection and candle completeness all use this set arithmetic. Invariant: intervals never touch
+//! or overlap.
 
 use crate::model::Source;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use super::model::IdRange;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<IdRange>", into = "Vec<IdRange>")]
 pub struct IdSet {
-    /// first → last, both included.
+    /// Maps each interval's first id to its last, both inclusive.
     spans: BTreeMap<u64, u64>,
 }
 
@@ -41,12 +41,12 @@ impl IdSet {
         self.overlapping(range).next().is_some()
     }
 
-    /// Returns the unbroken run of ids that has this one.
+    /// Returns the run of consecutive ids that contains `id`.
     pub fn run_of(&self, id: u64) -> Option<IdRange> {
         self.overlapping(IdRange { first: id, last: id }).next()
     }
 
-    /// Says whether the id is new.
+    /// Inserts an id, and returns whether it was new.
     pub fn insert(&mut self, id: u64) -> bool {
         if self.contains(id) {
             return false;
@@ -57,7 +57,7 @@ impl IdSet {
 
     pub fn insert_range(&mut self, range: IdRange) {
         let IdRange { mut first, mut last } = range;
-        // Everything that overlaps or touches melts into one span.
+        // Merge all overlapping or adjacent spans into one.
         while let Some((&start, &end)) = self.spans.range(..=last.saturating_add(1)).next_back() {
             if end.saturating_add(1) < first {
                 break;
@@ -69,7 +69,7 @@ impl IdSet {
         self.spans.insert(first, last);
     }
 
-    /// Says whether the id was there.
+    /// Removes an id, and returns whether it was present.
     pub fn remove(&mut self, id: u64) -> bool {
         let Some((&first, &last)) = self.spans.range(..=id).next_back() else { return false };
         if last < id {
@@ -98,7 +98,7 @@ impl IdSet {
         }
     }
 
-    /// The parts of `range` that are not in the set, in order.
+    /// Returns the parts of `range` that are not in the set, in order.
     pub fn missing_in(&self, range: IdRange) -> Vec<IdRange> {
         let mut missing = Vec::new();
         let mut next = range.first;
@@ -125,7 +125,7 @@ impl IdSet {
         self.spans.len()
     }
 
-    /// How many ids it holds.
+    /// Returns the number of ids in the set.
     pub fn count(&self) -> u64 {
         self.ranges().map(|range| range.count()).fold(0, u64::saturating_add)
     }
@@ -215,7 +215,6 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is done to it, it answers as a plain set of numbers would.
         #[test]
         fn it_behaves_as_a_plain_set(steps in prop::collection::vec((0u8..4, 0u64..40, 0u64..8), 0..60)) {
             let mut set = IdSet::new();
@@ -239,7 +238,7 @@ mod tests {
                 prop_assert_eq!(inside.count(), plain.range(first..=first + len).count() as u64);
                 prop_assert_eq!(inside.count() + outside.count(), plain.len() as u64);
                 prop_assert_eq!(set.count(), plain.len() as u64);
-                // Spans never touch: two neighbours would be one.
+                // Adjacent spans must have been merged.
                 let spans: Vec<IdRange> = set.ranges().collect();
                 prop_assert!(spans.windows(2).all(|w| w[0].last + 1 < w[1].first));
             }

@@ -1,8 +1,7 @@
-//! The intake of one venue connection: frames and time in, actions out.
+//! The state machine of one venue connection: it takes frames and the time, and returns actions.
 //!
-//! It has no socket and no clock; `session.rs` supplies both. This file routes frames and REST
-//! responses to the pairs' streams. `intake/listing.rs` tracks the venue's list of pairs,
-//! `intake/requests.rs` sends subscriptions, and `intake/liveness.rs` judges the connection.
+//! It has no socket and no clock; `session.rs` supplies both. This file routes frames and REST responses to the pairs'
+//! streams. Submodules track the venue's list of pairs, send subscriptions, and check the connection's liveness.
 //!
 //! ```text
 //! Disconnected → Instruments → Subscribing → Live
@@ -34,21 +33,21 @@ use listing::Listing;
 use liveness::Liveness;
 use requests::Requests;
 
-/// Everything asked for has to be acknowledged within this.
+/// The time within which the venue must acknowledge a subscription request.
 pub const ACK_MAX: Duration = Duration::from_secs(10);
 
-/// Before the venue ends a connection by its age, and between two attempts at another one that is to take its place.
+/// How long before the venue's maximum connection age a replacement is prepared.
 const REPLACE_BEFORE: Duration = Duration::from_secs(3_600);
 const REPLACE_EVERY: Duration = Duration::from_secs(180);
 
-/// How often the venue is asked for its time, so that a quiet market's watermark moves on.
+/// How often the venue is pinged for its time, so that the watermark advances in a quiet market.
 const PING_EVERY: Duration = Duration::from_secs(5);
 
-/// A venue time further ahead of ours than this moves no watermark: one of the clocks is wrong,
-/// and a wrong watermark closes candles for good.
+/// A venue time further ahead of ours than this does not move the watermark: one of the clocks is wrong, and a wrong
+/// watermark closes candles permanently.
 const AHEAD_MAX_US: u64 = 10_000_000;
 
-/// The moment, by both clocks: one to measure, one to compare with what a venue writes.
+/// The current time: monotonic for measuring durations, and wall clock for comparing with venue timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     pub boot: BootTime,
@@ -67,13 +66,13 @@ pub enum Action {
     Send(String),
     Emit(FeedEvent),
     Fetch(Fetch),
-    /// Drop the connection and begin anew.
+    /// Drop the connection and reconnect.
     Reconnect(EndReason),
-    /// Make another connection ready, and go on with it before this one ends.
+    /// Prepare a replacement connection, and switch to it before this one ends.
     Replace,
 }
 
-/// A question to REST. One per symbol and kind is open at a time.
+/// A REST request. At most one per symbol and kind is in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
     pub symbol: Symbol,
@@ -116,10 +115,10 @@ pub struct Intake {
     listing: Listing,
     requests: Requests,
     liveness: Liveness,
-    /// The venue's time as this connection last told it.
+    /// The latest venue time received on this connection.
     venue_us: u64,
     next_ping: BootTime,
-    /// When another connection should take the place of this one.
+    /// When to start preparing a replacement connection.
     replace_at: Option<BootTime>,
     delay: Delay,
     counts: FeedReport,
@@ -127,7 +126,7 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// `resume` tells where each symbol's stored trades end, so that what was missed is known.
+    /// Creates an intake. `resume` gives the end of each symbol's stored trades, so that missed trades are detected.
     pub fn new(
         venue: Box<dyn Venue>,
         symbols: &[Symbol],
@@ -164,7 +163,8 @@ impl Intake {
         }
     }
 
-    /// Draws the order in which silent pairs are proven. Regions share their proofs, so each should begin elsewhere.
+    /// Randomizes the order in which quiet pairs are confirmed. Regions share their confirmations, so each should start
+    /// with different pairs.
     pub fn shuffle(&mut self, random: &dyn Random) {
         self.streams.values_mut().for_each(|stream| stream.set_proof_order(random.below(u64::MAX)));
     }
@@ -186,7 +186,7 @@ impl Intake {
         out.extend(self.venue.hello().into_iter().map(Action::Send));
     }
 
-    /// Returns an intake for another connection about the same pairs.
+    /// Returns an intake for a replacement connection with the same pairs.
     pub fn successor(&self, now: Now) -> Self {
         let symbols: Vec<Symbol> = self.streams.keys().cloned().collect();
         let mut next = Self::new(self.venue.anew(), &symbols, self.depth, &ResumePoints::new());
@@ -196,12 +196,13 @@ impl Intake {
         next
     }
 
-    /// Whether everything that was asked for comes by this connection.
+    /// Returns whether this connection delivers every pair that is not set aside.
     pub fn is_fully_subscribed(&self) -> bool {
         self.phase == Phase::Live && self.streams.values().all(Stream::is_fully_subscribed)
     }
 
-    /// Goes on where another left off, with what this connection has heard beside that one.
+    /// Takes over the state of the replaced connection's intake, then applies the trades that this connection received
+    /// during the overlap.
     pub fn take_over(&mut self, now: Now, before: Self, heard: Vec<Trade>, out: &mut Vec<Action>) {
         for (symbol, stream) in before.streams {
             if let Some(own) = self.streams.get_mut(&symbol) {
@@ -222,7 +223,7 @@ impl Intake {
         self.streams.values_mut().for_each(|stream| stream.disconnected(now.boot));
     }
 
-    /// Anything came, a heartbeat or a ping as well: the connection lives.
+    /// Records that a message of any kind arrived, including a heartbeat or ping, so the connection is alive.
     pub fn heard(&mut self, now: Now) {
         self.liveness.heard = now.boot;
     }
@@ -240,14 +241,14 @@ impl Intake {
         for event in events.drain(..) {
             self.event(now, event, out);
         }
-        self.events = events; // Its memory serves the next frame.
+        self.events = events; // Reuse the allocation for the next frame.
         if !only_data {
             self.drive(now, out);
         }
     }
 
-    /// A frame we could not read may have been a piece of a book. A trade it may have been shows
-    /// by itself: the next id will not fit.
+    /// Handles an undecodable frame by invalidating the books that it may have updated. A lost trade needs no action,
+    /// because the next trade id reveals the gap.
     fn quarantine(&mut self, now: Now, error: &DecodeError, out: &mut Vec<Action>) {
         self.counts.quarantined += 1;
         tracing::warn!(
@@ -320,7 +321,7 @@ impl Intake {
         self.venue_us = self.venue_us.max(now.plausible(at_us).unwrap_or(0));
     }
 
-    /// Called a few times a second: everything that happens because nothing happened.
+    /// Handles timeouts, pings, watermarks and retries. Called a few times a second.
     pub fn tick(&mut self, now: Now, out: &mut Vec<Action>) {
         if self.phase == Phase::Disconnected {
             return;
@@ -355,7 +356,7 @@ impl Intake {
         self.send_requests(now, out);
     }
 
-    /// What another region has and this one may lack, connected or not.
+    /// Applies trades or evidence from another region. Also works while disconnected.
     pub fn on_region_update(&mut self, now: Now, told: RegionUpdate, out: &mut Vec<Action>) {
         match told.update {
             Update::Trades(trades) => {
@@ -390,7 +391,7 @@ impl Intake {
         self.streams.get_mut(&source.symbol).filter(|_| own)
     }
 
-    /// Takes the response to a [`Fetch`]; `None` if the request failed.
+    /// Handles the response to a [`Fetch`]; `response` is `None` if the request failed.
     pub fn fetched(
         &mut self,
         now: Now,

@@ -1,8 +1,7 @@
-//! What every venue's frames turn into: trades, book levels and instruments in fixed point.
+//! The venue-independent data model: trades, book levels and instruments in fixed point.
 //!
-//! A trade is known by (venue, symbol, venue id) everywhere in the program, in every region: that
-//! is what makes de-duplication and gap repair exact set arithmetic. Times are the venue's own, in
-//! microseconds; a receive time never stands in for one.
+//! Every region identifies a trade by (venue, symbol, venue id), which makes deduplication and gap repair exact set
+//! operations. Times are the venue's own, in microseconds; the receive time is never used instead.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,19 +10,19 @@ use serde::{Deserialize, Serialize};
 
 pub use cryptorun_core::types::symbol::Symbol;
 
-/// Where data comes from. Closed, because metric labels and stored rows are made of it.
+/// A venue with a live adapter. The set is closed, because it is used in metric labels and stored rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VenueId {
     Kraken,
-    /// Binance.US, whose pairs are paid in dollars.
+    /// Binance.US, which has pairs quoted in USD.
     Binance,
     Coinbase,
     Okx,
 }
 
 impl VenueId {
-    /// In the order of their numbers.
+    /// All venues, in the order of their codes.
     pub const ALL: [Self; 4] = [Self::Kraken, Self::Binance, Self::Coinbase, Self::Okx];
 
     pub fn as_str(self) -> &'static str {
@@ -35,7 +34,7 @@ impl VenueId {
         }
     }
 
-    /// The number that stands for it on disk. Never reused.
+    /// Returns the number that identifies the venue on disk. Codes are never reused.
     pub fn code(self) -> u8 {
         match self {
             Self::Kraken => 1,
@@ -58,7 +57,7 @@ impl VenueId {
         }
     }
 
-    /// The first cluster version whose programs all know it.
+    /// Returns the first cluster version in which all nodes and workers support this venue.
     pub fn since(self) -> u32 {
         match self {
             Self::Kraken => 1,
@@ -87,7 +86,7 @@ impl fmt::Display for VenueId {
     }
 }
 
-/// One stream of trades: what watermarks, gaps and candles are kept by.
+/// A pair at a venue. Watermarks, gaps and candles are kept per source.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Source {
     pub venue: VenueId,
@@ -100,7 +99,7 @@ impl fmt::Display for Source {
     }
 }
 
-/// The precision a venue declares for a pair. Without it no number of that pair can be read.
+/// A pair's precision and status as declared by the venue. The precision is needed to parse the pair's numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instrument {
     pub symbol: Symbol,
@@ -146,19 +145,19 @@ impl Side {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trade {
     pub source: Source,
-    /// The venue's id, in its series (`series.rs`).
+    /// The venue's trade id plus the offset of its id series; see [`crate::series`].
     pub id: u64,
     pub price: i64,
     pub qty: i64,
     pub price_scale: u8,
     pub qty_scale: u8,
     pub taker: Side,
-    /// Venue time, microseconds since 1970; finer digits are cut off, so that every way a trade
-    /// arrives by (stream, REST, a peer) puts it into the same candle.
+    /// The venue's time in microseconds since 1970. Finer digits are truncated, so that a trade falls into the same
+    /// candle whether it arrives by stream, by REST or from another region.
     pub at_us: u64,
 }
 
-/// A price level with the quantity that now stands there; zero deletes it.
+/// A price level with its current quantity. In an update, a zero quantity deletes the level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Level {
     pub price: i64,
@@ -172,11 +171,11 @@ pub struct Quote {
     pub ask: Level,
     pub price_scale: u8,
     pub qty_scale: u8,
-    /// Venue time of the last change in the book; 0 where the venue has not said one yet.
+    /// The venue's time of the last book update; 0 if the venue has not sent a time yet.
     pub at_us: u64,
 }
 
-/// Ids from `first` to `last`, both included; never empty.
+/// A non-empty range of ids, with both ends included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IdRange {
     pub first: u64,
@@ -188,7 +187,7 @@ impl IdRange {
         (self.first..=self.last).contains(&id)
     }
 
-    /// How many ids it covers.
+    /// Returns the number of ids in the range.
     pub fn count(&self) -> u64 {
         (self.last - self.first).saturating_add(1)
     }

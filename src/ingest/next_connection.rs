@@ -1,5 +1,6 @@
-//! A connection that takes the place of another before that one ends. Both hear the same for a while, so that
-//! readers notice nothing: no book is without a price, and no trade falls between the two.
+//! Prepares a replacement connection before the current one ends.
+//!
+//! Both connections receive the same data for a while, so the switch loses no trade and leaves no book without a price.
 
 use std::time::Duration;
 
@@ -10,21 +11,21 @@ use super::intake::{Action, FetchKind, Intake};
 use super::model::Trade;
 use super::socket::{Address, CloseReason, Connector, Socket};
 
-/// Hundreds of books by REST take half a minute.
+/// The timeout for preparing a connection. Fetching hundreds of books by REST takes half a minute.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
-/// Longer than anything that the venue sent by the first connection is under way.
+/// How long both connections must run in parallel; longer than any message is in flight on the old connection.
 const OVERLAP: Duration = Duration::from_secs(5);
 
 pub struct NextConnection {
     pub socket: Socket,
     pub intake: Intake,
-    /// What it heard meanwhile.
+    /// The trades received while this connection was being prepared.
     pub trades: Vec<Trade>,
 }
 
 impl NextConnection {
-    /// Connects, and listens until it has had all that the other has for long enough.
+    /// Connects, and receives until the connection has been fully subscribed for [`OVERLAP`].
     pub async fn prepare(
         reach: Connector,
         to: Address,
@@ -44,7 +45,7 @@ impl NextConnection {
                 match act {
                     Action::Emit(FeedEvent::Trade(trade, _)) => self.trades.push(trade),
                     Action::Send(text) => self.socket.send(text).await?,
-                    // What trades are missing the other knows.
+                    // The current connection repairs trade gaps, because it knows which trades are missing.
                     Action::Fetch(fetch)
                         if matches!(fetch.kind, FetchKind::Trades | FetchKind::SeriesStart) => {}
                     Action::Fetch(fetch) => self.socket.ask(fetch),

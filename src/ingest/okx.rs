@@ -1,8 +1,9 @@
-//! OKX v5, the US entity. Its dollar books are named `BTC-USDC`.
+//! The adapter for OKX's US entity, API v5. Its dollar books have names such as `BTC-USDC`.
 //!
-//! The stream of books has trades too, several at once as one; single ones come by an address of their own. So there
-//! are two connections: of each this adapter speaks one part. Trades are numbered by one for each pair and are listed
-//! by number. Each change of a book names the number of the one before; their checksum is 0 where it was given up.
+//! The public endpoint aggregates trades, and individual trades come from a separate endpoint. Books and trades
+//! therefore use separate connections, each with its own instance of this adapter. Trade ids are consecutive per pair,
+//! and REST lists trades by id. Each book update names the sequence number of the previous one. A checksum of 0 means
+//! that the venue no longer provides it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,16 +22,16 @@ use super::venue::{
     TradePage, UpdateRange, Venue, VenueEvent,
 };
 
-/// The most trades in one answer.
+/// The maximum number of trades in one REST response.
 const PAGE: usize = 100;
-/// Levels of each side that a checksum covers.
+/// The number of levels per side that a checksum covers.
 const SUMMED: usize = 25;
-/// The notice that comes a minute before the venue ends a connection.
+/// The code of the notice that the venue sends a minute before it closes a connection.
 const ENDING: &str = "64008";
 
 #[derive(Debug)]
 pub struct Okx {
-    /// Trades or books.
+    /// The channel that this connection carries: trades or books.
     part: Channel,
     pairs: BTreeMap<Symbol, Instrument>,
     requests: u64,
@@ -55,7 +56,7 @@ struct Argument<'a> {
     product: Option<&'a str>,
 }
 
-/// Price, quantity, one that is always 0, and how many orders.
+/// Price, quantity, a field that is always 0, and the number of orders.
 type LevelData<'a> = (&'a str, &'a str, &'a str, &'a str);
 
 #[derive(Deserialize)]
@@ -91,7 +92,7 @@ struct PairData<'a> {
     state: &'a str,
 }
 
-/// By REST.
+/// The envelope of a REST response.
 #[derive(Deserialize)]
 struct Answer<'a> {
     code: &'a str,
@@ -104,7 +105,7 @@ fn millis(text: &str) -> Option<u64> {
     text.parse::<u64>().ok()?.checked_mul(1_000)
 }
 
-/// A list, which may be left out.
+/// Parses a message's `data` array. A missing array counts as empty.
 fn data<'a, T: Deserialize<'a>>(
     channel: Channel,
     data: Option<&'a RawValue>,
@@ -136,7 +137,7 @@ fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeE
 }
 
 impl Okx {
-    /// What speaks of trades, or of books.
+    /// Creates an adapter for either the trade or the book channel.
     pub fn new(part: Channel) -> Self {
         Self { part, pairs: BTreeMap::new(), requests: 0 }
     }
@@ -178,7 +179,7 @@ impl Okx {
             };
             let number = |id: i64| u64::try_from(id).ok();
             let place = data.seq_id.and_then(number).map(|last| {
-                // The first has none before it.
+                // A snapshot has no previous sequence number: `prevSeqId` is -1.
                 UpdateRange { after: data.prev_seq_id.and_then(number).unwrap_or(last), last }
             });
             out.push(VenueEvent::Book(BookMessage {
@@ -212,7 +213,7 @@ fn named<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.split_once(key)?.1.split([',', ' ']).next()
 }
 
-/// CRC32 over the best levels, a bid and an ask in turn, written as short as they can be.
+/// Computes the CRC32 of the best levels, with bids and asks alternating and without trailing zeros.
 fn checksum(book: &Book, instrument: &Instrument) -> u32 {
     let text = |value: i64, scale| {
         let text = render(value.into(), scale);
@@ -242,18 +243,18 @@ impl Venue for Okx {
             } else {
                 &[Channel::Book]
             },
-            // Fewer than thirty books by one connection, it asks.
+            // The venue recommends fewer than thirty books per connection.
             pairs_max: if self.part == Channel::Book { 29 } else { usize::MAX },
             pairs_per_request: usize::MAX,
             paging: Paging::Backwards(PAGE as u64),
             lives_for: None,
             lists_pairs: false,
             cuts_books: false,
-            // Each ping is answered.
+            // The venue responds to every ping.
             silence_max: Duration::from_secs(15),
-            // A check takes two of the 480 requests an hour that a connection may send.
+            // Probing a quiet book costs two of the 480 requests an hour that a connection may send.
             quiet_max: Duration::from_secs(30),
-            // Three a second are allowed for each address.
+            // The venue allows three connection attempts a second per IP address.
             connect_every: Duration::from_secs(1),
             connect_burst: 2,
             rest: RestLimits::per_pair(Duration::from_millis(200)),
@@ -332,7 +333,7 @@ impl Venue for Okx {
         self.pairs.insert(instrument.symbol.clone(), instrument);
     }
 
-    /// The venue lists what is older than a number, the newest first.
+    /// The venue lists the trades below the id `after`, newest first.
     fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String> {
         let (product, behind) = (dashed(symbol), from.id?.saturating_add(PAGE as u64));
         Some(format!(

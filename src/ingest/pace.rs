@@ -1,4 +1,4 @@
-//! How often a venue is bothered: waits after failures, and a budget of connection attempts.
+//! Rate limiting towards venues: backoff after failures, and a token bucket.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use cryptorun_platform::random::Random;
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(250);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// The wait after `failures` in a row: anywhere between nothing and 250 ms doubled for each, up to
-/// 30 s. Full jitter, so that a thousand clients cut off at once do not come back at once.
+/// Returns the wait after `failures` consecutive failures: a random time below a cap that starts at 250 ms and doubles
+/// up to 30 s. Full jitter keeps clients that were disconnected together from reconnecting together.
 pub fn backoff(failures: u32, random: &dyn Random) -> Duration {
     if failures == 0 {
         return Duration::ZERO;
@@ -24,12 +24,12 @@ pub fn doubled(first: Duration, failures: u32, max: Duration) -> Duration {
     first.saturating_mul(2u32.saturating_pow(failures)).min(max)
 }
 
-/// A token bucket: one unit per `every`, after `burst` at once. Venues ban addresses that exceed it.
+/// A token bucket that holds `burst` tokens and gains one per `every`. Venues ban addresses that exceed their limits.
 #[derive(Debug)]
 pub struct Budget {
     every: Duration,
     burst: u32,
-    /// The moment from which all of the burst would be there again.
+    /// The time at which the bucket is full again.
     full_at: BootTime,
 }
 
@@ -38,17 +38,17 @@ impl Budget {
         Self { every, burst: burst.max(1), full_at: BootTime::default() }
     }
 
-    /// Takes an attempt, and says how long to wait before making it.
+    /// Reserves one token, and returns how long to wait before using it.
     pub fn take(&mut self, now: BootTime) -> Duration {
         self.take_many(now, 1)
     }
 
-    /// Returns how long it is until `cost` units can be taken without a wait.
+    /// Returns the time until `cost` tokens are available.
     pub fn available_in(&self, now: BootTime, cost: u32) -> Duration {
         (self.full_at - now).saturating_sub(self.every * self.burst.saturating_sub(cost))
     }
 
-    /// Takes `cost` units at once.
+    /// Reserves `cost` tokens, and returns how long to wait before using them.
     pub fn take_many(&mut self, now: BootTime, cost: u32) -> Duration {
         self.full_at = self.full_at.max(now) + self.every * cost;
         (self.full_at - now).saturating_sub(self.every * self.burst)

@@ -1,6 +1,6 @@
-//! How far a feed is with what it missed: after a restart, hundreds of symbols may lack minutes.
+//! Logs the progress of a feed's backfill.
 //!
-//! Whoever waits for a worker sees in its log that it works, and how much is left.
+//! After a restart, hundreds of symbols may lack minutes of trades. The log shows operators how many are left.
 
 use cryptorun_platform::boxed;
 use std::sync::Arc;
@@ -11,10 +11,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::feed::FeedReport;
 
-/// Between two lines of the log while something is missing.
 const SAY_EVERY: Duration = Duration::from_secs(10);
 
-/// Trades that a feed knows of and does not have.
+/// The number of symbols with gaps, and the total number of missing trades.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepairProgress {
     pub symbols: usize,
@@ -31,7 +30,7 @@ impl RepairProgress {
     }
 }
 
-/// Says it in the log until told to stop.
+/// Logs the progress periodically while trades are missing, until `stop` is cancelled.
 #[boxed]
 pub async fn run(venue: String, report: watch::Receiver<Arc<FeedReport>>, stop: CancellationToken) {
     let mut before = RepairProgress::default();

@@ -1,5 +1,5 @@
-//! What other regions tell a feed: trades that it lacks, and, while it hears nothing itself, how far they
-//! are complete.
+//! Updates that other regions send to a feed: missing trades, evidence, and watermarks for use while it is
+//! disconnected.
 
 use super::feed::Fact;
 use super::model::{Source, Symbol, Trade};
@@ -7,7 +7,7 @@ use cryptorun_core::types::region::RegionName;
 use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 
-/// Messages that wait for the feed. While it stores nothing, others wait.
+/// The capacity of a feed's update channel. Senders block when it is full.
 pub const UPDATES_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,14 +19,14 @@ pub struct RegionUpdate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Update {
     Trades(Vec<Trade>),
-    /// The event log was found to lack these, or to have them wrong, whatever the feed has seen.
+    /// Trades that are missing or wrong in the event log. They are stored even if the feed has already seen them.
     Repaired(Vec<Trade>),
-    /// All trades at or below that time have been told.
+    /// The region has sent all trades of the source up to and including `at_us`.
     Complete {
         source: Source,
         at_us: u64,
     },
-    /// The venue's answer to another region.
+    /// A fact that another region obtained from the venue.
     Evidence {
         source: Source,
         fact: Fact,
@@ -34,7 +34,7 @@ pub enum Update {
 }
 
 impl Update {
-    /// What of it is about these pairs.
+    /// Returns the part of the update that concerns these symbols, if any.
     fn about(&self, symbols: &BTreeSet<Symbol>) -> Option<Self> {
         let own = |trades: &[Trade]| {
             let own = trades.iter().filter(|trade| symbols.contains(&trade.source.symbol));
@@ -51,7 +51,7 @@ impl Update {
     }
 }
 
-/// Connections that share a venue's pairs, and where each hears what is about its own.
+/// Routes region updates to the connections that carry the affected pairs.
 pub struct UpdateRouter(Vec<(BTreeSet<Symbol>, mpsc::Sender<RegionUpdate>)>);
 
 impl UpdateRouter {

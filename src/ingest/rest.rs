@@ -1,7 +1,7 @@
-//! A venue's REST API, called no faster than the venue allows.
+//! A rate-limited client for a venue's REST API.
 //!
-//! A venue has one budget, which is spent in the order of [`Priority`]. Each pair also has a pace of its own.
-//! When the venue reports a rate limit, no request is sent until the time it names has passed.
+//! Each venue has one request budget, which is spent in the order of [`Priority`]. Each pair also has its own rate
+//! limit. When the venue reports a rate limit, no request is sent until the time it names has passed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,10 +19,10 @@ use tokio::time::sleep;
 
 use super::pace::Budget;
 
-/// A thousand trades are about 100 kB; a list of every pair is 1 MB.
+/// The maximum size of a response. A thousand trades are about 100 kB, and the list of all pairs is 1 MB.
 const BODY_MAX: usize = 8 << 20;
 
-/// From dialling to the last byte.
+/// The timeout of a request, from connecting to the last byte.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 
 /// Connections to one venue share a list of pairs that is at most this old.
@@ -30,10 +30,10 @@ const LISTING_MAX_AGE: Duration = Duration::from_secs(10);
 
 /// The pause when a venue reports a rate limit without `Retry-After`.
 const DEFAULT_PAUSE: Duration = Duration::from_secs(30);
-/// Binance's longest ban.
+/// The maximum rate-limit pause, which equals Binance's longest ban.
 const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
 
-/// Recurring proofs may use one part in so many of a venue's budget.
+/// Recurring confirmations may use at most 1/N of a venue's request budget.
 const PROOF_SHARE: u32 = 2;
 
 /// The purpose of a request, most urgent first. A request waits while a more urgent one does.
@@ -42,11 +42,11 @@ pub enum Priority {
     Listing,
     GapRepair,
     Book,
-    /// The first proof after a subscription.
+    /// The first confirmation of a pair's latest trades after subscribing.
     Subscription,
-    /// The proof that a candle waits for.
+    /// A confirmation that a candle needs to be proven complete.
     Candle,
-    /// The recurring proof of a silent pair.
+    /// The periodic confirmation of a quiet pair.
     Refresh,
 }
 
@@ -66,13 +66,13 @@ pub struct RestLimits {
 }
 
 impl RestLimits {
-    /// Eight requests a second, all of equal weight: Coinbase and OKX allow ten.
+    /// Returns limits of eight requests a second, all of equal weight. Coinbase and OKX allow ten.
     pub const fn per_pair(per_pair: Duration) -> Self {
         let per_weight = Duration::from_millis(125);
         Self { per_pair, per_weight, burst: 1, weight: |_| 1, is_throttled: |_| false }
     }
 
-    /// Returns the share of one of `clients` programs behind the same address.
+    /// Returns the limits for one of `clients` processes that share an IP address.
     pub fn shared_by(self, clients: u32) -> Self {
         let (per_pair, per_weight) = (self.per_pair * clients, self.per_weight * clients);
         Self { per_pair, per_weight, burst: self.burst / clients, ..self }
@@ -82,7 +82,7 @@ impl RestLimits {
 #[derive(Debug, Clone)]
 pub struct RestResponse {
     pub body: Bytes,
-    /// The venue's clock when it answered; ours before the request if the venue did not say.
+    /// The venue's time of the response, or our time before the request if the response has no date.
     pub at: WallTime,
 }
 
@@ -106,14 +106,14 @@ pub struct RestClient {
     query: Option<String>,
     limits: RestLimits,
     pacing: Mutex<Pacing>,
-    /// By priority; held by the first request that waits for the budget.
+    /// One lock per priority, held by the first request of that priority that waits for the budget.
     queues: [tokio::sync::Mutex<()>; Priority::Refresh as usize + 1],
     /// The last list of pairs: its path, when it arrived, and the response.
     listing: tokio::sync::Mutex<Option<(String, BootTime, RestResponse)>>,
 }
 
 struct Pacing {
-    /// When each pair may be asked about again.
+    /// The earliest time of the next request for each pair.
     pairs: BTreeMap<String, BootTime>,
     weight: Budget,
     proofs: Budget,
@@ -147,7 +147,7 @@ impl RestClient {
         })
     }
 
-    /// Requests a list of pairs, unless another caller has just done so.
+    /// Requests a list of pairs, or returns a recent cached response.
     pub async fn listing(&self, path: &str) -> Result<RestResponse, RestError> {
         let mut cached = self.listing.lock().await;
         if let Some((known, at, response)) = &*cached
@@ -184,7 +184,7 @@ impl RestClient {
         self.pacing().last_error.clone()
     }
 
-    /// Takes the budget only at the moment of sending, so that a later and more urgent request can pass.
+    /// Waits until a request may be sent. The budget is taken only then, so that a more urgent request can overtake.
     async fn wait_for_turn(
         &self,
         priority: Priority,
@@ -275,8 +275,8 @@ impl RestClient {
     }
 }
 
-/// Returns how long a response asks the client to stay away: 429, Binance's 418 for a banned
-/// address, or any error with `Retry-After`.
+/// Returns the pause that a response demands: for 429, Binance's 418 for a banned address, or any error with
+/// `Retry-After`.
 pub fn requested_pause(status: StatusCode, headers: &HeaderMap, now: WallTime) -> Option<Duration> {
     let is_limit = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::IM_A_TEAPOT);
     let named = retry_after(headers, now).filter(|_| !status.is_success());

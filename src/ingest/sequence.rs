@@ -1,11 +1,12 @@
-//! Trades of one source in order: which are new, which were seen, which ids are missing.
+//! Tracks the trade ids of one source to detect duplicates and gaps.
 //!
-//! An id above the next one opens a gap of exactly the ids between. Ids of an open gap that arrive later fill it; all
-//! others at or below the highest are duplicates. [`TradeSequence::place`] checks ids against time first.
+//! An id above the expected one opens a gap of exactly the ids in between. Ids of an open gap fill it when they arrive;
+//! all others up to the highest id are duplicates. [`TradeSequence::assign_series`] first checks the id against the
+//! time.
 //!
-//! What always holds:
-//!  1. an id is let through at most once;
-//!  2. every id between the first and the highest was let through, is missing, is given up or was not issued.
+//! Invariants:
+//!  1. Each id is accepted at most once.
+//!  2. Every id between the first and the highest is accepted, missing, given up or not issued.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +19,10 @@ use serde::{Deserialize, Serialize};
 pub struct TradeSequence {
     last: Option<TradeMark>,
     missing: IdSet,
-    /// Ids that no source could give; kept as a number, so that a gap percentage stays honest.
+    /// The number of ids that could not be recovered. It is kept so that the reported share of missing trades is
+    /// accurate.
     given_up: u64,
-    /// The first trade of the current series, if it is not the first series and this process has learned of it.
+    /// The first trade of the current id series, if this process knows that the venue has restarted its ids.
     series: Option<TradeMark>,
 }
 
@@ -36,27 +38,27 @@ impl Trade {
     }
 }
 
-/// Where a trade from the venue belongs.
+/// The result of assigning a venue's trade to an id series.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Placement {
-    /// In a known series; the trade has its stored id.
+    /// The trade belongs to a known series, and its id has been converted to the stored id.
     Known(Trade),
-    /// It is later than the newest trade and has no higher id: the venue may have restarted its ids.
+    /// The trade is later than the newest trade but has no higher id, so the venue may have restarted its ids.
     Renumbered(Trade),
 }
 
-/// Where a source's stored trades end, and which of those before are missing: what a feed needs to
-/// go on after a restart or a takeover without losing or repeating a trade.
+/// A source's last stored trade and the gaps before it. A feed resumes from here after a restart or takeover without
+/// losing or repeating a trade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResumePoint {
     pub last: TradeMark,
     pub missing: Vec<MissingIds>,
 }
 
-/// By symbol of one venue.
+/// The resume point of each symbol of one venue.
 pub type ResumePoints = BTreeMap<Symbol, ResumePoint>;
 
-/// Ids that were not seen, and a time before which they cannot lie.
+/// A range of missing ids, and a lower bound for the times of their trades.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MissingIds {
     pub ids: IdRange,
@@ -65,20 +67,20 @@ pub struct MissingIds {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The next one, or the first ever.
+    /// The trade has the expected id, or is the first trade seen.
     Next,
-    /// New, and the ids before it are missing. `since_us` is the time of the trade before the gap.
+    /// The trade is new, and the ids before it are missing. `since_us` is the time of the trade before the gap.
     AfterGap {
         missing: IdRange,
         since_us: u64,
     },
-    /// One of the missing.
+    /// The trade had been missing.
     Fills,
     Duplicate,
 }
 
 impl TradeSequence {
-    /// Goes on after what was stored: the first trade to come proves what was missed meanwhile.
+    /// Resumes after the stored trades. The first trade that arrives reveals any gap since then.
     pub fn resume(from: Option<&ResumePoint>) -> Self {
         let mut sequence = Self { last: from.map(|resume| resume.last), ..Self::default() };
         for missing in from.into_iter().flat_map(|resume| &resume.missing) {
@@ -87,7 +89,7 @@ impl TradeSequence {
         sequence
     }
 
-    /// Finds the series of a trade that has the venue's id.
+    /// Finds the id series of a trade that has the venue's id, and converts that to the stored id.
     pub fn place(&self, trade: Trade) -> Placement {
         let Some(last) = self.last.or(self.series) else { return Placement::Known(trade) };
         let placed = series::in_series_of(last.id, trade.clone());
@@ -103,19 +105,19 @@ impl TradeSequence {
         }
     }
 
-    /// Returns whether an id is of a later series than the current one.
+    /// Returns whether an id belongs to a later series than the current one.
     pub fn is_ahead(&self, id: u64) -> bool {
         self.last.or(self.series).is_some_and(|last| series::offset(id) > series::offset(last.id))
     }
 
-    /// Continues after the first trade of a later series. The ids before it do not count as missing. A sequence that
-    /// did not follow the earlier series begins with the next trade, as any new one does.
+    /// Continues after the first trade of a later series; the ids before it do not count as missing. If no trade of an
+    /// earlier series was seen, the sequence starts with the next trade, like a new one.
     pub fn begin_series(&mut self, first: TradeMark) {
         self.last = self.last.filter(|last| last.at_us < first.at_us).map(|_| first);
         self.series = Some(first);
     }
 
-    /// Stops waiting for ids. Returns those that were missing.
+    /// Removes ids from the missing set without counting them as lost. Returns those that were missing.
     pub fn dismiss(&mut self, range: IdRange) -> IdSet {
         let dismissed = self.missing.within(&IdSet::span(range.first, range.last));
         self.missing.remove_range(range);
@@ -141,7 +143,7 @@ impl TradeSequence {
         Verdict::AfterGap { missing, since_us: last.at_us }
     }
 
-    /// Whether an id was let through, or given up.
+    /// Returns whether an id is at most the highest id seen and is not missing.
     pub fn has_seen(&self, id: u64) -> bool {
         self.last.is_some_and(|last| id <= last.id) && !self.missing.contains(id)
     }

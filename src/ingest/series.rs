@@ -1,31 +1,32 @@
-//! Series of trade ids: the one place that knows when ids are consecutive.
+//! Id series, which keep stored trade ids increasing when a venue restarts its numbering.
 //!
-//! A venue numbers a pair's trades upwards, but may skip ids, and may start again from a low id. Each restart begins
-//! a new series. A stored id is `series * SERIES_SPAN + venue id`, so stored ids always grow with time, and the jump
+//! A venue numbers a pair's trades upwards, but may skip ids, and may start again from a low id. Each restart begins a
+//! new series. A stored id is `series * SERIES_SPAN + venue id`, so stored ids always grow with time, and the jump
 //! between two series is a range of ids that were not issued.
 
 use crate::model::Trade;
 use crate::sequence::TradeMark;
 
-/// Above every venue's ids. Nine series stay below 2^53, where most JSON readers lose digits.
+/// The size of a series, larger than any venue's ids. Nine series stay below 2^53, above which most JSON readers lose
+/// digits.
 pub const SERIES_SPAN: u64 = 1_000_000_000_000_000;
 
 /// Times of neighbouring ids may step back by this much, because venues stamp trades on several machines.
 const TIME_JITTER_US: u64 = 1_000_000;
-/// Ids that are further apart than this are no neighbours.
+/// The maximum distance between ids for which [`TIME_JITTER_US`] is tolerated.
 const NEIGHBOUR_IDS: u64 = 100_000;
 
-/// Returns the stored id that stands for the venue's id 0 in the series of `id`.
+/// Returns the stored id that corresponds to venue id 0 in the series of `id`.
 pub fn offset(id: u64) -> u64 {
     id - venue_id(id)
 }
 
-/// Returns the id as the venue knows it.
+/// Converts a stored id to the venue's id.
 pub fn venue_id(id: u64) -> u64 {
     id % SERIES_SPAN
 }
 
-/// Returns whether the trade with the lower id is too late to be of the same series as the other.
+/// Returns whether the trade with the lower id is so much later than the other that they cannot be in one series.
 pub fn is_out_of_order(a: TradeMark, b: TradeMark) -> bool {
     let (lower, higher) = if a.id <= b.id { (a, b) } else { (b, a) };
     let jitter_us = if higher.id - lower.id <= NEIGHBOUR_IDS { TIME_JITTER_US } else { 0 };

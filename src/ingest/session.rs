@@ -1,10 +1,9 @@
-//! The session: a venue heard for as long as the process lives, by one connection at a time.
+//! The session loop, which keeps one connection to a venue open for the lifetime of the process.
 //!
-//! It owns what the intake must not have: the socket, the clock, the waits. It connects within the
-//! venue's budget, hands frames in, does what comes out, and begins anew after any end, for ever. Where an end
-//! is known before, the next connection is ready by then (`next_connection.rs`).
-//! Events go to a bounded channel; a consumer that falls behind slows the socket down, and nothing
-//! is dropped in between.
+//! The session owns the socket, the clock and all waiting, so that the intake has no I/O. It connects within the
+//! venue's rate limit, passes frames to the intake, executes the resulting actions, and reconnects indefinitely. If a
+//! disconnect is known in advance, it prepares a replacement (`next_connection.rs`). Events go to a bounded channel: a
+//! slow consumer slows down reading, and no event is dropped.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -27,19 +26,19 @@ use super::pace::backoff;
 use super::region_updates::{RegionUpdate, UPDATES_MAX};
 use super::socket::{Address, CloseReason, Connector, Socket, SocketEvent};
 
-/// Events between the session and whoever stores them: a second of the busiest market there is.
+/// The capacity of the event channel: about one second of the busiest market.
 pub const EVENTS_MAX: usize = 8_192;
 
-/// What a venue sent meanwhile is read together, this often.
+/// How often the socket is read. Frames that arrive in between are read together.
 pub const READ_EVERY: Duration = Duration::from_millis(50);
 
-/// A connection that lived this long was a good one: the next is made at once.
+/// After a connection that lasted this long, the session reconnects without backoff.
 const LIVED: Duration = Duration::from_secs(60);
 
-/// How a feed is, and where it hears what other regions have.
+/// A handle to a running feed: its latest report, and the channel for updates from other regions.
 #[derive(Clone)]
 pub struct Feed {
-    /// Renewed a few times a second.
+    /// Updated a few times a second.
     pub report: watch::Receiver<Arc<FeedReport>>,
     pub updates: mpsc::Sender<RegionUpdate>,
 }
@@ -47,7 +46,7 @@ pub struct Feed {
 pub struct Session {
     reach: Connector,
     random: Arc<dyn Random>,
-    /// None where this region leaves the venue alone.
+    /// The venue's address; `None` if this region does not connect to the venue.
     to: Option<Address>,
     intake: Intake,
     events: mpsc::Sender<FeedEvent>,
@@ -70,7 +69,7 @@ impl Session {
         (session, Feed { report: report_out, updates })
     }
 
-    /// Runs until told to stop or until nobody listens any more.
+    /// Runs until `stop` is cancelled or the event receiver is dropped.
     pub async fn run(mut self, stop: CancellationToken) {
         let venue = self.intake.capabilities().venue;
         let Some(to) = self.to.clone() else {
@@ -124,8 +123,8 @@ impl Session {
         }
     }
 
-    /// Waits for something without a connection, and takes in what other regions have. None once it is to
-    /// stop.
+    /// Awaits `future` while disconnected, and applies updates from other regions meanwhile. Returns `None` on
+    /// shutdown.
     async fn meanwhile<T>(
         &mut self,
         what: impl Future<Output = T>,
@@ -142,7 +141,7 @@ impl Session {
                 }
             }
             for act in acts.drain(..) {
-                // Repair goes on with the next connection.
+                // Other actions are dropped; gap repair resumes with the next connection.
                 if let Action::Emit(event) = act
                     && self.emit(event, stop).await.is_err()
                 {
@@ -162,7 +161,7 @@ impl Session {
         let mut acts = Vec::new();
         self.intake.connected(self.reach.now(), &mut acts);
         loop {
-            // What is learned is told even when the connection ends: its sequences count it as seen.
+            // Emit all events even if the connection ends, because the sequences already count their trades as seen.
             let mut ended = None;
             for act in acts.drain(..) {
                 match act {
@@ -209,7 +208,7 @@ impl Session {
         }
     }
 
-    /// The socket to go on with, where the next connection is ready.
+    /// Switches to the replacement connection's intake and returns its socket, or `None` if preparing it failed.
     fn replace(
         &mut self,
         prepared: Result<NextConnection, CloseReason>,

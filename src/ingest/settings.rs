@@ -1,4 +1,4 @@
-//! A venue as this worker is to use it, and the adapter that speaks its protocol.
+//! A worker's settings for one venue, and the adapters and connections that follow from them.
 
 use super::binance::Binance;
 use super::coinbase::Coinbase;
@@ -16,14 +16,14 @@ pub struct VenueSettings {
     /// Levels per side of Kraken's window and of Binance's deep snapshots. The other venues send
     /// their whole book.
     pub depth: u16,
-    /// Without a connection the feed has what other regions bring.
+    /// Whether to connect to the venue. If false, the feed receives only trades from other regions.
     pub connects: bool,
-    /// Programs that reach the venue from the same address, this one counted: what it allows is shared.
+    /// The number of processes, including this one, that share an IP address and thus the venue's rate limits.
     pub clients: u32,
 }
 
 impl VenueSettings {
-    /// Its public endpoints, and no symbols yet.
+    /// Returns the default settings: the venue's public endpoints and no symbols.
     pub fn of(venue: VenueId) -> Self {
         let (ws_url, rest_url, depth) = match venue {
             VenueId::Kraken => ("wss://ws.kraken.com/v2", "https://api.kraken.com", 10),
@@ -39,7 +39,7 @@ impl VenueSettings {
         Self { venue, ws_url, rest_url, symbols: Vec::new(), depth, connects: true, clients: 1 }
     }
 
-    /// What speaks of its trades, without anything learnt yet.
+    /// Returns a new adapter for the venue's trades.
     pub fn adapter(&self) -> Box<dyn Venue> {
         match self.venue {
             VenueId::Kraken => Box::new(Kraken::new(self.depth)),
@@ -49,7 +49,7 @@ impl VenueSettings {
         }
     }
 
-    /// The connections that it takes, each with no more pairs than the venue wants.
+    /// Returns the connections needed for the symbols, each within the venue's limit on pairs.
     pub fn lines(&self) -> Vec<ConnectionSpec> {
         let parts = match self.venue {
             VenueId::Okx => vec![
@@ -72,13 +72,13 @@ impl VenueSettings {
     }
 }
 
-/// The address with a longer path; what is asked for with it stays at the end.
+/// Appends `path` to the URL's path, before any query string.
 fn behind(url: &str, path: &str) -> String {
     let (base, query) = url.find('?').map_or((url, ""), |at| url.split_at(at));
     format!("{}{path}{query}", base.trim_end_matches('/'))
 }
 
-/// Where a connection goes, and what speaks there of which pairs.
+/// The URL, adapter and pairs of one connection.
 pub struct ConnectionSpec {
     pub url: String,
     pub venue: Box<dyn Venue>,

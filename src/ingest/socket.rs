@@ -1,4 +1,4 @@
-//! One socket to a venue, and the questions to REST that are under way beside it.
+//! A WebSocket connection to a venue, together with its in-flight REST requests.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -22,16 +22,16 @@ use super::rest::{RestClient, RestError, RestResponse, requested_pause};
 /// Coinbase's snapshot of BTC-USD is the largest message, about 5 MB.
 const MESSAGE_MAX: usize = 64 << 20;
 
-/// Room for what a busy venue sends between two reads. All of it is zeroed for each.
+/// The read buffer size: enough for a busy venue between two reads, but small because it is zeroed for each read.
 const READ_BYTES: usize = 8 << 10;
 
-/// TCP, TLS and the WebSocket handshake together.
+/// The timeout for TCP, TLS and the WebSocket handshake together.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// A venue that takes nothing for this long is gone.
+/// A connection that accepts no write for this long is considered dead.
 const SEND_MAX: Duration = Duration::from_secs(10);
 
-/// How often time is looked at. Deadlines are late by at most this.
+/// How often the intake checks its deadlines, and thus how late they can fire.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Why a connection ended.
@@ -57,7 +57,7 @@ pub enum CloseReason {
     Unready,
 }
 
-/// What all connections to one venue share: what it allows an address counts for them together.
+/// The resources that all connections to one venue share, including the rate limits per IP address.
 #[derive(Clone)]
 pub struct Connector {
     pub clock: Arc<dyn Clock>,
@@ -71,14 +71,14 @@ impl Connector {
         Now { boot: self.clock.boot(), wall: self.clock.wall() }
     }
 
-    /// Takes an attempt to connect, and says how long to wait before making it.
+    /// Reserves a connection attempt, and returns how long to wait before making it.
     pub fn attempt(&self) -> Duration {
         let mut budget = self.budget.lock().unwrap_or_else(PoisonError::into_inner);
         budget.take(self.clock.boot())
     }
 }
 
-/// Where a connection goes.
+/// A venue's WebSocket URL with its parsed endpoint.
 #[derive(Clone)]
 pub struct Address {
     url: String,
@@ -98,9 +98,8 @@ pub struct Socket {
     answers: FuturesUnordered<BoxFuture<'static, (Fetch, Option<RestResponse>)>>,
 }
 
-/// What there is to tell the intake.
+/// An input for the intake.
 pub enum SocketEvent {
-    /// Time has passed.
     Tick,
     Answer(Fetch, Option<RestResponse>),
     Message(Message),
@@ -147,10 +146,9 @@ impl Socket {
         Ok(Self { stream, ticks, rest: Arc::clone(&reach.rest), answers })
     }
 
-    /// The next thing that happens. Nothing is lost where nobody waits for it to the end; a ping is answered with
-    /// the next read.
+    /// Returns the next tick, REST response or message. This is cancel safe. A ping is answered during the next read.
     pub async fn next(&mut self) -> Result<SocketEvent, CloseReason> {
-        // Ticks and answers are few, so the socket that comes last is never starved by them.
+        // Ticks and REST responses are rare, so they cannot starve the socket, which is polled last.
         tokio::select! {
             biased;
             _ = self.ticks.tick() => Ok(SocketEvent::Tick),
@@ -170,7 +168,7 @@ impl Socket {
         }
     }
 
-    /// Asks REST; the answer is heard as everything else is.
+    /// Starts a REST request. [`Socket::next`] returns its response.
     pub fn ask(&self, fetch: Fetch) {
         let rest = Arc::clone(&self.rest);
         let answer = async move {
@@ -179,7 +177,7 @@ impl Socket {
                 _ => rest.get(fetch.priority, fetch.symbol.as_str(), &fetch.path).await,
             };
             match &response {
-                // The client has logged the pause once.
+                // `RestClient` has already logged the rate-limit pause.
                 Ok(_) | Err(RestError::RateLimited { .. }) => {}
                 Err(error) => {
                     tracing::warn!(symbol = fetch.symbol.as_str(), %error, "REST request failed");
@@ -190,8 +188,8 @@ impl Socket {
         self.answers.push(answer.boxed());
     }
 
-    /// Says so to the venue, if it listens.
+    /// Sends a close frame on a best-effort basis.
     pub async fn close(mut self) {
-        let _ = timeout(TICK, self.stream.close(None)).await; // A courtesy.
+        let _ = timeout(TICK, self.stream.close(None)).await;
     }
 }

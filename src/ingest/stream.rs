@@ -1,6 +1,6 @@
-//! One pair of one venue: its trades in order, its book, and its subscriptions.
+//! The state of one pair at one venue: its trade sequence, its order book and its subscriptions.
 //!
-//! Pure: time is an argument, and work to be done is returned as [`Action`]s.
+//! There is no I/O here: the time is an argument, and work to be done is returned as [`IntakeAction`]s.
 
 mod book_repair;
 mod confirmation;
@@ -26,7 +26,7 @@ use gap_repair::{OpenGap, PageRequest};
 use renumbering::Renumbering;
 use subscription::Subscription;
 
-/// Watermarks closer together than this would only fill the queue.
+/// The minimum distance between watermarks. More frequent ones would only fill the event log.
 const WATERMARK_STEP_US: u64 = 500_000;
 
 #[derive(Debug)]
@@ -34,18 +34,18 @@ pub struct Stream {
     pub source: Source,
     /// The pair as last listed. Kept across connections, so reconnecting does not depend on REST.
     instrument: Option<Instrument>,
-    /// The venue's latest list lacks the pair.
+    /// Whether the pair is missing from the venue's latest list.
     absent: bool,
-    /// The venue has traded the pair at some time since this process started.
+    /// Whether the venue has traded the pair at any time since this process started.
     was_traded: bool,
     /// `None` for a channel that this connection does not carry.
     trade_subscription: Option<Subscription>,
     book_subscription: Option<Subscription>,
     sequence: TradeSequence,
-    /// The sequence is known to reach the start of the subscription: nothing was missed unnoticed.
+    /// Whether the trade sequence is known to reach the start of the subscription, so that there is no undetected gap.
     joined: bool,
     confirmation: Confirmation,
-    /// The time up to which the venue has answered that no later trade exists.
+    /// The time up to which the venue has confirmed that there is no trade after the last known one.
     answered_to_us: u64,
     proof_order: u64,
     /// The id that this subscription delivered last.
@@ -108,7 +108,7 @@ impl Stream {
         (self.page_request, self.confirmation) = (None, Confirmation::default());
     }
 
-    /// Takes the pair's entry in the venue's list; `None` if the list lacks it.
+    /// Updates the pair's entry from the venue's list; `listed` is `None` if the list lacks the pair.
     pub fn listed(&mut self, now: BootTime, listed: Option<Instrument>) {
         let (was_traded_now, scales) = (self.is_traded(), self.scales());
         self.absent = listed.is_none();
@@ -134,7 +134,7 @@ impl Stream {
         self.instrument.as_ref()
     }
 
-    /// Returns whether a list of the venue has said anything about the pair.
+    /// Returns whether the pair is known to be in the venue's list or known to be absent from it.
     pub fn is_listing_known(&self) -> bool {
         self.absent || self.instrument.is_some()
     }
@@ -158,7 +158,7 @@ impl Stream {
         (self.sequence, self.gaps, self.page_request) = (before.sequence, before.gaps, None);
         self.joined |= before.joined;
         (self.proof_order, self.halted_after) = (before.proof_order, before.halted_after);
-        // This connection has numbered its trades without knowing their series.
+        // The ids that this connection has seen so far were not assigned to their series, so discard that state.
         (self.confirmation, self.last_streamed, self.renumbering) =
             (Confirmation::default(), None, None);
         self.confirmation.subscribed(now);
@@ -170,7 +170,7 @@ impl Stream {
         self.report.resyncs += own.resyncs;
     }
 
-    /// Takes a trade that the previous connection may have delivered as well.
+    /// Handles a trade from the overlap of two connections, which the previous connection may also have delivered.
     pub fn take_from_connection(&mut self, now: BootTime, trade: Trade, out: &mut Vec<Action>) {
         if !matches!(self.sequence.place(trade.clone()), Placement::Known(it) if self.sequence.has_seen(it.id))
         {
@@ -178,7 +178,7 @@ impl Stream {
         }
     }
 
-    /// Takes a trade from the venue's stream.
+    /// Handles a trade from the venue's stream.
     pub fn take_trade(&mut self, now: BootTime, trade: Trade, out: &mut Vec<Action>) {
         (self.joined, self.cut_since) = (true, None);
         let Some(trade) = self.place(now, trade, true) else { return };
@@ -194,14 +194,14 @@ impl Stream {
         }
     }
 
-    /// Takes a trade that did not come from this connection, unless it has been seen.
+    /// Emits a trade from REST or from another region, unless it has been seen.
     pub fn backfill(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<Action>) {
         if !self.sequence.has_seen(trade.id) {
             self.store_again(now, trade, via, out);
         }
     }
 
-    /// Takes a trade that another region found missing or wrong in the event log, seen or not.
+    /// Emits a trade that is missing or wrong in the event log, even if it has been seen.
     pub fn take_repaired(
         &mut self,
         now: BootTime,
@@ -214,7 +214,7 @@ impl Stream {
 
     fn store_again(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<Action>) {
         if self.sequence.is_ahead(trade.id) {
-            return; // It is fetched once the start of its series is known.
+            return; // The trade is fetched once the start of its series is known.
         }
         self.observe(now, &trade, out);
         self.report.backfilled += 1;
@@ -235,7 +235,7 @@ impl Stream {
         out.push(Action::Emit(FeedEvent::Trade(trade, via)));
     }
 
-    /// Takes what the venue has told another region.
+    /// Applies a fact that another region obtained from the venue.
     pub fn take_fact(&mut self, now: BootTime, fact: Fact, out: &mut Vec<Action>) {
         match fact {
             Fact::Latest(latest) => self.confirmed_elsewhere(now, latest),
@@ -252,7 +252,8 @@ impl Stream {
         }
     }
 
-    /// Another region has sent every trade up to `at_us`. It counts while this connection is not joined.
+    /// Advances the watermark because another region has sent every trade up to `at_us`. Ignored while this connection
+    /// is synced.
     pub fn complete_from_region(&mut self, now: BootTime, at_us: u64, out: &mut Vec<Action>) {
         if !self.joined {
             self.complete_to(now, at_us, out);
@@ -310,7 +311,7 @@ impl Stream {
         }
     }
 
-    /// Returns why the pair or its book is not streamed, if so.
+    /// Returns the reason why the pair or its book is not streamed, if there is one.
     pub fn set_aside(&self) -> Option<SetAside> {
         if self.is_listing_known() && !self.is_traded() {
             let (cause, reason) = match self.instrument.as_ref().filter(|_| !self.absent) {
@@ -349,7 +350,8 @@ impl Stream {
         self.book.is_valid() || self.book_subscription.is_none()
     }
 
-    /// Returns whether this connection delivers all that it will of the pair.
+    /// Returns whether the pair is set aside, or has an active trade subscription and a valid book where those are
+    /// needed.
     pub fn is_fully_subscribed(&self) -> bool {
         let has_trades = self.trade_subscription.as_ref().is_none_or(Subscription::is_active);
         self.set_aside().is_some() || (has_trades && self.has_its_book())

@@ -10,7 +10,7 @@ pub fn source() -> Source {
     Source { venue: VenueId::Kraken, symbol: symbol("BTC/USD") }
 }
 
-/// A trade of BTC/USD, one a second from minute zero on.
+/// Returns a BTC/USD trade whose time is `id` seconds after 1970.
 pub fn trade(id: u64) -> Trade {
     Trade {
         source: source(),

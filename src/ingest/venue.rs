@@ -1,12 +1,11 @@
-//! What a venue adapter is: bytes in, events out. No socket, no clock, no task.
+//! The interface of a venue adapter, which decodes bytes into events without a socket, clock or task.
 //!
-//! No two venues are checked the same way, so an adapter declares what it can prove instead of
-//! pretending to a common shape. One session loop (`session.rs`) drives every adapter, and a file
-//! of recorded frames drives it just as well.
+//! Venues differ in how their data can be verified, so each adapter declares its [`Capabilities`]. The same session
+//! loop (`session.rs`) drives every adapter, and recorded frames can drive it too.
 //!
-//! What always holds:
-//!  1. `decode` is all or nothing: a frame with one bad number yields no event at all;
-//!  2. no input panics; what a venue adds tomorrow is counted as unknown, never fatal.
+//! Invariants:
+//!  1. `decode` is all or nothing: a frame with one bad number yields no event.
+//!  2. No input causes a panic. Message types that a venue adds later are counted as unknown.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,37 +19,37 @@ use super::model::{IdRange, Instrument, Level, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::series::venue_id;
 
-/// Trades requested to confirm a quiet pair: as many as a venue's own snapshot has.
+/// The number of trades requested to confirm a quiet pair, equal to the size of a venue's trade snapshot.
 pub const LATEST_TRADES: usize = 50;
 
 pub trait Venue: Send + Sync + 'static {
     fn capabilities(&self) -> Capabilities;
 
-    /// What speaks the same on another connection, with nothing learnt yet.
+    /// Returns an adapter of the same kind with empty state, for another connection.
     fn anew(&self) -> Box<dyn Venue>;
 
-    /// What opens a connection: asking for the precision of the pairs, without which no number
-    /// can be read.
+    /// Resets the per-connection state, and returns the first messages to send, such as a request for the pairs'
+    /// precision.
     fn hello(&mut self) -> Vec<String>;
 
     fn subscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String>;
 
     fn unsubscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String>;
 
-    /// The application's own ping, where its answer tells the venue's time.
+    /// Returns an application-level ping, if the venue has one. The response may contain the venue's time.
     fn ping(&mut self) -> Option<String>;
 
     fn decode(&mut self, frame: &[u8], out: &mut Vec<VenueEvent>) -> Result<(), DecodeError>;
 
-    /// Whether the book is what the venue says it is. Asked where its messages carry a checksum.
+    /// Verifies the book against the checksum in a venue message.
     fn check(&self, _book: &Book, _symbol: &Symbol, _claimed: u32) -> ChecksumResult {
         ChecksumResult::Passed
     }
 
-    /// Takes precision learnt elsewhere (REST, settings).
+    /// Records a pair's precision that was obtained outside the stream, such as by REST.
     fn learn(&mut self, instrument: Instrument);
 
-    /// The REST path that lists trades from there on. None where the venue cannot be asked that way.
+    /// Returns the REST path that lists trades starting at `from`, or `None` if the venue does not support that cursor.
     fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String>;
 
     /// Returns the REST path that lists a pair's last [`LATEST_TRADES`] trades.
@@ -58,17 +57,17 @@ pub trait Venue: Send + Sync + 'static {
 
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError>;
 
-    /// The REST path that lists every pair.
+    /// Returns the REST path that lists every pair.
     fn pairs_path(&self) -> &'static str;
 
     fn decode_pairs(&self, body: &[u8]) -> Result<Vec<Instrument>, DecodeError>;
 
-    /// The REST path that tells a pair's precision. One that lists every pair is the same for all.
+    /// Returns the REST path that gives a pair's precision. By default this is the list of all pairs.
     fn instrument_path(&self, _symbol: &Symbol) -> String {
         self.pairs_path().to_owned()
     }
 
-    /// What the answer tells, of the pair and perhaps of others.
+    /// Decodes the response to [`Self::instrument_path`], which may also describe other pairs.
     fn decode_instruments(
         &self,
         _symbol: &Symbol,
@@ -89,30 +88,30 @@ pub trait Venue: Send + Sync + 'static {
     }
 }
 
-/// How a venue does it, and what it asks of us.
+/// A venue's protocol features and limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Capabilities {
     pub venue: VenueId,
-    /// What comes by one connection.
+    /// The channels that one connection carries.
     pub channels: &'static [Channel],
-    /// Of so many pairs at most.
+    /// The maximum number of pairs per connection.
     pub pairs_max: usize,
     /// The most pairs in one subscription request.
     pub pairs_per_request: usize,
     pub paging: Paging,
-    /// The venue ends every connection that is older.
+    /// The age at which the venue closes a connection, if there is such a limit.
     pub lives_for: Option<Duration>,
-    /// The stream tells the pairs' precision; without it REST is asked at once.
+    /// Whether the stream sends the pairs' precision. If not, it is requested by REST right after connecting.
     pub lists_pairs: bool,
-    /// The venue keeps to the depth that was subscribed; else it tells of every level there is.
+    /// Whether the venue truncates books to the subscribed depth, instead of sending every level.
     pub cuts_books: bool,
-    /// Without any message for this long the connection is taken for dead, open socket or not.
+    /// A connection without any message for this long is considered dead, even if the socket is open.
     pub silence_max: Duration,
     /// After this long without market data, a snapshot is requested to check that the stream works.
     pub quiet_max: Duration,
-    /// One connection attempt per this long …
+    /// The sustained rate limit for connection attempts: one per this interval.
     pub connect_every: Duration,
-    /// … after this many at once.
+    /// The number of connection attempts that may be made in a burst.
     pub connect_burst: u32,
     pub rest: RestLimits,
 }
@@ -120,16 +119,16 @@ pub struct Capabilities {
 /// How a venue's REST API selects a page of trades.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Paging {
-    /// The first trades from a time on.
+    /// A page starts at a given time.
     ByTime,
-    /// So many trades from an id on.
+    /// A page has up to this many trades, starting at a given id.
     Forwards(u64),
-    /// So many trades below an id. Skipped ids make such a page reach further back, never further ahead.
+    /// A page has up to this many trades below a given id. Skipped ids make it reach further back, never further ahead.
     Backwards(u64),
 }
 
 impl Paging {
-    /// Returns the range of `missing` to ask for next: the one that a page can show with both neighbours.
+    /// Returns the range of `missing` to request next: the one that a page can show with both neighbours.
     pub fn next_range(self, missing: &IdSet) -> Option<IdRange> {
         match self {
             Self::ByTime | Self::Forwards(_) => missing.ranges().next(),
@@ -171,7 +170,7 @@ pub enum Channel {
 }
 
 impl Channel {
-    /// Of a venue that tells everything by one connection.
+    /// The market data channels, for a venue that carries both on one connection.
     pub const ALL: &'static [Self] = &[Self::Trade, Self::Book];
 }
 
@@ -185,15 +184,15 @@ impl fmt::Display for Channel {
     }
 }
 
-/// What one frame said.
+/// An event decoded from a venue's frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VenueEvent {
-    /// The venue's own word for its state, such as `maintenance`; `None` in normal operation.
+    /// The venue's system status. `halted` is its name, such as `maintenance`, or `None` in normal operation.
     Status {
         halted: Option<String>,
     },
     Heartbeat,
-    /// The venue's clock, from an answer to our ping or request.
+    /// The venue's current time, from a heartbeat or a response.
     Time {
         at_us: u64,
     },
@@ -205,7 +204,7 @@ pub enum VenueEvent {
         channel: Channel,
         symbol: Option<Symbol>,
     },
-    /// The venue turned a request down. The reason is its text, for people.
+    /// The venue rejected a request. `reason` is its human-readable message.
     Refused {
         channel: Option<Channel>,
         symbol: Option<Symbol>,
@@ -221,19 +220,19 @@ pub enum VenueEvent {
     Instrument(Instrument),
     /// The preceding `Instrument` events were the venue's whole list of pairs.
     ListingComplete,
-    /// Ascending by id. A snapshot is the venue's last trades at the time of subscribing.
+    /// Trades in ascending id order. A snapshot holds the venue's latest trades at the time of subscribing.
     Trades {
         snapshot: bool,
         trades: Vec<Trade>,
     },
     Book(BookMessage),
-    /// Frames of this connection did not arrive, whatever they were about.
+    /// The connection has lost frames, whose channel is unknown.
     FramesLost,
     /// The venue is about to end this connection.
     Ending,
-    /// A kind we know and have no use for.
+    /// A known message type that ingestion does not use.
     Ignored,
-    /// A kind we have never heard of.
+    /// An unrecognized message type.
     Unknown,
 }
 
@@ -244,19 +243,20 @@ pub struct BookMessage {
     pub bids: Vec<Level>,
     pub asks: Vec<Level>,
     pub checksum: Option<u32>,
-    /// Where the venue numbers a book's changes.
+    /// The sequence numbers that the message covers, if the venue numbers book updates.
     pub place: Option<UpdateRange>,
     pub at_us: Option<u64>,
 }
 
-/// Which changes of a book a message brings: those behind `after`, up to `last`. Of a snapshot only `last` counts.
+/// The sequence numbers of the book updates in a message: above `after`, up to and including `last`. For a snapshot,
+/// only `last` is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UpdateRange {
     pub after: u64,
     pub last: u64,
 }
 
-/// From where on trades are listed: no earlier than that time, and where it is known from that id on.
+/// The start of a page of trades: a time, and a trade id if it is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor {
     pub at_us: u64,
@@ -266,17 +266,17 @@ pub struct Cursor {
 /// One page of a REST listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TradePage {
-    /// Ascending by id.
+    /// The trades in ascending id order.
     pub trades: Vec<Trade>,
-    /// Where the next page starts; `None` at the end of what the venue lists so far.
+    /// The start of the next page; `None` at the current end of the venue's list.
     pub next: Option<Cursor>,
-    /// Rows that could not be read and were left out.
+    /// The number of rows that could not be parsed and were left out.
     pub unreadable: usize,
 }
 
 impl TradePage {
-    /// Reads each row separately, so that one bad row does not cost the others. A page of `full` rows
-    /// may be followed by another, which starts after the highest id.
+    /// Parses each row separately, so that one bad row does not discard the others. A page of `full` rows may be
+    /// followed by another, which starts after the highest id.
     pub fn read<'a>(
         rows: &[&'a RawValue],
         full: usize,
@@ -301,7 +301,8 @@ impl TradePage {
         Self { trades, next, unreadable }
     }
 
-    /// Returns the ids between neighbouring rows, which the venue did not issue. An unreadable row may have any of them.
+    /// Returns the ids between neighbouring rows, which the venue did not issue. The result is empty if a row was
+    /// unreadable, because that row could have any of them.
     pub fn skipped(&self) -> IdSet {
         let between = |two: &[Trade]| IdRange {
             first: two[0].id.saturating_add(1),
@@ -310,11 +311,11 @@ impl TradePage {
         self.trades.windows(2).filter(|_| self.unreadable == 0).map(between).collect()
     }
 
-    /// Returns whether the list passes over `ids`, as opposed to not having reached them yet.
+    /// Returns whether the venue's list extends beyond `ids`, as opposed to not having reached them yet.
     pub fn passes_over(&self, ids: IdRange, paging: Paging) -> bool {
         match self.trades.last() {
             Some(last) => last.id > ids.last,
-            // No older trade is listed either, so the venue's history begins later.
+            // An empty backwards page has no older trade either, so the venue's history begins after `ids`.
             None => matches!(paging, Paging::Backwards(_)) && self.unreadable == 0,
         }
     }
@@ -338,7 +339,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The channel whose data may now be incomplete, as far as the frame let on.
+    /// Returns the channel whose data may now be incomplete, if the frame identified it.
     pub fn channel(&self) -> Option<Channel> {
         match self {
             Self::NotJson { .. } | Self::Answered { .. } => None,

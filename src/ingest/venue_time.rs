@@ -1,8 +1,8 @@
-//! Venue times as text, read into microseconds since 1970. Finer digits are cut off, not rounded.
+//! Parses venue timestamps into microseconds since 1970. Finer digits are truncated, not rounded.
 
 const DAY_US: u64 = 86_400_000_000;
 
-/// `2023-09-24T14:10:23.799685Z`, any number of decimals, UTC only.
+/// Parses an RFC 3339 time in UTC with any number of decimals, such as `2023-09-24T14:10:23.799685Z`.
 pub fn rfc3339_us(text: &str) -> Option<u64> {
     let bytes = text.as_bytes();
     let fixed = [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')];
@@ -12,7 +12,7 @@ pub fn rfc3339_us(text: &str) -> Option<u64> {
     let field = |from: usize, to: usize| number(bytes.get(from..to)?);
     let (year, month, day) = (field(0, 4)?, field(5, 7)?, field(8, 10)?);
     let (hour, minute, second) = (field(11, 13)?, field(14, 16)?, field(17, 19)?);
-    // Second 60 is a leap second; venues that show one mean the last microsecond before midnight.
+    // Second 60 is a leap second, which is clamped to the last microsecond of the day.
     let valid = (1970..=9999).contains(&year)
         && (1..=12).contains(&month)
         && (1..=days_in(year, month)).contains(&day)
@@ -33,7 +33,7 @@ pub fn rfc3339_us(text: &str) -> Option<u64> {
     Some(days_since_1970(year, month, day) * DAY_US + in_day)
 }
 
-/// Seconds since 1970 as a decimal number, `1616663618.1234567`.
+/// Parses decimal seconds since 1970, such as `1616663618.1234567`.
 pub fn unix_seconds_us(text: &str) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     if whole.is_empty() || whole.len() > 12 || fraction.is_empty() {
@@ -49,7 +49,7 @@ fn number(digits: &[u8]) -> Option<u64> {
     })
 }
 
-/// The first six decimals; the others must still be digits.
+/// Converts a fraction of a second to microseconds. Digits after the sixth are validated but ignored.
 fn micros(digits: &[u8]) -> Option<u64> {
     if !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(rfc3339_us("1970-01-01T00:00:00.000000Z"), Some(0));
         assert_eq!(rfc3339_us("2000-02-29T12:00:00Z"), Some(951_825_600_000_000));
         assert_eq!(rfc3339_us("2026-07-10T00:00:00.123456Z"), Some(1_783_641_600_123_456));
-        // Nanoseconds are cut, tenths are scaled up.
+        // Nanoseconds are truncated, and tenths are scaled up.
         assert_eq!(rfc3339_us("1970-01-01T00:00:00.0000019Z"), Some(1));
         assert_eq!(rfc3339_us("1970-01-01T00:00:01.5Z"), Some(1_500_000));
         assert_eq!(unix_seconds_us("1616663618.1234567"), Some(1_616_663_618_123_456));
@@ -116,7 +116,7 @@ mod tests {
     proptest! {
         #[test]
         fn days_follow_each_other(day in 0u64..100_000) {
-            // Counted the slow way, from 1970 on.
+            // Compute the expected date by counting days from 1970.
             let (mut year, mut month, mut date) = (1970, 1, 1);
             for _ in 0..day {
                 date += 1;

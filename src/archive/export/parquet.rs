@@ -1,4 +1,4 @@
-//! Writes a Parquet file whose bytes are taken after each row group.
+//! A streaming Parquet writer that returns the encoded bytes after each row group.
 
 use super::{Cell, Row};
 use crate::file::{self, FileError, Group, Kind};
@@ -32,7 +32,7 @@ impl Writer {
         let Some(first) = rows.first() else { return Ok(Vec::new()) };
         let mut group = self.0.next_row_group()?;
         for (_, cell) in R::COLUMNS {
-            // A column's cells are all of one kind.
+            // All cells of a column have the same type.
             macro_rules! values {
                 ($kind:ident) => {
                     rows.iter().filter_map(|row| {

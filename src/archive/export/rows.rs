@@ -1,4 +1,4 @@
-//! The columns of trades, candles and factors as readers get them.
+//! Column definitions for exported trades, candles and factors.
 
 use super::Cell::{Boolean, Decimal, Float, Integer, Text, Time};
 use super::{Column, Row};
@@ -16,9 +16,9 @@ use cryptorun_core::types::symbol::Symbol;
 pub struct IntervalCandle {
     pub interval: Interval,
     pub candle: TableCandle,
-    /// False while it can still take trades that are not late.
+    /// False while the candle still accepts on-time trades.
     pub closed: bool,
-    /// `None` if it is proven; `candle.complete` says the same.
+    /// Why the candle is not proven; `None` exactly if `candle.complete` is true.
     pub doubt: Option<Doubt>,
 }
 

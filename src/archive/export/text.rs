@@ -6,14 +6,14 @@ use cryptorun_core::types::time::WallTime;
 const ONE: u128 = 1_000_000_000_000_000_000;
 const DAY_US: u64 = 86_400_000_000;
 
-/// Writes RFC 3339 times, and remembers the last date.
+/// Writes RFC 3339 times, and caches the formatted date.
 #[derive(Default)]
 pub struct TimeWriter {
     day: Option<(u64, String)>,
 }
 
 impl TimeWriter {
-    /// Always writes six decimals, because some CSV readers infer one format from the first row.
+    /// Writes a time. It always has six decimals, because some CSV readers infer the format from the first row.
     fn write(&mut self, out: &mut Vec<u8>, at_us: u64) {
         self.day.take_if(|(day, _)| *day != at_us / DAY_US);
         let (_, date) =
@@ -86,7 +86,7 @@ pub fn csv_text(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes());
 }
 
-/// Writes units of 10^-18 without trailing zeros.
+/// Writes a number given in units of 10^-18 as a decimal without trailing zeros.
 fn decimal(out: &mut Vec<u8>, value: i128) {
     out.extend((value < 0).then_some(b'-'));
     let whole = value.unsigned_abs() / ONE;

@@ -1,6 +1,6 @@
-//! Imported rows on their way to the table's writer, and the numbers of those that have none.
+//! The wire format in which imported rows are sent to the table's writer.
 //!
-//! A row without an id gets one that stands for its time, in a range that no venue uses.
+//! A row without a trade id gets a synthetic id derived from its time, in a range that no venue uses.
 //!
 //! ```text
 //! batch = layout u8 (1) | group*
@@ -15,32 +15,32 @@ use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// Rows of one batch.
+/// The maximum number of rows in a batch.
 pub const ROWS_MAX: usize = 100_000;
-/// The longest batch.
+/// The maximum size of an encoded batch.
 pub const BYTES_MAX: usize = 8 << 20;
 
-/// A row may be this far ahead of the clock.
+/// How far a row's time may be ahead of the clock.
 pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
 
 const LAYOUT: u8 = 1;
 const ROW: usize = 8 + 8 + 16 + 16 + 1;
-/// Below are the numbers of venues. In the table's signed column these are less than zero.
+/// The lowest synthetic id; venue ids are below it. Synthetic ids are negative in the table's signed column.
 const TIMED: u64 = 1 << 63;
-/// Numbers for each microsecond, in bits.
+/// The number of low bits of a synthetic id that distinguish rows of the same microsecond.
 const PER_US: u32 = 11;
 
-/// The first number of rows of that time.
+/// Returns the first synthetic id for rows of the given time.
 pub fn by_time(at_us: u64) -> u64 {
     TIMED | at_us << PER_US
 }
 
-/// Returns the time that a number of [`by_time`] stands for.
+/// Returns the time that a synthetic id was derived from.
 pub fn time_of(id: u64) -> u64 {
     (id & !TIMED) >> PER_US
 }
 
-/// Whether a number stands for a time.
+/// Returns whether an id is synthetic, derived from a time instead of issued by a venue.
 pub fn is_timed(id: u64) -> bool {
     id >= TIMED
 }
@@ -60,24 +60,24 @@ pub fn parse_import_id(text: &str) -> Result<String, String> {
         .ok_or_else(|| "an import's id looks like I-3f9a1c27e0".to_owned())
 }
 
-/// Rows of one source, all with the venue's numbers or all without.
+/// The rows of one source in a batch. Either all have venue ids, or all have synthetic ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub venue: Venue,
     pub symbol: Symbol,
-    /// Ranges that hold the ids of rows without one; empty if the rows have the venue's ids.
+    /// Ranges that contain the rows' synthetic ids; empty if the rows have venue ids.
     pub covers: Vec<IdSpan>,
     pub trades: Vec<Trade>,
 }
 
 impl Group {
-    /// As tables name it: `kraken:BTC/USD`.
+    /// Returns the source's name as used in tables, such as `kraken:BTC/USD`.
     pub fn source(&self) -> String {
         format!("{}:{}", self.venue, self.symbol)
     }
 }
 
-/// Why bytes are no batch.
+/// An error in decoding a batch, with the name of the invalid field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {0}")]
 pub struct Malformed(&'static str);
@@ -85,10 +85,10 @@ pub struct Malformed(&'static str);
 pub fn encode(groups: &[Group]) -> Vec<u8> {
     let mut out = vec![LAYOUT];
     out.reserve(groups.iter().map(|group| 128 + group.trades.len() * ROW).sum());
-    let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes(); // At most `ROWS_MAX`.
+    let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes(); // Counts are at most `ROWS_MAX`.
     for Group { venue, symbol, covers, trades } in groups {
         for name in [venue.as_str(), symbol.as_str()] {
-            out.push(u8::try_from(name.len()).unwrap_or(u8::MAX)); // Each type has its bound.
+            out.push(u8::try_from(name.len()).unwrap_or(u8::MAX)); // `Venue` and `Symbol` limit their length.
             out.extend(name.as_bytes());
         }
         out.extend(count(covers.len()));
@@ -112,8 +112,7 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
     out
 }
 
-/// # Errors
-/// They are none, or their rows contradict each other.
+/// Decodes a batch. Fails if the bytes are malformed or the rows are inconsistent.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
     let mut take = Take(bytes);
     if take.bytes::<1>("layout")? != [LAYOUT] {
@@ -161,7 +160,7 @@ impl<'a> Take<'a> {
         Ok(u64::from_le_bytes(self.bytes(what)?))
     }
 
-    /// How many follow, each of so many bytes.
+    /// Reads an item count, and checks that so many items of `each` bytes fit in the remaining input.
     fn count(&mut self, what: &'static str, each: usize) -> Result<usize, Malformed> {
         let count = u32::from_le_bytes(self.bytes(what)?) as usize;
         let fits = count.checked_mul(each).is_some_and(|bytes| bytes <= self.0.len());

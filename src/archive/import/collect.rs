@@ -14,21 +14,21 @@ use std::collections::{BTreeMap, BTreeSet};
 const SECOND_US: u64 = 1_000_000;
 /// How far a file's rows may be out of order; recorders write them as they arrive.
 const LATE_US: u64 = 60 * SECOND_US;
-/// The most rows that wait for their turn.
+/// The maximum number of rows that are buffered for reordering.
 const HELD_MAX: usize = 10 * ROWS_MAX;
-/// Each day of a batch becomes a file, and live trades wait meanwhile.
+/// The maximum number of days per batch. Each day becomes a file, and live trades wait while they are written.
 const DAYS_MAX: usize = 200;
 const DAY_US: u64 = 24 * 60 * 60 * SECOND_US;
-/// A table version lists every run of consecutive ids.
+/// The maximum number of runs of consecutive ids, because a table version lists every run.
 const RUNS_MAX: usize = 2_000;
-/// Keeps the groups' headers within the size of a batch.
+/// The maximum number of groups per batch, so that their headers fit within the batch size limit.
 const GROUPS_MAX: usize = 10_000;
-/// A recorder may write a trade a few times. A whole batch of rows that repeat more often is no recording.
+/// A recorder may write a trade a few times, but a large batch that averages more copies than this is rejected.
 const COPIES_MAX: usize = 1_000;
 
 type SourceKey = (Cow<'static, str>, Symbol);
 
-/// The reason why rows cannot be identified.
+/// The reason why a file's rows cannot be given unique ids.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CollectError {
     #[error("{at} is more than a minute out of order: sort the file by time")]
@@ -47,34 +47,34 @@ pub enum CollectError {
     Sparse { source_name: String },
 }
 
-/// The direction of a file without ids.
+/// The time order of the rows in a file without ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     OldestFirst,
     NewestFirst,
 }
 
-/// Finds the direction of a file before anything is sent.
+/// Detects a file's time order before any batch is sent.
 #[derive(Default)]
 pub struct OrderDetector {
     sources: BTreeMap<SourceKey, Seen>,
-    /// The first time that is too late for each order.
+    /// The time of the first row that contradicts oldest-first order, and of the first that contradicts newest-first.
     late: [Option<u64>; 2],
 }
 
-/// The times of one source so far.
+/// The time range and row density of one source so far.
 struct Seen {
     oldest_us: u64,
     newest_us: u64,
-    /// For each of [`CROWDS`], a time and the number of consecutive rows near it.
+    /// For each of [`DENSITY_LIMITS`], a time and the number of consecutive rows near it.
     crowds: [(u64, usize); 2],
 }
 
-/// Spans of time, each with the most rows that a [`Collector`] accepts in it.
+/// Pairs of a time span and the maximum number of rows that a [`Collector`] accepts within it.
 const CROWDS: [(u64, usize); 2] = [(SECOND_US, ROWS_MAX), (LATE_US, HELD_MAX)];
 
 impl OrderDetector {
-    /// Takes a row, and fails as soon as the file cannot be imported.
+    /// Adds a row, and fails as soon as the file cannot be imported.
     pub fn add(&mut self, trade: &Trade) -> Result<(), CollectError> {
         let (at, source) = (trade.at_us, (trade.venue.clone(), trade.symbol.clone()));
         let first = Seen { oldest_us: at, newest_us: at, crowds: [(at, 0); 2] };
@@ -107,7 +107,7 @@ impl OrderDetector {
     }
 }
 
-/// Finds an id that the files of one import use for trades of different times, as when ids restart each day.
+/// Detects an id that the files of one import use for trades of different times, as when ids restart each day.
 #[derive(Default)]
 pub struct IdRuns(BTreeMap<String, Vec<IdRun>>);
 
@@ -160,13 +160,13 @@ impl IdRuns {
     }
 }
 
-/// Collects the rows of one file.
+/// Collects the rows of one file into batches.
 pub struct Collector {
     /// `None` if the rows have ids.
     order: Option<Order>,
     held: BTreeMap<SourceKey, Held>,
     rows: usize,
-    /// The number of held rows at which batches are made.
+    /// The number of buffered rows at which batches are produced.
     enough: usize,
     /// By source, the rows that were dropped because an equal row with the same id preceded them.
     pub repeated: BTreeMap<String, u64>,
@@ -174,13 +174,12 @@ pub struct Collector {
 
 #[derive(Default)]
 struct Held {
-    /// In the order of the file.
+    /// The buffered trades, in file order.
     trades: Vec<Trade>,
-    /// The last second that was sent.
+    /// The second, since 1970, of the last row that was sent.
     sent_to: Option<u64>,
 }
 
-/// Batches under construction.
 #[derive(Default)]
 struct Batches {
     done: Vec<Vec<Group>>,
@@ -194,7 +193,7 @@ impl Collector {
         Self { order, held: BTreeMap::new(), rows: 0, enough: ROWS_MAX, repeated: BTreeMap::new() }
     }
 
-    /// Takes a row, and returns batches once there are enough rows.
+    /// Adds a row, and returns batches once enough rows are buffered.
     pub fn add(&mut self, trade: Trade) -> Result<Vec<Vec<Group>>, CollectError> {
         let (at, second) = (WallTime(trade.at_us / 1000), second_of(&trade));
         let held = self.held.entry((trade.venue.clone(), trade.symbol.clone())).or_default();
@@ -314,9 +313,9 @@ fn distinct(mut trades: Vec<Trade>, source: &str) -> Result<Vec<Trade>, CollectE
 }
 
 impl Held {
-    /// Returns the rows of the seconds that are finished, oldest first, with ids made of their times.
+    /// Removes and returns the rows of the seconds that can receive no more rows, oldest first, with synthetic ids.
     fn ready(&mut self, order: Order, is_end: bool) -> Vec<Trade> {
-        // Rows of one time keep their order, from the oldest on.
+        // Reverse first, so that the stable sort leaves rows with equal times in chronological order.
         if order == Order::NewestFirst {
             self.trades.reverse();
         }

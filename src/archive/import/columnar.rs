@@ -1,4 +1,4 @@
-//! Parquet of any make, row by row, its cells as the texts that a CSV would have.
+//! Reads a third-party Parquet file row by row, with each cell converted to the text that a CSV file would have.
 
 use super::ImportError;
 use cryptorun_core::types::decimal::render;
@@ -11,19 +11,18 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::schema::types::ColumnDescriptor;
 use std::fs::File;
 
-/// Rows in memory.
+/// The number of rows that are read into memory at once.
 const ROWS: usize = 4_096;
 
 pub(super) struct Columnar {
     file: SerializedFileReader<File>,
-    /// Of its leaves those that are columns by themselves.
+    /// Indexes of the leaf columns that are neither nested nor repeated.
     leaves: Vec<usize>,
-    /// Those that are read.
+    /// Indexes of the leaf columns that are read.
     chosen: Vec<usize>,
-    /// The next group.
     group: usize,
     readers: Vec<ColumnReader>,
-    /// By column.
+    /// The cells of the buffered rows, by column.
     block: Vec<Vec<String>>,
     at: usize,
 }
@@ -46,21 +45,21 @@ impl Columnar {
         self.leaves.iter().map(|leaf| schema.column(*leaf).name().to_owned()).collect()
     }
 
-    /// The first rows, of all columns; then it begins anew with these alone.
+    /// Returns the first block of rows, with all columns. Call [`Self::select_columns`] afterwards to rewind.
     pub fn sample(&mut self) -> Result<Vec<Vec<String>>, ImportError> {
         self.read()?;
         let rows = self.block.first().map_or(0, Vec::len);
         Ok((0..rows).map(|row| self.block.iter().map(|it| it[row].clone()).collect()).collect())
     }
 
-    /// Begins anew, with these columns alone.
+    /// Rewinds to the first row, and reads only these columns from then on.
     pub fn choose(&mut self, columns: impl Iterator<Item = usize>) {
         self.chosen = columns.map(|column| self.leaves[column]).collect();
         (self.group, self.at) = (0, 0);
         (self.readers, self.block) = (Vec::new(), Vec::new());
     }
 
-    /// The cells of the next row, of the columns that were chosen.
+    /// Returns the selected cells of the next row, or `None` at the end.
     pub fn next(&mut self) -> Result<Option<impl Iterator<Item = &str>>, ImportError> {
         if self.at == self.block.first().map_or(0, Vec::len) && !self.read()? {
             return Ok(None);
@@ -70,7 +69,7 @@ impl Columnar {
         Ok(Some(self.block.iter().map(move |column| column[row].as_str())))
     }
 
-    /// Reads on; false at the end.
+    /// Reads the next block of rows. Returns false at the end of the file.
     fn read(&mut self) -> Result<bool, ImportError> {
         self.at = 0;
         loop {
@@ -103,7 +102,7 @@ fn read(column: &mut ColumnReader, of: &ColumnDescriptor) -> Result<Vec<String>,
         ColumnReader::Int32ColumnReader(it) => texts(it, of, |value| whole(of, i64::from(*value))),
         ColumnReader::Int64ColumnReader(it) => texts(it, of, |value| whole(of, *value)),
         ColumnReader::Int96ColumnReader(it) => texts(it, of, |value| value.to_nanos().to_string()),
-        // The shortest digits that mean this value: those that were typed.
+        // `to_string` gives the shortest digits that round-trip, which recovers the original decimal.
         ColumnReader::FloatColumnReader(it) => texts(it, of, f32::to_string),
         ColumnReader::DoubleColumnReader(it) => texts(it, of, f64::to_string),
         ColumnReader::ByteArrayColumnReader(it) => texts(it, of, |value| bytes(of, value.data())),
@@ -113,7 +112,7 @@ fn read(column: &mut ColumnReader, of: &ColumnDescriptor) -> Result<Vec<String>,
     }
 }
 
-/// The next values, an empty text for each that is missing.
+/// Reads the next block of a column as text. A null becomes an empty string.
 fn texts<T: DataType>(
     column: &mut ColumnReaderImpl<T>,
     of: &ColumnDescriptor,
@@ -145,7 +144,7 @@ fn whole(of: &ColumnDescriptor, value: i64) -> String {
     }
 }
 
-/// A time that no zone belongs to, as a text says it.
+/// Formats a timestamp that has no time zone as a local date and time.
 fn clock(value: i64, unit: &TimeUnit) -> String {
     let per_second = match unit {
         TimeUnit::MILLIS => 1_000,
@@ -167,7 +166,7 @@ fn bytes(of: &ColumnDescriptor, value: &[u8]) -> String {
     let mut wide = [sign; 16];
     match wide.len().checked_sub(value.len()) {
         Some(at) => wide[at..].copy_from_slice(value),
-        None => return "too many digits".to_owned(), // Which is no number.
+        None => return "too many digits".to_owned(), // This text fails to parse as a number.
     }
     decimal(i128::from_be_bytes(wide), of.type_scale())
 }

@@ -1,21 +1,22 @@
-//! Which column has what: by its name, by what somebody says, or by the shape of a download that has no names.
+//! Assigns roles to a file's columns: by header name, by the `--columns` option, or by the known layout of a headerless
+//! download.
 
 use super::{ImportError, quoted};
 use crate::trades::Taker;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// What a column may have.
+/// The trade field that a column contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ColumnRole {
     Id,
-    /// The day, where the time is in a column of its own.
+    /// The date, if the time of day is in a separate column.
     Date,
     Time,
     Price,
     Quantity,
     Side,
-    /// Binance's way to name the taker: true where it sold.
+    /// Binance's `isBuyerMaker` flag: true if the taker sold.
     BuyerMaker,
     Venue,
     Symbol,
@@ -48,7 +49,7 @@ impl ColumnRole {
         }
     }
 
-    /// Names that it has in people's files, without signs and in small letters; the first ones count most.
+    /// Returns the known header names of this role, in lower case and without punctuation, best match first.
     fn names(self) -> &'static [&'static str] {
         match self {
             Self::Id => &["tradeid", "aggtradeid", "aggregatetradeid", "tid", "id"],
@@ -123,12 +124,12 @@ impl FromStr for ColumnRole {
     }
 }
 
-/// What somebody says of the columns.
+/// The value of the `--columns` option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ColumnOverrides {
-    /// All of them from the first on: `time,price,-,quantity`.
+    /// Roles by position, starting at the first column: `time,price,-,quantity`.
     InOrder(Vec<Option<ColumnRole>>),
-    /// Some by their name or number: `price=Kurs,quantity=4`.
+    /// Roles for columns that are given by name or number: `price=Kurs,quantity=4`.
     Named(Vec<(ColumnRole, String)>),
 }
 
@@ -150,7 +151,7 @@ impl FromStr for ColumnOverrides {
     }
 }
 
-/// Whom a column of sides is about.
+/// Whether the side column gives the taker's or the maker's side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SideOf {
     Taker,
@@ -169,18 +170,18 @@ impl FromStr for SideOf {
     }
 }
 
-/// Which column has what, counted from zero.
+/// The zero-based column index of each role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
     pub at: BTreeMap<ColumnRole, usize>,
-    /// Binance's list of single fills, which it numbers apart from its trades.
+    /// Whether the file is Binance's list of individual fills, whose ids differ from those of aggregated trades.
     pub is_of_fills: bool,
 }
 
 const SAY: &str = "name the columns, with - for those to ignore: --columns time,price,quantity,-";
 
 impl Columns {
-    /// Of a table whose columns have names; `first` is its first row.
+    /// Detects the columns of a table with a header. `first` is its first data row.
     pub(super) fn named(
         names: &[String],
         first: &[String],
@@ -198,7 +199,7 @@ impl Columns {
                 known.filter_map(|name| plain.iter().position(|it| it == name)).collect();
             let shown = |column: &usize| first.get(*column).map_or("", String::as_str);
             let column = match role {
-                // A `type` may also be that of an order.
+                // A `type` column may hold the order type instead of the side.
                 ColumnRole::Side => found
                     .iter()
                     .find(|it| plain[**it].ends_with("side") || taker(shown(it)).is_some()),
@@ -219,7 +220,7 @@ impl Columns {
             };
             at.extend(column.map(|column| (role, *column)));
         }
-        // A clock's time needs its day; any other tells it.
+        // The date column is needed only if the time column has just the time of day.
         let time = at.get(&ColumnRole::Time).and_then(|column| first.get(*column));
         if time.is_none_or(|time| !is_clock(time)) {
             at.remove(&ColumnRole::Date);
@@ -228,7 +229,7 @@ impl Columns {
         Self { at, is_of_fills }.with(said, names, &plain)
     }
 
-    /// Of a table whose columns have none; `first` is its first row.
+    /// Detects the columns of a table without a header from its first row.
     pub(super) fn unnamed(
         first: &[String],
         said: Option<&ColumnOverrides>,
@@ -253,7 +254,7 @@ impl Columns {
         found.with(said, &numbers, &numbers)
     }
 
-    /// What somebody says counts.
+    /// Applies the user's overrides, and checks that time, price and quantity each have a column.
     fn with(
         mut self,
         said: Option<&ColumnOverrides>,
@@ -299,7 +300,7 @@ impl Columns {
     }
 }
 
-/// Whether these are names of columns: one that people know is among them.
+/// Returns whether the cells are a header: at least two of them are known column names.
 pub(super) fn are_names(cells: &[String]) -> bool {
     let known = |cell: &&String| {
         let cell = plain(cell);
@@ -328,19 +329,19 @@ fn plain(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// A time of day without its day.
+/// Returns whether the text is a time of day without a date.
 fn is_clock(text: &str) -> bool {
     let text = text.trim();
     text.contains(':') && text.split(':').next().is_some_and(|hour| hour.len() <= 2)
 }
 
-/// The side that a cell names; an empty one does not tell.
+/// Parses a side cell. An empty cell gives [`Taker::Unknown`].
 pub(super) fn taker(cell: &str) -> Option<Taker> {
     let (buy, sell) = (["buy", "b", "buyer"], ["sell", "s", "seller"]);
     named(cell, [(&buy, Taker::Buy), (&sell, Taker::Sell), (&["", "unknown"], Taker::Unknown)])
 }
 
-/// The taker where a cell says whether the buyer was there first.
+/// Parses a buyer-is-maker flag into the taker's side.
 pub(super) fn taker_beside(cell: &str) -> Option<Taker> {
     named(cell, [(&["true", "t", "1"], Taker::Sell), (&["false", "f", "0"], Taker::Buy)])
 }

@@ -1,7 +1,7 @@
 //! Compares the rows of an import with the stored trades of the same source.
 //!
-//! Every row is new, known, overlapping or conflicting. It is known only if an equal trade is stored, and without
-//! ids each stored trade accounts for one row.
+//! Every row is new, known, overlapping or conflicting. A row is known only if an equal trade is stored. Without ids,
+//! each stored trade matches at most one row.
 
 use super::batch::{by_time, is_timed};
 use crate::trades::{Taker, Trade};
@@ -10,26 +10,26 @@ use cryptorun_core::wire::{IdSpan, ImportedRows};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND_US: u64 = 1_000_000;
-/// Stored trades up to this far from a batch's times must be offered to [`Nearby`].
+/// Stored trades up to this far from a batch's times must be offered to [`NearbyTrades`].
 pub const MARGIN_US: u64 = 60 * SECOND_US;
-/// Stored trades without ids cover the time between them, unless it is this long.
+/// Two stored trades with synthetic ids cover the time between them, unless they are at least this far apart.
 const GAP_US: u64 = 3_600 * SECOND_US;
 /// A venue's times may step back a little between ids that are at most this far apart.
 const JITTER_IDS: u64 = 1_000;
 
-/// What the writer knows about a source's ids.
+/// The table writer's knowledge of a source's ids.
 pub struct TableIds<'a> {
     pub is_stored: &'a dyn Fn(u64) -> bool,
-    /// Whether the same import stored it.
+    /// Returns whether the current import stored the id.
     pub is_own: &'a dyn Fn(u64) -> bool,
     /// From this time on, the live feed supplies the trades.
     pub live_from_us: Option<u64>,
 }
 
 pub struct Compared {
-    /// Sorted by id.
+    /// The rows to store, sorted by id.
     pub new: Vec<Trade>,
-    /// Ranges that hold the new ids and no stored one.
+    /// Ranges that contain the new ids and no stored id.
     pub ids: Vec<IdSpan>,
     pub counts: ImportedRows,
     /// Describes the first conflicting row.
@@ -47,7 +47,7 @@ enum Verdict {
 pub struct Nearby {
     times: Vec<u64>,
     kept: Vec<Trade>,
-    /// The last trade seen, if it was not kept, and its place among `times`.
+    /// The last trade offered, if it was not kept. `place` is its position among `times`.
     previous: Option<Trade>,
     place: Option<usize>,
 }
@@ -59,7 +59,7 @@ impl Nearby {
         Self { times, kept: Vec::new(), previous: None, place: None }
     }
 
-    /// Takes the next trade in a file's order.
+    /// Offers the next stored trade, in file order.
     pub fn offer(&mut self, stored: Trade) {
         let place = self.times.partition_point(|at| *at < stored.at_us);
         let around = &self.times[place.saturating_sub(1)..self.times.len().min(place + 1)];
@@ -83,11 +83,11 @@ impl Nearby {
     }
 }
 
-/// The stored trades, indexed.
+/// The stored trades, indexed by id and by time.
 struct Stored {
-    /// The precision of the coarser side's times.
+    /// The coarser of the time precisions of the imported rows and the stored trades.
     step_us: u64,
-    /// Sorted by id.
+    /// The trades with venue ids, sorted by id.
     numbered: Vec<Trade>,
     timed: Vec<Trade>,
     numbered_by_time: Vec<(u64, u64)>,
@@ -259,7 +259,7 @@ impl Stored {
     }
 }
 
-/// Returns a second, a millisecond or a microsecond: the unit that all times are multiples of.
+/// Returns the largest unit (second, millisecond or microsecond) that divides all the trades' times.
 fn precision(trades: &[Trade]) -> u64 {
     let divides = |step: &u64| trades.iter().all(|it| it.at_us.is_multiple_of(*step));
     [SECOND_US, 1_000].into_iter().find(divides).unwrap_or(1)

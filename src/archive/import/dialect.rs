@@ -1,27 +1,27 @@
-//! How a text separates its columns, and where its table begins.
+//! Detects a text file's CSV dialect: its separator, its header and where its rows begin.
 
 use super::columns::are_names;
 use super::{ImportError, quoted};
 use csv::{ByteRecord, ReaderBuilder, Terminator};
 use std::collections::BTreeMap;
 
-/// A comma comes last: it may stand in numbers.
+/// Candidate separators, in order of preference. The comma is last because it also occurs in numbers.
 const SEPARATORS: [u8; 4] = *b"\t;|,";
-/// Looked at of a file's beginning.
+/// The number of records that are examined at the start of a file.
 const RECORDS: usize = 1_000;
 /// A trade has a time, a price and a quantity.
 const COLUMNS_MIN: usize = 3;
 
 pub(super) struct Dialect {
     pub separator: u8,
-    /// Records above the first row, the names among them.
+    /// The number of records before the first data row, including the header.
     pub above: usize,
     pub names: Option<Vec<String>>,
     pub sample: Vec<Vec<String>>,
 }
 
 impl Dialect {
-    /// Of a text that begins like this, and ends there where it `is_whole`.
+    /// Detects the dialect from the start of a file. `is_whole` is true if `text` is the entire file.
     pub fn of(text: &[u8], is_whole: bool, said: Option<u8>) -> Result<Self, ImportError> {
         let said = said.as_ref().map(std::slice::from_ref);
         for &separator in said.unwrap_or(&SEPARATORS) {
@@ -37,7 +37,7 @@ impl Dialect {
             let Some(begins) = begins else { continue };
             let is_named = !records[begins].iter().any(|cell| is_value(cell));
             let names = is_named.then(|| records[begins].clone());
-            // Rows may precede the names where files were joined; they are read or refused, never dropped.
+            // In concatenated files, rows may precede the header. They are read or rejected, never skipped.
             let is_row = |cells: &Vec<String>| {
                 cells.iter().filter(|cell| is_value(cell)).count() >= COLUMNS_MIN
             };
@@ -60,12 +60,12 @@ impl Dialect {
     }
 }
 
-/// Reads records of a text that begins like this; lengths may differ.
+/// Configures a CSV reader for a file that starts with `text`. Records may differ in length.
 pub(super) fn reader(separator: u8, text: &[u8]) -> ReaderBuilder {
     let mut builder = ReaderBuilder::new();
     builder.buffer_capacity(64 << 10).has_headers(false).flexible(true).delimiter(separator);
     if text.contains(&b'\n') {
-        // Else lines that end with two signs are counted late. The other one is white space at the end of a cell.
+        // Otherwise line numbers lag behind in CRLF files. The `\r` is trimmed from the last cell as white space.
         builder.terminator(Terminator::Any(b'\n'));
     }
     builder
@@ -79,19 +79,19 @@ fn records(text: &[u8], is_whole: bool, separator: u8) -> Vec<Vec<String>> {
         records.push(record.iter().map(cell).collect());
     }
     if !is_whole {
-        records.pop(); // It may be cut.
+        records.pop(); // The last record may be truncated.
     }
     records
 }
 
-/// The width that most records have.
+/// Returns the most common number of cells per record.
 fn usual_width(records: &[Vec<String>]) -> usize {
     let mut counts = BTreeMap::<usize, usize>::new();
     records.iter().for_each(|cells| *counts.entry(cells.len()).or_default() += 1);
     counts.into_iter().max_by_key(|(_, count)| *count).map_or(0, |(width, _)| width)
 }
 
-/// Whether a cell is a number or a time and no name.
+/// Returns whether a cell looks like a number or a time rather than a column name.
 fn is_value(cell: &str) -> bool {
     cell.trim_start_matches(['-', '+', '.']).starts_with(|c: char| c.is_ascii_digit())
 }

@@ -1,4 +1,4 @@
-//! What is in a file: a text, packed or not, or Parquet; of an archive each file in it.
+//! Opens import files: plain or compressed text, Parquet, and the members of zip archives.
 
 use super::{ImportError, ImportOptions, instrument, json, quoted};
 use flate2::read::MultiGzDecoder;
@@ -10,15 +10,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::{NamedTempFile, TempPath};
 use zip::ZipArchive;
 
-/// One table of rows.
+/// One table to import: a file, or a member of a zip archive.
 #[derive(Clone, Debug)]
 pub struct Part {
     path: PathBuf,
-    /// Keeps the copy of a pipe.
+    /// Keeps the temporary copy of a pipe from being deleted.
     _copy: Option<Arc<TempPath>>,
-    /// Where its file is an archive.
+    /// The member's index, if the file is a zip archive.
     entry: Option<usize>,
-    /// For people: the path as it was given, and the name in the archive.
+    /// The name shown to users: the path as given, followed by the path inside the archive.
     pub name: String,
     /// The path inside the archive.
     pub member: Option<String>,
@@ -60,7 +60,7 @@ pub fn parts(path: &Path) -> Result<Vec<Part>, ImportError> {
     }
     let mut parts = Vec::new();
     for (entry, inside) in archive.file_names().enumerate() {
-        // What macOS adds of its own.
+        // Skip folders and macOS metadata.
         if !inside.ends_with('/')
             && !inside.starts_with("__MACOSX/")
             && !inside.ends_with(".DS_Store")
@@ -89,7 +89,7 @@ pub fn is_by_pair(parts: &[Part], options: &ImportOptions) -> bool {
 }
 
 impl Part {
-    /// Refuses a member without a pair column whose place in its archive contradicts the pair of `--source`.
+    /// Checks a member that has no pair column: its path in the archive must not contradict the pair of `--source`.
     pub fn check_pair(&self, options: &ImportOptions, is_by_pair: bool) -> Result<(), ImportError> {
         let (Some(member), Some(venue), Some(given)) =
             (&self.member, &options.venue, &options.symbol)
@@ -99,7 +99,7 @@ impl Part {
         if instrument::spells(member, given) {
             return Ok(());
         }
-        // The file, its folders, and the archive itself.
+        // Check the names of the member, its folders, and the archive itself.
         let mut names = self.name.rsplit('/').take(member.split('/').count() + 1);
         names.try_for_each(|name| instrument::check_name(name, venue, given))?;
         match is_by_pair {
@@ -110,7 +110,8 @@ impl Part {
         }
     }
 
-    /// Hands out what is in it; `done` counts bytes of the file.
+    /// Opens and decompresses the table, and passes it to `act`. Progress in a text file or archive is added to
+    /// `bytes_read`.
     pub fn read<T>(
         &self,
         done: &AtomicU64,
@@ -133,7 +134,7 @@ impl Part {
     }
 }
 
-/// The first bytes, zeros where there are fewer, and all of it.
+/// Returns the first four bytes, padded with zeros, and a reader that still yields the entire input.
 fn begun<'a>(mut from: impl Read + 'a) -> io::Result<([u8; 4], impl Read + 'a)> {
     let (mut first, mut magic) = (Vec::new(), [0; 4]);
     from.by_ref().take(4).read_to_end(&mut first)?;
@@ -179,7 +180,7 @@ fn damaged(error: zip::result::ZipError) -> ImportError {
     ImportError::file(format!("its archive cannot be read: {}", quoted(&error.to_string())))
 }
 
-/// Counts how far a file has been read.
+/// A file reader that counts the bytes read, for progress reporting.
 struct Counted<'a> {
     file: &'a File,
     done: &'a AtomicU64,

@@ -9,16 +9,16 @@ const COMMON_QUOTES: [&str; 16] = [
     "USD", "USDT", "USDC", "USDG", "USDQ", "PYUSD", "EUR", "EURC", "GBP", "CAD", "AUD", "CHF",
     "JPY", "BTC", "XBT", "ETH",
 ];
-/// These also end ordinary words, so a file's name must have them in capitals.
+/// Quote currencies that are also endings of ordinary words, so a file name must have them in upper case.
 const OTHER_QUOTES: [&str; 23] = [
     "FDUSD", "TUSD", "BUSD", "GUSD", "RLUSD", "USDP", "USDS", "USDE", "USD1", "DAI", "BNB", "TRY",
     "BRL", "ARS", "MXN", "PLN", "RON", "ZAR", "UAH", "KRW", "AEUR", "EURI", "AED",
 ];
-/// These venues quote in none of [`OTHER_QUOTES`] that could be confused with a common one.
+/// Venues that use none of the [`OTHER_QUOTES`] that could be confused with a common quote currency.
 const COMMON_QUOTE_VENUES: [&str; 2] = ["kraken", "coinbase"];
 /// Assets whose names read like a pair.
 const WRAPPED: [&str; 6] = ["STETH", "WSTETH", "WBETH", "CBETH", "WEETH", "CBBTC"];
-/// Lower-case words that are no asset.
+/// Common words in file names that are not assets.
 const ORDINARY: [&str; 26] = [
     "trade", "trades", "data", "tick", "ticks", "spot", "all", "my", "old", "new", "raw", "dump",
     "okx", "history", "export", "price", "prices", "daily", "final", "test", "copy", "in", "to",
@@ -37,7 +37,7 @@ pub(super) fn of_cell(
     given: Option<&Symbol>,
 ) -> Result<Symbol, ImportError> {
     let words = words(cell);
-    // BitMEX writes spot pairs with an underscore, and Kraken's futures begin with their kind.
+    // BitMEX writes spot pairs with an underscore, and Kraken's futures begin with a contract type prefix.
     let is_derivative = words.iter().skip(1).any(|word| marks_derivative(word) || is_expiry(word))
         || venue.as_str().starts_with("bitmex") && words.len() == 1
         || words.len() > 1 && ["PF", "PI", "FF", "FI"].contains(&words[0]) && !is_quote(words[1]);
@@ -77,7 +77,7 @@ pub(super) fn of_file(
 ) -> Result<Symbol, ImportError> {
     let words = words(name);
     let is_pair = |word: &str| !readings(word, venue, false).is_empty();
-    // A date may also be that of the trades, so it counts only directly behind the pair and in the venues' spelling.
+    // A date may also be the trading day, so it is an expiry only directly after the pair and in a venue's format.
     let expires = words.windows(2).any(|two| {
         let is_joined = name.contains(&format!("{}_{}-", two[0], two[1])) || !is_digits(two[1]);
         is_pair(two[0]) && is_expiry(two[1]) && is_joined
@@ -93,7 +93,7 @@ pub(super) fn of_file(
     }
 }
 
-/// Refuses a file's or a folder's name that names another pair than `given`.
+/// Fails if a file or folder name contains a pair other than `given`.
 pub(super) fn check_name(name: &str, venue: &Venue, given: &Symbol) -> Result<(), ImportError> {
     if spells(name, given) {
         return Ok(());
@@ -110,7 +110,7 @@ pub(super) fn check_name(name: &str, venue: &Venue, given: &Symbol) -> Result<()
     })
 }
 
-/// Returns whether a name has the pair, in one word or in two.
+/// Returns whether a name contains the pair, as one word or as two.
 pub(super) fn spells(name: &str, given: &Symbol) -> bool {
     let is_given = |base: &str, quote: &str| {
         pair(base, quote).is_some_and(|it| it.as_str().eq_ignore_ascii_case(given.as_str()))
@@ -170,7 +170,7 @@ fn quote_of_market(word: &str, venue: &Venue) -> Option<String> {
     let read = word.parse::<Symbol>().ok().filter(|_| !is_wrapped(word))?;
     let (base, quote) = word.split_at_checked(word.len().checked_sub(read.quote().len())?)?;
     let is_lower = base.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
-    // Bitcoincharts writes the venue in small letters and the currency in capitals.
+    // Bitcoincharts writes the venue in lower case and the currency in upper case.
     let is_label = is_lower && (is_ordinary(base) || base.len() > 3 && quote == read.quote());
     (is_label || is_venue(base, venue)).then(|| read.quote().to_owned())
 }
@@ -194,7 +194,7 @@ fn only(text: &str, mut readings: Vec<Symbol>) -> Result<Symbol, ImportError> {
     Err(ImportError::file(why).hint(NAME_IT))
 }
 
-/// A derivative is stored only under a venue name of its own, and with a pair that the user gives.
+/// Returns the pair of a derivative. The user must give the pair and a separate venue name, such as `okx-swap`.
 fn derivative(text: &str, venue: &Venue, given: Option<&Symbol>) -> Result<Symbol, ImportError> {
     given.filter(|_| is_derivative_venue(venue)).cloned().ok_or_else(|| {
         let apart = if is_derivative_venue(venue) { "" } else { "-swap" };
@@ -222,7 +222,7 @@ fn readings(word: &str, venue: &Venue, is_cell: bool) -> Vec<Symbol> {
     }
     let capitals = if is_cell { word.to_ascii_uppercase() } else { word.to_owned() };
     let others = OTHER_QUOTES.iter().filter_map(|quote| {
-        // Behind a common quote, any letter case is a reason for doubt.
+        // If the word also ends in a common quote currency, a match in any letter case makes it ambiguous.
         let word = if common.is_some() { word.to_ascii_uppercase() } else { capitals.clone() };
         pair(word.strip_suffix(quote).filter(|base| base.len() > 1 || common.is_none())?, quote)
     });
@@ -233,7 +233,7 @@ fn pair(base: &str, quote: &str) -> Option<Symbol> {
     format!("{base}/{quote}").parse().ok()
 }
 
-/// Letters of other scripts belong to their word: `人生K` is not the asset `K`.
+/// Splits a name into words. Non-ASCII letters belong to their word: `人生K` is not the asset `K`.
 fn words(text: &str) -> Vec<&str> {
     text.split(|c: char| c.is_whitespace() || c.is_ascii() && !c.is_ascii_alphanumeric())
         .filter(|word| !word.is_empty())
@@ -244,7 +244,7 @@ fn is_quote(word: &str) -> bool {
     COMMON_QUOTES.iter().chain(&OTHER_QUOTES).any(|quote| quote.eq_ignore_ascii_case(word))
 }
 
-/// Such as `WBTC` or `STETH`.
+/// Returns whether a word is a wrapped asset, such as `WBTC` or `STETH`.
 fn is_wrapped(word: &str) -> bool {
     let word = word.to_ascii_uppercase();
     WRAPPED.contains(&word.as_str())
@@ -259,7 +259,7 @@ fn marks_derivative(word: &str) -> bool {
     DERIVATIVE_WORDS.iter().any(|mark| mark.eq_ignore_ascii_case(word))
 }
 
-/// Such as `260925` or `05JUN26`.
+/// Returns whether a word is an expiry date, such as `260925` or `05JUN26`.
 fn is_expiry(word: &str) -> bool {
     let is_named = |month: &&str| {
         word.split_once(*month).is_some_and(|(day, year)| {

@@ -1,10 +1,10 @@
-//! Numbers as people's files have them, read exactly: no digit goes through floating point.
+//! Exact parsing of the numbers in imported files, without floating point.
 
 use crate::file::SCALE;
 use serde::Serialize;
 use std::str::FromStr;
 
-/// Digits behind the decimal sign that are looked at, more than the table keeps.
+/// The number of fractional digits that are parsed, which is more than the table stores.
 const FINE: u32 = 24;
 /// The powers of ten that fit an `i128`.
 const POWERS: [i128; 39] = {
@@ -16,7 +16,7 @@ const POWERS: [i128; 39] = {
     powers
 };
 
-/// What stands before the fraction.
+/// The decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DecimalSign {
@@ -32,7 +32,7 @@ impl DecimalSign {
         }
     }
 
-    /// Whether it may stand between thousands.
+    /// Returns whether `c` can be the thousands separator with this decimal separator.
     fn groups(self, c: char) -> bool {
         match c {
             ',' => self == Self::Point,
@@ -41,7 +41,8 @@ impl DecimalSign {
         }
     }
 
-    /// What these numbers show; an example where `1.234` may be one or a thousand.
+    /// Detects the decimal separator from sample cells. If it is ambiguous, as in `1.234`, returns such a cell as the
+    /// error.
     pub(super) fn of<'a>(
         cells: impl Iterator<Item = &'a str>,
         separator: Option<u8>,
@@ -56,14 +57,15 @@ impl DecimalSign {
                     let head = head.trim_start_matches(['-', '+']);
                     let thousands =
                         (1..=3).contains(&head.len()) && !head.starts_with('0') && tail.len() == 3;
-                    // Between commas nobody groups thousands by points.
+                    // Comma-separated files and Parquet do not use a point as the thousands separator.
                     if thousands && !(only == '.' && separator.is_none_or(|it| it == b',')) {
                         open = open.or(Some(cell));
                         continue;
                     }
                     only
                 }
-                // Thousands repeat their sign, and stand before the fraction.
+                // A repeated character is the thousands separator. Of two different ones, the last is the decimal
+                // separator.
                 [first, .., last] if first == last => {
                     if first == '.' {
                         ','
@@ -91,19 +93,18 @@ impl FromStr for DecimalSign {
     }
 }
 
-/// `digits` over 10^`scale`.
+/// An exact decimal number: `digits` divided by 10^`scale`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Exact {
     pub digits: i128,
     pub scale: u32,
 }
 
-/// Why a text is no number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NumberError {
     #[error("is not a number")]
     Malformed,
-    /// `1.70407E+12`, as spreadsheets save what does not fit into a cell.
+    /// A rounded number such as `1.70407E+12`, which spreadsheets save when a value does not fit its cell.
     #[error("has lost its last digits, as happens in spreadsheets")]
     Lossy,
 }
@@ -118,7 +119,7 @@ impl Exact {
         Self::read_plain(text, sign).map_or_else(|| Self::read_any(text, sign, true), Ok)
     }
 
-    /// The common case: up to 19 characters that are digits or one decimal sign.
+    /// Parses the common case quickly: up to 19 characters, all digits except for one decimal separator.
     fn read_plain(text: &str, sign: DecimalSign) -> Option<Self> {
         let (mut digits, mut scale) = (0_u64, None);
         for (at, byte) in text.bytes().enumerate().filter(|_| text.len() <= 19) {
@@ -190,7 +191,8 @@ impl Exact {
         Ok(Self { digits: if is_negative { -digits } else { digits }, scale })
     }
 
-    /// In units of 10^-`scale`; what is finer is cut, as of live trades.
+    /// Returns the value in units of 10^-`scale`, or `None` on overflow. Finer digits are truncated, as for live
+    /// trades.
     pub fn in_units(self, scale: u32) -> Option<i128> {
         match self.scale.checked_sub(scale) {
             Some(0) => Some(self.digits),
@@ -199,13 +201,13 @@ impl Exact {
         }
     }
 
-    /// Where it has no fraction.
+    /// Returns the value as an integer, or `None` if it has a fractional part.
     pub fn as_integer(self) -> Option<i128> {
         let whole = self.in_units(0)?;
         (whole * POWERS.get(self.scale as usize)? == self.digits).then_some(whole)
     }
 
-    /// As the table keeps prices and quantities.
+    /// Returns the value in the table's units of 10^-18, or `None` if it does not fit `DECIMAL(38,18)`.
     pub fn in_table(self) -> Option<i128> {
         let most = POWERS[38];
         self.in_units(SCALE.into()).filter(|it| (-most..most).contains(it))
@@ -262,7 +264,6 @@ mod tests {
     }
 
     proptest! {
-        /// Grouped or not, with either sign, a number is what its digits say.
         #[test]
         fn digits_are_kept(whole in 0_u64..u64::MAX, part in 0_u32..1_000_000, comma: bool, grouped: bool) {
             let sign = if comma { DecimalSign::Comma } else { DecimalSign::Point };

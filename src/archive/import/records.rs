@@ -1,4 +1,4 @@
-//! Reads the records of a text, with a limit on their length and a check for unclosed quotes.
+//! Reads CSV records, with a limit on their length and a check for unclosed quotes.
 
 use super::ImportError;
 use csv::ByteRecord;
@@ -6,7 +6,6 @@ use std::cell::Cell;
 use std::io::{self, Read};
 use std::rc::Rc;
 
-/// The longest record.
 pub(super) const LINE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Records<'a> {
@@ -54,7 +53,7 @@ impl<'a> Records<'a> {
         Ok(Some(line))
     }
 
-    /// A quoted cell may span lines, but not lines that have as many cells as a row.
+    /// Returns whether a quoted cell contains lines with as many cells as a row, which indicates an unclosed quote.
     fn has_swallowed_rows(&self) -> bool {
         let is_row = |line: &[u8]| {
             line.iter().filter(|it| **it == self.separator).count() + 1 >= self.record.len().max(3)

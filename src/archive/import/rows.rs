@@ -1,4 +1,4 @@
-//! The rows of a file as trades.
+//! Parses the rows of an import file into trades.
 
 use super::columnar::Columnar;
 use super::columns::{ColumnRole, Columns, SideOf, taker, taker_beside};
@@ -16,25 +16,25 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
 
-/// Looked at before the first row is read.
+/// The number of bytes at the start of a text file that are used to detect its format.
 const SAMPLE: usize = 256 << 10;
 
-/// A trade, and the line that it stands in; in Parquet the number of its row. Without a number its id is 0.
+/// A trade with its line number, or its row number in Parquet. The trade's id is 0 if the file has no ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     pub line: u64,
     pub trade: Trade,
 }
 
-/// How a file is read: for whoever wants to see it before it counts.
+/// The detected format of a file, which users can review before the import is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DetectedFormat {
-    /// Between columns; none in Parquet.
+    /// The column separator; `None` for Parquet.
     pub separator: Option<char>,
     pub decimal: DecimalSign,
-    /// What is read, with the name or the number of its column.
+    /// The name or number of the column for each role.
     pub columns: BTreeMap<&'static str, String>,
-    /// The unit in which times are counted; none where they are written out.
+    /// The unit of Unix timestamps; `None` if times are written as dates.
     pub unit: Option<&'static str>,
 }
 
@@ -46,14 +46,14 @@ pub struct Rows<'a> {
     decimal: DecimalSign,
     times: TimeParser,
     side: Option<SideOf>,
-    /// Bitfinex's way to name the taker: less than nothing where it sold.
+    /// Whether the quantity's sign gives the taker's side, as at Bitfinex: negative if the taker sold.
     has_signs: bool,
     venue: Option<Venue>,
     symbol: Option<Symbol>,
-    /// Most rows are of the same source as the one before.
+    /// The previous row's venue and symbol cells and their parsed source. Most rows repeat them.
     last: Option<([String; 2], Source)>,
     file_name: String,
-    /// The name of the one derivative that a file may have.
+    /// The first derivative's instrument name. A file may contain only one derivative.
     derivative: Option<String>,
     /// The roles that have a column, with that column.
     chosen: Vec<(ColumnRole, usize)>,
@@ -70,7 +70,7 @@ enum Table<'a> {
 }
 
 impl<'a> Rows<'a> {
-    /// `name` is the file's.
+    /// Detects the format of the file called `name`, and prepares to read its rows.
     pub fn open(body: Body<'a>, name: &str, said: &ImportOptions) -> Result<Self, ImportError> {
         let (table, names, separator, sample) = match body {
             Body::Text(from) => {
@@ -150,7 +150,7 @@ impl<'a> Rows<'a> {
         Ok(rows)
     }
 
-    /// Whether rows have numbers of their venue's.
+    /// Returns whether the rows have venue trade ids.
     pub fn is_numbered(&self) -> bool {
         self.has(ColumnRole::Id)
     }
@@ -164,7 +164,7 @@ impl<'a> Rows<'a> {
         self.cells[role as usize].is_some()
     }
 
-    /// As it is known once a row was read.
+    /// Returns the detected format. The time unit is known only after a row has been read.
     pub fn understood(&self) -> DetectedFormat {
         let name = |column: usize| match &self.names {
             Some(names) => names[column].clone(),
@@ -178,7 +178,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Reads the cells of the next row; none at the end.
+    /// Reads the cells of the next row and returns its line number, or `None` at the end.
     fn read(&mut self) -> Result<Option<u64>, ImportError> {
         let set = |to: &mut String, cell: &str| cell.trim().clone_into(to);
         match &mut self.table {
@@ -195,7 +195,7 @@ impl<'a> Rows<'a> {
                 if is_empty(record.as_slice()) {
                     continue;
                 }
-                // Behind the last column there may be a separator more, or none where cells are empty.
+                // A row may have extra empty cells at its end, or lack trailing cells that are not used.
                 let width = width.unwrap_or(0);
                 let has_more = (width..record.len()).any(|column| !is_empty(&record[column]));
                 if has_more || self.chosen.iter().any(|(_, column)| *column >= record.len()) {
@@ -209,7 +209,7 @@ impl<'a> Rows<'a> {
                         Some(cell) => set(to, cell),
                         None => set(to, &String::from_utf8_lossy(&record[*column])),
                     }
-                    // Files that were joined repeat their header.
+                    // Concatenated files repeat their header.
                     is_header =
                         is_header && self.names.as_ref().is_some_and(|names| names[*column] == *to);
                 }
@@ -278,7 +278,7 @@ impl<'a> Rows<'a> {
         Ok(Trade { venue, symbol, id, at_us, price, quantity: quantity.abs(), taker })
     }
 
-    /// What the row says of its venue and pair, and what was said of all rows.
+    /// Returns the current row's source, from its cells, the import options and the file name.
     fn source(&mut self) -> Result<Source, ImportError> {
         let cell = |role: ColumnRole| self.cells[role as usize].as_deref().unwrap_or("");
         let (venue, symbol) = (cell(ColumnRole::Venue), cell(ColumnRole::Symbol));
@@ -347,7 +347,8 @@ impl<'a> Rows<'a> {
 impl Iterator for Rows<'_> {
     type Item = Result<Row, ImportError>;
 
-    /// After a row that is refused the next one comes; nothing does where the file cannot be read further.
+    /// Returns the next row. Iteration continues after a rejected row, but ends after an error that concerns the whole
+    /// file.
     fn next(&mut self) -> Option<Self::Item> {
         if self.has_ended {
             return None;

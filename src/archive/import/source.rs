@@ -1,17 +1,17 @@
-//! Whose trades rows are: a venue and a pair.
+//! The source of imported trades: a venue and a pair.
 
 use cryptorun_core::types::symbol::{Symbol, venue_alias};
 use std::fmt;
 use std::str::FromStr;
 
-/// A venue by the name that the table has it under. Imported history may be of venues that nobody hears live.
+/// A venue's name as stored in the tables. Imported history may come from venues that have no live adapter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Venue(String);
 
 impl Venue {
     const LEN_MAX: usize = 32;
 
-    /// Reads the name itself and no other spelling.
+    /// Parses a canonical name, without aliases or case folding.
     pub fn exact(name: &str) -> Option<Self> {
         let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
         let fits = (1..=Self::LEN_MAX).contains(&name.len())
@@ -20,7 +20,7 @@ impl Venue {
         fits.then(|| Self(name.to_owned()))
     }
 
-    /// Reads a name in a query. There, `binance` is the venue that the tables call so.
+    /// Parses a venue name in a query, where `binance` means Binance.US, as it does in the tables.
     pub fn in_query(text: &str) -> Result<Self, String> {
         if text.trim().eq_ignore_ascii_case("binance") { "binance.us" } else { text }.parse()
     }
@@ -36,7 +36,7 @@ impl FromStr for Venue {
     fn from_str(text: &str) -> Result<Self, String> {
         let name = text.trim().to_ascii_lowercase();
         let name = match name.as_str() {
-            // Two venues with numbers of their own; the live feed's is Binance.US.
+            // binance.com and Binance.US have separate trade ids. The live feed is Binance.US.
             "binance" => {
                 return Err("binance is two venues: write binance.com or binance.us".to_owned());
             }
@@ -53,7 +53,7 @@ impl fmt::Display for Venue {
     }
 }
 
-/// `kraken:BTC/USD`, or the venue alone.
+/// Parses `VENUE:BASE/QUOTE`, such as `kraken:BTC/USD`, or a venue alone.
 pub fn read(text: &str) -> Result<(Venue, Option<Symbol>), String> {
     let (venue, symbol) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
     let symbol = symbol.map(|it| it.parse::<Symbol>().map_err(|error| error.to_string()));

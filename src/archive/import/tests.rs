@@ -1,4 +1,4 @@
-//! Files as exchanges, recorders and spreadsheets write them.
+//! Import tests with files in the formats of exchanges, recorders and spreadsheets.
 
 use super::files::{Body, parts};
 use super::rows::{Row, Rows};
@@ -58,14 +58,14 @@ fn downloads_of_exchanges_are_read_as_they_come() {
             "binance.com",
             of("binance.com", sold.clone()),
         ),
-        // Tardis names everything.
+        // Tardis has a named column for every field.
         (
             "exchange,symbol,timestamp,local_timestamp,id,side,price,amount\nkraken,XBT/USD,1767323045000000,1767323045100000,7,sell,45281.1,0.005\n",
             "x.csv",
             "kraken",
             sold.clone(),
         ),
-        // Below a line of its own, newest first, as CryptoDataDownload.
+        // CryptoDataDownload puts a URL line above the header.
         (
             "https://www.CryptoDataDownload.com\nunix,date,symbol,tradeid,side,price,amount\n1767323045,2026-01-02 03:04:05,BTC/USD,7,SELL,45281.1,0.005\n",
             "x.csv",
@@ -76,7 +76,7 @@ fn downloads_of_exchanges_are_read_as_they_come() {
     for (text, name, source, wanted) in cases {
         assert_eq!(read(text, name, &said(source)).as_deref(), Ok(&[wanted][..]), "{text}");
     }
-    // Coinbase's own list names the maker.
+    // Coinbase's own files give the maker's side.
     let text = "trade_id,side,size,price,time\n7,buy,0.005,45281.1,2026-01-02T03:04:05Z\n";
     let mut of_coinbase = said("coinbase:BTC/USD");
     assert!(read(text, "x.csv", &of_coinbase).unwrap_err().hint.unwrap().contains("--side"));
@@ -84,7 +84,6 @@ fn downloads_of_exchanges_are_read_as_they_come() {
     assert_eq!(read(text, "x.csv", &of_coinbase), Ok(vec![of("coinbase", sold)]));
 }
 
-/// The same three trades, however a spreadsheet or a recorder saves them.
 #[test]
 fn a_table_is_the_same_in_every_form() {
     let rows = [

@@ -1,8 +1,8 @@
-//! Bytes of a text as UTF-8: a byte order mark is left out, UTF-16 is decoded on the way.
+//! Converts a text file to UTF-8 while it is read: strips a byte order mark and decodes UTF-16.
 
 use std::io::{self, Cursor, Read};
 
-/// Units decoded at once.
+/// The number of UTF-16 code units that are decoded at once.
 const UNITS: usize = 4_096;
 
 pub(super) fn utf8<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
@@ -12,7 +12,7 @@ pub(super) fn utf8<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a
         [0xEF, 0xBB, 0xBF, ..] => (3, None),
         [0xFF, 0xFE, ..] => (2, Some(false)),
         [0xFE, 0xFF, ..] => (2, Some(true)),
-        // Tables begin with a character of ASCII.
+        // Without a byte order mark, detect UTF-16 by its zero bytes: tables begin with ASCII characters.
         [a, 0, b, 0] if a != 0 && b != 0 => (0, Some(false)),
         [0, a, 0, b] if a != 0 && b != 0 => (0, Some(true)),
         _ => (0, None),
@@ -30,7 +30,7 @@ struct Utf16<R> {
     from: R,
     big_endian: bool,
     out: Cursor<Vec<u8>>,
-    /// The first half of a pair whose second one is still to come.
+    /// A high surrogate whose low surrogate is in the next block.
     high: Option<u16>,
 }
 
@@ -46,7 +46,7 @@ impl<R: Read> Read for Utf16<R> {
             let unit = |pair: &[u8]| match pair {
                 [a, b] if self.big_endian => u16::from_be_bytes([*a, *b]),
                 [a, b] => u16::from_le_bytes([*a, *b]),
-                _ => 0xFFFD, // Cut in the middle.
+                _ => 0xFFFD, // The input ends in the middle of a code unit.
             };
             let mut units: Vec<u16> = self.high.take().into_iter().collect();
             units.extend(bytes.chunks(2).map(unit));
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn a_text_is_the_same_in_every_encoding() {
-        // A pair of units at each place of a block, its border among them.
+        // Put a surrogate pair at several offsets, including across a block boundary.
         for before in [0, 1, UNITS - 1, UNITS, UNITS + 1] {
             let text = format!("time,price\n{}🦀1,2\n", "é".repeat(before));
             let units: Vec<u16> = text.encode_utf16().collect();

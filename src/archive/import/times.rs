@@ -1,7 +1,8 @@
-//! Times as people's files have them, in microseconds since 1970.
+//! Parses the times in imported files into microseconds since 1970.
 //!
-//! A count is told by its length: seconds have 10 digits from 2001 to 2286, milliseconds 13, and so on. A clock's
-//! time needs a zone, and `01/02/2026` the order of day and month; where the file has neither, somebody must say it.
+//! The unit of a Unix timestamp is inferred from its length: seconds have 10 digits from 2001 to 2286, milliseconds 13,
+//! and so on. A local time needs a zone, and `01/02/2026` needs the order of day and month. If the file does not
+//! provide them, the user must.
 
 use super::ImportOptions;
 use super::numbers::{DecimalSign, Exact, NumberError};
@@ -10,9 +11,9 @@ use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
 use std::str::FromStr;
 
-/// 2009: nobody traded before.
+/// The earliest accepted time: the start of 2009, before which there was no cryptocurrency trading.
 const FIRST_US: u64 = 1_230_768_000_000_000;
-/// 2112: later times have no number of their own in the table (`batch::by_time`).
+/// The end of the accepted times, in 2112. Later times do not fit a synthetic id (`batch::synthetic_id_at`).
 const END_US: u64 = 1 << 52;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// With the digits of a time now, and those of its fraction of a second.
+    /// Each unit with the number of digits of a current timestamp, and how many of those are below a second.
     const ALL: [(Self, u32, u32); 4] = [
         (Self::Seconds, 10, 0),
         (Self::Millis, 13, 3),
@@ -108,7 +109,6 @@ impl FromStr for DayOrder {
     }
 }
 
-/// Why a text gives no time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
     #[error("is not a time")]
@@ -153,10 +153,10 @@ pub(super) struct TimeParser {
     pub unit: Option<Unit>,
     pub zone: Option<Zone>,
     pub days: Option<DayOrder>,
-    /// The unit of the last one; none of a clock's time.
+    /// The unit of the last time parsed; `None` if that was a date and time.
     pub seen: Option<Unit>,
     latest_us: Option<u64>,
-    /// Most rows are of the same day and zone as the one before.
+    /// The previous row's date with its midnight, and its zone. Most rows repeat them.
     midnight: Option<((u16, u16, u16), u64)>,
     offset: Option<(String, Zone)>,
 }
@@ -167,7 +167,7 @@ impl TimeParser {
         Self { unit, zone: said.zone.clone(), days, latest_us, ..Self::default() }
     }
 
-    /// Finds out whether days or months come first, from times of the file.
+    /// Detects from sample cells whether the day or the month comes first, unless the order is already known.
     pub fn learn<'a>(&mut self, cells: impl Iterator<Item = &'a str>) {
         let sure = cells.filter_map(|cell| {
             let ([a, b, _], ..) = date(cell.trim())?;
@@ -272,7 +272,7 @@ impl TimeParser {
         Ok(midnight)
     }
 
-    /// What the text itself says counts.
+    /// Returns the zone that `text` names, or the zone of `--zone` if `text` is empty.
     fn offset(&mut self, text: &str) -> Result<Zone, TimeError> {
         if text.is_empty() {
             return self.zone.clone().ok_or(TimeError::NoZone);
@@ -290,7 +290,7 @@ impl TimeParser {
     }
 }
 
-/// The three parts of a day, what stands between them, and what follows.
+/// Splits off a leading date. Returns its three parts, their separator, and the remaining text.
 fn date(text: &str) -> Option<([&str; 3], char, &str)> {
     let sign = text.chars().find(|c| !c.is_ascii_alphanumeric())?;
     if !matches!(sign, '-' | '/' | '.' | ' ') {
@@ -352,7 +352,7 @@ mod tests {
         }
         times.zone = Some("+01:00".parse().unwrap());
         assert_eq!(times.read("2026-01-02 04:04:05.123456"), Ok(AT));
-        assert_eq!(times.read("2026-01-02 03:04:05.123456Z"), Ok(AT), "what it says itself counts");
+        assert_eq!(times.read("2026-01-02 03:04:05.123456Z"), Ok(AT), "an explicit zone overrides --zone");
         assert_eq!(times.read("1/1/2026 12:00 AM"), times.read("2025-12-31T23:00Z"));
         times.zone = Some("Europe/Berlin".parse().unwrap());
         assert_eq!(times.read("2026-01-02 04:04:05.123456"), Ok(AT));

@@ -17,7 +17,8 @@ pub struct InputFile {
 }
 
 impl InputFile {
-    /// `read_at` reads into the buffer from an offset and returns the count, which is 0 at the end of the file.
+    /// Creates an input of `len` bytes. `read_at` fills a buffer from an offset and returns the number of bytes read,
+    /// which is 0 at the end of the file.
     pub fn new(
         len: u64,
         read_at: impl Fn(&mut [u8], u64) -> io::Result<usize> + Send + Sync + 'static,

@@ -14,20 +14,20 @@ use std::time::Duration;
 /// A list that the stream has not sent within this time is requested by REST.
 const STREAM_WAIT: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_secs(60);
-/// While a pair is halted: its watermark moves only when the list confirms the halt.
+/// The poll interval while a pair is halted, because its watermark moves only when the list confirms the halt.
 const POLL_HALTED_EVERY: Duration = Duration::from_secs(15);
-/// After a failed request, or a number that the known precision cannot hold.
+/// The delay before polling again after a failed request, or after a number that does not fit the known precision.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    /// The stream has sent the list on this connection and keeps it current.
+    /// Whether the stream has sent the list on this connection, and so keeps it current.
     streamed: bool,
     /// Pairs that the stream has listed on this connection.
     seen: BTreeSet<Symbol>,
     next_poll: BootTime,
     pending: usize,
-    /// The venue's time of the last list by REST.
+    /// The venue's time of the last list fetched by REST.
     polled_us: u64,
 }
 

@@ -1,7 +1,7 @@
-//! Tells a quiet market from a connection that has stopped delivering it.
+//! Distinguishes a quiet market from a connection that has stopped delivering data.
 //!
-//! Heartbeats only show that the socket is open. When market data stops, the venue is asked for a new
-//! snapshot and for its latest trades; a stream that lacks either is stalled.
+//! Heartbeats only show that the socket is open. When market data stops, the intake requests a new snapshot and the
+//! latest trades; a stream that lacks either is stalled.
 
 use super::{Action, EndReason, Intake, Now};
 use crate::feed::Phase;
@@ -11,14 +11,14 @@ use crate::venue::Channel;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
-/// What REST shows has to come by the stream within this time.
+/// The time within which the stream must deliver data that REST already shows.
 const BEHIND_MAX: Duration = Duration::from_secs(2);
 
-/// A venue that answers and sends no data may be stalled, so its clock counts only this long after
-/// data. Shorter than the lateness of candles: none closes on trades that were held back.
+/// How long after market data a heartbeat's time may advance the watermark, since a stalled venue may still send
+/// heartbeats. It is shorter than the candles' allowed lateness, so no candle closes while trades are held back.
 const TIME_COUNTS_FOR: Duration = Duration::from_secs(2);
 
-/// Stalls in a row after which the venue counts as down, although new connections are accepted.
+/// The number of consecutive stalls after which the venue counts as down, even if it accepts new connections.
 const STALLS_DOWN: u32 = 2;
 /// A stall is forgotten after this long, because a quiet market may not deliver the data that clears it.
 const STALL_COUNTS_FOR: Duration = Duration::from_secs(60);
@@ -30,18 +30,18 @@ const PAIRS_PER_CONFIRMATION: usize = 30;
 
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
-    /// When this connection began or last brought anything at all.
+    /// When this connection was opened or last received any message.
     pub(super) heard: BootTime,
-    /// When this connection last brought market data.
+    /// When this connection last received market data.
     data_at: Option<BootTime>,
-    /// When a snapshot was last requested as a check.
+    /// When a snapshot was last requested to probe the stream.
     probed: BootTime,
     next_confirmation: BootTime,
     /// The venue's time in its last confirmation.
     confirmed_us: u64,
-    /// Since when REST shows data that the stream has not delivered.
+    /// Since when REST has shown data that the stream has not delivered.
     behind_since: Option<BootTime>,
-    /// Stalls since the last market data, over all connections, and when the last one was found.
+    /// The number of stalls since the last market data, across reconnects. `stalled_at` is the time of the last stall.
     stalls: u32,
     stalled_at: BootTime,
 }
@@ -144,7 +144,8 @@ impl Intake {
         None
     }
 
-    /// Asks REST for the latest trades of silent pairs. New subscriptions go at once; the others take turns.
+    /// Requests the latest trades of quiet pairs by REST. New subscriptions are confirmed at once; other pairs take
+    /// turns.
     pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Vec<Action>) {
         if self.phase != Phase::Live || self.counts.maintenance.is_some() {
             return;

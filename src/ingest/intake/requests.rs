@@ -1,4 +1,4 @@
-//! Sends the pairs' subscription requests in batches, and handles the venue's answers.
+//! Sends the pairs' subscription requests in batches, and handles the venue's responses.
 
 use super::{ACK_MAX, Action, EndReason, Intake, Now};
 use crate::feed::Phase;
@@ -11,23 +11,23 @@ use std::time::Duration;
 
 /// Binance disconnects a client that sends more than five messages a second, and Kraken's limit is not published.
 const MESSAGES_PER_BATCH: usize = 4;
-/// The pause between batches. It counts from the venue's answer, because two batches that are sent this far apart
+/// The pause between batches. It counts from the venue's response, because two batches that are sent this far apart
 /// arrive together if the first is delayed.
 const BATCH_EVERY: Duration = Duration::from_millis(1_100);
-/// The time after which the next batch follows, however late the answers are.
+/// The time after which the next batch is sent even if the venue has not responded.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(2_200);
-/// The longest pause after batches that the venue refused for their rate.
+/// The maximum pause after the venue has rate-limited a batch.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     /// When the last batch was sent.
     sent_at: Option<BootTime>,
-    /// When the venue last answered a request, if it has since that batch.
+    /// When the venue last responded to a request; `None` if it has not since the last batch.
     answered_at: Option<BootTime>,
-    /// The end of the pause after a refusal for the rate.
+    /// The end of the pause after a rate-limit rejection.
     paused_until: BootTime,
-    /// Batches that met the venue's rate limit since it last acknowledged a request.
+    /// The number of rate-limit rejections since the venue last acknowledged a request.
     throttled: u32,
     /// The venue's last error that named no pair: the likely reason for an unanswered request.
     unattributed_error: Option<String>,
@@ -79,8 +79,8 @@ impl Intake {
         }
     }
 
-    /// Returns the pairs of the next request to unsubscribe and of the next to subscribe, and marks them as sent.
-    /// Pairs that may share the largest request go first. Together they take no more than `messages`.
+    /// Returns the pairs for the next unsubscribe request and the next subscribe request, and marks them as sent. Pairs
+    /// that allow the largest request go first. At most `messages` requests are needed.
     fn take_due(
         &mut self,
         now: Now,
@@ -168,8 +168,7 @@ impl Intake {
         }
     }
 
-    /// Fails the requests that are overdue. Returns a reason to end the connection if the venue
-    /// has answered nothing at all.
+    /// Fails overdue requests. Returns a reason to end the connection if the venue has not responded to any request.
     pub(super) fn check_requests(&mut self, now: Now) -> Option<EndReason> {
         if self.phase == Phase::Instruments {
             return (now.boot - self.connected_at >= ACK_MAX).then_some(EndReason::NoInstruments);

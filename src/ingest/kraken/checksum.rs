@@ -1,20 +1,20 @@
 //! Kraken's book checksum: CRC32 (IEEE) over the digits of the ten best levels of each side.
 //!
-//! Asks low to high, then bids high to low; of each level the price and then the quantity, at the
-//! pair's declared precision, without the point and without leading zeros. Those are the decimal
-//! digits of our fixed-point integer, which is why the scale has to be the declared one: a number
-//! printed without its trailing zeros gives another sum (0 of 510 recorded frames agree).
+//! The input is the asks from low to high, then the bids from high to low. Each level contributes its price and then
+//! its quantity, at the pair's declared precision, without the decimal point and leading zeros. These are the digits of
+//! our fixed-point integer, so its scale must be the declared one: without trailing zeros, none of 510 recorded frames
+//! match.
 
 use crate::book::Book;
 use crate::model::Level;
 
-/// How many levels of each side the sum covers, whatever the depth.
+/// The number of levels per side that the checksum covers, regardless of the subscribed depth.
 const LEVELS: usize = 10;
 
-/// Of a number of 64 bits.
+/// The maximum number of decimal digits of a 64-bit integer.
 const DIGITS_MAX: usize = 20;
 
-/// v2, and v1 too where the book was read at the pair's precision.
+/// Computes the v2 checksum. It equals the v1 checksum if the book was parsed at the pair's precision.
 pub fn book_checksum(book: &Book) -> u32 {
     let mut text = [0; LEVELS * 4 * DIGITS_MAX];
     let mut end = 0;
@@ -25,7 +25,7 @@ pub fn book_checksum(book: &Book) -> u32 {
     crc32fast::hash(&text[..end])
 }
 
-/// v1 from the wire text itself, as (price, volume) pairs, best first on each side.
+/// Computes the v1 checksum directly from the wire text: (price, volume) pairs, best first on each side.
 pub fn text_checksum<'a>(
     asks: impl IntoIterator<Item = (&'a str, &'a str)>,
     bids: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -45,8 +45,8 @@ pub fn text_checksum<'a>(
     sum.finalize()
 }
 
-/// The digits of a number without sign and leading zeros, so of zero none; how many they are. In place, since this is
-/// done for forty numbers a message.
+/// Writes a number's digits without sign or leading zeros, and returns their count, which is 0 for zero. It avoids
+/// allocation because it runs forty times per message.
 fn write_digits(number: i64, to: &mut [u8]) -> usize {
     let mut rest = number.unsigned_abs();
     let count = rest.checked_ilog10().map_or(0, |last| last as usize + 1);

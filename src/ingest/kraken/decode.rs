@@ -1,8 +1,8 @@
-//! Kraken v2 frames into events.
+//! Decodes Kraken v2 frames into events.
 //!
-//! Prices and quantities are JSON numbers whose digits matter, so they are taken as raw text and
-//! read at the pair's declared precision; serde never sees them as numbers. Unknown channels,
-//! methods and fields pass: the venue adds some at any time.
+//! Prices and quantities are JSON numbers whose exact digits matter, so they are parsed from the raw text at the pair's
+//! declared precision, never as serde numbers. Unknown channels, methods and fields are tolerated, because the venue
+//! may add them at any time.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,7 @@ use crate::venue_time::rfc3339_us;
 
 use super::{Kraken, channel_of_request, pair_status};
 
-/// Every v2 message is one of two: data of a channel, or the answer to a method.
+/// A v2 message: either data of a channel, or the response to a method call.
 #[derive(Deserialize)]
 struct Envelope<'a> {
     #[serde(borrow)]
@@ -41,7 +41,7 @@ struct Envelope<'a> {
     time_out: Option<Cow<'a, str>>,
 }
 
-/// The same where it is known to be data: read in one go, since nearly all frames are.
+/// A book or trade message. Nearly all frames are of this kind, so they are parsed in one pass without [`Envelope`].
 #[derive(Deserialize)]
 struct DataFrame<'a, T> {
     #[serde(borrow, rename = "type")]
@@ -145,8 +145,8 @@ impl Kraken {
         Ok(())
     }
 
-    /// The snapshot lists every pair of the venue, a thousand and more; those that lack a
-    /// precision or carry an odd name are passed over, since ours may still be among the rest.
+    /// Decodes an `instrument` message. Its snapshot lists over a thousand pairs; those without a usable precision or
+    /// name are skipped, so that they do not affect the others.
     fn instruments_frame(
         &mut self,
         envelope: &Envelope<'_>,
@@ -177,7 +177,7 @@ impl Kraken {
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
         let mut trades = data.iter().map(|item| self.trade(item)).collect::<Result<Vec<_>, _>>()?;
-        // The order inside a snapshot is not documented; ids settle it.
+        // The order within a snapshot is not documented, so sort by id.
         trades.sort_by(|a, b| (&a.source.symbol, a.id).cmp(&(&b.source.symbol, b.id)));
         out.push(VenueEvent::Trades { snapshot, trades });
         Ok(())
@@ -252,7 +252,7 @@ fn answer(
         let symbol = envelope.symbol.as_deref().and_then(|text| text.parse().ok());
         let reason = envelope.error.as_deref().unwrap_or("no reason given");
         out.push(match (method, reason, channel) {
-            // Either way the subscription is in the state that was asked for.
+            // In both cases the subscription is already in the requested state.
             ("unsubscribe", ..) => VenueEvent::Ignored,
             (_, "Already subscribed", Some(channel)) => VenueEvent::Subscribed { channel, symbol },
             _ => {
@@ -309,12 +309,12 @@ fn status(envelope: &Envelope<'_>, out: &mut Vec<VenueEvent>) -> Result<(), Deco
     Ok(())
 }
 
-/// Whether it is a snapshot, and what is in it.
+/// Parses a whole data frame. Returns whether it is a snapshot, and its items.
 fn data_in<'a, T: Deserialize<'a>>(
     channel: Channel,
     frame: &'a [u8],
 ) -> Result<(bool, Vec<T>), DecodeError> {
-    // Faster than from bytes, where each string is looked at for itself.
+    // Validating UTF-8 once is faster than `from_slice`, which validates each string separately.
     let text = str::from_utf8(frame).unwrap_or_default();
     let frame: DataFrame<'a, T> =
         serde_json::from_str(text).map_err(|source| match source.classify() {
@@ -324,7 +324,7 @@ fn data_in<'a, T: Deserialize<'a>>(
     Ok((is_snapshot(channel, frame.kind.as_deref())?, frame.data))
 }
 
-/// The same of one that was read in part.
+/// Parses the data of an already parsed envelope. Returns whether it is a snapshot, and the data.
 fn data_of<'a, T: Deserialize<'a>>(
     channel: Channel,
     envelope: &Envelope<'a>,

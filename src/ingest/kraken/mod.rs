@@ -1,12 +1,9 @@
-//! Kraken, WebSocket API v2: the first venue.
+//! The adapter for Kraken's WebSocket API v2.
 //!
-//! Trades carry ids that step by one, so a loss is known id by id and repaired over REST. Books
-//! carry a checksum of their ten best levels after each message and no sequence at all, so a loss
-//! is known but not its size, and the book begins again from a snapshot. At depth 10 a dropped
-//! update shows at the next one in 99 cases of 100; at depth 1000 only in 75, which is why 10 is
-//! the default.
-//!
-//! Next: `decode.rs` for frames, `rest.rs` for the REST answers, `checksum.rs` for the sum.
+//! Trade ids are consecutive, so each missing trade is known and can be fetched by REST. Book messages have no sequence
+//! number, only a checksum of the ten best levels, so a loss is detected but not its size, and the book is reloaded
+//! from a snapshot. The next checksum detects 99% of dropped updates at depth 10, but only 75% at depth 1000, so the
+//! default depth is 10.
 
 pub mod checksum;
 mod decode;
@@ -29,9 +26,9 @@ use super::venue::{
 /// Book depths the venue offers.
 pub const DEPTHS: [u16; 5] = [10, 25, 100, 500, 1000];
 
-/// In one request. The venue names no bound; each symbol is answered for itself.
+/// The maximum number of symbols per request. The venue documents no limit, and responds to each symbol separately.
 const SYMBOLS_MAX: usize = 50;
-/// Subscription requests that are remembered, in case one is refused as a whole.
+/// The number of subscription requests that are remembered, in case one is rejected as a whole.
 const REMEMBERED_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -48,7 +45,7 @@ impl Kraken {
         Self { depth, instruments: BTreeMap::new(), requests: 0, asked: BTreeMap::new() }
     }
 
-    /// A request id that remembers its channel: refusals name the symbol but not the channel.
+    /// Returns a new request id that encodes the channel, because a rejection names the symbol but not the channel.
     fn request_id(&mut self, channel: Channel) -> u64 {
         self.requests += 1;
         self.requests * REQUEST_KINDS + channel_code(channel)
@@ -124,13 +121,13 @@ impl Venue for Kraken {
             lives_for: None,
             lists_pairs: true,
             cuts_books: true,
-            // Something comes each second: a heartbeat where there is nothing else.
+            // The venue sends a message every second: a heartbeat if there is no data.
             silence_max: Duration::from_secs(10),
             quiet_max: Duration::from_secs(10),
-            // 150 attempts in 10 min per address end in a ban that REST shares; this is 120 + 10.
+            // 150 attempts in 10 min get an IP address banned, also from REST. These limits allow 120 + 10.
             connect_every: Duration::from_secs(5),
             connect_burst: 10,
-            // `Trades` is limited per address and pair.
+            // The `Trades` endpoint is rate-limited per IP address and pair.
             rest: RestLimits {
                 is_throttled: rest::is_throttled,
                 ..RestLimits::per_pair(Duration::from_secs(1))
@@ -144,7 +141,7 @@ impl Venue for Kraken {
 
     fn hello(&mut self) -> Vec<String> {
         let req_id = self.request_id(Channel::Instrument);
-        // Without the third, shares as tokens (`AAPLx/USD`) are left out.
+        // Without `include_tokenized_assets`, tokenized shares such as `AAPLx/USD` are omitted.
         let params = json!({
             "channel": "instrument", "snapshot": true, "include_tokenized_assets": true,
         });

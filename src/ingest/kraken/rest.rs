@@ -1,6 +1,6 @@
-//! Kraken's REST answers, as far as repair needs them: trades after a time, a pair's precision.
+//! The parts of Kraken's REST API that ingestion needs: trades after a given time, and the pairs' precision.
 //!
-//! REST has names of its own: `BTC/USD` is asked for as `XBTUSD` and answered under `XXBTZUSD`.
+//! REST uses its own pair names: `BTC/USD` is requested as `XBTUSD` and returned as `XXBTZUSD`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,12 +15,12 @@ use crate::model::{Instrument, Side, Symbol, Trade, VenueId};
 use crate::venue::{Channel, Cursor, DecodeError, LATEST_TRADES, TradePage};
 use crate::venue_time::unix_seconds_us;
 
-/// The most the venue gives in one answer.
+/// The maximum number of trades in one response.
 const PAGE: usize = 1000;
 
 pub(super) fn trades_path(symbol: &Symbol, since_us: u64) -> String {
-    // The venue's cursor counts nanoseconds and excludes its own moment, and our time may be rounded up. Starting
-    // earlier lists that trade again, and ids sort out what was seen.
+    // The venue's cursor is exclusive and in nanoseconds, and our time may be rounded up, so start slightly earlier.
+    // Trades that are listed again are deduplicated by id.
     let since_ns =
         since_us.saturating_sub(1 + VenueId::Kraken.time_tolerance_us()).saturating_mul(1_000);
     trades_query(symbol, &format!("since={since_ns}&count={PAGE}"))
@@ -35,7 +35,7 @@ fn trades_query(symbol: &Symbol, range: &str) -> String {
     format!("/0/public/Trades?pair={}&{range}{class}", rest_name(symbol))
 }
 
-/// Kraken reports its rate limit with status 200.
+/// Returns whether a body reports a rate limit, which Kraken sends with status 200.
 pub(super) fn is_throttled(body: &[u8]) -> bool {
     let Err(DecodeError::Answered { reason }) = result_of(Channel::Trade, body) else {
         return false;
@@ -50,14 +50,14 @@ pub(super) fn instrument_path(symbol: &Symbol) -> String {
     format!("/0/public/AssetPairs?pair={}{class}", rest_name(symbol))
 }
 
-/// Shares as tokens, `AAPLx`: the venue keeps them apart, and tells of them only when asked for them.
+/// Returns whether the base is a tokenized share, such as `AAPLx`. REST lists those only if their class is requested.
 fn is_tokenized(symbol: &Symbol) -> bool {
     symbol.base().strip_suffix('x').is_some_and(|ticker| {
         !ticker.is_empty() && !ticker.bytes().any(|byte| byte.is_ascii_lowercase())
     })
 }
 
-/// Two assets kept the names they had before the rest of the world agreed on others.
+/// Returns the pair's REST name, which uses the legacy codes `XBT` for BTC and `XDG` for DOGE.
 fn rest_name(symbol: &Symbol) -> String {
     let old = |asset: &str| match asset {
         "BTC" => "XBT".to_owned(),
@@ -93,13 +93,13 @@ struct PairRow<'a> {
     lot_decimals: u8,
     #[serde(borrow)]
     status: Option<Cow<'a, str>>,
-    /// With the older codes of some assets.
+    /// The pair's name with a slash. Some assets have their legacy code, such as `XBT`.
     #[serde(borrow)]
     wsname: Option<Cow<'a, str>>,
 }
 
 impl PairRow<'_> {
-    /// None where its precision is beyond what numbers here have.
+    /// Returns the instrument, or `None` if its precision exceeds [`SCALE_MAX`].
     fn instrument(&self, symbol: Symbol) -> Option<Instrument> {
         let status = super::pair_status(self.status.as_deref());
         let (price_scale, qty_scale) = (self.pair_decimals, self.lot_decimals);
@@ -123,11 +123,11 @@ pub(super) fn decode_trades(
     let page = TradePage::read(&rows, PAGE, |row| trade(instrument, &read(channel, row)?));
 
     let cursor = match result.get("last") {
-        // Written as a string today and as a number in some answers.
+        // `last` is usually a JSON string, but a number in some responses.
         Some(raw) => raw.get().trim_matches('"').parse::<u64>().map_err(|_| field("last"))? / 1_000,
         None => 0,
     };
-    // A full page may be followed by another; a short one is the end of what is listed so far.
+    // A full page may be followed by another; a short page is the current end of the list.
     let next = (rows.len() >= PAGE).then_some(Cursor { at_us: cursor, id: None });
     Ok(TradePage { next, ..page })
 }
@@ -153,7 +153,7 @@ pub(super) fn decode_instrument(symbol: &Symbol, body: &[u8]) -> Result<Instrume
     row.instrument(symbol.clone()).ok_or_else(|| field("decimals"))
 }
 
-/// All that have a name of the usual form.
+/// Decodes the list of pairs, skipping those without a valid `wsname` or precision.
 pub(super) fn decode_pairs(body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
     let result = result_of(Channel::Instrument, body)?;
     let pair = |raw: &&RawValue| {
@@ -166,7 +166,7 @@ pub(super) fn decode_pairs(body: &[u8]) -> Result<Vec<Instrument>, DecodeError> 
 fn result_of(channel: Channel, body: &[u8]) -> Result<BTreeMap<String, &RawValue>, DecodeError> {
     let answer: Answer<'_> =
         serde_json::from_slice(body).map_err(|source| DecodeError::NotJson { source })?;
-    // Each begins with how bad it is: `E` for an error, `W` for a warning beside a result.
+    // Each message begins with its severity: `E` for an error, `W` for a warning that accompanies a result.
     let (warnings, errors): (Vec<_>, Vec<_>) =
         answer.error.into_iter().partition(|reason| reason.starts_with('W'));
     let short = |reason: &String| reason.chars().take(200).collect::<String>();

@@ -1,7 +1,7 @@
-//! Kraken v1 book frames: only to replay recordings; no session speaks v1.
+//! Parses Kraken v1 book frames, only to replay recordings. Live sessions use v2.
 //!
-//! v1 writes numbers as strings, so the text is exact, and carries its checksum in the update
-//! (`c`), never in the snapshot. One update may hold its two sides in two objects.
+//! v1 writes numbers as strings, so the text is exact. The checksum is in updates (`c`), never in snapshots. An update
+//! may have its two sides in separate objects.
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -9,12 +9,12 @@ use serde_json::value::RawValue;
 use crate::decimal::{DecimalError, parse_fixed};
 use crate::model::Level;
 
-/// One message about one pair, as text.
+/// A v1 book message for one pair, with its numbers as text.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct BookFrame {
     pub pair: String,
     pub snapshot: bool,
-    /// (price, volume), in the order given.
+    /// (price, volume) pairs, in message order.
     pub asks: Vec<(String, String)>,
     pub bids: Vec<(String, String)>,
     pub checksum: Option<u32>,
@@ -32,7 +32,7 @@ struct Part {
 }
 
 impl BookFrame {
-    /// `None` for everything that is not a book message.
+    /// Parses a frame. Returns `None` if it is not a valid book message.
     pub fn read(frame: &[u8]) -> Option<Self> {
         let items: Vec<&RawValue> = serde_json::from_slice(frame).ok()?;
         let [_channel_id, parts @ .., name, pair] = items.as_slice() else { return None };
@@ -59,7 +59,7 @@ impl BookFrame {
     }
 }
 
-/// Levels at a pair's precision.
+/// Parses (price, volume) texts into levels at the pair's precision.
 pub fn levels(
     texts: &[(String, String)],
     price_scale: u8,

@@ -1,5 +1,5 @@
-//! A pair's order book: started from a snapshot, verified with every change, and reloaded when it
-//! breaks. A book that keeps breaking is set aside; the pair's trades continue.
+//! Maintains a pair's order book: loads a snapshot, verifies every update, and reloads the book when it becomes
+//! invalid. A book that keeps failing is set aside; the pair's trades continue.
 
 use super::Stream;
 use crate::book::Book;
@@ -13,27 +13,27 @@ use cryptorun_platform::clock::BootTime;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Changes kept for a REST snapshot that is under way. A busy book has ten a second.
+/// The maximum number of updates buffered while a REST snapshot is in flight. A busy book has ten a second.
 const EARLY_MAX: usize = 1_000;
 
-/// A bid above an ask is seen for an instant between two messages; for longer it is damage.
+/// A book may be crossed briefly between two messages. If it stays crossed for longer than this, it is corrupt.
 const CROSSED_MAX: Duration = Duration::from_secs(1);
 
-/// The stream has to send a requested snapshot within this time.
+/// The time within which the stream must send a requested snapshot.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(10);
 
 /// The wait after a failed REST snapshot; doubled each time, up to the maximum.
 const FETCH_RETRY: Duration = Duration::from_secs(1);
 const FETCH_RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// The first REST snapshot has this many levels. It is the cheapest, and all that a thin book has.
+/// The depth of the first REST snapshot. It has the lowest request weight, and covers a thin book completely.
 const SHALLOW_LEVELS: usize = 100;
 
-/// A book that breaks more often within [`STABLE_AFTER`] is set aside.
+/// A book that becomes invalid more often than this within [`STABLE_AFTER`] is set aside.
 const BREAKS_MAX: usize = 6;
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
-/// How far back it counts whether a book was in doubt.
+/// The window over which a book's unverified time is reported.
 pub const DOUBTED_WITHIN: Duration = Duration::from_secs(300);
 
 /// Where a book's snapshots come from.
@@ -41,7 +41,7 @@ pub const DOUBTED_WITHIN: Duration = Duration::from_secs(300);
 pub enum SnapshotSource {
     /// The stream sends one for each subscription.
     Stream,
-    /// REST, with up to `deep_levels` per side once a shallow snapshot has run short.
+    /// REST, with up to `deep_levels` per side once a shallow snapshot has needed a refill.
     Rest { deep_levels: usize },
 }
 
@@ -49,7 +49,7 @@ pub enum SnapshotSource {
 enum State {
     /// Waiting for the first snapshot of a connection.
     Starting,
-    /// Out of date through no fault, as after a change of tick size.
+    /// Out of date without an error, for example after a change of tick size.
     Discarded,
     Valid,
     Broken {
@@ -79,16 +79,16 @@ pub(super) struct VerifiedBook {
     state: State,
     snapshot: Snapshot,
     fetch_failures: u32,
-    /// When it broke within the last [`STABLE_AFTER`].
+    /// The times at which the book became invalid within the last [`STABLE_AFTER`].
     breaks: VecDeque<BootTime>,
     at_us: u64,
-    /// The last change, where the venue numbers them.
+    /// The sequence number of the last applied update, if the venue numbers updates.
     change: Option<u64>,
-    /// The next change may overlap with the snapshot.
+    /// Whether the next update is the first after a snapshot, and so may overlap it.
     joins: bool,
     early: VecDeque<BookMessage>,
     pub(super) last_quote: Option<Quote>,
-    /// Since when there is no book to trust, and when that was so before.
+    /// Since when the book has been unverified. `unverified_spans` holds the earlier such periods.
     doubted_since: Option<BootTime>,
     doubts: VecDeque<(BootTime, BootTime)>,
     crossed_since: Option<BootTime>,
@@ -115,14 +115,14 @@ impl VerifiedBook {
         }
     }
 
-    /// Forgets what was learnt on a connection.
+    /// Discards the state that belongs to a connection.
     pub(super) fn reset(&mut self, now: BootTime) {
         self.invalidate(now, State::Starting);
         self.snapshot = Snapshot::NotNeeded;
         self.early.clear();
     }
 
-    /// Shows no price until the next snapshot. A gap that is open stays open until then.
+    /// Withholds quotes until the next snapshot. An open gap stays open until then.
     pub(super) fn discard(&mut self, now: BootTime) {
         if self.state == State::Valid {
             self.invalidate(now, State::Discarded);
@@ -142,7 +142,8 @@ impl VerifiedBook {
         }
     }
 
-    /// Changes arrive from now on, so a REST snapshot can be joined to them.
+    /// Schedules a REST snapshot if the venue needs one. Updates arrive from now on, so they can be applied on top of
+    /// it.
     pub(super) fn subscribed(&mut self, now: BootTime) {
         if self.source != SnapshotSource::Stream {
             self.snapshot = Snapshot::Due { at: now };
@@ -151,7 +152,7 @@ impl VerifiedBook {
 
     pub(super) fn take_over(&mut self, now: BootTime, before: Self) {
         self.last_quote = self.last_quote.or(before.last_quote);
-        // Readers did not see this book start.
+        // Keep the old book's history: readers were served by it while this book was loading.
         self.doubts = before.doubts;
         match (self.doubted_since, before.doubted_since) {
             (Some(own), before) => self.doubted_since = before.or(Some(own)),
@@ -185,7 +186,7 @@ impl VerifiedBook {
         spans.map(within).sum()
     }
 
-    /// Loads a snapshot and the changes that followed it. Returns false if some of them are missing.
+    /// Loads a snapshot and applies the buffered updates. Returns false if an update is missing.
     fn restart(&mut self, snapshot: &BookMessage) -> bool {
         self.levels.restart(&snapshot.bids, &snapshot.asks);
         if self.source != SnapshotSource::Stream {
@@ -202,7 +203,7 @@ impl VerifiedBook {
         true
     }
 
-    /// Applies a change unless the book has it already. Returns false if earlier ones are missing.
+    /// Applies an update unless the book already includes it. Returns false if earlier updates are missing.
     fn apply(&mut self, change: &BookMessage) -> bool {
         if let (Some(at), Some(place)) = (self.change, change.place) {
             let is_next = place.after == at || (self.joins && place.after < at && place.last > at);
@@ -235,7 +236,7 @@ impl Stream {
     ) {
         let is_subscribed = self.is_subscribed(Channel::Book);
         if !is_subscribed && self.requested_since(Channel::Book).is_none() {
-            return; // Still under way when the book was set aside.
+            return; // The message was in flight when the book was set aside.
         }
         let book = &mut self.book;
         if message.snapshot {
@@ -283,12 +284,12 @@ impl Stream {
         }
         book.doubts.extend(book.doubted_since.take().map(|since| (since, now)));
         while book.doubts.pop_front_if(|(_, to)| now - *to > DOUBTED_WITHIN).is_some() {}
-        // Its failures count until it has been stable for a while.
+        // Clear only the reason. The failure count is reset once the book has been stable for a while.
         self.book_subscription.iter_mut().for_each(|subscription| subscription.trouble = None);
     }
 
-    /// Takes a REST snapshot as of `at_us`, or `None` if the request failed. Returns whether the snapshot has a change
-    /// that the stream has not delivered to a valid book.
+    /// Handles a REST snapshot as of `at_us`; `snapshot` is `None` if the request failed. Returns whether the snapshot
+    /// is ahead of a valid book, which means that the stream is lagging.
     pub fn take_fetched_book(
         &mut self,
         now: BootTime,
@@ -309,7 +310,7 @@ impl Stream {
         };
         let last = snapshot.place.map(|place| place.last);
         let is_ahead = book.is_valid() && last > book.change;
-        // One that is older than the changes kept here cannot be joined, and the book is better.
+        // A snapshot older than the buffered updates cannot be caught up, so keep the current book and retry.
         let oldest = book.early.front().and_then(|it| it.place).map(|it| it.after).or(book.change);
         if book.is_valid() && last < oldest {
             book.snapshot = Snapshot::Due { at: now + FETCH_RETRY };
@@ -322,10 +323,10 @@ impl Stream {
         is_ahead
     }
 
-    /// Shows no price from now on, and requests a new snapshot or sets the book aside.
+    /// Marks the book as invalid, which withholds its quote, and requests a new snapshot or sets the book aside.
     pub fn break_book(&mut self, now: BootTime, why: BookGap, out: &mut Vec<Action>) {
         self.report.resyncs += 1;
-        // If the new snapshot was wrong too, it is still the same gap.
+        // If the book is already invalid, the same gap stays open.
         if self.book.broken_since().is_none() {
             self.book.invalidate(now, State::Broken { since: now, why });
             self.report.gaps += 1;
@@ -372,7 +373,7 @@ impl Stream {
         self.book.is_valid()
     }
 
-    /// Returns since when the stream owes a snapshot, if it is overdue and the pair is otherwise sound.
+    /// Returns when an overdue stream snapshot was requested, unless the book's subscription has already failed before.
     pub fn snapshot_overdue_since(&self, now: BootTime) -> Option<BootTime> {
         let is_sound = self.book_subscription.as_ref().is_some_and(|it| it.failures == 0);
         self.overdue_snapshot(now).filter(|_| is_sound)
@@ -384,13 +385,13 @@ impl Stream {
         (is_owed && now - since >= SNAPSHOT_MAX).then_some(since)
     }
 
-    /// Acts on what time has brought: an overdue snapshot, a crossed book, a due refill.
+    /// Runs the book's periodic checks for an overdue snapshot, a crossed book and a due refill.
     pub fn check_book(&mut self, now: BootTime, venue: &dyn Venue, out: &mut Vec<Action>) {
         if !self.is_traded() {
             return;
         }
         if self.is_subscribed(Channel::Book) && self.overdue_snapshot(now).is_some() {
-            // Each attempt takes too long for the count of breaks to notice.
+            // Snapshot timeouts are too slow to exceed `FAILURES_MAX`, so set the book aside if it is already invalid.
             if let (Some(_), Some(subscription)) =
                 (self.book.broken_since(), &mut self.book_subscription)
             {

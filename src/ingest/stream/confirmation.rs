@@ -1,7 +1,7 @@
-//! Proves by REST that a pair has had no trade beyond the last one seen.
+//! Confirms by REST that a pair has had no trade after the last one seen.
 //!
-//! A stream proves a span only by the next trade id. Frames of other pairs and channels, and heartbeats, say nothing
-//! about this pair's trades, so every silent pair is asked about.
+//! A stream proves a span complete only with the next trade id. Heartbeats and frames of other pairs or channels prove
+//! nothing about this pair's trades, so every quiet pair is confirmed separately.
 
 use super::Stream;
 use crate::feed::{Fact, FeedEvent, Latest, Via};
@@ -16,48 +16,50 @@ use std::time::Duration;
 
 /// A pair is confirmed this often while its watermark stands still, or while its stream is behind REST.
 const CONFIRM_AFTER: Duration = Duration::from_secs(4);
-/// Any other silent pair is confirmed this often, as far as the venue's budget allows.
+/// Any other quiet pair is confirmed this often, as far as the venue's request budget allows.
 pub const REFRESH_AFTER: Duration = Duration::from_secs(10);
-/// Pairs that have waited about equally long are confirmed in this region's own order.
+/// Pairs last proven within the same period of this length are equally urgent, and are confirmed in this region's
+/// random order.
 const EQUAL_WAIT_NS: u64 = 30_000_000_000;
-/// REST may trail the stream by this much.
+/// How far the REST trade list may lag behind the stream.
 const LISTING_LAG: Duration = Duration::from_secs(2);
 const LISTING_LAG_US: u64 = LISTING_LAG.as_micros() as u64;
-/// A response is dated in whole seconds.
+/// The resolution of a response's `Date` header.
 const DATE_STEP_US: u64 = 1_000_000;
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// Failed attempts after which a delisted pair is taken to have no further trades.
+/// The number of failed requests after which a delisted pair is assumed to have no further trades.
 const HALTED_ATTEMPTS: u32 = 3;
-/// The step in which the venue's list of pairs extends the proof of a halted pair.
+/// The minimum step by which a halted pair's proof is extended.
 const HALTED_STEP_US: u64 = 5_000_000;
-/// A venue lists at least this much history, so an empty list contradicts a newer trade.
+/// Venues list at least this much history, so an empty list contradicts a known trade that is more recent.
 const LISTED_FOR_US: u64 = 24 * 3_600_000_000;
-/// The wait between two renewals of a subscription that stays silent; doubled each time.
+/// The wait between resubscriptions of a subscription that stays silent; doubled each time.
 const RENEW_FIRST: Duration = Duration::from_secs(15);
 const RENEW_MAX: Duration = Duration::from_secs(300);
 const MINUTE_US: u64 = 60_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {
-    /// When the watermark will have stood still for too long.
+    /// When a confirmation is due, unless the watermark advances first.
     due: BootTime,
     /// No request is made before this time.
     not_before: BootTime,
-    /// When a streamed trade or an answer last proved the pair.
+    /// When a streamed trade or a confirmation last proved the pair complete.
     proven_at: BootTime,
-    /// A request is under way; `true` if the subscription was active when it was made.
+    /// `Some` while a request is in flight; the flag tells whether the pair was subscribed when it was made.
     requested: Option<bool>,
     failures: u32,
-    /// The highest id that this connection has delivered or was not expected to; `None` until known.
+    /// The highest id that the stream has delivered or that REST has listed. `None` until known; `Some(None)` if the
+    /// pair has no trades.
     streamed_to: Option<Option<u64>>,
-    /// REST has listed a trade that the stream lacked, and the stream has delivered nothing since.
+    /// Whether REST has listed a trade that the stream lacked, and the stream has delivered nothing since.
     is_behind: bool,
-    /// How often the subscription was renewed because REST was ahead, since it last delivered.
+    /// The number of resubscriptions since the stream last delivered a trade.
     renewals: u32,
     next_renewal: BootTime,
 }
 
-/// What a confirmation says about the connection.
+/// The stream's state according to a confirmation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Confirmed {
     /// The stream has delivered every trade that the venue lists.
@@ -68,7 +70,8 @@ pub enum Confirmed {
 }
 
 impl Confirmation {
-    /// A busy pair joins by its first trade, and REST needs time to list what preceded the subscription.
+    /// Delays the first confirmation: a busy pair syncs with its first trade, and REST needs time to list the trades
+    /// from before the subscription.
     pub(super) fn subscribed(&mut self, now: BootTime) {
         self.due = now + LISTING_LAG;
         self.not_before = self.not_before.max(self.due);
@@ -85,12 +88,12 @@ impl Confirmation {
 }
 
 impl Stream {
-    /// Sets the pair's place among pairs whose confirmations are equally urgent.
+    /// Sets the pair's rank among pairs whose confirmations are equally urgent.
     pub fn set_proof_order(&mut self, order: u64) {
         self.proof_order = order;
     }
 
-    /// Returns the priority of a confirmation that is due at the venue's time `venue_us`, and the pair's place within it.
+    /// Returns the priority and sort key of the pair's confirmation, if one is due at the venue's time `venue_us`.
     pub fn confirmation_due(
         &self,
         now: BootTime,
@@ -158,8 +161,8 @@ impl Stream {
         out.push(Action::Fetch(Fetch { symbol, kind: FetchKind::LatestTrades, path, priority }));
     }
 
-    /// Takes the venue's latest trades as of `at_us`. The pair then follows the stream's time, provided
-    /// that the stream is `trusted`.
+    /// Handles the venue's latest trades as of `at_us`. If the stream is `trusted`, the pair is then synced, and its
+    /// watermark follows the stream's time.
     pub fn take_latest(
         &mut self,
         now: BootTime,
@@ -179,7 +182,7 @@ impl Stream {
         for trade in trades {
             self.backfill(now, trade, Via::History, out);
         }
-        // A list that ends before a trade that is known here is out of date.
+        // A list that ends before the last known trade is out of date.
         let is_current = self.sequence.last().is_none_or(|last| match newest {
             Some(newest) => newest == last.id,
             None => last.at_us.saturating_add(LISTED_FOR_US) < to_us,
@@ -203,7 +206,7 @@ impl Stream {
         let streamed_to = self.confirmation.streamed_to;
         self.confirmation.streamed_to = streamed_to.max(Some(newest));
         let Some(streamed_to) = streamed_to else { return Confirmed::Inconclusive };
-        // One answer may only have been quicker than the stream.
+        // Resubscribe only after REST was ahead twice in a row. One response may just have been faster than the stream.
         if std::mem::replace(&mut self.confirmation.is_behind, newest > streamed_to) {
             self.renew_silent_subscription(now);
         }
@@ -216,7 +219,7 @@ impl Stream {
         (*not_before, *requested, *failures) = (*due, None, failures.saturating_add(1));
     }
 
-    /// Takes another region's confirmation, which saves this region a request.
+    /// Applies another region's confirmation, which saves this region a request.
     pub(super) fn confirmed_elsewhere(&mut self, now: BootTime, latest: Latest) {
         if latest.last_id == self.sequence.last().map(|last| last.id)
             && latest.to_us > self.answered_to_us

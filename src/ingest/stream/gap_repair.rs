@@ -12,29 +12,29 @@ use crate::venue::{Cursor, TradePage, Venue};
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
-/// An open trade gap holds the watermark for this long; then it stays on the list of gaps, is
-/// still repaired, and no longer keeps candles from closing.
+/// How long an open trade gap holds back the watermark. After that it is still reported and repaired, but no longer
+/// keeps candles from closing.
 const GAP_HOLDS_WATERMARK: Duration = Duration::from_secs(60);
 
-/// Ids count as not issued once the venue has listed their neighbours side by side this often. One answer is not
-/// enough, because a list may be filled in out of order.
+/// Ids count as not issued once this many responses list their neighbours consecutively. One response is not enough,
+/// because the venue may fill in its list out of order.
 const SKIPPED_ANSWERS: u32 = 3;
-/// Ids count as lost once the venue's list has passed over them this often without showing both neighbours.
+/// Ids count as lost once this many responses reach beyond them without listing both neighbours.
 const ABSENT_ANSWERS: u32 = 5;
 
-/// Between two attempts at a repair: doubled each time, up to the cap.
+/// The wait between repair attempts; doubled each time, up to the maximum.
 pub(super) const REPAIR_WAIT: Duration = Duration::from_secs(1);
 pub(super) const REPAIR_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Trades known to be missing. Never merged with another, so that each is opened and closed once.
+/// A range of missing trades. Gaps are never merged, so each is opened and closed exactly once.
 ///
-/// Each gap has its own backoff: one that cannot be repaired does not block the others.
+/// Each gap has its own backoff, so an unrepairable gap does not block the others.
 #[derive(Debug)]
 pub(super) struct OpenGap {
     ids: IdRange,
-    /// Time of the trade before it: where a REST listing has to start.
+    /// The time of the trade before the gap, from which a REST listing must start.
     since_us: u64,
-    /// None for one that an earlier run left, until this one is connected.
+    /// When the gap was opened. `None` for a gap from before a restart, until the first connection.
     pub(super) opened: Option<BootTime>,
     retry_at: BootTime,
     absences: u32,
@@ -56,7 +56,7 @@ impl OpenGap {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PageRequest {
     gap: IdRange,
-    /// The missing part of the gap that the page is to show.
+    /// The missing ids of the gap that the requested page should contain.
     ids: IdRange,
     from: Cursor,
 }
@@ -114,8 +114,8 @@ impl Stream {
         }
     }
 
-    /// Takes the missing trades from a page of the venue's history. The history may trail the stream, so
-    /// ids count as absent only once the page reaches beyond them.
+    /// Emits the missing trades in a page of the venue's history. The history may lag behind the stream, so ids count
+    /// as absent only once the page reaches beyond them.
     pub fn take_page(
         &mut self,
         now: BootTime,
@@ -146,7 +146,7 @@ impl Stream {
             return self.repair(now, venue, out);
         }
         if !page.passes_over(request.ids, venue.capabilities().paging) {
-            // A full page of trades with one time does not move `since_us`.
+            // Follow the page's own cursor, because a full page of trades with equal times does not advance `since_us`.
             match page.next.filter(|next| next.id.is_none() && *next > request.from) {
                 Some(from) => self.request_page(now, PageRequest { from, ..request }, venue, out),
                 None => gap.failed(now),
@@ -174,7 +174,7 @@ impl Stream {
         self.close_filled(out);
     }
 
-    /// There was no usable response: the gap is retried for as long as it takes, ever more slowly.
+    /// Handles a failed page request. The gap is retried indefinitely, with backoff.
     pub fn page_failed(&mut self, now: BootTime) {
         let requested = self.page_request.take().map(|request| request.gap);
         if let Some(gap) = self.gaps.iter_mut().find(|gap| Some(gap.ids) == requested) {

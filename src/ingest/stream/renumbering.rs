@@ -1,8 +1,8 @@
-//! Begins a new series when a venue restarts a pair's ids.
+//! Begins a new id series when a venue restarts a pair's trade ids.
 //!
-//! A later trade with a lower id raises the suspicion. Only the venue's list confirms it, because one wrongly dated
+//! A later trade with a lower id suggests a restart. The venue's REST list must confirm it, because one wrongly dated
 //! frame must not make old trades count again. The list also shows the series' first trade. Trades that arrive in the
-//! meantime are not kept; they become an ordinary gap of the new series.
+//! meantime are dropped, and become an ordinary gap of the new series.
 
 use super::Stream;
 use super::gap_repair::{REPAIR_WAIT, REPAIR_WAIT_MAX};
@@ -16,7 +16,7 @@ use crate::series::{self, SERIES_SPAN};
 use crate::venue::{TradePage, Venue};
 use cryptorun_platform::clock::BootTime;
 
-/// The venue's list must lack the suspect this often before the suspicion is dropped.
+/// A suspected restart is dismissed after this many REST responses that do not confirm it.
 const ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(super) struct Renumbering {
     pub(super) since: BootTime,
     /// The earliest known trade of the suspected series, with the venue's id.
     earliest: TradeMark,
-    /// The stream delivered `earliest` directly after the last trade of the old series.
+    /// Whether the stream delivered `earliest` directly after the last trade of the old series.
     is_adjacent: bool,
     pub(super) is_requested: bool,
     retry_at: BootTime,
@@ -59,7 +59,7 @@ impl Stream {
         }
     }
 
-    /// Requests the trades before the earliest suspect.
+    /// Requests the trades up to the earliest known trade of a suspected new series.
     pub(super) fn seek_series_start(
         &mut self,
         now: BootTime,
@@ -76,7 +76,7 @@ impl Stream {
         }
     }
 
-    /// Takes the response to [`Stream::seek_series_start`]; `None` if the request failed.
+    /// Handles the response to [`Stream::seek_series_start`]; `page` is `None` if the request failed.
     pub fn take_series_start(
         &mut self,
         now: BootTime,
@@ -96,7 +96,7 @@ impl Stream {
         let (last_id, earliest) = (series::venue_id(last.id), suspicion.earliest);
         let is_old_listed =
             trades.iter().any(|it| it.id == last_id && !series::is_out_of_order(it.mark(), last));
-        // A venue that lists by time shows the rest of the old series first.
+        // A venue that pages by time lists the rest of the old series first.
         let is_old = |it: &&Trade| is_old_listed && it.id > last_id && it.at_us <= earliest.at_us;
         for trade in trades.iter().filter(is_old) {
             self.backfill(now, series::in_series_of(last.id, trade.clone()), Via::History, out);
@@ -104,7 +104,7 @@ impl Stream {
         let old_end = self.sequence.last().unwrap_or(last);
         let is_new = |it: &&Trade| it.id <= earliest.id && it.at_us > old_end.at_us;
         match trades.iter().find(is_new) {
-            // The page may have cut the series off, unless it also shows the old one.
+            // The new series may begin before this page, unless the page also shows the old series.
             Some(first) if first.id < earliest.id && !is_old_listed => {
                 (suspicion.earliest, suspicion.is_adjacent) = (first.mark(), false);
                 self.renumbering = Some(suspicion);
@@ -117,7 +117,8 @@ impl Stream {
                 self.begin_series(old_end, first.clone(), is_proven, out);
             }
             None if old_end != last => self.renumbering = Some(suspicion),
-            // The list may trail the stream. If the suspicion is right, the next trade raises it again.
+            // The list may lag behind the stream, so retry. After the last attempt, a real restart is suspected again
+            // with the next trade.
             None if suspicion.absences + 1 < ATTEMPTS_MAX => {
                 suspicion.retry_at =
                     now + doubled(REPAIR_WAIT, suspicion.absences, REPAIR_WAIT_MAX);
@@ -128,7 +129,8 @@ impl Stream {
         }
     }
 
-    /// Where nothing proves that the old series ended with its last known trade, the id after it counts as lost.
+    /// Starts a new series with `first`. Unless the old series is proven to end at `old_end`, the id after that is
+    /// reported as lost.
     fn begin_series(
         &mut self,
         old_end: TradeMark,

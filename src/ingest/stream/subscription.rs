@@ -13,25 +13,24 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
     state: State,
-    /// How often it was set aside since it last worked.
+    /// How often the subscription was set aside since it last worked.
     pub(super) failures: u32,
-    /// Why it was set aside; cleared when it works again.
+    /// The reason why the subscription was set aside; cleared when it works again.
     pub(super) trouble: Option<String>,
-    /// The most pairs that its next request may name. Some venues refuse a whole request for one bad pair, so a
+    /// The maximum number of pairs in its next request. Some venues reject a whole request for one bad pair, so a
     /// failed request is halved until that pair is alone.
     request_max: Option<usize>,
-    /// The pairs in its last request.
+    /// The number of pairs in the last request for this subscription.
     requested_with: usize,
-    /// The last request got no answer in time, so an acknowledgement may still come.
+    /// Whether the last request timed out, so that its acknowledgement may still arrive.
     is_unanswered: bool,
 }
 
-/// Why a request failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     /// The venue refused this pair.
     Pair,
-    /// The venue refused the request, for the sake of any of its pairs.
+    /// The venue rejected the whole request, which any of its pairs may have caused.
     Request,
     RateLimit,
     Unanswered,
@@ -41,7 +40,7 @@ pub enum Failure {
 enum State {
     #[default]
     Due,
-    /// Subscribed, and to be subscribed again: that is how a stream sends a new snapshot.
+    /// Subscribed, but due to be resubscribed, which makes the stream send a new snapshot.
     Renewing,
     Requested {
         since: BootTime,
@@ -49,7 +48,7 @@ enum State {
     Active,
     SetAside {
         until: BootTime,
-        /// The venue may still be sending it.
+        /// Whether the venue may still be sending data, so that an unsubscribe request is needed.
         subscribed: bool,
     },
 }
@@ -71,7 +70,7 @@ impl Subscription {
         (self.state, self.is_unanswered) = (State::Due, false);
     }
 
-    /// Requests it again, without waiting for a backoff to end.
+    /// Schedules a resubscription, without waiting for a backoff to end.
     pub(super) fn renew(&mut self) {
         self.state = match self.state {
             State::Due | State::SetAside { subscribed: false, .. } => State::Due,
@@ -112,7 +111,7 @@ impl Stream {
         }
     }
 
-    /// Requests every channel again.
+    /// Schedules a resubscription of every channel, and resets their failures.
     pub fn resubscribe(&mut self) {
         for subscription in self.subscriptions() {
             subscription.works();
@@ -132,12 +131,12 @@ impl Stream {
         }
     }
 
-    /// Returns how many pairs a request for this one may name.
+    /// Returns the maximum number of pairs in a request that includes this pair.
     pub fn request_max(&self, channel: Channel) -> usize {
         self.subscription(channel).and_then(|it| it.request_max).unwrap_or(usize::MAX)
     }
 
-    /// Records that the request returned by [`Stream::due_request`] was sent, with so many pairs.
+    /// Records that the request returned by [`Stream::due_request`] was sent. `pairs` is its number of pairs.
     pub fn request_sent(&mut self, now: BootTime, channel: Channel, pairs: usize) {
         let Some(subscription) = self.subscription_mut(channel) else { return };
         if let State::SetAside { subscribed: subscribed @ true, .. } = &mut subscription.state {
@@ -170,13 +169,13 @@ impl Stream {
     pub fn acknowledged(&mut self, now: BootTime, channel: Channel) {
         let is_late = self.subscription(channel).is_some_and(|it| it.is_unanswered);
         if self.requested_since(channel).is_none() && !is_late {
-            return; // Coinbase repeats all subscriptions in each answer.
+            return; // Coinbase repeats all subscriptions in each response.
         }
         self.cut_since = None;
         let Some(subscription) = self.subscription_mut(channel) else { return };
         (subscription.state, subscription.is_unanswered) = (State::Active, false);
         match channel {
-            // It works once a snapshot has passed verification.
+            // A book subscription counts as working only once a snapshot has passed verification.
             Channel::Book => {
                 if is_late {
                     self.book.subscribing(now);
@@ -190,7 +189,7 @@ impl Stream {
         }
     }
 
-    /// Has a failed request repeated, or sets the channel aside if this pair is at fault or the venue is silent.
+    /// Schedules a retry of a failed request, or sets the channel aside if the failure is isolated to this pair.
     pub fn request_failed(
         &mut self,
         now: BootTime,

@@ -1,4 +1,4 @@
-//! Recorded frames of binance.com and Binance.US: books that begin by REST and go on by numbered changes.
+//! Tests of the Binance adapter, mostly with recorded frames of binance.com and Binance.US.
 
 use super::desk::{Desk, lines};
 use super::samples;
@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// October 2021, when all of it was recorded.
+/// The time of the recordings, in October 2021.
 const THEN_MS: u64 = 1_633_998_300_000;
 
 struct Recorded {
     pairs: String,
-    /// Books by the venue's name.
+    /// REST book snapshots by the pair's Binance name.
     books: BTreeMap<String, String>,
     frames: Vec<String>,
     symbols: Vec<Symbol>,
@@ -44,10 +44,10 @@ fn name(symbol: &Symbol) -> String {
 }
 
 impl Recorded {
-    /// Subscribed, with all books asked for.
+    /// Returns a subscribed harness that has requested all book snapshots.
     fn desk(&self) -> Desk {
         let mut desk = Desk::open(Box::<Binance>::default(), &self.symbols, 1_000, THEN_MS);
-        assert_eq!(desk.fetches.len(), 1, "one list tells of all pairs");
+        assert_eq!(desk.fetches.len(), 1, "one request lists all pairs");
         desk.answer(FetchKind::Instrument, |_| self.pairs.clone());
         for request in std::mem::take(&mut desk.sent) {
             let request: Value = serde_json::from_str(&request).expect("json");
@@ -61,7 +61,7 @@ impl Recorded {
         desk.answer(FetchKind::Book, |fetch| self.books[&name(&fetch.symbol)].clone());
     }
 
-    /// Wherever the venue told the best prices for the same change of a book, whether ours are those.
+    /// Compares our quotes with the venue's `bookTicker` for the same update id. Returns (matching, compared).
     fn agreeing(&self) -> (usize, usize) {
         let told = |frame: &String| {
             let frame: Value = serde_json::from_str(frame).ok()?;
@@ -84,7 +84,7 @@ impl Recorded {
             let book: Value = serde_json::from_str(&self.books[name]).expect("json");
             let Some(best) = told.get(&(name.to_owned(), last)) else { continue };
             if book["lastUpdateId"].as_u64() >= Some(last) {
-                continue; // In the snapshot already.
+                continue; // The snapshot already includes this update.
             }
             let of = self.symbols.iter().find(|symbol| self::name(symbol) == name);
             let report = desk.of(of.expect("one of ours"));
@@ -136,7 +136,7 @@ fn changes_that_came_before_their_snapshot_are_not_lost() {
     assert_eq!(late.gaps(), []);
 }
 
-/// Of 336 recorded changes four are older than their snapshots, and the last of each book shows by nothing.
+/// Of the 336 recorded updates, four predate their snapshots, and dropping a book's last update cannot be detected.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn each_change_that_is_left_out_is_missed_at_the_next() {
@@ -178,7 +178,7 @@ fn trades_are_listed_by_number_and_by_time() {
     let page = page.expect("a page");
     let ids: Vec<u64> = page.trades.iter().map(|trade| trade.id).collect();
     assert_eq!(ids, (202_790_190..=202_791_189).collect::<Vec<_>>());
-    let next = page.next.expect("a full page may have another behind it");
+    let next = page.next.expect("a full page has a next cursor");
     assert_eq!(next.id, Some(202_791_190));
     let path = venue.trades_path(&btc, next).expect("a path");
     assert_eq!(path, "/api/v3/aggTrades?symbol=BTCUSDT&fromId=202791190&limit=1000");
@@ -225,7 +225,7 @@ fn a_pair_that_the_venue_does_not_list_is_refused_and_the_others_go_on() {
     assert_eq!((trade.taker, trade.qty, trade.at_us), (Side::Sell, 500_000, THEN_MS * 1_000));
 }
 
-/// Its pings are answered, and what the venue changes does not come.
+/// The stream responds to pings but delivers no updates. It is stalled only if the REST snapshot is ahead.
 #[test]
 fn a_stream_that_stalls_behind_its_answers_is_given_up_and_a_quiet_market_is_not() {
     for (last, ends) in [(7, None), (9, Some(EndReason::Stalled))] {

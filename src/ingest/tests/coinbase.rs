@@ -1,4 +1,4 @@
-//! Coinbase: numbered frames, and recorded data of its other feed in the envelopes of this one.
+//! Tests of the Coinbase adapter. Recordings of Coinbase's other feed are wrapped in Advanced Trade envelopes.
 
 use super::desk::{Desk, lines};
 use super::samples;
@@ -12,20 +12,20 @@ use crate::venue::{Cursor, Venue};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// April 2021, when it was recorded.
+/// The time of the recording, in April 2021.
 const THEN_MS: u64 = 1_618_677_850_000;
 
-/// The venue's end of a connection: it numbers what it sends.
+/// The venue's end of a connection, which gives each frame a sequence number.
 struct Line {
     desk: Desk,
     next: u64,
 }
 
 impl Line {
-    /// Subscribed to everything.
+    /// Opens a connection with all channels subscribed.
     fn open(pairs: &str, symbols: &[Symbol]) -> Self {
         let mut desk = Desk::open(Box::<Coinbase>::default(), symbols, 100, THEN_MS);
-        assert!(desk.sent[0].contains("heartbeats"), "whoever asks for nothing is cut off");
+        assert!(desk.sent[0].contains("heartbeats"), "the venue closes connections without a subscription");
         desk.answer(FetchKind::Instrument, |_| pairs.to_owned());
         assert_eq!(desk.sent.len(), 3);
         let products: Vec<String> =
@@ -55,7 +55,7 @@ fn level(side: &str, price: &Value, quantity: &Value) -> Value {
     json!({ "side": side, "event_time": "", "price_level": price, "new_quantity": quantity })
 }
 
-/// Of 107 recorded trades none is missing, and each of 97 times the venue told the best prices they were ours.
+/// All 107 recorded trades arrive, and our best prices match all 97 of the venue's tickers.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn recorded_books_and_trades_are_what_the_venue_says() {
@@ -95,7 +95,7 @@ fn recorded_books_and_trades_are_what_the_venue_says() {
                     "size": frame["size"], "side": frame["side"], "time": frame["time"] });
                 line.send("market_trades", json!([{ "type": "update", "trades": [trade] }]));
             }
-            // The first of each pair is older than the connection.
+            // Skip each pair's first ticker, which predates the connection.
             Some("ticker") if !told.insert(product.to_string()) => {
                 let of = symbol(product.as_str().expect("a name"));
                 let quote = line.desk.of(&of).quote.expect("a valid book");
@@ -131,10 +131,10 @@ fn a_lost_frame_ends_the_connection_whatever_it_was_about() {
         json!({ "trade_id": id, "product_id": "BTC-USD", "price": "100", "size": "0.5", "side": "BUY",
             "time": "2021-04-17T16:44:00.5Z" })
     };
-    // The newest comes first.
+    // The venue sends the newest trade first.
     line.send("market_trades", json!([{ "type": "snapshot", "trades": [trade("8"), trade("7")] }]));
     let FeedEvent::Trade(first, Via::Feed) = &line.desk.events[0] else { panic!("a trade") };
-    assert_eq!((first.id, first.taker), (7, Side::Sell), "a buyer was there first");
+    assert_eq!((first.id, first.taker), (7, Side::Sell), "the buyer was the maker");
     assert_eq!((line.desk.of(&btc).state, line.desk.ended), (SymbolState::Live, None));
     line.next += 1;
     line.send("heartbeats", json!([{ "heartbeat_counter": 5 }]));
@@ -150,7 +150,7 @@ fn what_is_missing_is_listed_by_number() {
     }
     let path = |id| venue.trades_path(&btc, Cursor { at_us: 5, id });
     assert_eq!(path(Some(50)).as_deref(), Some("/products/BTC-USD/trades?limit=1000&after=1050"));
-    assert_eq!(path(None), None, "the venue lists nothing by time");
+    assert_eq!(path(None), None, "the venue cannot list trades by time");
     let body = br#"[{"time":"2021-04-17T16:44:01Z","trade_id":51,"price":"6225.32000000","size":"0.1","side":"sell"},
         {"time":"2021-04-17T16:44:00Z","trade_id":50,"price":"6225.32000000","size":"0.1","side":"buy"}]"#;
     let page = venue.decode_trades(&btc, body).expect("a page");

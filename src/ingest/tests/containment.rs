@@ -1,4 +1,4 @@
-//! Faults of one pair stay with that pair, and a quiet pair is healthy. The clock is moved by hand.
+//! Tests that one pair's faults do not affect other pairs, and that a quiet pair is healthy. They use a manual clock.
 
 use super::desk::Desk;
 use crate::binance::Binance;
@@ -53,7 +53,7 @@ fn requests(desk: &mut Desk) -> Vec<Value> {
     sent.map(|text| serde_json::from_str(&text).unwrap_or(Value::String(text))).collect()
 }
 
-/// OKX's connection for trades, which has neither snapshots nor a clock.
+/// A mock of OKX's trade connection, which sends neither snapshots nor the venue's time.
 struct OkxVenue {
     odd_state: &'static str,
     refuses_odd: bool,
@@ -155,7 +155,7 @@ fn a_refused_pair_is_retried_slowly_and_the_connection_carries_on() {
     assert_eq!((cause(&desk, "ODD/USD"), desk.ended), (Some(SetAsideCause::Refused), None));
     assert_eq!(venue.odd_requests, 6, "after 15, 30, 60, 120 and 240 s");
     assert!(desk.report().live && cause(&desk, "BTC/USD").is_none());
-    assert!(lag_ms(&desk, "ODD/USD") < 10_000, "REST stands in for its stream");
+    assert!(lag_ms(&desk, "ODD/USD") < 10_000, "REST confirmations advance the pair's watermark");
     venue.refuses_odd = false;
     run(&mut desk, 300, |desk| venue.act(desk));
     assert_eq!(desk.of(&symbol("ODD/USD")).state, SymbolState::Live);
@@ -178,7 +178,7 @@ fn a_suspended_pair_is_not_subscribed_holds_back_no_watermark_and_resumes() {
     assert_eq!((venue.odd_requests, desk.ended), (2, None));
 }
 
-/// Kraken, with a book of one level a side.
+/// A mock of Kraken whose books have one level per side.
 struct KrakenVenue {
     odd_is_corrupt: bool,
     odd_snapshots: u32,
@@ -314,7 +314,7 @@ fn maintenance_hides_prices_keeps_the_connection_and_ends_with_fresh_books() {
     assert_eq!((desk.report().live, venue.odd_snapshots - snapshots, desk.ended), (true, 1, None));
 }
 
-/// Binance with one dense book, whose best bid is `top`.
+/// A mock of Binance with one dense book, whose best bid is `top`.
 struct BinanceVenue {
     top: u64,
     change: u64,
@@ -395,7 +395,7 @@ fn a_rest_snapshot_is_no_quote_while_the_stream_that_should_update_it_is_stalled
     let quote = |desk: &Desk| desk.of(&symbol("BTC/USD")).quote;
     run(&mut desk, 2, |desk| venue.act(desk));
     assert!(quote(&desk).is_some_and(|quote| quote.at_us >= START_MS * 1_000));
-    venue.change += 1; // The stream never delivers it.
+    venue.change += 1; // The stream never delivers this update.
     run(&mut desk, 20, |desk| venue.act(desk));
     assert_eq!(desk.ended, Some(EndReason::Stalled));
     desk.reconnect();

@@ -1,4 +1,4 @@
-//! An intake without a socket: a test reads what it asks for and answers as the venue would.
+//! A test harness that drives an intake without a socket. Tests read its requests and respond as the venue would.
 
 use crate::feed::{FeedEvent, FeedReport, Gap, SymbolReport};
 use crate::intake::{Action, EndReason, Fetch, FetchKind, Intake, Now};
@@ -13,17 +13,17 @@ use std::time::Duration;
 pub struct Desk {
     pub intake: Intake,
     pub now: Now,
-    /// Requests on the socket, and to REST, that were not answered yet.
+    /// WebSocket requests that the test has not responded to yet. `fetches` holds the pending REST requests.
     pub sent: Vec<String>,
     pub fetches: Vec<Fetch>,
     pub events: Vec<FeedEvent>,
     pub ended: Option<EndReason>,
-    /// How often another connection was asked for.
+    /// How often the intake requested a replacement connection.
     pub replaced: u32,
 }
 
 impl Desk {
-    /// Connected, at that time.
+    /// Returns a harness that has connected at wall time `at_ms`.
     pub fn open(venue: Box<dyn Venue>, symbols: &[Symbol], depth: usize, at_ms: u64) -> Self {
         let mut desk = Self {
             intake: Intake::new(venue, symbols, depth, &ResumePoints::new()),
@@ -43,13 +43,13 @@ impl Desk {
         self.act(|intake, now, acts| intake.frame(now, frame.as_bytes(), acts));
     }
 
-    /// Answers everything of that kind that was asked by REST.
+    /// Responds to all pending REST requests of this kind.
     pub fn answer(&mut self, kind: FetchKind, body: impl Fn(&Fetch) -> String) {
         let asked = std::mem::take(&mut self.fetches);
         let (now, later): (Vec<_>, Vec<_>) = asked.into_iter().partition(|it| it.kind == kind);
         self.fetches = later;
         for fetch in now {
-            // An empty body stands for a request that failed.
+            // An empty body simulates a failed request.
             let response = Some(RestResponse { body: body(&fetch).into(), at: self.now.wall });
             let response = response.filter(|response| !response.body.is_empty());
             self.act(|intake, at, acts| intake.fetched(at, &fetch, response.as_ref(), acts));
@@ -100,7 +100,7 @@ impl Desk {
     }
 }
 
-/// Lines of a recording, `TIME: FRAME` or `URL -> TIME: BODY`: what stands before the time, and the text.
+/// Parses recorded lines of the form `TIME: FRAME` or `URL -> TIME: BODY` into the URL, if any, and the JSON text.
 pub fn lines(recording: &str) -> impl Iterator<Item = (&str, &str)> {
     recording.lines().filter_map(|line| {
         let (head, text) = line.split_once(": ")?;

@@ -1,4 +1,4 @@
-//! Finding trades by id at a venue that pages by time.
+//! Tests of finding trades by id at a venue that pages by time.
 
 use crate::history::{History, VenueHistory};
 use crate::kraken::Kraken;
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const START_S: u64 = 1_783_641_600;
-/// The venue lists one trade a second, whose id is the second.
+/// The newest trade id. The mock venue has one trade a second, whose id is its offset from `START_S`.
 const NEWEST: u64 = 500_000;
 
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! What the parts of ingest promise together, on recorded frames and on a venue in a pipe.
+//! Integration tests of ingestion, with recorded frames and mock venues.
 
 mod binance;
 mod coinbase;

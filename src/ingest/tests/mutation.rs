@@ -1,4 +1,4 @@
-//! What damage does: a dropped update is found, a damaged frame is quarantined, nothing panics.
+//! Tests with damaged input: dropped updates are detected, damaged frames are quarantined, and nothing panics.
 
 use proptest::prelude::*;
 
@@ -9,11 +9,10 @@ use crate::model::Instrument;
 use crate::test_util::symbol;
 use crate::venue::{BookMessage, ChecksumResult, Venue, VenueEvent};
 
-/// Each recorded update is left out in turn; the next frame's checksum has to notice.
+/// Drops each recorded update in turn, and checks whether the next frame's checksum detects it.
 ///
-/// An update whose levels the very next one sets again leaves no trace: with or without it the
-/// book is the same, and nothing was lost (120 of 508 here, the best price being redrawn). Of the
-/// drops that leave a wrong book behind, the share noticed at once is what counts.
+/// If the next update overwrites the dropped levels, the book is still correct (120 of 508 cases here). The detection
+/// rate counts only the drops that leave a wrong book.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn a_dropped_update_is_noticed_by_the_next_checksum() {

@@ -1,4 +1,4 @@
-//! Silent streams, skipped ids and restarted ids, at a venue of each kind of paging. The clock is moved by hand.
+//! Tests of silent streams, skipped ids and restarted ids, for each kind of paging. They use a manual clock.
 
 use crate::book::Book;
 use crate::feed::{Fact, FeedEvent, Latest, Via};
@@ -16,12 +16,12 @@ use std::time::Duration;
 
 const VENUES: [VenueId; 3] = [VenueId::Kraken, VenueId::Binance, VenueId::Okx];
 
-/// One pair of a venue, and the stream that follows it.
+/// A simulated pair at a venue, with the stream under test.
 struct Market {
     venue: Box<dyn Venue>,
     stream: Stream,
     now: BootTime,
-    /// Every trade, and the first that REST lists.
+    /// All trades so far. REST lists those from the index `listed_from` on.
     trades: Vec<Trade>,
     listed_from: usize,
     next_id: u64,
@@ -31,7 +31,7 @@ struct Market {
 }
 
 impl Market {
-    /// Begins with ten trades from id 5001 on.
+    /// Returns a market that has had ten trades, starting at id 5001.
     fn open(venue: VenueId) -> Self {
         let mut stream =
             Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
@@ -65,7 +65,8 @@ impl Market {
         self.now.0 / 1000
     }
 
-    /// Lets seconds pass, with so many trades in each. The connection's time always moves, as other pairs' frames do it.
+    /// Runs for `seconds` with `trades` per second. The connection's time always advances, as other pairs' frames would
+    /// make it.
     fn run(&mut self, seconds: u64, trades: u64) {
         for _ in 0..seconds {
             self.now = self.now + Duration::from_secs(1);
@@ -141,7 +142,7 @@ impl Market {
         }
     }
 
-    /// Only a venue that lists by time still lists the old numbering.
+    /// Restarts the ids at 1. Only a venue that pages by time keeps listing the old series.
     fn restart_ids(&mut self) {
         self.next_id = 1;
         if self.venue.capabilities().paging != Paging::ByTime {
@@ -149,7 +150,7 @@ impl Market {
         }
     }
 
-    /// Returns the stored trades by id.
+    /// Returns the emitted trades, sorted by id.
     fn stored(&self) -> Vec<TradeMark> {
         let mark = |event: &FeedEvent| {
             if let FeedEvent::Trade(trade, _) = event { Some(trade.mark()) } else { None }

@@ -1,4 +1,4 @@
-//! Recorded frames of OKX and Okcoin, from before their checksums were given up.
+//! Tests of the OKX adapter, partly with frames of OKX and Okcoin that were recorded while they still had checksums.
 
 use super::desk::{Desk, lines};
 use super::samples;
@@ -13,12 +13,12 @@ use std::time::Duration;
 
 const THEN_MS: u64 = 1_652_459_230_000;
 
-/// Pairs alone have two names; contracts get two as well.
+/// Rewrites contract names to the `BASE-QUOTE` form of spot pairs.
 fn plain(text: &str) -> String {
     text.replace("BTC-USD-220527", "BTC220527-USD").replace("UNI-USD-SWAP", "UNISWAP-USD")
 }
 
-/// All pairs of a recording, in one list.
+/// Returns all pairs of a recording as one instruments response.
 fn pairs(recording: &str) -> Value {
     let mut all = Vec::new();
     for (_, text) in lines(recording).filter(|(url, _)| !url.is_empty()) {

@@ -1,4 +1,4 @@
-//! What other regions tell a feed, connected or not.
+//! Tests of updates from other regions to a disconnected feed.
 
 use crate::feed::{FeedEvent, Gap, Via};
 use crate::intake::{Action, Intake, Now};
@@ -24,7 +24,7 @@ fn a_feed_that_is_down_goes_on_with_what_others_have() {
         );
         let events = acts.into_iter().map(|act| match act {
             Action::Emit(event) => event,
-            other => panic!("nobody is connected: {other:?}"),
+            other => panic!("unexpected action while disconnected: {other:?}"),
         });
         events.collect::<Vec<_>>()
     };
@@ -33,15 +33,15 @@ fn a_feed_that_is_down_goes_on_with_what_others_have() {
     let complete = |at_us| Update::Complete { source: source(), at_us };
     let watermark = FeedEvent::Watermark { source: source(), at_us: 6_500_000 };
     assert_eq!(tell(complete(6_500_000)), [watermark]);
-    assert_eq!(tell(complete(200_000_000)), [], "a time that nobody can know yet");
-    // One is missing there as well: it holds up what depends on it, until somebody has it.
+    assert_eq!(tell(complete(200_000_000)), [], "a future time must not move the watermark");
+    // The other region also lacks trade 7. The gap holds back the watermark until the trade arrives.
     let gap = Gap::Trades(IdRange { first: 7, last: 7 });
     let opened = FeedEvent::GapOpened { source: source(), gap };
     assert_eq!(tell(Update::Trades(vec![trade(8)])), [opened, told(8)]);
     assert_eq!(tell(complete(9_000_000)), []);
     let closed = FeedEvent::GapClosed { source: source(), gap };
     assert_eq!(tell(Update::Trades(vec![trade(7)])), [told(7), closed]);
-    // Somebody looked at the disk: what the feed has seen is stored once more.
+    // A trade that was already seen is emitted again only as a repair.
     assert_eq!(tell(Update::Trades(vec![trade(6)])), []);
     assert_eq!(tell(Update::Repaired(vec![trade(6)])), [told(6)]);
 }

@@ -1,5 +1,5 @@
-//! Recorded frames through decoder, book and checksum: the counts are those of the recordings'
-//! own README, measured by other people on other code.
+//! Replays recorded Kraken frames through the decoder, book and checksum. The expected counts come from the recordings'
+//! README, and were measured with independent code.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub struct Recording<'a> {
     pub updates: Vec<&'a RawValue>,
 }
 
-/// A decoder that knows BTC/USD as the venue declares it.
+/// Returns a Kraken adapter that knows the declared precision of BTC/USD.
 pub fn kraken() -> Kraken {
     let mut venue = Kraken::new(10);
     venue.learn(Instrument {
@@ -89,7 +89,7 @@ fn the_same_v2_frames_at_another_precision_do_not_agree() {
     assert!(matches!(check, ChecksumResult::Failed { .. }));
 }
 
-/// Replays v1 frames; answers (agreeing, checked), by pair.
+/// Replays v1 frames, and returns the number of (matching, checked) checksums for each pair.
 fn replay_v1<'a>(
     frames: impl Iterator<Item = &'a str>,
     depth: usize,
@@ -103,7 +103,7 @@ fn replay_v1<'a>(
     for frame in frames {
         let Some(frame) = v1::BookFrame::read(frame.as_bytes()) else { continue };
         if frame.snapshot {
-            // v1 writes every number of a pair with all its decimals, so any level declares them.
+            // v1 writes every number with all its decimals, so any level shows the pair's precision.
             let (price, qty) = frame.asks.first().expect("a level");
             let scales = (decimals_of(price).expect("digits"), decimals_of(qty).expect("digits"));
             pairs.insert(frame.pair.clone(), Pair { book: Book::new(depth), scales });
@@ -132,7 +132,7 @@ fn total(counts: &BTreeMap<String, (usize, usize)>) -> (usize, usize) {
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn every_v1_checksum_of_ten_pairs_at_depth_1000_agrees() {
     let text = samples::read("cryptofeed/KRAKEN.ws.50.0.gz");
-    // Lines are `time: frame`; what was sent and the connection itself are marked by arrows.
+    // Lines have the form `time: frame`. Sent messages and connection events are marked by arrows.
     let frames = text.lines().filter_map(|line| line.split_once(": ").map(|(_, frame)| frame));
     let counts = replay_v1(frames, 1000);
     assert_eq!(total(&counts), (4_269, 4_269));
@@ -200,8 +200,8 @@ fn the_venues_worked_examples_agree() {
     assert_eq!(agreed, 2);
 }
 
-/// The recorded pairs' own expectations: values by number, sides as the taker's, times to the
-/// microsecond. A trade snapshot yields trades here; that one difference is ours.
+/// Compares decoded frames with tardis-node's expected records: values, taker sides and microsecond times. The only
+/// difference is that we also emit the trades of a snapshot.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn frames_become_the_records_another_project_expects() {
@@ -255,7 +255,7 @@ fn frames_become_the_records_another_project_expects() {
                         }
                     }
                 }
-                // Quotes are derived from the verified book, so the ticker is passed over.
+                // Quotes are derived from the verified book, so the ticker is ignored.
                 VenueEvent::Ignored => {
                     assert!(pair.expected.iter().all(|record| record["type"] == "book_ticker"));
                 }

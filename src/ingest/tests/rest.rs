@@ -1,4 +1,4 @@
-//! Pacing and rate limits of the REST client, on tokio's paused clock.
+//! Tests of the REST client's pacing and rate limits, on tokio's paused clock.
 
 use crate::model::VenueId;
 use crate::rest::Priority;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Records each request, and gives the scripted responses before it answers 200.
+/// A mock server that records each request. It returns the scripted responses first, and then status 200.
 #[derive(Default)]
 struct Server {
     requests: Mutex<Vec<(Instant, String)>>,

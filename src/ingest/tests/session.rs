@@ -1,4 +1,4 @@
-//! The whole session against a venue at the other end of a pipe, on tokio's paused clock.
+//! Tests of the whole session against a mock venue over an in-memory pipe, on tokio's paused clock.
 
 use crate::feed::Fact;
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ use cryptorun_platform::web::Web;
 /// 2026-07-10T00:00:00Z
 const NOON_MS: u64 = 1_783_641_600_000;
 
-/// Waits drawn at their shortest, so that what is left of them is the venue's budget.
+/// Makes every backoff zero, so that only the venue's connection budget delays reconnects.
 struct NoJitter;
 
 impl Random for NoJitter {
@@ -52,12 +52,12 @@ impl Random for NoJitter {
     }
 }
 
-/// Hands the far end of each new pipe to whoever plays the venue.
+/// A dialer that passes the far end of each new pipe to the mock venue.
 struct PipeDial {
     sockets: mpsc::UnboundedSender<DuplexStream>,
 }
 
-/// REST answers by path prefix; what was asked for.
+/// A mock REST API that responds by path prefix and records the requested paths.
 #[derive(Clone, Default)]
 struct Listing {
     answers: Arc<Mutex<BTreeMap<&'static str, String>>>,
@@ -96,7 +96,7 @@ struct Venue {
     stop: CancellationToken,
 }
 
-/// One connection, from the venue's side.
+/// The venue's end of one connection.
 struct Line(WebSocketStream<DuplexStream>);
 
 fn venue(resume: Option<ResumePoint>) -> Venue {
@@ -139,7 +139,7 @@ async fn a_feed_without_a_connection_has_what_other_regions_bring() {
     let came = FeedEvent::Trade(test_util::trade(7), Via::Region("us-west-2".into()));
     assert_eq!(venue.news().await, came);
     tokio::time::sleep(Duration::from_secs(600)).await;
-    assert!(venue.sockets.try_recv().is_err(), "the venue is left alone");
+    assert!(venue.sockets.try_recv().is_err(), "the session must not connect to the venue");
 }
 
 impl Venue {
@@ -150,7 +150,7 @@ impl Venue {
         line
     }
 
-    /// Accepts, and plays the venue up to the point where data flows.
+    /// Accepts a connection, sends the instruments, and acknowledges the subscriptions.
     async fn accept_live(&mut self) -> Line {
         let mut line = self.accept().await;
         line.asked("subscribe", "instrument").await;
@@ -166,7 +166,7 @@ impl Venue {
         self.events.recv().await.expect("an event")
     }
 
-    /// The next event that is not a watermark, within ten minutes of the paused clock.
+    /// Returns the next event that is not a watermark, waiting up to ten minutes on the paused clock.
     async fn news(&mut self) -> FeedEvent {
         let news = async {
             loop {
@@ -176,7 +176,7 @@ impl Venue {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(600), news).await.expect("news within ten minutes")
+        tokio::time::timeout(Duration::from_secs(600), news).await.expect("an event within ten minutes")
     }
 
     async fn trade_ids(&mut self, count: usize) -> Vec<u64> {
@@ -192,19 +192,19 @@ impl Venue {
     async fn until(&mut self, what: impl FnMut(&Arc<FeedReport>) -> bool) -> Arc<FeedReport> {
         let found = self.feed.report.wait_for(what);
         let report = tokio::time::timeout(Duration::from_secs(600), found).await;
-        report.expect("the feed gets there").expect("the session runs").clone()
+        report.expect("the report reaches the expected state").expect("the session runs").clone()
     }
 }
 
 impl Line {
     async fn send(&mut self, frame: Value) {
-        self.0.send(Message::text(frame.to_string())).await.expect("the pipe takes it");
+        self.0.send(Message::text(frame.to_string())).await.expect("the pipe accepts the write");
     }
 
-    /// The next request, which has to be this one; pings are answered on the way.
+    /// Returns the next request, skipping pings, and asserts its method and channel.
     async fn asked(&mut self, method: &str, channel: &str) -> Value {
         loop {
-            let message = self.0.next().await.expect("a message").expect("a sound one");
+            let message = self.0.next().await.expect("a message").expect("a valid message");
             let request: Value =
                 serde_json::from_str(message.to_text().expect("text")).expect("json");
             if request["method"] == "ping" {
@@ -227,7 +227,7 @@ impl Line {
         }
     }
 
-    /// Until the other side hangs up.
+    /// Reads until the client closes the connection.
     async fn drained(mut self) {
         while let Some(Ok(_)) = self.0.next().await {}
     }
@@ -238,7 +238,7 @@ fn instruments() -> Value {
         {"symbol":"BTC/USD","status":"online","price_precision":1,"qty_precision":8}]}})
 }
 
-/// Trade `id` is `id` seconds after the start.
+/// Returns a trade frame in which each trade happens `id` seconds after the start.
 fn trades(kind: &str, ids: impl IntoIterator<Item = u64>) -> Value {
     let row = |id: u64| {
         json!({"symbol":"BTC/USD","side":"buy","price":100.5,"qty":0.25,"trade_id":id,
@@ -253,7 +253,7 @@ fn rest_page(ids: impl IntoIterator<Item = u64>) -> String {
     json!({"error":[],"result":{"XXBTZUSD": rows, "last": "0"}}).to_string()
 }
 
-/// A book of one level a side, with its true checksum or another.
+/// Returns a book frame with one level per side. Its checksum is wrong unless `is_valid`.
 fn book(kind: &str, ask: i64, honest: bool) -> Value {
     let mut truth = Book::new(10);
     truth.restart(&[Level { price: 1_000, qty: 100 }], &[Level { price: ask, qty: 100 }]);
@@ -299,7 +299,7 @@ async fn a_lost_trade_is_named_fetched_and_only_then_the_watermark_passes() {
     assert_eq!(venue.trade_ids(2).await, [1, 2]);
     let gap = Gap::Trades(IdRange { first: 3, last: 5 });
     assert!(matches!(venue.news().await, FeedEvent::GapOpened { gap: named, .. } if named == gap));
-    // What came after the gap is passed on at once; the listing's 7, 8 and 9 are not ours to tell.
+    // The trade after the gap is emitted at once. REST's trades 7 to 9 are outside the gap, so they are not emitted.
     assert_eq!(venue.trade_ids(4).await, [6, 3, 4, 5]);
     assert!(matches!(venue.event().await, FeedEvent::GapClosed { gap: named, .. } if named == gap));
     assert!(matches!(venue.event().await, FeedEvent::Watermark { at_us, .. }
@@ -380,7 +380,7 @@ async fn ids_that_the_venues_list_skips_are_not_issued() {
 
 #[tokio::test(start_paused = true)]
 async fn a_gap_that_cannot_be_repaired_holds_the_watermark_for_a_minute_and_is_still_repaired() {
-    let mut venue = venue(None); // REST answers 503.
+    let mut venue = venue(None); // REST responds with 503.
     let mut line = venue.accept_live().await;
     line.send(trades("snapshot", [1, 2])).await;
     line.send(trades("update", [6])).await;
@@ -432,7 +432,7 @@ async fn a_failed_checksum_hides_the_book_until_a_new_snapshot_passes() {
 
     for method in ["unsubscribe", "subscribe"] {
         let request = line.asked(method, "book").await;
-        line.send(book("update", 1_008, true)).await; // Still under way: of the broken book.
+        line.send(book("update", 1_008, true)).await; // An update of the invalid book that was still in flight.
         line.acknowledge(&request).await;
     }
     line.send(book("snapshot", 1_020, true)).await;
@@ -476,7 +476,7 @@ async fn a_venue_that_answers_and_sends_no_data_moves_no_watermark() {
     assert_eq!(marks, [1, 2, 3]);
 }
 
-/// The frame after a lost one ends the connection, and is itself as good as any.
+/// The frame after a lost one ends the connection, but its trades are still valid.
 #[tokio::test(start_paused = true)]
 async fn a_trade_whose_frame_ends_the_connection_is_told_once() {
     let mut venue = follow(VenueId::Coinbase, None, true);
@@ -536,13 +536,13 @@ async fn heartbeats_keep_the_connection_of_a_quiet_market_that_answers_when_aske
                 continue;
             }
             message = line.0.next() => {
-                let message = message.expect("it stays connected").expect("a sound message");
+                let message = message.expect("the connection stays open").expect("a valid message");
                 serde_json::from_str(message.to_text().expect("text")).expect("json")
             }
         };
         if request["method"] == "subscribe" {
             asked.push(begun.elapsed().as_secs());
-            // The third time it is the feed that stalls, not the market that is quiet.
+            // Ignore the third probe, to simulate a stalled feed instead of a quiet market.
             if asked.len() < 3 {
                 line.acknowledge(&request).await;
                 line.send(book("snapshot", 1_010, true)).await;
@@ -561,7 +561,7 @@ async fn heartbeats_keep_the_connection_of_a_quiet_market_that_answers_when_aske
     let ended = venue.until(|report| report.phase == Phase::Disconnected);
     let report = tokio::select! {
         report = ended => report,
-        () = beating => unreachable!("it never ends"),
+        () = beating => unreachable!("the heartbeat loop never ends"),
     };
     assert_eq!((report.connections, btc(&report).checksums_failed), (1, 0));
     assert!((40..=42).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
@@ -590,7 +590,7 @@ async fn a_listing_that_ends_before_a_gap_proves_no_trade_absent() {
     let asked = asked.iter().filter(|path| path.contains("since=")).count();
     assert!((10..20).contains(&asked), "asked {asked} times within five minutes");
     assert_eq!(btc(&venue.feed.report.borrow()).ids_lost, 0);
-    answer(rest_page(1..=5)); // Up to the gap's end and not beyond: enough to fill it.
+    answer(rest_page(1..=5)); // A page that ends exactly at the gap's end is enough to fill it.
     assert_eq!(venue.trade_ids(3).await, [3, 4, 5]);
     assert!(matches!(venue.news().await, FeedEvent::GapClosed { gap: named, .. } if named == gap));
     feeding.abort();
@@ -626,7 +626,7 @@ async fn connecting_anew_is_no_word_of_the_market() {
     line.drained().await;
     let _line = venue.accept_live().await;
     let again = venue.until(|report| report.phase == Phase::Live && report.connections == 2).await;
-    assert_eq!(again.last_data, spoke, "it only answered");
+    assert_eq!(again.last_data, spoke, "acknowledgements are not market data");
 }
 
 #[tokio::test(start_paused = true)]
@@ -664,7 +664,7 @@ async fn reconnects_keep_to_the_venues_budget() {
         drop(venue.accept().await);
         moments.push(Instant::now());
     }
-    // Ten attempts in a burst, then one each five seconds.
+    // Ten attempts in a burst, then one every five seconds.
     let seconds: Vec<u64> = moments.iter().map(|at| (*at - moments[0]).as_secs()).collect();
     assert_eq!(seconds, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 10, 15, 20]);
 }
@@ -679,7 +679,7 @@ async fn a_handshake_refused_with_retry_after_is_not_repeated_earlier() {
     }
     assert!(String::from_utf8_lossy(&request).to_lowercase().contains("user-agent: cryptorun/"));
     let refusal = "HTTP/1.1 429 Too Many Requests\r\nretry-after: 120\r\ncontent-length: 0\r\n\r\n";
-    far.write_all(refusal.as_bytes()).await.expect("the pipe takes it");
+    far.write_all(refusal.as_bytes()).await.expect("the pipe accepts the write");
     let refused_at = Instant::now();
     venue.accept().await;
     assert_eq!(refused_at.elapsed().as_secs(), 120);
@@ -692,8 +692,8 @@ async fn unreadable_frames_are_counted_and_cost_the_book_not_the_connection() {
     line.send(trades("snapshot", [1])).await;
     line.send(book("snapshot", 1_010, true)).await;
     venue.until(|report| btc(report).state == SymbolState::Live).await;
-    line.0.send(Message::text("{\"channel\":\"book\",\"ty")).await.expect("the pipe takes it");
-    line.0.send(Message::binary(vec![0xff, 0x00])).await.expect("the pipe takes it");
+    line.0.send(Message::text("{\"channel\":\"book\",\"ty")).await.expect("the pipe accepts the write");
+    line.0.send(Message::binary(vec![0xff, 0x00])).await.expect("the pipe accepts the write");
     line.send(json!({"channel":"tomorrow"})).await;
     let report = venue.until(|report| report.unknown == 1).await;
     assert_eq!((report.quarantined, report.connections, btc(&report).resyncs), (2, 1, 1));
@@ -729,7 +729,7 @@ async fn a_slow_consumer_loses_nothing() {
         }
         line
     });
-    tokio::time::sleep(Duration::from_secs(5)).await; // Nobody reads, on the paused clock.
+    tokio::time::sleep(Duration::from_secs(5)).await; // Leave the events unread, so that the channel fills up.
     let ids = venue.trade_ids(count as usize).await;
     assert_eq!(ids, (1..=count).collect::<Vec<_>>());
     sending.await.expect("all sent");

@@ -1,4 +1,4 @@
-//! Subscriptions of many pairs at a venue that limits, refuses or delays them.
+//! Tests of subscribing to many pairs at a venue that rate-limits, rejects or delays requests.
 
 use super::desk::Desk;
 use crate::binance::Binance;
@@ -32,8 +32,8 @@ fn open_binance(pairs: &[Symbol]) -> Desk {
     desk
 }
 
-/// Subscribes 600 pairs at a Kraken that takes `limit` messages in each second and answers after `delay` ticks, except
-/// the first time. Returns the seconds until all were acknowledged, and the most messages in one tick.
+/// Subscribes to 600 pairs at a mock Kraken that accepts `limit` messages a second and responds after `delay` ticks,
+/// except the first time. Returns the seconds until all were acknowledged, and the most messages in one tick.
 fn kraken(limit: usize, delay: u64) -> (u64, usize) {
     let pairs = pairs(600);
     let mut desk = Desk::open(Box::new(Kraken::new(10)), &pairs, 10, 1_783_641_600_000);
