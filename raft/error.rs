@@ -111,9 +111,7 @@ impl StartError {
 pub enum ProposeError {
     /// Another node is the leader; retry there. Nothing was appended.
     #[error("node {leader} leads")]
-    NotLeader {
-        leader: u64,
-    },
+    NotLeader { leader: u64 },
     /// There is no leader, or the leader has lost its quorum. Nothing was appended.
     #[error("no leader has a quorum now; try again")]
     NoLeader,
@@ -146,10 +144,7 @@ pub enum ReadError {
     NoQuorum,
     /// This node did not apply the required index in time.
     #[error("timed out waiting for index {index} (last applied: {applied})")]
-    TooSlow {
-        index: u64,
-        applied: u64,
-    },
+    TooSlow { index: u64, applied: u64 },
     /// This node is shutting down or its disk failed.
     #[error("this node has stopped")]
     Stopped,
@@ -167,9 +162,7 @@ pub enum MemberError {
     #[error("this cluster already has members")]
     AlreadyInitialized,
     #[error("node {id} is not a member")]
-    NoMember {
-        id: u64,
-    },
+    NoMember { id: u64 },
     /// Another change is in progress, or the new voters cannot form a quorum.
     #[error("membership change refused: {0}")]
     Refused(String),

@@ -28,10 +28,7 @@ pub enum StoreError {
     Codec(#[from] CodecError),
     /// The directory could not be moved aside.
     #[error("cannot move {path} aside")]
-    Aside {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Aside { path: PathBuf, source: std::io::Error },
 }
 
 /// Encoded records by encoded key. `None` removes the record.

@@ -303,7 +303,9 @@ async fn lose_home(lab: &Lab) -> Result<Duration, BenchError> {
         .kill(HOME, KillSignal::Kill, true)
         .map_err(|e| BenchError::cannot("losing a region", e))?;
     let moved = tokio::time::timeout(READY_WITHIN, ana.until_moved());
-    moved.await.map_err(|_| BenchError::answer("the controller", "no region took over the scope"))?;
+    moved
+        .await
+        .map_err(|_| BenchError::answer("the controller", "no region took over the scope"))?;
     Ok(SystemClock.boot() - lost)
 }
 

@@ -317,10 +317,7 @@ impl Confusion {
 
 impl fmt::Display for Confusion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "| fault | runs | correct | misdiagnosed as | time to detect, median | max |"
-        )?;
+        writeln!(f, "| fault | runs | correct | misdiagnosed as | time to detect, median | max |")?;
         writeln!(f, "| --- | --- | --- | --- | --- | --- |")?;
         for (label, said) in &self.counts {
             let runs: u64 = said.values().sum();

@@ -48,10 +48,7 @@ use std::time::Duration;
 /// application, and all times are true simulated time.
 pub enum Event<'a> {
     /// A node applied a log entry.
-    Applied {
-        node: u64,
-        seen: AppliedEntry<'a>,
-    },
+    Applied { node: u64, seen: AppliedEntry<'a> },
     /// A node installed a snapshot from a peer.
     Installed {
         node: u64,
@@ -61,10 +58,7 @@ pub enum Event<'a> {
         hash: Hash,
     },
     /// A node became leader and may propose entries.
-    Leads {
-        node: u64,
-        term: u64,
-    },
+    Leads { node: u64, term: u64 },
     /// The log acknowledged a command as committed.
     Acknowledged {
         command: &'a Command,
@@ -81,13 +75,9 @@ pub enum Event<'a> {
         index: u64,
     },
     /// A client's register operation completed, or was abandoned with an unknown outcome.
-    Operation {
-        operation: &'a Operation,
-    },
+    Operation { operation: &'a Operation },
     /// A client's register write failed definitely, so its value must never appear.
-    Denied {
-        value: &'a str,
-    },
+    Denied { value: &'a str },
     /// A worker sends or retries a renewal.
     RenewalSent {
         worker: u64,
@@ -96,57 +86,27 @@ pub enum Event<'a> {
         seq: u64,
     },
     /// A worker believes that it may write under `token` up to `until`.
-    Holds {
-        worker: u64,
-        token: Token,
-        until: Duration,
-    },
+    Holds { worker: u64, token: Token, until: Duration },
     /// A worker stopped holding its lease.
-    Stopped {
-        worker: u64,
-    },
+    Stopped { worker: u64 },
     /// An application's program runs, and is killed at `until` unless its lease is renewed.
-    ProgramRuns {
-        worker: u64,
-        token: Token,
-        until: Duration,
-    },
+    ProgramRuns { worker: u64, token: Token, until: Duration },
     /// An application's program has exited.
-    ProgramStopped {
-        worker: u64,
-    },
+    ProgramStopped { worker: u64 },
     /// A worker's process died, and so holds no lease.
-    Died {
-        worker: u64,
-    },
+    Died { worker: u64 },
     /// A node's or worker's disk is about to fail its writes.
-    DiskFails {
-        end: u64,
-    },
+    DiskFails { end: u64 },
     /// A disk that failed accepts writes again.
-    DiskWorks {
-        end: u64,
-    },
+    DiskWorks { end: u64 },
     /// A dead worker's disk was replaced with an empty or an older one.
-    Wiped {
-        worker: u64,
-    },
+    Wiped { worker: u64 },
     /// A sink's state changed.
-    Sink {
-        worker: u64,
-        life: u64,
-        view: &'a SinkView,
-    },
+    Sink { worker: u64, life: u64, view: &'a SinkView },
     /// A worker's own write became visible to readers.
-    Visible {
-        worker: u64,
-        token: Token,
-        at: Position,
-    },
+    Visible { worker: u64, token: Token, at: Position },
     /// The run is over and the nodes have converged on this state.
-    End {
-        machine: &'a Machine,
-    },
+    End { machine: &'a Machine },
 }
 
 /// A property that must hold throughout a run.

@@ -115,6 +115,9 @@ mod tests {
             }
         });
         let ends = async { SimSpawn(Arc::default()).spawn("spins", spins).join().await };
-        assert!(!cryptorun_raft::runtime::seeded(1, ends).await, "a spinning task must be terminated");
+        assert!(
+            !cryptorun_raft::runtime::seeded(1, ends).await,
+            "a spinning task must be terminated"
+        );
     }
 }

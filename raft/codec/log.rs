@@ -21,7 +21,10 @@ pub enum LogRecord {
     Committed(Option<LogId>),
     Disk(DiskId),
     /// The number of batches that a node's log is known to have synced.
-    Peer { node: u64, batches: u64 },
+    Peer {
+        node: u64,
+        batches: u64,
+    },
 }
 
 impl LogRecord {

@@ -498,6 +498,10 @@ fn an_entry_that_raises_the_version_beyond_this_program_is_foreseen() {
         assert_eq!(raise(CLUSTER_VERSION + 1).unwrap_err().cluster, CLUSTER_VERSION + 1);
     }
     let ended = State::Ended(rules::Outcome::Expired);
-    assert_eq!(agree(CLUSTER_VERSION + 1, ended), Ok(()), "approving an expired change has no effect");
+    assert_eq!(
+        agree(CLUSTER_VERSION + 1, ended),
+        Ok(()),
+        "approving an expired change has no effect"
+    );
     assert_eq!(Outdated::check_entry(&Machine::default(), &Command::Tick), Ok(()));
 }

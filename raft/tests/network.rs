@@ -52,7 +52,8 @@ async fn fed() -> Fed {
         requests.recv().await.map(|request| (request, requests))
     }));
     let option = RPCOption::new(Duration::from_secs(1));
-    let answers = connection.stream_append(requests, option).await.expect("the stream is opened lazily");
+    let answers =
+        connection.stream_append(requests, option).await.expect("the stream is opened lazily");
     Fed { input, peer, answers }
 }
 

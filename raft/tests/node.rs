@@ -505,7 +505,11 @@ async fn a_wiped_node_has_no_voice_until_it_joins_under_another_number() {
     cluster.start(wiped, SimDisk::new(), MemoryStore::default()).await;
     let done = cluster.propose(worker(), session(1)).await;
     tokio::time::sleep(Duration::from_secs(20)).await;
-    assert_eq!(cluster.node(wiped).applied_index(), 0, "the wiped node accepted appends for its old disk");
+    assert_eq!(
+        cluster.node(wiped).applied_index(),
+        0,
+        "the wiped node accepted appends for its old disk"
+    );
 
     // With another member down there is no quorum, because the wiped node's vote does not count.
     let disk = cluster.crash(other);

@@ -20,29 +20,18 @@ pub enum ApiError {
     Refused(Refusal),
     /// The caller lacks a role, so the command was not proposed.
     #[error("{}", lacking(who, *role))]
-    NotAllowed {
-        who: String,
-        role: Role,
-    },
+    NotAllowed { who: String, role: Role },
     /// Access is denied for a reason other than a missing role.
     #[error("{why}")]
-    Forbidden {
-        why: String,
-    },
+    Forbidden { why: String },
     /// The request is malformed or invalid.
     #[error("{why}")]
-    Bad {
-        why: String,
-    },
+    Bad { why: String },
     #[error("{what}")]
-    NotFound {
-        what: String,
-    },
+    NotFound { what: String },
     /// The request conflicts with the current state.
     #[error("{why}")]
-    Conflict {
-        why: String,
-    },
+    Conflict { why: String },
     /// Only the leader serves this request, and another node is the leader.
     #[error("node {node} is the leader; send the request there")]
     Elsewhere {
@@ -63,37 +52,27 @@ pub enum ApiError {
     NoLeader,
     /// The leader's disk is full. Nothing was changed.
     #[error("{why}; nothing was changed")]
-    NoSpace {
-        why: String,
-    },
+    NoSpace { why: String },
     /// Too many proposals are pending. Nothing was changed.
     #[error("too many requests are waiting; nothing was changed")]
     Overloaded,
     /// The caller exceeded its rate limit. Nothing was changed.
     #[error("more than {per_second} requests a second; nothing was changed")]
-    TooMany {
-        per_second: u32,
-    },
+    TooMany { per_second: u32 },
     /// The request body exceeds the size limit.
     #[error("the body is larger than {max} bytes")]
-    TooLarge {
-        max: usize,
-    },
+    TooLarge { max: usize },
     /// The command may or may not have been committed.
     #[error("the outcome is unknown: the command was sent and no response arrived")]
     OutcomeUnknown,
     /// This node cannot serve the request yet, for example because no quorum confirmed the read.
     #[error("{why}")]
-    NotReady {
-        why: String,
-    },
+    NotReady { why: String },
     /// This node is shutting down.
     #[error("this node is stopping; nothing was changed")]
     Stopping,
     #[error("{why}")]
-    Internal {
-        why: String,
-    },
+    Internal { why: String },
 }
 
 impl From<Refusal> for ApiError {

@@ -229,9 +229,16 @@ mod tests {
         machine.load(region(WEST, 2));
         let east = BTreeSet::from([RecordKey::Clock, RecordKey::Region(EAST.into())]);
         followers.record(&east);
-        assert!(names(unwritten.take(&machine, 2, LATER)).is_some(), "the first link state is urgent");
+        assert!(
+            names(unwritten.take(&machine, 2, LATER)).is_some(),
+            "the first link state is urgent"
+        );
         followers.record(&east);
-        assert_eq!(names(unwritten.take(&machine, 3, LATER)), None, "a non-urgent change is deferred");
+        assert_eq!(
+            names(unwritten.take(&machine, 3, LATER)),
+            None,
+            "a non-urgent change is deferred"
+        );
         assert_eq!(names(unwritten.take(&machine, 3, DUE)).unwrap(), [EAST]);
         assert_eq!(names(unwritten.take(&machine, 3, DUE)).unwrap(), [""; 0]);
         followers.record_all();

@@ -42,11 +42,7 @@ pub enum StartError {
     Tls(#[from] TlsError),
     /// The certificate belongs to another identity than the one in the settings.
     #[error("{found} is not node {node} of {region}: the certificate and the settings disagree")]
-    Identity {
-        found: String,
-        node: u64,
-        region: RegionName,
-    },
+    Identity { found: String, node: u64, region: RegionName },
     #[error("cannot use the data folder {}", path.display())]
     Data {
         path: PathBuf,
@@ -54,9 +50,7 @@ pub enum StartError {
         source: std::io::Error,
     },
     #[error("the data folder {} is in use by another process", path.display())]
-    InUse {
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     #[error("cannot open the state store in {}", path.display())]
     Store {
         path: PathBuf,

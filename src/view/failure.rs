@@ -17,10 +17,7 @@ use std::fmt;
 pub enum Failure {
     /// The arguments are invalid.
     #[error("{message}")]
-    Usage {
-        message: String,
-        hint: Option<String>,
-    },
+    Usage { message: String, hint: Option<String> },
     /// The cluster refused the request.
     #[error("{}", .0.detail)]
     Refused(Box<Problem>),
@@ -41,10 +38,7 @@ pub enum Failure {
     },
     /// A check found a problem.
     #[error("{message}")]
-    Check {
-        message: String,
-        hint: Option<String>,
-    },
+    Check { message: String, hint: Option<String> },
     /// The reader of stdout closed the pipe.
     #[error("the output was closed")]
     BrokenPipe,

@@ -515,6 +515,10 @@ mod tests {
         assert_eq!(status.borrow().rev, 2);
         session.direct(vec![replica(3, Token { incarnation: 0, epoch: 1 })]);
         assert_eq!(news.as_mut().now_or_never(), Some(()));
-        assert_eq!(status.borrow().rev, 2, "a changed directive's revision is set only when it is carried out");
+        assert_eq!(
+            status.borrow().rev,
+            2,
+            "a changed directive's revision is set only when it is carried out"
+        );
     }
 }

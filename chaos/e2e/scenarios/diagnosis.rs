@@ -160,7 +160,11 @@ async fn one(
         let region = act.others().0.name;
         let said = |entry: &&AuditEntry| entry.action == "quarantine" && entry.subject == region;
         let said = audited.iter().find(said).map(|entry| entry.detail.as_str());
-        verdicts.check("the skewed region is quarantined", said.is_some(), said.unwrap_or("no quarantine entry in the audit log"));
+        verdicts.check(
+            "the skewed region is quarantined",
+            said.is_some(),
+            said.unwrap_or("no quarantine entry in the audit log"),
+        );
     }
     let moved: Vec<String> = audited
         .iter()

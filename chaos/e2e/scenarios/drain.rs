@@ -51,7 +51,11 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
     let text =
         format!("{} of {} are completed switchovers of a drain", own.len(), promotions.len());
     others.iter().for_each(|other| verdicts.note(format!("{}: {:?}", other.id, other.state)));
-    verdicts.check("the only promotions are the drain's switchovers", others.is_empty() && own.len() == 2 * rounds, text);
+    verdicts.check(
+        "the only promotions are the drain's switchovers",
+        others.is_empty() && own.len() == 2 * rounds,
+        text,
+    );
     let pages = std::fs::read_to_string(world.lab.pages()).unwrap_or_default();
     let mut woken = Vec::new();
     for line in pages.lines() {
@@ -62,7 +66,8 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
         }
     }
     let calls = pages.lines().count();
-    let text = format!("{} of {calls} notifications are not approval requests for a drain", woken.len());
+    let text =
+        format!("{} of {calls} notifications are not approval requests for a drain", woken.len());
     verdicts.check("no user is paged", woken.is_empty(), text);
     woken.iter().for_each(|text| verdicts.note(text.clone()));
     Ok(())

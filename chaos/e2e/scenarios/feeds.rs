@@ -69,7 +69,11 @@ async fn case(
         // Skipped with `--quick`: in a short run, one stall of a busy host could fail this check.
         let lag = streams(world, HURT).await?.iter().map(|stream| stream.lag).max();
         let lag = lag.unwrap_or(Millis(u64::MAX));
-        verdicts.check("a dropped trade is repaired within the lag limit", lag <= LAG_MAX, format!("after {lag}"));
+        verdicts.check(
+            "a dropped trade is repaired within the lag limit",
+            lag <= LAG_MAX,
+            format!("after {lag}"),
+        );
     }
 
     without_control_plane(world, &venue, span, verdicts).await?;
@@ -195,7 +199,8 @@ async fn stood_in_for(
 ) -> Result<(), Trouble> {
     let (begun, span) = (now(), Millis(span.0 + SILENCE.0));
     venue.fault(&VenueFault::Stall { ms: span.0, client: Some(HURT.to_owned()) }).await?;
-    let other = served_by(world, "replaced by another region's", |holder| holder != HURT, verdicts).await;
+    let other =
+        served_by(world, "replaced by another region's", |holder| holder != HURT, verdicts).await;
     let worker = world.site(HURT)?.worker_api.to_string();
     let prices = world.until("prices from the replacement feed", WHOLE_WITHIN, async |world| {
         let quotes: Vec<HotQuote> = world.ana().of_worker(&worker, "/v1/hot/quotes").await?;
@@ -222,7 +227,11 @@ async fn behind(world: &World, span: Millis, verdicts: &mut Verdicts) -> Result<
     let (count, most) = (late.len(), most_of(late.into_iter()));
     let way = world.options.links().0[0] / 2;
     let text = format!("{count} trades, p99 {most}, one-way delay {way:.0?}");
-    verdicts.check("a region without a feed receives trades promptly", most.to_duration() <= way + SOON, text);
+    verdicts.check(
+        "a region without a feed receives trades promptly",
+        most.to_duration() <= way + SOON,
+        text,
+    );
     Ok(())
 }
 
@@ -289,7 +298,11 @@ async fn traffic(world: &World, span: Millis, verdicts: &mut Verdicts) {
     let pairs = REGIONS.len() as u64; // Three regions form three pairs.
     let an_hour = (after - before) * 3_600_000 / since(begun).0.max(1) / pairs;
     let text = format!("{} kB an hour between two regions", an_hour / 1000);
-    verdicts.check("peer traffic stays within its limit while feeds are healthy", an_hour <= BYTES_AN_HOUR_MAX, text);
+    verdicts.check(
+        "peer traffic stays within its limit while feeds are healthy",
+        an_hour <= BYTES_AN_HOUR_MAX,
+        text,
+    );
 }
 
 async fn streams(world: &World, region: &str) -> Result<Vec<HotStream>, Trouble> {

@@ -146,7 +146,11 @@ async fn level(world: &World, writer: &str, killed: Token) -> Result<(), Trouble
         let tables = tiers::tables_of_trades(&world.lab, world.ana()).await?;
         let there = tables.iter().filter(|table| table.files > 0).count();
         let is_level = holder.is_some_and(|it| it.as_str() == writer) && there == REGIONS.len();
-        if is_level { Ok(Some(())) } else { Err(format!("{there} tables, expected writer {writer}")) }
+        if is_level {
+            Ok(Some(()))
+        } else {
+            Err(format!("{there} tables, expected writer {writer}"))
+        }
     });
     found.await
 }

@@ -84,14 +84,20 @@ async fn settled(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> 
     let text = apart.map_or("no such fork".to_owned(), |kept| {
         format!("{} of {} rows in {}", kept.fork.name, kept.fork.rows, kept.region)
     });
-    verdicts.check("the rows served during the isolation are kept as a fork", apart.is_some_and(|kept| kept.fork.rows > 0), text);
+    verdicts.check(
+        "the rows served during the isolation are kept as a fork",
+        apart.is_some_and(|kept| kept.fork.rows > 0),
+        text,
+    );
     let words =
         ["reconcile", "apply", "--tier", "warm", "--yes", "--reason", "scenario", "-o", "json"];
     let said = world.types(world.ana(), &words, &[0]).await?;
     let known: Reconciliation = serde_json::from_str(&said.out)?;
     let holds = matches!(&known.ended, Some((End::Settled { fates, trades: 0, .. }, _))
         if fates.quarantined == 0 && fates.rows() > 0);
-    let text = known.ended.map_or("the reconciliation has not ended".to_owned(), |(end, _)| end.to_string());
+    let text = known
+        .ended
+        .map_or("the reconciliation has not ended".to_owned(), |(end, _)| end.to_string());
     verdicts.check("the primary has every row of the fork", holds, text);
     Ok(())
 }

@@ -117,7 +117,8 @@ pub fn forks_are_named(
         }
         let names: Vec<String> =
             journal.forks.iter().map(|fork| format!("{} {} rows", fork.name, fork.rows)).collect();
-        let text = format!("{region}: {noted} rows journaled as forked; kept: {}", names.join(", "));
+        let text =
+            format!("{region}: {noted} rows journaled as forked; kept: {}", names.join(", "));
         let holds = forks_hold(scope, &forked, &journal.forks.iter().collect::<Vec<_>>());
         verdicts.check(&format!("{scope} forks are named and counted"), holds, text);
     }

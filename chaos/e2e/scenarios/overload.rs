@@ -146,7 +146,9 @@ impl Someone {
                 self.client.send(&self.endpoint, Request::get("/v1/status"), WITHIN).await?;
             if answer.status != 200 {
                 let (status, body) = (answer.status, String::from_utf8_lossy(&answer.body));
-                return Err(Trouble::new(format!("a well-behaved client got status {status}: {body}")));
+                return Err(Trouble::new(format!(
+                    "a well-behaved client got status {status}: {body}"
+                )));
             }
             took.0.push(now() - begun);
             until_after(begun, Millis(GOOD_EVERY.as_millis() as u64)).await;

@@ -68,7 +68,10 @@ async fn case(world: &World, delay: Millis, verdicts: &mut Verdicts) -> Result<(
             explained.looks,
             if explained.gaps.is_empty() { "none".into() } else { explained.gaps.join("; ") },
         ),
-        None => format!("the scope moved before explain named a command, after {} polls", explained.looks),
+        None => format!(
+            "the scope moved before explain named a command, after {} polls",
+            explained.looks
+        ),
     };
     // The approvers may start the failover before any poll has seen the allowed command.
     let first = explained.first.or(explained.moving);
@@ -131,7 +134,9 @@ async fn move_it(
             }
         })
         .await;
-    if let Some(holder) = verdicts.result("the scope moves within 10 s of the second approval", holder) {
+    if let Some(holder) =
+        verdicts.result("the scope moves within 10 s of the second approval", holder)
+    {
         let took = since(second);
         let holds = took <= MOVE_WITHIN && holder == to;
         let text = format!("{holder} holds the scope {took} after the second approval");

@@ -83,7 +83,11 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         .into_iter()
         .partition(|name| name.contains(HOME));
     let text = format!("in {} files of the home region; elsewhere in {away:?}", home.len());
-    verdicts.check("no file outside the home region contains the marker", !home.is_empty() && away.is_empty(), text);
+    verdicts.check(
+        "no file outside the home region contains the marker",
+        !home.is_empty() && away.is_empty(),
+        text,
+    );
     Ok(())
 }
 

@@ -63,8 +63,14 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     });
     let region = taken.await?;
     by_regrant(world, &before, &alts(), verdicts).await?;
-    rest_is_untouched(world, &before, &warm(), "the takeover does not affect warm/global", verdicts)
-        .await?;
+    rest_is_untouched(
+        world,
+        &before,
+        &warm(),
+        "the takeover does not affect warm/global",
+        verdicts,
+    )
+    .await?;
 
     let before = world.before().await?;
     for site in &world.lab.sites {

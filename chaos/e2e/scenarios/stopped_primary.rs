@@ -100,7 +100,11 @@ async fn case(world: &World, promoted: bool, verdicts: &mut Verdicts) -> Result<
     let stop = Stop { holder, held: held.clone(), stopped, woken };
     let lies = read_on(&reader, &stop, asked.ok()).await;
     let text = format!("{} responses in {READ_FOR} after resuming: {}", lies.answers, lies.told());
-    verdicts.check("no response claims to be primary under the old token", lies.lies.is_empty(), text);
+    verdicts.check(
+        "no response claims to be primary under the old token",
+        lies.lies.is_empty(),
+        text,
+    );
     let again = Before { at: woken, ..world.before().await? };
     let level = world.level_again(&again, LEVEL_WITHIN).await;
     if let Some(level) = verdicts.result("the cluster recovers within 60 s of resuming", level) {

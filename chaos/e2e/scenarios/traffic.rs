@@ -108,7 +108,8 @@ impl Outside {
         let key = Command::new("keymgr").args(["-t", "traffic", "hmac-sha256"]).output().await?;
         let key = String::from_utf8_lossy(&key.stdout).into_owned();
         let secret = key.lines().find_map(|line| line.trim().strip_prefix("secret: "));
-        let secret = secret.ok_or_else(|| Trouble::new(format!("keymgr printed no secret: '{key}'")))?;
+        let secret =
+            secret.ok_or_else(|| Trouble::new(format!("keymgr printed no secret: '{key}'")))?;
         std::fs::write(
             folder.join("update.key"),
             format!("key \"traffic\" {{ algorithm hmac-sha256; secret \"{secret}\"; }};\n"),

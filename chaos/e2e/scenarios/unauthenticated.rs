@@ -288,7 +288,12 @@ async fn forge(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let cases = [
         ("an approval in ben's name", Actor::Person("ben".into()), approve(id), "leader_only"),
         ("an approval in the controller's name", Actor::Controller, approve(id), "leader_only"),
-        ("a resume in another node's name", Actor::Node(other.unwrap_or(0)), resume(), "other_node"),
+        (
+            "a resume in another node's name",
+            Actor::Node(other.unwrap_or(0)),
+            resume(),
+            "other_node",
+        ),
         ("a resume in the controller's name", Actor::Controller, resume(), "controller"),
     ];
     for (what, actor, command, reason) in cases {

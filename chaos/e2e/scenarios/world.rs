@@ -442,9 +442,9 @@ impl World {
         ];
         let said = self.types(self.ana(), &words, &[6]).await?;
         let newest = self.promotions().await?.into_iter().map(|p| p.promotion.id).max();
-        newest
-            .filter(|id| !known.contains(id))
-            .ok_or_else(|| Trouble::new(format!("no promotion was created: {}{}", said.out, said.err)))
+        newest.filter(|id| !known.contains(id)).ok_or_else(|| {
+            Trouble::new(format!("no promotion was created: {}{}", said.out, said.err))
+        })
     }
 
     /// Runs a CLI command as `user`, and expects one of the exit `codes`. Retries on 4 (unreachable) and 5 (outcome

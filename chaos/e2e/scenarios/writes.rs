@@ -93,10 +93,7 @@ async fn client(
                     return Err(Trouble::new(format!("{key} was refused: {status} {why}")));
                 }
                 Ok(_) | Err(_) if now() - begun > ANSWERS_WITHIN => {
-                    return Err(Trouble::new(format!(
-                        "{key} got no response in {}",
-                        since(begun)
-                    )));
+                    return Err(Trouble::new(format!("{key} got no response in {}", since(begun))));
                 }
                 // The node is shutting down, in an election, or dead. Try the next node.
                 Ok(_) | Err(_) => tokio::time::sleep(ASK_AGAIN).await,
@@ -120,7 +117,11 @@ pub async fn all_there(
         None => format!("{} writes, each on three nodes", told.len()),
         Some(first) => format!("{} of {} are missing: {first}", lost.len(), told.len()),
     };
-    verdicts.check("every acknowledged write is on all nodes", lost.is_empty() && !told.is_empty(), text);
+    verdicts.check(
+        "every acknowledged write is on all nodes",
+        lost.is_empty() && !told.is_empty(),
+        text,
+    );
     Ok(())
 }
 

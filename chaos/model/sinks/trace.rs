@@ -80,7 +80,9 @@ impl Sinks {
     fn act(&self, before: &State, action: &Action) -> String {
         let name = |at: &usize| setup::regions()[*at].to_string();
         match action {
-            Action::Turn => "half the lease expiry time passes, workers renew, nodes report".to_owned(),
+            Action::Turn => {
+                "half the lease expiry time passes, workers renew, nodes report".to_owned()
+            }
             Action::Renew(at) => format!("{} renews", name(at)),
             Action::RenewLate(at) => format!("{} renews, the response is delayed", name(at)),
             Action::Answer(at) => format!("{} receives the delayed response", name(at)),

@@ -20,9 +20,7 @@ pub struct Operation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
     /// Sets the register to this value. No value is written twice.
-    Write {
-        value: String,
-    },
+    Write { value: String },
     /// Observed this value in the register.
     Read {
         /// `None` before the first write.

@@ -130,7 +130,10 @@ pub(super) async fn level(run: &Run<'_>) -> bool {
             return true;
         }
         if run.world.now() >= until {
-            run.broken(format_args!("sinks have not caught up after {SETTLED_MAX:?}: {:?}", ends()));
+            run.broken(format_args!(
+                "sinks have not caught up after {SETTLED_MAX:?}: {:?}",
+                ends()
+            ));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -212,7 +215,9 @@ async fn settled(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     let (records, rows) = (tail.count(), tail.rows);
     let in_flight = told.0.saturating_sub(records);
     if told.0 < records || in_flight > 1 || told.1 < rows || (in_flight == 0 && told.1 != rows) {
-        run.broken(format_args!("{records} records, {rows} rows were lost, and {told:?} are recorded"));
+        run.broken(format_args!(
+            "{records} records, {rows} rows were lost, and {told:?} are recorded"
+        ));
     }
     run.count("records in flight that were kept", in_flight);
     let entries = run.ask(|machine| {

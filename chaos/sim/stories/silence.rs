@@ -90,7 +90,10 @@ async fn notified(run: &mut Run<'_>, asked: &Promotion) -> Option<Duration> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    run.broken(format_args!("no notification is delivered for {} within {REACHED_WITHIN:?}", asked.id));
+    run.broken(format_args!(
+        "no notification is delivered for {} within {REACHED_WITHIN:?}",
+        asked.id
+    ));
     None
 }
 

@@ -352,7 +352,11 @@ mod tests {
         }
         times.zone = Some("+01:00".parse().unwrap());
         assert_eq!(times.read("2026-01-02 04:04:05.123456"), Ok(AT));
-        assert_eq!(times.read("2026-01-02 03:04:05.123456Z"), Ok(AT), "an explicit zone overrides --zone");
+        assert_eq!(
+            times.read("2026-01-02 03:04:05.123456Z"),
+            Ok(AT),
+            "an explicit zone overrides --zone"
+        );
         assert_eq!(times.read("1/1/2026 12:00 AM"), times.read("2025-12-31T23:00Z"));
         times.zone = Some("Europe/Berlin".parse().unwrap());
         assert_eq!(times.read("2026-01-02 04:04:05.123456"), Ok(AT));

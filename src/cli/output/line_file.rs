@@ -145,7 +145,11 @@ mod tests {
         let path = dir.path().join("a.jsonl");
         let writer = Writer::create(&path).unwrap();
         let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
-        assert_eq!(mode(&dir.path().join("a.jsonl.part")), 0o600, "private before any data is written");
+        assert_eq!(
+            mode(&dir.path().join("a.jsonl.part")),
+            0o600,
+            "private before any data is written"
+        );
         writer.finish().unwrap();
         assert_eq!(mode(&path), 0o600);
     }
@@ -159,6 +163,10 @@ mod tests {
         assert!(writer.finish().is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "theirs");
         assert!(Writer::create(&path).is_err());
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only the other file remains");
+        assert_eq!(
+            std::fs::read_dir(dir.path()).unwrap().count(),
+            1,
+            "only the other file remains"
+        );
     }
 }

@@ -33,8 +33,6 @@ const FAMILIES: [&str; 13] = [
     "notify",
 ];
 
-
-
 /// The input and output streams of a command.
 pub struct Screen {
     pub facts: TerminalInfo,

@@ -271,7 +271,11 @@ async fn to_end_a_pause_that_has_ended_is_no_error() {
     let line = "cryptorun replication resume --tier warm";
     let over = run(&paused(false), line).await;
     assert_eq!((over.exit, over.out.as_str()), (Exit::Done, "warm/global is not paused\n"));
-    assert_eq!(run(&paused(true), line).await.exit, Exit::Usage, "the refusal stands while the scope is paused");
+    assert_eq!(
+        run(&paused(true), line).await.exit,
+        Exit::Usage,
+        "the refusal stands while the scope is paused"
+    );
     let unknown = run(&paused(false), "cryptorun replication resume --tier cold").await;
     assert_eq!(unknown.exit, Exit::Usage);
 }

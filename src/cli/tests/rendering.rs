@@ -425,23 +425,6 @@ async fn forks_are_listed_with_their_count() {
     assert_eq!(none, "no forks\n");
 }
 
-/// Returns the sessions of the holder in us-east-1 and of a replica in us-west-2.
-pub fn sessions() -> Vec<SessionStatus> {
-    let session = |worker: &str, region: &str, holds: Vec<Extended>| SessionStatus {
-        session: SessionKey { worker: worker.into(), boot: 1 },
-        region: region.into(),
-        addresses: WorkerAddresses { api: format!("{worker}:7410"), data: String::new() },
-        renew_seq: 9,
-        renewed: Millis(300),
-        barred: false,
-        holds,
-        scopes: vec![fixtures::warm()],
-    };
-    let token = Token { incarnation: 0, epoch: 3 };
-    let lease = Extended { scope: fixtures::warm(), token, start: Position::START };
-    vec![session("w1", "us-east-1", vec![lease]), session("w2", "us-west-2", Vec::new())]
-}
-
 #[tokio::test]
 async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     let worker = |authority: &str| {

@@ -168,7 +168,10 @@ async fn an_alert_stands_from_asking_to_the_end() {
     };
     let done = over(false);
     assert_eq!(done[0]["labels"], asked[0]["labels"], "the same alert is resolved");
-    assert_eq!(done[0]["endsAt"], "2024-12-31T23:56:00Z", "the end is in the past even for a lagging clock");
+    assert_eq!(
+        done[0]["endsAt"], "2024-12-31T23:56:00Z",
+        "the end is in the past even for a lagging clock"
+    );
     assert_eq!(done[0]["startsAt"], done[0]["endsAt"]);
     assert_eq!(done.as_array().unwrap().len(), 1);
     assert_eq!(over(true)[1]["labels"]["alertname"], "CryptorunWentWrong");

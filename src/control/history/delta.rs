@@ -281,11 +281,7 @@ mod tests {
             String::from_utf8(again.clone()).unwrap(),
             r#"{"at":8,"report_changes":{"committed":8,"report":{"wall":8}}}"#
         );
-        assert_eq!(
-            DeltaBase::default().read(&again),
-            None,
-            "the delta has no base"
-        );
+        assert_eq!(DeltaBase::default().read(&again), None, "the delta has no base");
         assert_eq!(reader.read(&again[..20]), None, "cut off");
         let short = writer.write(&records(9, false, &["us-west-2"])).unwrap();
         let long = serde_json::to_vec(&records(9, false, &["us-west-2"])).unwrap();

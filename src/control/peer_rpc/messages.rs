@@ -49,10 +49,7 @@ pub enum Forwarded {
     /// Requests the current LogTime from the leader.
     LogTime,
     /// Asks the node to deliver a test or a traffic notice for the leader.
-    Deliver {
-        driver: Name,
-        notice: Box<NoticeSent>,
-    },
+    Deliver { driver: Name, notice: Box<NoticeSent> },
 }
 
 /// A proposal that is forwarded to the leader.

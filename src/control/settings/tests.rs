@@ -206,7 +206,10 @@ fn what_follows_the_writer_is_read() {
     assert_eq!(asked, [false, true]);
     let ladder = NOTIFY.replace("bearer_file: /etc/token }", "may_refuse: true }");
     let wrong = read_cluster_text("cluster.yaml", &(CLUSTER.to_owned() + &ladder), None);
-    assert!(wrong.unwrap_err().to_string().contains("may_refuse"), "only traffic drivers may refuse");
+    assert!(
+        wrong.unwrap_err().to_string().contains("may_refuse"),
+        "only traffic drivers may refuse"
+    );
     let wrong = TRAFFIC.replace("balancer: {", "pager: { alertmanager: 'http://x/',");
     let text = CLUSTER.to_owned() + NOTIFY + &wrong;
     let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();

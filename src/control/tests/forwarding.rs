@@ -155,7 +155,11 @@ async fn a_renewal_handed_to_a_leader_that_died_goes_to_the_next_at_once() {
     let started = tokio::time::Instant::now();
     let (answer, ()) = tokio::join!(renewal, election);
     assert_eq!(answer.unwrap().renewed.seq, opened.renewed.seq + 1);
-    assert_eq!(started.elapsed(), Duration::from_millis(700), "resubmitted before the first attempt timed out");
+    assert_eq!(
+        started.elapsed(),
+        Duration::from_millis(700),
+        "resubmitted before the first attempt timed out"
+    );
 }
 
 #[tokio::test(start_paused = true)]

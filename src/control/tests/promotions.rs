@@ -180,7 +180,11 @@ async fn the_audit_is_searched_by_whom_about_what_and_when() {
     };
     assert_eq!(ask("by=ana&about=warm/global").await, (vec![2, 4], Some(4)));
     assert_eq!(ask("by=ben").await, (vec![3], Some(4)));
-    assert_eq!(ask("by=ana&about=warm/global&limit=1").await, (vec![2], Some(2)), "reports where it stopped");
+    assert_eq!(
+        ask("by=ana&about=warm/global&limit=1").await,
+        (vec![2], Some(2)),
+        "reports where it stopped"
+    );
     assert_eq!(ask("by=ana&about=warm/global&from=3").await, (vec![4], Some(4)));
     assert_eq!(ask("about=P-7").await, (vec![], Some(4)), "reports that it scanned every entry");
     assert_eq!(ask("about=P-7&from=9").await, (vec![], Some(8)), "past the end");

@@ -150,7 +150,7 @@ pub type Ways = Vec<Vec<Change>>;
 
 /// Combines one alternative per predicate into the fewest changes, with waits last. Ties go to the first combination.
 /// Returns `None` if a predicate has no alternative.
-pub(super) fn smallest<'a>(wanted: impl IntoIterator<Item = &'a Ways>) -> Option<Vec<Change>> {
+pub(crate) fn smallest<'a>(wanted: impl IntoIterator<Item = &'a Ways>) -> Option<Vec<Change>> {
     let mut found: Vec<Vec<Change>> = vec![Vec::new()];
     for ways in wanted {
         let mut next = Vec::new();
@@ -207,7 +207,11 @@ mod tests {
             vec![vec![silence(9)]],
         ];
         assert_eq!(smallest(&wanted), Some(vec![ask, silence(9)]));
-        assert_eq!(smallest(&wanted[..1]), Some(vec![pause]), "a tie goes to the first alternative");
+        assert_eq!(
+            smallest(&wanted[..1]),
+            Some(vec![pause]),
+            "a tie goes to the first alternative"
+        );
         assert_eq!(smallest(&[Vec::new(), wanted[0].clone()]), None);
         assert_eq!(smallest(&[]), Some(Vec::new()));
     }

@@ -290,7 +290,7 @@ impl Receipt {
 
 /// The escalation levels that receive a notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reach {
+pub(crate) enum Reach {
     /// The first level. A later level is used only if all earlier deliveries failed.
     First,
     /// Each level in turn, once its delay has passed.

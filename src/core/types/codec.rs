@@ -29,9 +29,7 @@ pub enum CodecError {
     },
     /// Bytes remain after the value.
     #[error("{bytes} bytes after the end")]
-    Trailing {
-        bytes: usize,
-    },
+    Trailing { bytes: usize },
     /// The input has a tag that this program does not know.
     #[error("{what} {tag} is not known to this program; it was written by a newer one")]
     Newer {

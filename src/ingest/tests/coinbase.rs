@@ -25,7 +25,10 @@ impl Line {
     /// Opens a connection with all channels subscribed.
     fn open(pairs: &str, symbols: &[Symbol]) -> Self {
         let mut desk = Desk::open(Box::<Coinbase>::default(), symbols, 100, THEN_MS);
-        assert!(desk.sent[0].contains("heartbeats"), "the venue closes connections without a subscription");
+        assert!(
+            desk.sent[0].contains("heartbeats"),
+            "the venue closes connections without a subscription"
+        );
         desk.answer(FetchKind::Instrument, |_| pairs.to_owned());
         assert_eq!(desk.sent.len(), 3);
         let products: Vec<String> =

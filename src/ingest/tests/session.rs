@@ -176,7 +176,9 @@ impl Venue {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(600), news).await.expect("an event within ten minutes")
+        tokio::time::timeout(Duration::from_secs(600), news)
+            .await
+            .expect("an event within ten minutes")
     }
 
     async fn trade_ids(&mut self, count: usize) -> Vec<u64> {
@@ -692,7 +694,10 @@ async fn unreadable_frames_are_counted_and_cost_the_book_not_the_connection() {
     line.send(trades("snapshot", [1])).await;
     line.send(book("snapshot", 1_010, true)).await;
     venue.until(|report| btc(report).state == SymbolState::Live).await;
-    line.0.send(Message::text("{\"channel\":\"book\",\"ty")).await.expect("the pipe accepts the write");
+    line.0
+        .send(Message::text("{\"channel\":\"book\",\"ty"))
+        .await
+        .expect("the pipe accepts the write");
     line.0.send(Message::binary(vec![0xff, 0x00])).await.expect("the pipe accepts the write");
     line.send(json!({"channel":"tomorrow"})).await;
     let report = venue.until(|report| report.unknown == 1).await;

@@ -285,6 +285,10 @@ mod tests {
             drop(long);
         };
         tokio::join!(asked.nothing_for(span), ask);
-        assert_eq!(began.elapsed(), Duration::from_secs(480), "not idle while a request is in flight");
+        assert_eq!(
+            began.elapsed(),
+            Duration::from_secs(480),
+            "not idle while a request is in flight"
+        );
     }
 }

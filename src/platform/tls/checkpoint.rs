@@ -146,7 +146,10 @@ mod tests {
         assert!(matches!(stranger, Err(SignatureError::Stranger { .. })), "{stranger:?}");
         let late = Checkpoint { at: WallTime(checkpoint().at.0 + 7_200_000), ..checkpoint() };
         let late = world.store(Class::Node, "n1").sign(late).unwrap();
-        assert!(matches!(signer(&late, &ca), Err(SignatureError::Stranger { .. })), "the certificate had expired");
+        assert!(
+            matches!(signer(&late, &ca), Err(SignatureError::Stranger { .. })),
+            "the certificate had expired"
+        );
     }
 
     #[test]

@@ -48,7 +48,9 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         let lost: Vec<&str> = told.keys().map(String::as_str).filter(|key| !there(key)).collect();
         let text = match lost.first() {
             None => format!("{} writes in the new cluster's audit log", told.len()),
-            Some(first) => format!("{} of {} are missing, starting with {first}", lost.len(), told.len()),
+            Some(first) => {
+                format!("{} of {} are missing, starting with {first}", lost.len(), told.len())
+            }
         };
         let none = lost.is_empty() && !told.is_empty();
         verdicts.check("every acknowledged write of the surviving node is restored", none, text);

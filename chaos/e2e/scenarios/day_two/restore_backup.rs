@@ -34,6 +34,10 @@ pub async fn tokens_are_higher(
     world.level_again(before, LEVEL_WITHIN).await?;
     let after = world.before().await?;
     let (was, is) = (before.token(&warm()), after.token(&warm()));
-    verdicts.check("the new token is higher than the old cluster's", is > was, format!("{was} -> {is}"));
+    verdicts.check(
+        "the new token is higher than the old cluster's",
+        is > was,
+        format!("{was} -> {is}"),
+    );
     Ok(())
 }

@@ -96,7 +96,9 @@ async fn renewals(world: &World) -> Result<Renewals, Trouble> {
         let count = |outcome: &str| -> Result<u64, Trouble> {
             let sample = format!("{RENEWALS}{{outcome=\"{outcome}\"}} ");
             let found = page.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok());
-            found.ok_or_else(|| Trouble::new(format!("no {sample}on the metrics page of {}", site.name)))
+            found.ok_or_else(|| {
+                Trouble::new(format!("no {sample}on the metrics page of {}", site.name))
+            })
         };
         all.answered += count("answered")?;
         all.retried += count("retried")?;

@@ -37,7 +37,11 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
             );
         }
         let exceeded = venue.status().await?.limits_exceeded;
-        verdicts.check("no venue's rate limit is exceeded", exceeded.is_empty(), format!("{exceeded:?}"));
+        verdicts.check(
+            "no venue's rate limit is exceeded",
+            exceeded.is_empty(),
+            format!("{exceeded:?}"),
+        );
         Ok(())
     })
     .await

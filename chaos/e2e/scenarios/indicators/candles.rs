@@ -118,7 +118,11 @@ pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let end =
         world.until("the worker's exit", PATIENCE, restarted).await?.last_end.unwrap_or_default();
     let is_explained = world.log_of(&process).contains("is gone; start the worker again");
-    trial.verdicts.check("the worker exits and logs the cause", is_explained && end != "exit 0", end);
+    trial.verdicts.check(
+        "the worker exits and logs the cause",
+        is_explained && end != "exit 0",
+        end,
+    );
     Ok(())
 }
 

@@ -154,8 +154,9 @@ async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading, String> 
         trial.world.ana().of_worker(&site.worker_api.to_string(), "/v1/data/checks").await?;
     let mut statuses =
         copies.into_iter().filter(|copy| copy.scope == *scope).flat_map(|copy| copy.checks);
-    let status =
-        statuses.find(|status| status.check == check.as_str()).ok_or("the check has not run yet")?;
+    let status = statuses
+        .find(|status| status.check == check.as_str())
+        .ok_or("the check has not run yet")?;
     let (tier, group, region) = (scope.tier.as_str(), scope.group.as_str(), site.name);
     let gauge = format!(
         "cryptorun_check_failing{{tier=\"{tier}\",group=\"{group}\",region=\"{region}\",check=\"{check}\"}} {}",

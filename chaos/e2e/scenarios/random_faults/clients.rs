@@ -172,7 +172,9 @@ async fn look_up_one(world: &World, told: &Acknowledged, last: u64) -> Option<St
             Ok(found) if told.repeated && found.index < told.index => {}
             Ok(found) => {
                 let (key, index, at) = (&told.key, told.index, found.index);
-                return Some(format!("{key} was acknowledged at index {index}, {region} has it at {at}"));
+                return Some(format!(
+                    "{key} was acknowledged at index {index}, {region} has it at {at}"
+                ));
             }
             Err(why) => {
                 return Some(format!("{} of index {}: {region}: {why}", told.key, told.index));

@@ -141,7 +141,9 @@ impl Holders {
         }
         judge(verdicts, "an expired lease is followed by the guard interval", &ran_out, guard);
         judge(verdicts, "a released lease never overlaps the next", &let_go, Millis::ZERO);
-        verdicts.note(format!("{unknown} lease ends are unknown because the worker stopped gracefully"));
+        verdicts.note(format!(
+            "{unknown} lease ends are unknown because the worker stopped gracefully"
+        ));
         Ok(())
     }
 }

@@ -520,7 +520,8 @@ impl Actor<'_> {
             tokio::time::sleep(LOOK * 3).await;
         }
         bends.clock(&name, 0, 0)?;
-        let text = format!("by {by} ms for {}, {seen} ms in the other regions' reports", since(begun));
+        let text =
+            format!("by {by} ms for {}, {seen} ms in the other regions' reports", since(begun));
         Ok(Done::new(name, (seen - by).abs() < by.abs() / 2, text))
     }
 
@@ -608,7 +609,9 @@ impl Actor<'_> {
             .await;
         self.world.lab.supervisor.start_again(site.name)?;
         Ok(match moved {
-            Ok(to) => Done::new(site.name, true, format!("{to} holds the scope {} later", since(lost))),
+            Ok(to) => {
+                Done::new(site.name, true, format!("{to} holds the scope {} later", since(lost)))
+            }
             Err(trouble) => Done::new(site.name, false, trouble.to_string()),
         })
     }

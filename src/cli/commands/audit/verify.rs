@@ -95,7 +95,6 @@ async fn goes_on(
     })
 }
 
-
 /// Result of verifying an export.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct FileVerdict {

@@ -8,9 +8,6 @@ use crate::model::node_condition::NodeCondition;
 use crate::model::scope::{Mode, Scope, ScopeId, Tier};
 use crate::types::time::Millis;
 
-/// An incident's next action, with its command.
-type Action = (String, Option<String>);
-
 /// Returns the advice for a diagnosis, or `None` if the advice depends on the state of the scope.
 pub fn remedy(class: &Class) -> Option<String> {
     Some(match class {

@@ -418,7 +418,10 @@ fn a_witness_that_was_started_anew_takes_no_certainty_away() {
     // Simulate a restarted witness: it counts the outage only from now.
     world.cut.insert((WEST.into(), EAST.into()), world.now);
     world.advance(Millis::secs(15));
-    let unsure = diagnose(&world.machine).into_iter().find(|d| !d.confirmed).expect("the loss is not confirmed yet");
+    let unsure = diagnose(&world.machine)
+        .into_iter()
+        .find(|d| !d.confirmed)
+        .expect("the loss is not confirmed yet");
     assert_eq!(unsure.class, Class::RegionLost { region: EAST.into() });
     let ask = MoveRequest {
         kind: Kind::Failover,
@@ -443,7 +446,13 @@ fn a_holder_that_does_nothing_is_asked_about_once_its_data_is_old_and_moved_by_p
     world.advance(Millis::mins(4));
     assert_eq!(world.machine.promotions().len(), 0, "its data is not old enough");
     world.advance(Millis::mins(2));
-    let promotion = world.machine.promotions().values().next().expect("the controller requested a promotion").clone();
+    let promotion = world
+        .machine
+        .promotions()
+        .values()
+        .next()
+        .expect("the controller requested a promotion")
+        .clone();
     assert_eq!(promotion.kind, Kind::Emergency);
     assert!(promotion.reason.as_ref().unwrap().starts_with("stalled_worker"), "{promotion:?}");
     assert_eq!(world.holder(), Some(EAST.into()), "nothing moves by itself");

@@ -82,7 +82,10 @@ fn two_people_agree_once_and_a_region_is_empty_rebooted_and_full_again() {
         assert!(world.machine.drains().is_empty());
         let own = promotions(&world);
         let done = |p: &Promotion| p.state == State::Ended(promotion::Outcome::Done);
-        assert!(own.len() == before + 2 && own.iter().all(done), "only the drain's two switchovers ran");
+        assert!(
+            own.len() == before + 2 && own.iter().all(done),
+            "only the drain's two switchovers ran"
+        );
     }
 }
 

@@ -23,7 +23,11 @@ fn the_worker_that_joined_last_goes_on_with_the_scopes_that_it_keeps() {
     let first = holder(&world).unwrap();
     world.join(EAST, "second");
     world.advance(Millis::secs(25));
-    assert_eq!(holder(&world), Some(first.clone()), "the new worker has not received its venues for long enough");
+    assert_eq!(
+        holder(&world),
+        Some(first.clone()),
+        "the new worker has not received its venues for long enough"
+    );
     world.advance(Millis::secs(20));
     let second = holder(&world).unwrap();
     assert_eq!(&*second.worker, "w-second");

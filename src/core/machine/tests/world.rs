@@ -295,10 +295,18 @@ impl World {
         .then(|| next(&self.machine, &[Arc::new(entry.clone())]));
         let applied = self.machine.apply(self.index, &entry);
         if let Some(foreseen) = foreseen {
-            assert_eq!(foreseen, next(&self.machine, &[]), "lookahead predicts the commands that follow an entry");
+            assert_eq!(
+                foreseen,
+                next(&self.machine, &[]),
+                "lookahead predicts the commands that follow an entry"
+            );
         }
         if self.machine.last_change() == before.0 {
-            assert_eq!(told(&self.machine), before.1, "directives change only when last_change does");
+            assert_eq!(
+                told(&self.machine),
+                before.1,
+                "directives change only when last_change does"
+            );
         }
         if let Some((mut shadow, mut twin)) = copies {
             let again = twin.apply(self.index, &entry);
@@ -316,8 +324,8 @@ impl World {
             self.audited = self.machine.audit_start().end;
         }
         let recent = self.machine.recent_promotions(notify::RELEVANT);
-        let due = notify::due::calls_about(&self.machine, recent);
-        assert_eq!(notify::due::calls(&self.machine), due, "the index omits no due call");
+        let due = due::calls_about(&self.machine, recent);
+        assert_eq!(due::calls(&self.machine), due, "the index omits no due call");
         self.check_tokens();
         applied
     }
@@ -456,7 +464,10 @@ impl World {
             Want::Idle => {}
             Want::Primary { token, start } => {
                 if leases.may_act(&self.id, boot_ns) == Some(token) {
-                    assert!(worker.end.seq >= start.seq, "a primary has every record before its epoch");
+                    assert!(
+                        worker.end.seq >= start.seq,
+                        "a primary has every record before its epoch"
+                    );
                     worker.barrier = None;
                     worker.become_primary(token, self.now, WallTime(START + self.now.0));
                 }

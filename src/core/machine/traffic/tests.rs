@@ -86,7 +86,9 @@ fn a_driver_that_fails_holds_up_no_promotion_and_is_tried_on() {
     answer(&mut world, "balancer", None);
     answer(&mut world, "dns", Some("no such zone"));
     world.advance(Millis::secs(60));
-    let StepState::Done { note } = redirect(&world, id) else { panic!("the redirect step did not finish") };
+    let StepState::Done { note } = redirect(&world, id) else {
+        panic!("the redirect step did not finish")
+    };
     assert_eq!(note, "not following yet: dns: no such zone");
     assert_eq!(due(&world).len(), 1, "the call stays due until it succeeds");
     let told = world.machine.audit().values().any(|entry| entry.action == "redirect");
@@ -159,7 +161,9 @@ fn a_no_ends_the_promotion_and_is_told() {
     say(&mut world, Some("a sale is on"), true);
     assert_eq!(calls(&world.machine).count(), 0, "a refusal is not retried");
     world.advance(Millis::secs(2));
-    let promotion::Outcome::RolledBack { why } = ended(&world, id) else { panic!("the promotion was not rolled back") };
+    let promotion::Outcome::RolledBack { why } = ended(&world, id) else {
+        panic!("the promotion was not rolled back")
+    };
     assert!(why.contains("balancer refuses: a sale is on"), "{why}");
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), EAST);
     let told = world.machine.audit().values().find(|entry| entry.action == "ask").unwrap();
@@ -171,7 +175,9 @@ fn silence_keeps_a_switchover_and_no_failover() {
     let mut world = asking();
     let id = switchover(&mut world);
     world.advance(Millis::secs(15));
-    let promotion::Outcome::RolledBack { why } = ended(&world, id) else { panic!("the promotion was not rolled back") };
+    let promotion::Outcome::RolledBack { why } = ended(&world, id) else {
+        panic!("the promotion was not rolled back")
+    };
     assert!(why.contains("balancer did not say whether it may go"), "{why}");
     world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::secs(90));

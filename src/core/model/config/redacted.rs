@@ -276,7 +276,11 @@ mod tests {
         let told = edits[0].shown();
         let filled = told.clone().with_addresses_of(&new);
         let secrets = Secrets { config: &old, rules: &BTreeMap::new() };
-        assert_eq!(secrets.restore(vec![filled]).as_ref(), Ok(&edits), "new URLs come from the desired configuration");
+        assert_eq!(
+            secrets.restore(vec![filled]).as_ref(),
+            Ok(&edits),
+            "new URLs come from the desired configuration"
+        );
         let asked = told.to_string();
         assert!(asked.contains("/*** → ") && asked.contains("/***new"), "{asked}");
         let rules = BTreeMap::from([(RuleId(7), rule(7, edits.clone()))]);

@@ -63,7 +63,10 @@ fn who_left_the_people_table_reads_nothing_from_the_next_answer_on() {
     session.set_people(table(4, &[("ana", None), ("service:grafana", None)]));
     assert_eq!(access.reads(&ana, Some(&warm())), Ok(()));
     assert_eq!(access.reads(&id(Class::Service, "grafana"), None), Ok(()));
-    assert!(access.reads(&id(Class::Service, "ana"), None).is_err(), "a service does not get the role of a user with its name");
+    assert!(
+        access.reads(&id(Class::Service, "ana"), None).is_err(),
+        "a service does not get the role of a user with its name"
+    );
 
     session.set_people(table(5, &[("ben", None)]));
     assert!(access.reads(&ana, None).unwrap_err().to_string().contains("role reader"));
@@ -89,7 +92,10 @@ fn a_worker_that_never_heard_the_cluster_shows_people_nothing_and_says_why() {
     let access = access(&session, None);
     assert_eq!(access.reads(&ana, None), Err(Denied::Unheard(None)));
     assert!(session.in_trouble("nobody listens on h:7400".to_owned()));
-    assert!(!session.in_trouble("nobody listens on h:7400".to_owned()), "the same error is reported once");
+    assert!(
+        !session.in_trouble("nobody listens on h:7400".to_owned()),
+        "the same error is reported once"
+    );
     assert!(access.reads(&ana, None).unwrap_err().to_string().contains("nobody listens on h:7400"));
     // A node of an older release opens sessions but sends no user table.
     open_session(&session);

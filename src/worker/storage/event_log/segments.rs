@@ -98,7 +98,11 @@ mod tests {
             let segment = starts.holding(&source("BTC/USD"), id);
             assert!(segment <= id / 10 && segment + 2 >= id / 10, "{id}: {segment}");
         }
-        assert_eq!(starts.holding(&source("ETH/USD"), 5), 9, "no indexed segment has a trade of this source");
+        assert_eq!(
+            starts.holding(&source("ETH/USD"), 5),
+            9,
+            "no indexed segment has a trade of this source"
+        );
     }
 
     #[test]

@@ -625,11 +625,18 @@ mod tests {
             write(folder, &name("trades", &good), b"one twx");
             write(folder, &name("trades", &short), b"thr");
             let missing = folder.missing("trades", all.clone()).unwrap();
-            assert_eq!(missing, [short.clone(), gone.clone()], "a length check misses same-length corruption");
+            assert_eq!(
+                missing,
+                [short.clone(), gone.clone()],
+                "a length check misses same-length corruption"
+            );
             folder.put("trades", &short, b"three").unwrap();
             assert_eq!(folder.damaged("trades", all).unwrap(), [good.clone(), gone]);
             assert!(!folder.has("trades", &good).unwrap());
-            assert!(!folder.verify_file("trades", &good).unwrap(), "a missing file fails verification");
+            assert!(
+                !folder.verify_file("trades", &good).unwrap(),
+                "a missing file fails verification"
+            );
             let kept =
                 folder.disk.read(&folder.stage.join(format!("{}.damaged", good.hash))).unwrap();
             assert_eq!(kept, b"one twx");

@@ -502,7 +502,11 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
         assert_eq!(site.look(false).await, (versions + 1, 0, 0));
         let found = site.replica.inventory()[TRADES].clone();
         assert_eq!((found.files, found.rows), (1, versions));
-        assert_eq!(site.files().len() as u64, versions + 1, "replaced files are kept for time travel");
+        assert_eq!(
+            site.files().len() as u64,
+            versions + 1,
+            "replaced files are kept for time travel"
+        );
         assert!(site.copier.folder.has_checkpoint(TRADES, versions));
     }
 

@@ -145,7 +145,11 @@ async fn trades_that_no_region_heard_come_from_the_venue_or_are_recorded_as_lost
         let MissingTrades { ids, from, to } = found.lost[0];
         assert_eq!((ids, to.since(from)), (IdSpan { first: 180, last: 184 }, Millis::secs(6)));
     }
-    assert_eq!(lab.incomplete_candles(EU, BTC).await, 1, "the candle with the lost trades is incomplete");
+    assert_eq!(
+        lab.incomplete_candles(EU, BTC).await,
+        1,
+        "the candle with the lost trades is incomplete"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,7 +265,10 @@ async fn a_saved_ledger_keeps_lost_trades_and_claims_no_more_than_its_log() {
     let east = lab.site(EAST);
     east.shared.hot.ledger().mark_lost(&source(BTC), &IdSet::span(50, 60));
     let unsaved = Ledger::open(&east.disk, &east.shared.log).unwrap();
-    assert!(unsaved.received(&source(BTC)).is_empty(), "a saved ledger is not extended from the log");
+    assert!(
+        unsaved.received(&source(BTC)).is_empty(),
+        "a saved ledger is not extended from the log"
+    );
     east.disk.remove("coverage.json".as_ref()).unwrap();
     let derived = Ledger::open(&east.disk, &east.shared.log).unwrap();
     assert_eq!(

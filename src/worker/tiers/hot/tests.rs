@@ -325,14 +325,22 @@ async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade
         best()[0]
     };
     assert_eq!(first_of(0, [120, 180, 190, 80]), ("okx", false));
-    assert_eq!(first_of(0, [90, 180, 190, 140]), ("okx", false), "a small advantage does not change the preferred venue");
+    assert_eq!(
+        first_of(0, [90, 180, 190, 140]),
+        ("okx", false),
+        "a small advantage does not change the preferred venue"
+    );
     assert_eq!(first_of(0, [90, 180, 190, 160]), ("kraken", false));
     // One slow venue does not indicate a local clock error, but the same offset at all venues does.
     assert_eq!(first_of(0, [9_000, 190, 40, 40]), ("okx", false));
     assert_eq!(hot.clock_error_us(), 0);
     assert_eq!(first_of(8_000, [40, 40, 40, 40]), ("okx", false));
     assert_eq!(hot.clock_error_us(), 8_040_000);
-    assert_eq!(first_of(-12_000, [40, 40, 40, 40]), ("okx", true), "a large clock error makes quotes stale");
+    assert_eq!(
+        first_of(-12_000, [40, 40, 40, 40]),
+        ("okx", true),
+        "a large clock error makes quotes stale"
+    );
 }
 
 #[tokio::test(start_paused = true)]

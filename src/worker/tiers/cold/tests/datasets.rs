@@ -175,7 +175,9 @@ impl Site {
                 let new = (*revision, (numbers, *trades, *complete));
                 let key = (text("symbol"), text("interval"), at.cast_unsigned() / 60_000_000);
                 match rows.get(&key) {
-                    Some(old) if old.0 == new.0 => assert_eq!(*old, new, "{key:?}: rows with the same revision differ"),
+                    Some(old) if old.0 == new.0 => {
+                        assert_eq!(*old, new, "{key:?}: rows with the same revision differ")
+                    }
                     Some(old) if old.0 > new.0 => {}
                     _ => drop(rows.insert(key, new)),
                 }
