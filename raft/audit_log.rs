@@ -7,12 +7,14 @@
 //! The cluster agrees on where the audit log starts ([`cryptorun_core::model::audit::marks`]). Earlier entries count as
 //! pruned: they are not waited for, and are removed one segment at a time.
 
-use crate::codec::frame::{self, Fields, Kind};
-use crate::codec::{self, CodecError};
-use crate::error::StartError;
+use crate::codec::frame::{self, FieldReader, FrameKind};
+use crate::codec::{self, RaftCodecError};
+use crate::error::RaftStartError;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::segments::{Driver, Log, LogOffset, Owner, Record, Replay, Settings};
+use cryptorun_platform::segments::{
+    LogOffset, Owner, Replay, SegmentRecord, SegmentedLog, Settings, WriterMode,
+};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -22,7 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const KIND: u8 = 1;
 const VERSION: u16 = 1;
 /// The offset of one in this many entries is indexed. A read starts at an indexed entry and skips forward.
-const STRIDE: u64 = 64;
+const INDEX_STRIDE: u64 = 64;
 /// Audit entries are rare and about 200 bytes each, so a segment holds about 20 000.
 const SEGMENT_BYTES: u64 = 4 << 20;
 /// Approximate size of an audit entry on disk.
@@ -30,12 +32,12 @@ const ENTRY_BYTES: usize = 256;
 /// Maximum size of one disk read.
 const READ_BYTES: usize = 1 << 20;
 /// Maximum number of entries buffered after a gap. Further entries are dropped and fetched again later.
-const HELD_MAX: usize = 20_000;
+const BUFFERED_MAX: usize = 20_000;
 
 /// A handle to the audit log. Clones share the same log.
 #[derive(Clone)]
 pub struct AuditLog {
-    log: Log,
+    log: SegmentedLog,
     state: Arc<Mutex<State>>,
 }
 
@@ -47,11 +49,11 @@ struct State {
     first: u64,
     /// Offset of every [`INDEX_STRIDE`]th entry, once it is durable. For a segment that was not fully replayed at
     /// startup, only the start is indexed until the segment is read.
-    places: BTreeMap<u64, LogOffset>,
+    offsets: BTreeMap<u64, LogOffset>,
     /// Entries that arrived after a gap and wait for it to be filled.
-    held: BTreeMap<u64, AuditEntry>,
+    buffered: BTreeMap<u64, AuditEntry>,
     /// Sequence number of the last entry that the cluster has pruned.
-    given_up: u64,
+    pruned_through: u64,
 }
 
 impl AuditLog {
@@ -62,23 +64,25 @@ impl AuditLog {
         dir: &Path,
         owner: Owner,
         segment_bytes: Option<u64>,
-        driver: Driver,
-    ) -> Result<Self, StartError> {
+        driver: WriterMode,
+    ) -> Result<Self, RaftStartError> {
         let mut settings = Settings::new(owner);
         settings.segment_bytes = segment_bytes.unwrap_or(SEGMENT_BYTES);
         settings.replay = Replay::Newest;
-        let shown = disk.show(dir);
+        let display_path = disk.display_path(dir);
         let mut state = State::default();
         let mut bad = None;
         let log =
-            Log::open_with(disk, dir, settings, driver, |record| match number(&record.body) {
-                Ok(seq) => state.found(seq, record.at),
-                Err(source) => bad = bad.take().or(Some((record.at, source))),
+            SegmentedLog::open_with(disk, dir, settings, driver, |record| {
+                match decode_seq(&record.body) {
+                    Ok(seq) => state.record_replayed(seq, record.at),
+                    Err(source) => bad = bad.take().or(Some((record.at, source))),
+                }
             })?;
         match bad {
             None => Ok(Self { log, state: Arc::new(Mutex::new(state)) }),
-            Some((at, source)) => Err(StartError::Undecodable {
-                path: shown,
+            Some((at, source)) => Err(RaftStartError::Undecodable {
+                path: display_path,
                 segment: at.segment,
                 offset: at.offset,
                 source,
@@ -87,7 +91,7 @@ impl AuditLog {
     }
 
     /// Returns the underlying segment log, for monitoring and closing.
-    pub fn segments(&self) -> &Log {
+    pub fn segments(&self) -> &SegmentedLog {
         &self.log
     }
 
@@ -101,9 +105,9 @@ impl AuditLog {
         let mut state = self.state();
         for entry in entries {
             if entry.seq > state.last
-                && (state.held.len() < HELD_MAX || entry.seq == state.last + 1)
+                && (state.buffered.len() < BUFFERED_MAX || entry.seq == state.last + 1)
             {
-                state.held.insert(entry.seq, entry);
+                state.buffered.insert(entry.seq, entry);
             }
         }
         while let Some(entry) = state.take_next() {
@@ -112,20 +116,20 @@ impl AuditLog {
     }
 
     /// Records that the cluster has pruned all entries up to and including this sequence number.
-    pub fn begin_after(&self, given_up: u64) {
+    pub fn mark_pruned_through(&self, pruned_through: u64) {
         let mut state = self.state();
-        state.given_up = state.given_up.max(given_up);
-        state.last = state.last.max(given_up);
+        state.pruned_through = state.pruned_through.max(pruned_through);
+        state.last = state.last.max(pruned_through);
     }
 
     /// Removes the segments that contain only pruned entries, and returns their number. Blocks on disk I/O.
     ///
     /// # Errors
     /// The disk failed. The next call removes the remaining segments.
-    pub fn remove_given_up(&self) -> io::Result<u64> {
+    pub fn remove_pruned_segments(&self) -> io::Result<u64> {
         let kept_from = {
             let state = self.state();
-            let place = state.places.range(..=state.given_up + 1).next_back();
+            let place = state.offsets.range(..=state.pruned_through + 1).next_back();
             place.map_or(0, |(_, at)| at.segment)
         };
         if kept_from <= self.log.first_segment() {
@@ -133,7 +137,7 @@ impl AuditLog {
         }
         let removed = self.log.remove_segments_below(kept_from);
         let first = self.log.first_segment();
-        self.state().places.retain(|_, at| at.segment >= first);
+        self.state().offsets.retain(|_, at| at.segment >= first);
         removed
     }
 
@@ -141,13 +145,13 @@ impl AuditLog {
     /// state machine's last audit entry.
     pub fn missing(&self, head: u64) -> Option<Range<u64>> {
         let state = self.state();
-        let next = state.held.keys().next().copied().unwrap_or(head + 1);
+        let next = state.buffered.keys().next().copied().unwrap_or(head + 1);
         (state.last + 1 < next).then(|| state.last + 1..next)
     }
 
     /// Waits until all appended entries are durable. Entries buffered after a gap are not covered: they came with a
     /// snapshot or are known to every peer that applied them, so they can be fetched again.
-    pub async fn settle(&self) -> io::Result<()> {
+    pub async fn sync(&self) -> io::Result<()> {
         self.log.flush().await
     }
 
@@ -156,19 +160,19 @@ impl AuditLog {
         let (mut at, last) = {
             let state = self.state();
             let from = from.max(state.first);
-            let place = state.places.range(..=from).next_back();
+            let place = state.offsets.range(..=from).next_back();
             (place.map_or(LogOffset::default(), |(_, at)| *at), state.last)
         };
         let mut entries = Vec::new();
         while entries.len() < max {
-            let wanted = STRIDE as usize + max - entries.len();
+            let wanted = INDEX_STRIDE as usize + max - entries.len();
             let bytes = wanted.saturating_mul(ENTRY_BYTES).min(READ_BYTES);
             let records = self.log.read(at, bytes).map_err(io::Error::other)?;
             let Some(end) = records.last().map(|record| record.next) else { break };
-            for Record { at, body, .. } in records {
+            for SegmentRecord { at, body, .. } in records {
                 let entry = decode(&body).map_err(io::Error::other)?;
-                if entry.seq.is_multiple_of(STRIDE) {
-                    self.state().places.insert(entry.seq, at);
+                if entry.seq.is_multiple_of(INDEX_STRIDE) {
+                    self.state().offsets.insert(entry.seq, at);
                 }
                 if entry.seq >= from && entry.seq <= last {
                     entries.push(entry);
@@ -188,14 +192,14 @@ impl AuditLog {
             unreachable!("cannot encode an audit entry");
         };
         let fill = |out: &mut Vec<u8>| out.extend_from_slice(&body);
-        if seq.is_multiple_of(STRIDE) {
+        if seq.is_multiple_of(INDEX_STRIDE) {
             let shared = self.state.clone();
             let placed = Box::new(move |place: io::Result<LogOffset>| {
                 if let Ok(at) = place {
-                    lock(&shared).places.insert(seq, at);
+                    lock(&shared).offsets.insert(seq, at);
                 }
             });
-            self.log.append_placed(KIND, fill, placed);
+            self.log.append_with_offset(KIND, fill, placed);
         } else {
             self.log.append(KIND, fill, None);
         }
@@ -211,36 +215,36 @@ impl AuditLog {
 }
 
 impl State {
-    fn found(&mut self, seq: u64, at: LogOffset) {
+    fn record_replayed(&mut self, seq: u64, at: LogOffset) {
         if self.first == 0 {
             self.first = seq;
         }
-        let newest = self.places.last_key_value();
+        let newest = self.offsets.last_key_value();
         let is_first = newest.is_none_or(|(_, newest)| newest.segment < at.segment);
-        if is_first || seq.is_multiple_of(STRIDE) {
-            self.places.insert(seq, at);
+        if is_first || seq.is_multiple_of(INDEX_STRIDE) {
+            self.offsets.insert(seq, at);
         }
         self.last = seq;
     }
 
     fn take_next(&mut self) -> Option<AuditEntry> {
         let next = self.last + 1;
-        self.held.retain(|seq, _| *seq >= next);
-        self.held.remove(&next)
+        self.buffered.retain(|seq, _| *seq >= next);
+        self.buffered.remove(&next)
     }
 }
 
-fn encode(entry: &AuditEntry) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::Audit, VERSION, |out| codec::put(out, entry))
+fn encode(entry: &AuditEntry) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::Audit, VERSION, |out| codec::put(out, entry))
 }
 
-fn decode(bytes: &[u8]) -> Result<AuditEntry, CodecError> {
-    codec::get(frame::open(bytes, Kind::Audit, VERSION)?)
+fn decode(bytes: &[u8]) -> Result<AuditEntry, RaftCodecError> {
+    codec::get(frame::open(bytes, FrameKind::Audit, VERSION)?)
 }
 
 /// Decodes only the sequence number, which is the first field of an encoded entry.
-fn number(bytes: &[u8]) -> Result<u64, CodecError> {
-    Fields(frame::open(bytes, Kind::Audit, VERSION)?).u64()
+fn decode_seq(bytes: &[u8]) -> Result<u64, RaftCodecError> {
+    FieldReader(frame::open(bytes, FrameKind::Audit, VERSION)?).u64()
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {

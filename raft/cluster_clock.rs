@@ -55,7 +55,7 @@ impl ClusterClock {
 
     /// Returns whether this host's clock is so far off that its node must not lead.
     pub fn is_host_wrong(&self) -> bool {
-        self.correction(self.host.wall()).certain_ms() > CLOCK_CRITICAL_MS
+        self.correction(self.host.wall()).lower_bound_ms() > CLOCK_CRITICAL_MS
     }
 
     /// Returns whether a peer's clock is good enough to lead. The bound is tighter than that of
@@ -63,7 +63,7 @@ impl ClusterClock {
     pub fn is_peer_right(&self, node: u64) -> bool {
         let (wall, now) = (self.wall(), self.host.boot());
         let offset = self.peers().readings.get(&node).map(|it| it.offset(wall, now));
-        offset.is_none_or(|it| it.certain_ms() <= CLOCK_WARN_MS)
+        offset.is_none_or(|it| it.lower_bound_ms() <= CLOCK_WARN_MS)
     }
 
     /// Returns the agreed time minus the host's wall time.
@@ -71,7 +71,7 @@ impl ClusterClock {
         let (now, peers) = (self.host.boot(), self.peers());
         let offsets = peers.readings.values().map(|it| it.offset(host, now));
         let mut offsets: Vec<Offset> =
-            offsets.filter(|it| it.certain_ms() > CLOCK_TARGET_MS).collect();
+            offsets.filter(|it| it.lower_bound_ms() > CLOCK_TARGET_MS).collect();
         offsets.sort_by_key(|it| std::cmp::Reverse(it.ms.unsigned_abs()));
         let median = |sign: i64| {
             let mut same_side = offsets.iter().filter(|it| it.ms.signum() == sign);

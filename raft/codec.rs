@@ -15,7 +15,7 @@ pub mod record;
 pub mod rpc;
 pub mod snapshot;
 
-pub use frame::{CodecError, Kind};
+pub use frame::{FrameKind, RaftCodecError};
 
 use cryptorun_core::types::codec;
 use serde::Serialize;
@@ -27,12 +27,12 @@ pub const ENTRY_MAX: usize = 2 << 20;
 pub const MESSAGE_MAX: usize = codec::VALUE_MAX;
 
 /// Appends the encoding of a payload struct to `out`.
-pub(crate) fn put<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
+pub(crate) fn put<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), RaftCodecError> {
     Ok(codec::put(out, value)?)
 }
 
 /// Decodes a payload struct that must span all of `bytes`.
-pub(crate) fn get<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+pub(crate) fn get<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RaftCodecError> {
     Ok(codec::get(bytes)?)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each decoder receives the input twice: unchanged, and wrapped in a frame with a valid checksum.
 
-use crate::codec::frame::{self, CodecError, Kind};
+use crate::codec::frame::{self, FrameKind, RaftCodecError};
 use crate::codec::{self, command, log, record, rpc, snapshot};
 use crate::disk_id::{DiskId, MemberDisks};
 use bytes::Bytes;
@@ -11,21 +11,27 @@ use cryptorun_platform::decoders::Decoder;
 use cryptorun_platform::random::SeededRandom;
 
 pub const ALL: &[(&str, Decoder)] = &[
-    ("raft_command", |bytes| both(Kind::Command, bytes, read_command)),
-    ("raft_record", |bytes| both(Kind::Record, bytes, read_record)),
-    ("raft_snapshot", |bytes| both(Kind::Snapshot, bytes, |b| done(snapshot::decode(b)))),
-    ("raft_standing", |bytes| {
-        both(Kind::StoreMeta, bytes, |b| done(snapshot::read_applied_state(b)))
+    ("raft_command", |bytes| decode_raw_and_framed(FrameKind::Command, bytes, read_command)),
+    ("raft_record", |bytes| decode_raw_and_framed(FrameKind::Record, bytes, read_record)),
+    ("raft_snapshot", |bytes| {
+        decode_raw_and_framed(FrameKind::Snapshot, bytes, |b| discard(snapshot::decode(b)))
     }),
-    ("raft_audit", |bytes| both(Kind::Audit, bytes, read_audit)),
+    ("raft_standing", |bytes| {
+        decode_raw_and_framed(FrameKind::StoreMeta, bytes, |b| {
+            discard(snapshot::decode_applied_state(b))
+        })
+    }),
+    ("raft_audit", |bytes| decode_raw_and_framed(FrameKind::Audit, bytes, read_audit)),
     ("raft_log", raft_log),
-    ("raft_append", |bytes| both(Kind::Append, bytes, |b| done(rpc::read_append(b)))),
+    ("raft_append", |bytes| {
+        decode_raw_and_framed(FrameKind::AppendRequest, bytes, |b| discard(rpc::decode_append(b)))
+    }),
     ("raft_messages", raft_messages),
     ("raft_envelope", raft_envelope),
 ];
 
 /// Calls `read` on the raw bytes, then on a valid frame that has them as its body.
-fn both(kind: Kind, bytes: &[u8], read: fn(&[u8])) {
+fn decode_raw_and_framed(kind: FrameKind, bytes: &[u8], read: fn(&[u8])) {
     read(bytes);
     let framed = frame::frame(kind, 1, |out| {
         out.extend_from_slice(bytes);
@@ -36,7 +42,7 @@ fn both(kind: Kind, bytes: &[u8], read: fn(&[u8])) {
     }
 }
 
-fn done<T>(_read: Result<T, CodecError>) {}
+fn discard<T>(_read: Result<T, RaftCodecError>) {}
 
 fn read_command(bytes: &[u8]) {
     if let Ok(entry) = command::decode(bytes) {
@@ -53,8 +59,8 @@ fn read_record(bytes: &[u8]) {
 }
 
 fn read_audit(bytes: &[u8]) {
-    let body = frame::open(bytes, Kind::Audit, 1);
-    done(body.and_then(codec::get::<AuditEntry>));
+    let body = frame::open(bytes, FrameKind::Audit, 1);
+    discard(body.and_then(codec::get::<AuditEntry>));
 }
 
 fn raft_log(bytes: &[u8]) {
@@ -68,38 +74,62 @@ fn raft_log(bytes: &[u8]) {
     read(bytes);
     let Some((first, body)) = bytes.split_first() else { return };
     let kinds = [
-        Kind::LogVote,
-        Kind::LogAppend,
-        Kind::LogTruncate,
-        Kind::LogPurge,
-        Kind::LogCommitted,
-        Kind::LogDisk,
-        Kind::LogPeer,
+        FrameKind::LogVote,
+        FrameKind::LogAppend,
+        FrameKind::LogTruncate,
+        FrameKind::LogPurge,
+        FrameKind::LogCommitted,
+        FrameKind::LogDisk,
+        FrameKind::LogPeer,
     ];
-    both(kinds[usize::from(*first) % kinds.len()], body, read);
+    decode_raw_and_framed(kinds[usize::from(*first) % kinds.len()], body, read);
 }
 
 /// Uses the first byte to select the message type, and decodes the rest as that message.
 fn raft_messages(bytes: &[u8]) {
     let Some((first, body)) = bytes.split_first() else { return };
-    both(Kind::Progress, body, |b| done(rpc::read_progress(b)));
+    decode_raw_and_framed(FrameKind::Progress, body, |b| discard(rpc::decode_progress(b)));
     match first % 12 {
-        0 => both(Kind::Appended, body, |b| done(rpc::read_appended(b))),
-        1 => both(Kind::AskVote, body, |b| done(rpc::read_ask_vote(b))),
-        2 => both(Kind::Voted, body, |b| done(rpc::read_voted(b))),
-        3 => both(Kind::SnapshotChunk, body, |b| done(rpc::read_chunk(b))),
-        4 => both(Kind::SnapshotTaken, body, |b| done(rpc::read_taken(b))),
-        5 => both(Kind::TransferLeader, body, |b| done(rpc::read_transfer(b))),
-        6 => both(Kind::TransferAnswer, body, |b| done(rpc::read_transferred(b))),
-        7 => both(Kind::ReadIndex, body, |b| done(rpc::read_read_index(b))),
-        8 => both(Kind::ReadIndexAnswer, body, |b| done(rpc::read_read_from(b))),
-        9 => both(Kind::AuditFetch, body, |b| done(rpc::read_audit_fetch(b))),
-        10 => both(Kind::AuditBodies, body, |b| done(rpc::read_audit_bodies(b))),
-        _ => both(Kind::Forward, body, |b| done(rpc::read_opaque(b, Kind::Forward).map(drop))),
+        0 => decode_raw_and_framed(FrameKind::AppendResponse, body, |b| {
+            discard(rpc::decode_append_reply(b))
+        }),
+        1 => decode_raw_and_framed(FrameKind::VoteRequest, body, |b| {
+            discard(rpc::decode_vote_request(b))
+        }),
+        2 => decode_raw_and_framed(FrameKind::VoteResponse, body, |b| {
+            discard(rpc::decode_vote_reply(b))
+        }),
+        3 => {
+            decode_raw_and_framed(FrameKind::SnapshotChunk, body, |b| discard(rpc::decode_chunk(b)))
+        }
+        4 => decode_raw_and_framed(FrameKind::SnapshotChunkResponse, body, |b| {
+            discard(rpc::decode_chunk_reply(b))
+        }),
+        5 => decode_raw_and_framed(FrameKind::TransferLeader, body, |b| {
+            discard(rpc::decode_transfer(b))
+        }),
+        6 => decode_raw_and_framed(FrameKind::TransferLeaderResponse, body, |b| {
+            discard(rpc::decode_transfer_reply(b))
+        }),
+        7 => decode_raw_and_framed(FrameKind::ReadIndex, body, |b| {
+            discard(rpc::decode_read_index(b))
+        }),
+        8 => decode_raw_and_framed(FrameKind::ReadIndexResponse, body, |b| {
+            discard(rpc::decode_read_index_reply(b))
+        }),
+        9 => decode_raw_and_framed(FrameKind::AuditFetch, body, |b| {
+            discard(rpc::decode_audit_fetch(b))
+        }),
+        10 => decode_raw_and_framed(FrameKind::AuditFetchResponse, body, |b| {
+            discard(rpc::decode_audit_entries(b))
+        }),
+        _ => decode_raw_and_framed(FrameKind::Forward, body, |b| {
+            discard(rpc::decode_opaque(b, FrameKind::Forward).map(drop))
+        }),
     }
 }
 
 fn raft_envelope(bytes: &[u8]) {
-    let disks = MemberDisks::new(DiskId::draw(&SeededRandom::new(1)));
-    let _ = disks.open(1, Bytes::copy_from_slice(bytes));
+    let disks = MemberDisks::new(DiskId::generate(&SeededRandom::new(1)));
+    let _ = disks.open_envelope(1, Bytes::copy_from_slice(bytes));
 }

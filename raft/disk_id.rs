@@ -19,7 +19,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 /// Size of the sender's and receiver's disk ids, which precede every call's body and are a stream's first message.
-const ENVELOPE: usize = 16;
+const ENVELOPE_BYTES: usize = 16;
 
 /// The random, non-zero identifier of a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,7 +31,7 @@ impl DiskId {
         (number != 0).then_some(Self(number))
     }
 
-    pub fn draw(random: &dyn Random) -> Self {
+    pub fn generate(random: &dyn Random) -> Self {
         Self(random.next_u64().max(1))
     }
 
@@ -77,7 +77,7 @@ impl MemberDisks {
     }
 
     /// Replaces the members' disk ids with those in `membership`.
-    pub fn learn(&self, membership: &Membership) {
+    pub fn set_membership(&self, membership: &Membership) {
         let disks = membership.nodes().filter_map(|(id, member)| Some((*id, member.disk?)));
         *self.members.write().unwrap_or_else(PoisonError::into_inner) = disks.collect();
     }
@@ -88,15 +88,15 @@ impl MemberDisks {
     }
 
     /// Prefixes `body` with this node's disk id and that of member `to`.
-    pub fn seal(&self, to: u64, body: &[u8]) -> Bytes {
-        let mut message = BytesMut::with_capacity(ENVELOPE + body.len());
+    pub fn add_envelope(&self, to: u64, body: &[u8]) -> Bytes {
+        let mut message = BytesMut::with_capacity(ENVELOPE_BYTES + body.len());
         message.put_slice(&self.envelope(to));
         message.put_slice(body);
         message.freeze()
     }
 
-    fn envelope(&self, to: u64) -> [u8; ENVELOPE] {
-        let mut bytes = [0; ENVELOPE];
+    fn envelope(&self, to: u64) -> [u8; ENVELOPE_BYTES] {
+        let mut bytes = [0; ENVELOPE_BYTES];
         bytes[..8].copy_from_slice(&self.own.0.to_be_bytes());
         let meant = self.of(to).map_or(0, DiskId::number);
         bytes[8..].copy_from_slice(&meant.to_be_bytes());
@@ -104,11 +104,11 @@ impl MemberDisks {
     }
 
     /// Checks the disk ids in a message from `node`, and returns the body.
-    pub fn open(&self, node: u64, mut message: Bytes) -> Result<Bytes, WrongDisk> {
-        if message.len() < ENVELOPE {
+    pub fn open_envelope(&self, node: u64, mut message: Bytes) -> Result<Bytes, WrongDisk> {
+        if message.len() < ENVELOPE_BYTES {
             return Err(WrongDisk::NoEnvelope);
         }
-        let body = message.split_off(ENVELOPE);
+        let body = message.split_off(ENVELOPE_BYTES);
         let number = |at: usize| {
             let mut bytes = [0; 8];
             bytes.copy_from_slice(&message[at..at + 8]);
@@ -140,12 +140,16 @@ impl Peers for DiskPeers {
         body: Bytes,
         ttl: Duration,
     ) -> Result<Bytes, CallError> {
-        self.peers.call(to, kind, self.disks.seal(to, &body), ttl).await
+        self.peers.call(to, kind, self.disks.add_envelope(to, &body), ttl).await
     }
 
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
         let duplex = self.peers.stream(to, kind).await?;
-        duplex.tx.send(self.disks.seal(to, &[])).await.map_err(|_| CallError::Unreachable)?;
+        duplex
+            .tx
+            .send(self.disks.add_envelope(to, &[]))
+            .await
+            .map_err(|_| CallError::Unreachable)?;
         Ok(duplex)
     }
 }
@@ -165,30 +169,36 @@ mod tests {
         let nodes: BTreeMap<u64, Member> =
             members.iter().map(|(id, disk)| (*id, member(*disk))).collect();
         let voters: BTreeSet<u64> = nodes.keys().copied().collect();
-        disks.learn(&Membership::new(vec![voters], nodes).expect("is a membership"));
+        disks.set_membership(&Membership::new(vec![voters], nodes).expect("is a membership"));
         disks
     }
 
     #[test]
-    fn members_with_the_disks_they_joined_with_are_heard() {
+    fn members_with_their_original_disks_are_accepted() {
         let (a, b) = (disks(OWN, &[(1, OWN), (2, OTHER)]), disks(OTHER, &[(1, OWN), (2, OTHER)]));
-        assert_eq!(b.open(1, a.seal(2, b"hello")), Ok(Bytes::from_static(b"hello")));
+        assert_eq!(
+            b.open_envelope(1, a.add_envelope(2, b"hello")),
+            Ok(Bytes::from_static(b"hello"))
+        );
     }
 
     #[test]
-    fn who_does_not_know_the_members_yet_is_heard() {
+    fn node_without_a_membership_can_send_and_receive() {
         let (empty, member) = (MemberDisks::new(OTHER), disks(OWN, &[(1, OWN), (2, OTHER)]));
-        assert!(empty.open(1, member.seal(2, b"append")).is_ok());
-        assert!(member.open(2, empty.seal(1, b"hello")).is_ok());
+        assert!(empty.open_envelope(1, member.add_envelope(2, b"append")).is_ok());
+        assert!(member.open_envelope(2, empty.add_envelope(1, b"hello")).is_ok());
     }
 
     #[test]
-    fn a_wiped_member_is_not_heard_and_does_not_listen_in_the_name_of_the_old_one() {
+    fn messages_from_and_to_a_wiped_member_are_rejected() {
         let (member, wiped) = (disks(OWN, &[(1, OWN), (2, OTHER)]), MemberDisks::new(DiskId(99)));
-        let vote = member.open(2, wiped.seal(1, b"vote"));
+        let vote = member.open_envelope(2, wiped.add_envelope(1, b"vote"));
         assert_eq!(vote, Err(WrongDisk::Sender { node: 2, shown: DiskId(99), joined: OTHER }));
-        let append = wiped.open(1, member.seal(2, b"append"));
+        let append = wiped.open_envelope(1, member.add_envelope(2, b"append"));
         assert_eq!(append, Err(WrongDisk::Receiver { own: DiskId(99), meant: OTHER }));
-        assert_eq!(wiped.open(1, Bytes::from_static(b"short")), Err(WrongDisk::NoEnvelope));
+        assert_eq!(
+            wiped.open_envelope(1, Bytes::from_static(b"short")),
+            Err(WrongDisk::NoEnvelope)
+        );
     }
 }

@@ -9,16 +9,16 @@ use std::path::PathBuf;
 
 /// The reason why a node cannot start. See [`Self::exit_code`].
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum RaftStartError {
     /// The log belongs to another node or cluster, is locked, damaged or inaccessible, or the disk is full.
     #[error(transparent)]
-    Log(#[from] segments::OpenError),
+    Log(#[from] segments::SegmentOpenError),
     /// A log record has a valid checksum but does not decode, so a newer program wrote it.
     #[error(
         "{path}: cannot decode segment {segment} at offset {offset}; start the program that wrote it, or \
          a newer one"
     )]
-    Undecodable { path: PathBuf, segment: u64, offset: u64, source: crate::codec::CodecError },
+    Undecodable { path: PathBuf, segment: u64, offset: u64, source: crate::codec::RaftCodecError },
     /// The log has a gap in its entries.
     #[error("{path}: entry {index} is missing from the log; restore this disk from a peer")]
     Hole { path: PathBuf, index: u64 },
@@ -65,7 +65,7 @@ pub struct Outdated {
 impl Outdated {
     /// Checks that this program supports the state machine's cluster version.
     pub fn check(machine: &Machine) -> Result<(), Self> {
-        machine.cluster().map_or(Ok(()), |cluster| Self::beyond(cluster.version))
+        machine.cluster().map_or(Ok(()), |cluster| Self::check_version(cluster.version))
     }
 
     /// Checks that this program supports the cluster version that `command` would set.
@@ -74,7 +74,7 @@ impl Outdated {
     /// every program supported the version at that time, so this program was installed later.
     pub fn check_entry(machine: &Machine, command: &Command) -> Result<(), Self> {
         let change = match command {
-            Command::SetClusterVersion(set) => return Self::beyond(set.version),
+            Command::SetClusterVersion(set) => return Self::check_version(set.version),
             Command::ProposeRules(ProposeRules { change, .. }) => Some(change),
             // The upgrade may have been proposed before this program was installed, and approved afterwards.
             Command::ApproveRules(ApproveRules { rule, .. }) => {
@@ -83,12 +83,12 @@ impl Outdated {
             _ => None,
         };
         match change {
-            Some(Change::ClusterVersion { to, .. }) => Self::beyond(*to),
+            Some(Change::ClusterVersion { to, .. }) => Self::check_version(*to),
             _ => Ok(()),
         }
     }
 
-    fn beyond(cluster: u32) -> Result<(), Self> {
+    fn check_version(cluster: u32) -> Result<(), Self> {
         match cluster > CLUSTER_VERSION {
             true => Err(Self { cluster, program: CLUSTER_VERSION }),
             false => Ok(()),
@@ -96,7 +96,7 @@ impl Outdated {
     }
 }
 
-impl StartError {
+impl RaftStartError {
     /// Returns the process exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -135,7 +135,7 @@ pub enum ProposeError {
 
 /// The reason why a read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
+pub enum RaftReadError {
     /// This node knows of no leader.
     #[error("no leader is known; a stale read is possible")]
     NoLeader,

@@ -62,7 +62,7 @@ mod tests {
     use cryptorun_platform::clock::ManualClock;
 
     #[test]
-    fn time_counts_from_the_base_and_ignores_the_wall() {
+    fn log_time_counts_from_the_base_and_ignores_the_wall_clock() {
         let clock = ManualClock::new(WallTime(1_000_000));
         let anchor = Anchor {
             leader: LeaderId { term: 1, node_id: 1 },

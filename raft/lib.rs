@@ -36,12 +36,12 @@ pub mod types;
 
 pub use cluster_clock::ClusterClock;
 pub use disk_id::DiskId;
-pub use error::{MemberError, ProposeError, ReadError, StartError};
+pub use error::{MemberError, ProposeError, RaftReadError, RaftStartError};
 pub use leadership::Leadership;
 pub use local_snapshot::LocalSnapshot;
 pub use node::{ForwardHandler, Members, Node, NodeMetrics};
 pub use propose::{Committed, InFlight, Proposal};
 pub use read::ReadInfo;
-pub use settings::{Io, NodeSettings};
+pub use settings::{IoMode, RaftSettings};
 pub use state_store::{MemoryStore, SledStore, StateStore};
 pub use types::Member;

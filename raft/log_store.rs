@@ -11,15 +11,17 @@
 //! Entries since the last purge are cached in memory, and read from disk only at startup: there are few between
 //! snapshots.
 
-use crate::codec::frame::CodecError;
-use crate::codec::log::{LogRecord, decode_record, last_appended, purged, put_record};
+use crate::codec::frame::RaftCodecError;
+use crate::codec::log::{LogRecord, decode_record, last_appended_index, purged_log_id, put_record};
 use crate::disk_id::DiskId;
-use crate::error::StartError;
+use crate::error::RaftStartError;
 use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 use async_trait::async_trait;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::{Disk, SyncMode};
-use cryptorun_platform::segments::{Batch, Driver, Log, Owner, Record, Settings};
+use cryptorun_platform::segments::{
+    BatchBuffer, Owner, SegmentRecord, SegmentedLog, Settings, WriterMode,
+};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use std::collections::{BTreeMap, VecDeque};
@@ -33,7 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const KIND: u8 = 1;
 
 /// Maximum number of entries in one append request.
-pub const PAYLOAD_MAX: u64 = 256;
+pub const APPEND_ENTRIES_MAX: u64 = 256;
 
 /// Startup reads whole segments, and the log keeps at most about 15 000 entries, or 6 MB of typical ones.
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -42,7 +44,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 #[async_trait]
 pub trait PurgeGate: Send + Sync {
     /// Waits until all entries up to `id` can be recovered without the log.
-    async fn open_for(&self, id: LogId) -> io::Result<()>;
+    async fn prepare_purge(&self, id: LogId) -> io::Result<()>;
 }
 
 /// A gate that allows every purge, for testing the log on its own.
@@ -51,7 +53,7 @@ pub struct NoGate;
 
 #[async_trait]
 impl PurgeGate for NoGate {
-    async fn open_for(&self, _id: LogId) -> io::Result<()> {
+    async fn prepare_purge(&self, _id: LogId) -> io::Result<()> {
         Ok(())
     }
 }
@@ -59,14 +61,14 @@ impl PurgeGate for NoGate {
 /// A handle to the Raft log. Clones share the same log.
 #[derive(Clone)]
 pub struct LogStore {
-    log: Log,
-    memory: Arc<Mutex<Memory>>,
+    log: SegmentedLog,
+    memory: Arc<Mutex<LogCache>>,
     gate: Arc<dyn PurgeGate>,
     clock: Option<Arc<dyn Clock>>,
 }
 
 /// Provides the times at which entries were appended. Unlike a [`LogStore`], it does not keep the log open.
-pub(crate) struct AppendTimes(Arc<Mutex<Memory>>);
+pub(crate) struct AppendTimes(Arc<Mutex<LogCache>>);
 
 impl AppendTimes {
     /// Returns `None` for an entry that this process did not append, or that is purged.
@@ -75,7 +77,7 @@ impl AppendTimes {
     }
 }
 
-struct Memory {
+struct LogCache {
     disk: DiskId,
     vote: Option<Vote>,
     committed: Option<LogId>,
@@ -83,10 +85,10 @@ struct Memory {
     /// See [`LogRecord::Peer`].
     peer_batches: BTreeMap<u64, u64>,
     /// The consecutive entries after `purged`.
-    entries: VecDeque<Held>,
+    entries: VecDeque<CachedEntry>,
 }
 
-struct Held {
+struct CachedEntry {
     entry: LogEntry,
     /// A lower bound on the number of the segment that contains the entry.
     segment: u64,
@@ -103,29 +105,29 @@ impl LogStore {
         dir: &Path,
         owner: Owner,
         segment_bytes: Option<u64>,
-        driver: Driver,
+        driver: WriterMode,
         gate: Arc<dyn PurgeGate>,
-        drawn: DiskId,
-    ) -> Result<Self, StartError> {
-        let memory = Arc::new(Mutex::new(Memory::new(drawn)));
+        new_disk_id: DiskId,
+    ) -> Result<Self, RaftStartError> {
+        let memory = Arc::new(Mutex::new(LogCache::new(new_disk_id)));
         let mut settings = Settings::new(owner);
         // A commit waits for consecutive syncs, and bypassing the page cache shortens each of them.
         settings.sync = SyncMode::Direct;
         settings.segment_bytes = segment_bytes.unwrap_or(SEGMENT_BYTES);
         let restated = memory.clone();
-        settings.at_segment_start = Some(Arc::new(move |batch: &mut Batch| {
-            for record in lock(&restated).restated() {
+        settings.at_segment_start = Some(Arc::new(move |batch: &mut BatchBuffer| {
+            for record in lock(&restated).segment_preamble() {
                 let mut body = Vec::with_capacity(64);
-                write(&mut body, &record);
+                encode_record(&mut body, &record);
                 batch.push(KIND, &body);
             }
         }));
-        let shown = disk.show(dir);
-        let (log, records) = Log::open(disk, dir, settings, driver)?;
-        let known = lock(&memory).replay(&records, &shown)?;
+        let display_path = disk.display_path(dir);
+        let (log, records) = SegmentedLog::open(disk, dir, settings, driver)?;
+        let has_disk_id = lock(&memory).replay(&records, &display_path)?;
         let store = Self { log, memory, gate, clock: None };
-        if !known {
-            store.lazy(&LogRecord::Disk(drawn)); // Queued before any vote or entry under this id.
+        if !has_disk_id {
+            store.append_unsynced(&LogRecord::Disk(new_disk_id)); // Queued before any vote or entry under this id.
         }
         Ok(store)
     }
@@ -149,7 +151,7 @@ impl LogStore {
     pub(crate) fn set_peer_batches(&self, node: u64, batches: u64) {
         let before = self.memory().peer_batches.insert(node, batches);
         if before.unwrap_or_default() != batches {
-            self.lazy(&LogRecord::Peer { node, batches });
+            self.append_unsynced(&LogRecord::Peer { node, batches });
         }
     }
 
@@ -163,7 +165,7 @@ impl LogStore {
     }
 
     /// Returns the underlying segment log, for monitoring and closing.
-    pub fn segments(&self) -> &Log {
+    pub fn segments(&self) -> &SegmentedLog {
         &self.log
     }
 
@@ -172,62 +174,62 @@ impl LogStore {
         let memory = self.memory();
         match &memory.purged {
             Some(purged) if purged.index == index => Some(*purged),
-            _ => memory.entry(index).map(|held| held.entry.log_id),
+            _ => memory.entry(index).map(|cached| cached.entry.log_id),
         }
     }
 
     /// Returns up to [`APPEND_ENTRIES_MAX`] entries, starting at `index`.
     pub fn entries_from(&self, index: u64) -> Vec<LogEntry> {
-        self.memory().range(index, index.saturating_add(PAYLOAD_MAX))
+        self.memory().range(index, index.saturating_add(APPEND_ENTRIES_MAX))
     }
 
     /// Returns the ids of the last entry and of the last purged entry.
-    pub fn ends(&self) -> (Option<LogId>, Option<LogId>) {
+    pub fn last_and_purged(&self) -> (Option<LogId>, Option<LogId>) {
         let memory = self.memory();
         (memory.last(), memory.purged)
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    fn memory(&self) -> MutexGuard<'_, LogCache> {
         lock(&self.memory)
     }
 
-    async fn durable(&self, record: &LogRecord) -> io::Result<()> {
+    async fn append_durable(&self, record: &LogRecord) -> io::Result<()> {
         let mut body = Vec::with_capacity(64);
-        write(&mut body, record);
+        encode_record(&mut body, record);
         self.log.append_durable(KIND, &body).await.map(drop)
     }
 
-    fn lazy(&self, record: &LogRecord) {
-        self.log.append(KIND, |out| write(out, record), None);
+    fn append_unsynced(&self, record: &LogRecord) {
+        self.log.append(KIND, |out| encode_record(out, record), None);
     }
 }
 
-impl Memory {
+impl LogCache {
     fn new(disk: DiskId) -> Self {
         let (peer_batches, entries) = Default::default();
         Self { disk, vote: None, committed: None, purged: None, peer_batches, entries }
     }
 
     fn last(&self) -> Option<LogId> {
-        self.entries.back().map(|held| held.entry.log_id).or(self.purged)
+        self.entries.back().map(|cached| cached.entry.log_id).or(self.purged)
     }
 
     /// Returns the index at which `entries` starts.
     fn first(&self) -> u64 {
         self.entries.front().map_or_else(
             || self.purged.map_or(0, |id| id.index + 1),
-            |held| held.entry.log_id.index,
+            |cached| cached.entry.log_id.index,
         )
     }
 
-    fn entry(&self, index: u64) -> Option<&Held> {
+    fn entry(&self, index: u64) -> Option<&CachedEntry> {
         let at = index.checked_sub(self.first())?;
         self.entries.get(usize::try_from(at).ok()?)
     }
 
     /// Returns the records that start each segment. They may be newer than the entries that follow them, which is safe:
     /// none of them does harm by being known early.
-    fn restated(&self) -> Vec<LogRecord> {
+    fn segment_preamble(&self) -> Vec<LogRecord> {
         let disk = Some(LogRecord::Disk(self.disk));
         let vote = self.vote.map(LogRecord::Vote);
         let purged = self.purged.map(LogRecord::Purge);
@@ -238,27 +240,27 @@ impl Memory {
     }
 
     /// Rebuilds the cache from the records on disk. Returns whether they contain a disk id.
-    fn replay(&mut self, records: &[Record], path: &Path) -> Result<bool, StartError> {
-        let mut known = false;
+    fn replay(&mut self, records: &[SegmentRecord], path: &Path) -> Result<bool, RaftStartError> {
+        let mut has_disk_id = false;
         // Find the last purge first: most entries in the segments are purged and need not be decoded.
-        if let Some(purged) = records.iter().rev().find_map(|record| purged(&record.body)) {
+        if let Some(purged) = records.iter().rev().find_map(|record| purged_log_id(&record.body)) {
             self.purge(purged);
         }
         let up_to = self.purged;
         let is_gone = |last| up_to.is_some_and(|purged| last <= purged.index);
         for record in records {
-            if last_appended(&record.body).is_some_and(is_gone) {
+            if last_appended_index(&record.body).is_some_and(is_gone) {
                 continue;
             }
             let decoded =
-                decode_record(&record.body).map_err(|source| StartError::Undecodable {
+                decode_record(&record.body).map_err(|source| RaftStartError::Undecodable {
                     path: path.to_owned(),
                     segment: record.at.segment,
                     offset: record.at.offset,
                     source,
                 })?;
             match decoded {
-                LogRecord::Disk(id) => (self.disk, known) = (id, true),
+                LogRecord::Disk(id) => (self.disk, has_disk_id) = (id, true),
                 LogRecord::Peer { node, batches } => drop(self.peer_batches.insert(node, batches)),
                 LogRecord::Vote(vote) => self.vote = Some(vote),
                 LogRecord::Committed(id) => self.committed = id,
@@ -271,8 +273,8 @@ impl Memory {
                 }
             }
         }
-        self.check(path)?;
-        Ok(known)
+        self.validate_after_replay(path)?;
+        Ok(has_disk_id)
     }
 
     /// Adds an entry that was read from disk, unless it is already purged.
@@ -281,14 +283,14 @@ impl Memory {
         if self.purged.is_some_and(|purged| index <= purged.index) {
             return;
         }
-        self.entries.push_back(Held { entry, segment, appended_at: None });
+        self.entries.push_back(CachedEntry { entry, segment, appended_at: None });
     }
 
-    fn check(&mut self, path: &Path) -> Result<(), StartError> {
+    fn validate_after_replay(&mut self, path: &Path) -> Result<(), RaftStartError> {
         let start = self.purged.map_or(0, |id| id.index + 1);
-        let indices = self.entries.iter().map(|held| held.entry.log_id.index);
+        let indices = self.entries.iter().map(|cached| cached.entry.log_id.index);
         if let Some((want, _)) = (start..).zip(indices).find(|(want, got)| want != got) {
-            return Err(StartError::Hole { path: PathBuf::from(path), index: want });
+            return Err(RaftStartError::Hole { path: PathBuf::from(path), index: want });
         }
         // The commit mark is written lazily, and a segment's preamble may put it ahead of entries lost in a crash.
         let last = self.last();
@@ -306,7 +308,7 @@ impl Memory {
             return Vec::new();
         }
         let range = (from - first) as usize..(to - first) as usize;
-        self.entries.range(range).map(|held| held.entry.clone()).collect()
+        self.entries.range(range).map(|cached| cached.entry.clone()).collect()
     }
 
     fn truncate_after(&mut self, id: Option<LogId>) {
@@ -319,7 +321,7 @@ impl Memory {
         if self.purged.is_some_and(|purged| id.index <= purged.index) {
             return;
         }
-        while self.entries.front().is_some_and(|held| held.entry.log_id.index <= id.index) {
+        while self.entries.front().is_some_and(|cached| cached.entry.log_id.index <= id.index) {
             self.entries.pop_front();
         }
         self.purged = Some(id);
@@ -353,7 +355,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let (last_log_id, last_purged_log_id) = self.ends();
+        let (last_log_id, last_purged_log_id) = self.last_and_purged();
         Ok(LogState { last_purged_log_id, last_log_id })
     }
 
@@ -363,12 +365,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.memory().vote = Some(*vote);
-        self.durable(&LogRecord::Vote(*vote)).await
+        self.append_durable(&LogRecord::Vote(*vote)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.memory().committed = committed;
-        self.lazy(&LogRecord::Committed(committed));
+        self.append_unsynced(&LogRecord::Committed(committed));
         Ok(())
     }
 
@@ -387,8 +389,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let LogRecord::Append(entries) = record {
             let segment = self.log.current_segment();
             let appended_at = self.clock.as_ref().map(|it| it.boot());
-            let held = entries.into_iter().map(|entry| Held { entry, segment, appended_at });
-            self.memory().entries.extend(held);
+            let cached =
+                entries.into_iter().map(|entry| CachedEntry { entry, segment, appended_at });
+            self.memory().entries.extend(cached);
         }
         let done = Box::new(move |result| done.io_completed(result));
         self.log.append(KIND, |out| *out = body, Some(done));
@@ -397,14 +400,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, id: Option<LogId>) -> Result<(), io::Error> {
         self.memory().truncate_after(id);
-        self.durable(&LogRecord::Truncate(id)).await
+        self.append_durable(&LogRecord::Truncate(id)).await
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        self.gate.open_for(id).await?;
+        self.gate.prepare_purge(id).await?;
         self.memory().purge(id);
-        self.durable(&LogRecord::Purge(id)).await?;
-        let oldest = self.memory().entries.front().map(|held| held.segment);
+        self.append_durable(&LogRecord::Purge(id)).await?;
+        let oldest = self.memory().entries.front().map(|cached| cached.segment);
         // The current segment contains the purge mark, either as a record or in its preamble.
         let keep = oldest.unwrap_or(u64::MAX).min(self.log.current_segment());
         self.log.remove_segments_below(keep).map(drop)
@@ -412,17 +415,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 /// Encodes a log record. This cannot fail: entries were size-checked when proposed, and the rest has a fixed size.
-fn write(out: &mut Vec<u8>, record: &LogRecord) {
+fn encode_record(out: &mut Vec<u8>, record: &LogRecord) {
     if let Err(error) = put_record(out, record) {
         unreachable!("cannot encode a log record: {error}");
     }
 }
 
-fn unencodable(error: CodecError) -> io::Error {
+fn unencodable(error: RaftCodecError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-fn lock(memory: &Mutex<Memory>) -> MutexGuard<'_, Memory> {
+fn lock(memory: &Mutex<LogCache>) -> MutexGuard<'_, LogCache> {
     memory.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a membership change may take to commit.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(30);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Node {
     /// Sets the initial members of a new cluster. Call it once, on one node, while all disks are empty.
@@ -41,35 +41,35 @@ impl Node {
     /// Adds a node that replicates the log but does not vote until it is promoted.
     #[boxed]
     pub async fn add_learner(&self, id: u64, member: Member) -> Result<(), MemberError> {
-        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await
+        self.change_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await
     }
 
     /// Promotes a learner to a voter.
     #[boxed]
     pub async fn promote(&self, id: u64) -> Result<(), MemberError> {
-        self.known_member(id)?;
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
+        self.ensure_member(id)?;
+        self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
     }
 
     /// Replaces voter `old` with learner `new` in a single change, so that the number of voters never drops.
     #[boxed]
     pub async fn replace(&self, old: u64, new: u64) -> Result<(), MemberError> {
-        self.known_member(new)?;
-        self.known_member(old)?;
+        self.ensure_member(new)?;
+        self.ensure_member(old)?;
         let mut voters = self.members().voters;
         voters.remove(&old);
         voters.insert(new);
-        self.change(ChangeMembers::ReplaceAllVoters(voters)).await?;
-        self.forget_learner(old).await
+        self.change_membership(ChangeMembers::ReplaceAllVoters(voters)).await?;
+        self.remove_learner(old).await
     }
 
     /// Completes a membership change that a previous leader left in joint consensus, which tolerates fewer failures
     /// than a single set of voters. Returns whether there was such a change.
     #[boxed]
-    pub async fn settle_members(&self) -> Result<bool, MemberError> {
+    pub async fn finish_membership_change(&self) -> Result<bool, MemberError> {
         let members = self.members();
         if members.joint {
-            self.change(ChangeMembers::ReplaceAllVoters(members.next_voters)).await?;
+            self.change_membership(ChangeMembers::ReplaceAllVoters(members.next_voters)).await?;
         }
         Ok(members.joint)
     }
@@ -77,17 +77,17 @@ impl Node {
     /// Removes a voter or learner. A removed leader transfers its leadership before it steps down.
     #[boxed]
     pub async fn remove(&self, id: u64) -> Result<(), MemberError> {
-        self.known_member(id)?;
+        self.ensure_member(id)?;
         if self.members().voters.contains(&id) {
-            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await?;
+            self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await?;
         }
-        self.forget_learner(id).await
+        self.remove_learner(id).await
     }
 
     /// Removes a non-voting node from the membership, if it is still listed.
-    async fn forget_learner(&self, id: u64) -> Result<(), MemberError> {
+    async fn remove_learner(&self, id: u64) -> Result<(), MemberError> {
         match self.members().nodes.contains_key(&id) {
-            true => self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await,
+            true => self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await,
             false => Ok(()),
         }
     }
@@ -109,11 +109,11 @@ impl Node {
         if to == self.0.id {
             return Ok(());
         }
-        let asked = self.0.raft.trigger().transfer_leader(to).await;
-        asked.map_err(|_| MemberError::Stopped)?;
+        let triggered = self.0.raft.trigger().transfer_leader(to).await;
+        triggered.map_err(|_| MemberError::Stopped)?;
         let taken = leadership.wait_for(|now| now.leader.is_some_and(|id| id != self.0.id));
-        let patience = self.0.timing.election_max.to_duration() * 3;
-        match tokio::time::timeout(patience, taken).await {
+        let time_limit = self.0.timing.election_max.to_duration() * 3;
+        match tokio::time::timeout(time_limit, taken).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(MemberError::Stopped),
             Err(_) => Err(MemberError::OutcomeUnknown),
@@ -129,7 +129,7 @@ impl Node {
         self.0.raft.trigger().snapshot().await.map_err(|_| MemberError::Stopped)
     }
 
-    fn known_member(&self, id: u64) -> Result<(), MemberError> {
+    fn ensure_member(&self, id: u64) -> Result<(), MemberError> {
         if self.members().nodes.contains_key(&id) {
             Ok(())
         } else {
@@ -137,11 +137,14 @@ impl Node {
         }
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), MemberError> {
+    async fn change_membership(
+        &self,
+        change: ChangeMembers<u64, Member>,
+    ) -> Result<(), MemberError> {
         let changed = self.0.raft.change_membership(change, false);
-        match tokio::time::timeout(CHANGE_PATIENCE, changed).await {
+        match tokio::time::timeout(CHANGE_TIMEOUT, changed).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(not_changed(error)),
+            Ok(Err(error)) => Err(to_member_error(error)),
             Err(_) => Err(MemberError::OutcomeUnknown),
         }
     }
@@ -154,9 +157,9 @@ impl Inner {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
         let voters: BTreeSet<u64> = now.membership_config.voter_ids().collect();
-        let patience = self.timing.election_max.to_duration();
+        let time_limit = self.timing.election_max.to_duration();
         let answered: BTreeSet<u64> = (now.heartbeat.iter().flatten())
-            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < patience))
+            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < time_limit))
             .map(|(id, _)| *id)
             .collect();
         let conditions = self.recovery.conditions();
@@ -172,13 +175,13 @@ impl Inner {
 }
 
 /// Publishes each membership change to watchers, until openraft stops.
-pub(crate) async fn follow_members(node: Arc<Inner>) {
+pub(crate) async fn publish_members(node: Arc<Inner>) {
     let mut metrics = node.raft.server_metrics();
     loop {
         let now = members_of(&metrics.borrow_watched().membership_config);
-        node.members.send_if_modified(|shown| {
-            let changed = *shown != now;
-            *shown = now;
+        node.members.send_if_modified(|published| {
+            let changed = *published != now;
+            *published = now;
             changed
         });
         if metrics.changed().await.is_err() {
@@ -197,7 +200,7 @@ fn members_of(stored: &StoredMembership) -> Members {
     }
 }
 
-fn not_changed(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MemberError {
+fn to_member_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MemberError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => {
             MemberError::NotLeader { leader: to.leader_id }

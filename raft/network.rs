@@ -8,9 +8,9 @@
 
 use crate::codec::log::entry_size;
 use crate::codec::rpc::{
-    self, Append, AskVote, Chunk, ChunkReply, Transfer, TransferReply, VoteReply,
+    self, AppendRequest, Chunk, ChunkReply, LeaderTransfer, RequestVote, TransferReply, VoteReply,
 };
-use crate::codec::{CodecError, MESSAGE_MAX};
+use crate::codec::{MESSAGE_MAX, RaftCodecError};
 use crate::next_index::NextIndex;
 use crate::recovery::Recovery;
 use crate::types::{LogId, Member, SnapshotData, SnapshotOf, TypeConfig, Vote};
@@ -58,14 +58,14 @@ pub mod lane {
 }
 
 /// Maximum number of unacknowledged appends. At 4 000 writes per second and 100 ms, each carries six entries.
-const IN_FLIGHT: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// How long an append without entries waits for a later request to carry its commit index. This saves a message, its
 /// response and four wake-ups per write. If no request follows, followers apply that much later.
-const COMMIT_WAITS: Duration = Duration::from_millis(1);
+const COMMIT_INDEX_DELAY: Duration = Duration::from_millis(1);
 /// Size of a snapshot chunk: small enough that appends can be sent between chunks.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Timeout after which a snapshot chunk is sent again.
-const CHUNK_TTL: Duration = Duration::from_secs(5);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of consecutive attempts to send one chunk.
 const CHUNK_TRIES: usize = 3;
 
@@ -73,7 +73,7 @@ const CHUNK_TRIES: usize = 3;
 #[derive(Clone)]
 pub(crate) struct Network {
     pub peers: Arc<dyn Peers>,
-    pub next: NextIndex,
+    pub next_index: NextIndex,
     pub recovery: Arc<Recovery>,
 }
 
@@ -81,8 +81,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, _: &Member) -> Connection {
-        let Self { peers, next, recovery } = self.clone();
-        Connection { peers, next, recovery, to: target }
+        let Self { peers, next_index, recovery } = self.clone();
+        Connection { peers, next_index, recovery, to: target }
     }
 }
 
@@ -90,7 +90,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 #[derive(Clone)]
 pub(crate) struct Connection {
     peers: Arc<dyn Peers>,
-    next: NextIndex,
+    next_index: NextIndex,
     recovery: Arc<Recovery>,
     to: u64,
 }
@@ -99,7 +99,7 @@ type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
 impl Connection {
     async fn call(&self, lane: u8, body: Vec<u8>, ttl: Duration) -> Rpc<Bytes> {
-        self.peers.call(self.to, lane, body.into(), ttl).await.map_err(failed)
+        self.peers.call(self.to, lane, body.into(), ttl).await.map_err(to_rpc_error)
     }
 
     /// Sends a snapshot in chunks. Each response gives the offset to continue from.
@@ -112,19 +112,21 @@ impl Connection {
         let (mut at, mut failures) = (0, 0);
         loop {
             let end = whole.len().min(at + CHUNK_BYTES);
-            let piece = Chunk {
+            let next_chunk = Chunk {
                 vote,
                 meta: meta.clone(),
                 total: whole.len() as u64,
                 offset: at as u64,
                 bytes: whole[at..end].to_vec(),
             };
-            let body = rpc::chunk(&piece).map_err(|error| CallError::Refused(error.to_string()))?;
+            let body = rpc::encode_chunk(&next_chunk)
+                .map_err(|error| CallError::Refused(error.to_string()))?;
             // The response to the last chunk is sent only after the install, so allow more time.
-            let ttl = if end == whole.len() { CHUNK_TTL * 4 } else { CHUNK_TTL };
-            let answer = self.peers.call(self.to, lane::SNAPSHOT, body.into(), ttl).await;
-            match answer.and_then(|bytes| {
-                rpc::read_taken(&bytes).map_err(|error| CallError::Refused(error.to_string()))
+            let ttl = if end == whole.len() { CHUNK_TIMEOUT * 4 } else { CHUNK_TIMEOUT };
+            let response = self.peers.call(self.to, lane::SNAPSHOT, body.into(), ttl).await;
+            match response.and_then(|bytes| {
+                rpc::decode_chunk_reply(&bytes)
+                    .map_err(|error| CallError::Refused(error.to_string()))
             }) {
                 Ok(ChunkReply::Done(vote)) => return Ok(SnapshotResponse { vote }),
                 Ok(ChunkReply::Next(offset)) => {
@@ -147,10 +149,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let last = last_of(&request);
+        let last = last_log_id_of(&request);
         let one = futures_util::stream::iter([request]);
-        let mut answers = self.stream_append(one, option).await?;
-        match answers.next().await {
+        let mut responses = self.stream_append(one, option).await?;
+        match responses.next().await {
             Some(Ok(Ok(matched))) if matched >= last => Ok(AppendEntriesResponse::Success),
             Some(Ok(Ok(matched))) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
             Some(Ok(Err(StreamAppendError::Conflict(_)))) => Ok(AppendEntriesResponse::Conflict),
@@ -158,7 +160,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 Ok(AppendEntriesResponse::HigherVote(vote))
             }
             Some(Err(error)) => Err(error),
-            None => Err(failed(CallError::TimedOut)),
+            None => Err(to_rpc_error(CallError::TimedOut)),
         }
     }
 
@@ -172,26 +174,26 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     {
         let connection = self.clone();
         Box::pin(async move {
-            let pipe = Pipe {
+            let pipe = AppendPipeline {
                 input,
                 connection,
                 duplex: None,
-                waiting: VecDeque::new(),
-                held: None,
-                alarm: Box::pin(tokio::time::sleep(Duration::ZERO)),
+                pending: VecDeque::new(),
+                deferred: None,
+                timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
                 is_armed: false,
-                asked: None,
+                original_last: None,
                 input_ended: false,
-                patience: option.soft_ttl(),
+                idle_timeout: option.soft_ttl(),
             };
-            let answers = futures_util::stream::unfold(Some(pipe), |pipe| async move {
+            let responses = futures_util::stream::unfold(Some(pipe), |pipe| async move {
                 let mut pipe = pipe?;
-                let answer = pipe.next().await?;
-                let go_on = matches!(answer, Ok(Ok(_)));
-                Some((answer, go_on.then_some(pipe)))
+                let response = pipe.next().await?;
+                let go_on = matches!(response, Ok(Ok(_)));
+                Some((response, go_on.then_some(pipe)))
             });
-            let answers: BoxStream<'s, _> = Box::pin(answers);
-            Ok(answers)
+            let responses: BoxStream<'s, _> = Box::pin(responses);
+            Ok(responses)
         })
     }
 
@@ -200,9 +202,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let answer = self.ask_vote(lane::VOTE, &request, option).await?;
-        self.next.voted(self.to, &request, &answer);
-        Ok(answer)
+        let response = self.request_vote(lane::VOTE, &request, option).await?;
+        self.next_index.record_vote(self.to, &request, &response);
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -210,7 +212,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.ask_vote(lane::PRE_VOTE, &request, option).await
+        self.request_vote(lane::PRE_VOTE, &request, option).await
     }
 
     async fn full_snapshot(
@@ -239,18 +241,24 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 }
 
 impl Connection {
-    async fn ask_vote(&self, lane: u8, request: &AskVote, option: RPCOption) -> Rpc<VoteReply> {
+    async fn request_vote(
+        &self,
+        lane: u8,
+        request: &RequestVote,
+        option: RPCOption,
+    ) -> Rpc<VoteReply> {
         if !(self.recovery.check_with(self.to).await && self.recovery.may_vote()) {
-            return Err(failed(CallError::Unreachable));
+            return Err(to_rpc_error(CallError::Unreachable));
         }
-        let body = rpc::ask_vote(request).map_err(undecodable)?;
-        rpc::read_voted(&self.call(lane, body, option.soft_ttl()).await?).map_err(undecodable)
+        let body = rpc::encode_vote_request(request).map_err(codec_rpc_error)?;
+        rpc::decode_vote_reply(&self.call(lane, body, option.soft_ttl()).await?)
+            .map_err(codec_rpc_error)
     }
 
-    async fn transfer(&self, request: &Transfer, option: RPCOption) -> Rpc<TransferReply> {
-        let body = rpc::transfer(request).map_err(undecodable)?;
-        let answer = self.call(lane::TRANSFER, body, option.soft_ttl()).await?;
-        rpc::read_transferred(&answer).map_err(undecodable)
+    async fn transfer(&self, request: &LeaderTransfer, option: RPCOption) -> Rpc<TransferReply> {
+        let body = rpc::encode_transfer(request).map_err(codec_rpc_error)?;
+        let response = self.call(lane::TRANSFER, body, option.soft_ttl()).await?;
+        rpc::decode_transfer_reply(&response).map_err(codec_rpc_error)
     }
 }
 
@@ -258,166 +266,167 @@ impl Connection {
 ///
 /// The stream is opened only with the first request. openraft applies its retry backoff inside the input stream, so an
 /// error before the input's first poll would be retried immediately and forever.
-struct Pipe<S> {
+struct AppendPipeline<S> {
     input: S,
     connection: Connection,
     duplex: Option<Duplex>,
     /// Requests that were sent and await a response, oldest first.
-    waiting: VecDeque<Sent>,
+    pending: VecDeque<PendingRequest>,
     /// A deferred request without entries, and the time by which it must be sent. Any later request supersedes it, and
     /// openraft treats a response as covering all earlier requests.
-    held: Option<(Append, Instant)>,
+    deferred: Option<(AppendRequest, Instant)>,
     /// Fires when the deferred request is due. It is not cancelled if the request is sent or superseded earlier,
     /// because resetting the timer for every request would wake the runtime each time.
-    alarm: Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
     is_armed: bool,
     /// The last log id of openraft's original request, if [`NextIndex`] replaced that request with a later one. Debug
     /// builds of openraft assert that a response does not go beyond it.
-    asked: Option<LogId>,
+    original_last: Option<LogId>,
     input_ended: bool,
     /// How long the stream may be idle while responses are outstanding.
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
 /// A request that awaits its response. A large request is split into several messages; only the last response is then
 /// reported, unless an earlier one is a rejection.
-struct Sent {
+struct PendingRequest {
     messages: usize,
 }
 
-impl<S: Stream<Item = Append> + Unpin> Pipe<S> {
+impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<S> {
     async fn next(&mut self) -> Option<Rpc<StreamAppendResult<TypeConfig>>> {
         loop {
             if self.input_ended
-                && let Err(error) = self.let_go().await
+                && let Err(error) = self.send_deferred().await
             {
                 return Some(Err(error));
             }
-            if self.input_ended && self.waiting.is_empty() {
+            if self.input_ended && self.pending.is_empty() {
                 return None;
             }
-            let more = !self.input_ended && self.waiting.len() < IN_FLIGHT;
+            let more = !self.input_ended && self.pending.len() < IN_FLIGHT_MAX;
             tokio::select! {
                 biased;
-                answer = receive(&mut self.duplex), if !self.waiting.is_empty() => {
-                    let Some(bytes) = answer else { return Some(Err(failed(CallError::TimedOut))) };
-                    match rpc::read_appended(&bytes) {
-                        Ok(answer) => if let Some(answer) = self.answered(answer) {
+                answer = receive(&mut self.duplex), if !self.pending.is_empty() => {
+                    let Some(bytes) = answer else { return Some(Err(to_rpc_error(CallError::TimedOut))) };
+                    match rpc::decode_append_reply(&bytes) {
+                        Ok(answer) => if let Some(answer) = self.on_response(answer) {
                             return Some(Ok(answer));
                         },
-                        Err(error) => return Some(Err(undecodable(error))),
+                        Err(error) => return Some(Err(codec_rpc_error(error))),
                     }
                 }
-                request = self.input.next(), if more => match request.map(|request| self.aim(request)) {
+                request = self.input.next(), if more => match request.map(|request| self.skip_ahead(request)) {
                     None => self.input_ended = true,
-                    Some(request) if request.entries.is_empty() => self.hold(request),
+                    Some(request) if request.entries.is_empty() => self.defer(request),
                     Some(request) => {
-                        self.held = None;
+                        self.deferred = None;
                         if let Err(error) = self.send(request).await {
                             return Some(Err(error));
                         }
                     }
                 },
-                () = self.alarm.as_mut(), if self.is_armed => {
+                () = self.timer.as_mut(), if self.is_armed => {
                     if let Err(error) = self.on_timer().await {
                         return Some(Err(error));
                     }
                 }
-                () = tokio::time::sleep(self.patience), if !self.waiting.is_empty() => {
-                    return Some(Err(failed(CallError::TimedOut)));
+                () = tokio::time::sleep(self.idle_timeout), if !self.pending.is_empty() => {
+                    return Some(Err(to_rpc_error(CallError::TimedOut)));
                 }
             }
         }
     }
 
-    fn answered(
+    fn on_response(
         &mut self,
-        answer: StreamAppendResult<TypeConfig>,
+        response: StreamAppendResult<TypeConfig>,
     ) -> Option<StreamAppendResult<TypeConfig>> {
-        if let Err(StreamAppendError::Conflict(at)) = &answer {
-            self.connection.next.conflicted(self.connection.to, *at);
+        if let Err(StreamAppendError::Conflict(at)) = &response {
+            self.connection.next_index.record_conflict(self.connection.to, *at);
         }
-        let sent = self.waiting.front_mut()?;
+        let sent = self.pending.front_mut()?;
         sent.messages -= 1;
-        if sent.messages == 0 || answer.is_err() {
-            self.waiting.pop_front();
-            let asked = self.asked.take().filter(|_| cfg!(debug_assertions));
-            return Some(answer.map(|matched| match asked {
-                Some(asked) => matched.min(Some(asked)),
+        if sent.messages == 0 || response.is_err() {
+            self.pending.pop_front();
+            let original_last = self.original_last.take().filter(|_| cfg!(debug_assertions));
+            return Some(response.map(|matched| match original_last {
+                Some(original_last) => matched.min(Some(original_last)),
                 None => matched,
             }));
         }
         None
     }
 
-    fn aim(&mut self, request: Append) -> Append {
-        let Some(aimed) = self.connection.next.aim(self.connection.to, &request) else {
+    fn skip_ahead(&mut self, request: AppendRequest) -> AppendRequest {
+        let Some(rewritten) = self.connection.next_index.skip_ahead(self.connection.to, &request)
+        else {
             return request;
         };
-        self.asked = last_of(&request);
-        aimed
+        self.original_last = last_log_id_of(&request);
+        rewritten
     }
 
     /// Defers a request without entries. It supersedes an already deferred request, but keeps that one's deadline.
-    fn hold(&mut self, request: Append) {
-        let leaves = match &self.held {
-            Some((_, leaves)) => *leaves,
-            None => Instant::now() + COMMIT_WAITS,
+    fn defer(&mut self, request: AppendRequest) {
+        let deadline = match &self.deferred {
+            Some((_, deadline)) => *deadline,
+            None => Instant::now() + COMMIT_INDEX_DELAY,
         };
-        self.held = Some((request, leaves));
-        self.arm(leaves);
+        self.deferred = Some((request, deadline));
+        self.arm(deadline);
     }
 
     fn arm(&mut self, at: Instant) {
         if !self.is_armed {
-            self.alarm.as_mut().reset(at);
+            self.timer.as_mut().reset(at);
             self.is_armed = true;
         }
     }
 
     async fn on_timer(&mut self) -> Rpc<()> {
         self.is_armed = false;
-        match &self.held {
-            Some((_, leaves)) if *leaves > Instant::now() => {
-                let leaves = *leaves;
-                self.arm(leaves);
+        match &self.deferred {
+            Some((_, deadline)) if *deadline > Instant::now() => {
+                let deadline = *deadline;
+                self.arm(deadline);
                 Ok(())
             }
-            _ => self.let_go().await,
+            _ => self.send_deferred().await,
         }
     }
 
     /// Sends the deferred request, if there is one.
-    async fn let_go(&mut self) -> Rpc<()> {
-        match self.held.take() {
+    async fn send_deferred(&mut self) -> Rpc<()> {
+        match self.deferred.take() {
             Some((request, _)) => self.send(request).await,
             None => Ok(()),
         }
     }
 
-    async fn send(&mut self, request: Append) -> Rpc<()> {
+    async fn send(&mut self, request: AppendRequest) -> Rpc<()> {
         let duplex = match &mut self.duplex {
             Some(duplex) => duplex,
             empty => {
                 let Connection { peers, to, .. } = &self.connection;
-                empty.insert(peers.stream(*to, lane::APPEND).await.map_err(failed)?)
+                empty.insert(peers.stream(*to, lane::APPEND).await.map_err(to_rpc_error)?)
             }
         };
         let mut messages = 0;
-        for part in parts(request) {
-            let bytes = rpc::append(&part).map_err(undecodable)?;
+        for part in split_request(request) {
+            let bytes = rpc::encode_append(&part).map_err(codec_rpc_error)?;
             messages += 1;
             if duplex.tx.send(bytes.into()).await.is_err() {
-                return Err(failed(CallError::TimedOut));
+                return Err(to_rpc_error(CallError::TimedOut));
             }
         }
-        self.waiting.push_back(Sent { messages });
+        self.pending.push_back(PendingRequest { messages });
         Ok(())
     }
 }
 
 /// Returns the last entry that the leader and the follower share once the request is accepted.
-fn last_of(request: &Append) -> Option<LogId> {
+fn last_log_id_of(request: &AppendRequest) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
@@ -426,9 +435,9 @@ async fn receive(duplex: &mut Option<Duplex>) -> Option<Bytes> {
 }
 
 /// Splits a request so that each message stays below the transport's size limit.
-fn parts(request: Append) -> Vec<Append> {
+fn split_request(request: AppendRequest) -> Vec<AppendRequest> {
     const FULL: usize = MESSAGE_MAX / 2;
-    let Append { vote, mut prev_log_id, entries, leader_commit } = request;
+    let AppendRequest { vote, mut prev_log_id, entries, leader_commit } = request;
     let mut parts = Vec::with_capacity(1);
     let (mut part, mut size) = (Vec::new(), 0);
     for entry in entries {
@@ -437,24 +446,24 @@ fn parts(request: Append) -> Vec<Append> {
             let last: Option<LogId> =
                 part.last().map(|entry: &crate::types::LogEntry| entry.log_id);
             let entries = std::mem::take(&mut part);
-            parts.push(Append { vote, prev_log_id, entries, leader_commit });
+            parts.push(AppendRequest { vote, prev_log_id, entries, leader_commit });
             (prev_log_id, size) = (last, 0);
         }
         size += bytes;
         part.push(entry);
     }
-    parts.push(Append { vote, prev_log_id, entries: part, leader_commit });
+    parts.push(AppendRequest { vote, prev_log_id, entries: part, leader_commit });
     parts
 }
 
-fn failed(error: CallError) -> RPCError<TypeConfig> {
+fn to_rpc_error(error: CallError) -> RPCError<TypeConfig> {
     match error {
         CallError::Unreachable => RPCError::Unreachable(Unreachable::new(&error)),
         CallError::TimedOut | CallError::Refused(_) => RPCError::Network(NetworkError::new(&error)),
     }
 }
 
-fn undecodable(error: CodecError) -> RPCError<TypeConfig> {
+fn codec_rpc_error(error: RaftCodecError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&error))
 }
 

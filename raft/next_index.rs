@@ -9,7 +9,7 @@
 //! Invariant: an append is moved only onto an entry that both nodes have. If the follower lacks that entry, it reports
 //! a conflict, and openraft falls back to its search.
 
-use crate::codec::rpc::{Append, AskVote, VoteReply};
+use crate::codec::rpc::{AppendRequest, RequestVote, VoteReply};
 use crate::log_store::LogStore;
 use crate::types::{LeaderId, LogId};
 use std::collections::BTreeMap;
@@ -29,17 +29,17 @@ impl NextIndex {
     }
 
     /// Records the end of a voter's log if it granted the vote, and forgets it otherwise.
-    pub fn voted(&self, by: u64, asked: &AskVote, answer: &VoteReply) {
-        match answer.last_log_id.filter(|_| answer.vote_granted) {
-            Some(end) => self.ends().insert(by, (asked.vote.leader_id, end)),
+    pub fn record_vote(&self, by: u64, request: &RequestVote, response: &VoteReply) {
+        match response.last_log_id.filter(|_| response.vote_granted) {
+            Some(end) => self.ends().insert(by, (request.vote.leader_id, end)),
             None => self.ends().remove(&by),
         };
     }
 
     /// Returns a replacement for an append that probes below the follower's known log end. The replacement starts at
     /// that end and carries the missing entries, at most up to the leader's own first entry.
-    pub fn aim(&self, to: u64, append: &Append) -> Option<Append> {
-        let Append { vote, prev_log_id, leader_commit, .. } = *append;
+    pub fn skip_ahead(&self, to: u64, append: &AppendRequest) -> Option<AppendRequest> {
+        let AppendRequest { vote, prev_log_id, leader_commit, .. } = *append;
         let leader = vote.leader_id;
         let known = self.ends().get(&to).copied();
         let (_, end) = known.filter(|(voted_for, _)| *voted_for == leader)?;
@@ -51,11 +51,11 @@ impl NextIndex {
         let mut entries = self.log.entries_from(end.index + 1);
         let first_own = entries.iter().position(|entry| entry.log_id.leader_id == leader);
         entries.truncate(first_own.map_or(usize::MAX, |at| at + 1));
-        Some(Append { vote, prev_log_id: Some(end), entries, leader_commit })
+        Some(AppendRequest { vote, prev_log_id: Some(end), entries, leader_commit })
     }
 
     /// Forgets a follower's log end if the follower reported a conflict at that entry.
-    pub fn conflicted(&self, follower: u64, at: LogId) {
+    pub fn record_conflict(&self, follower: u64, at: LogId) {
         let mut ends = self.ends();
         if ends.get(&follower).is_some_and(|(_, end)| *end == at) {
             ends.remove(&follower);

@@ -8,9 +8,9 @@
 
 use crate::audit_log::AuditLog;
 use crate::cluster_clock::ClusterClock;
-use crate::codec::CodecError;
+use crate::codec::RaftCodecError;
 use crate::disk_id::{DiskId, DiskPeers, MemberDisks};
-use crate::error::{MemberError, StartError};
+use crate::error::{MemberError, RaftStartError};
 use crate::leadership::{Anchor, Leadership};
 use crate::log_store::{LogStore, PurgeGate};
 use crate::network::{Network, lane};
@@ -19,10 +19,10 @@ use crate::promise::VotePromise;
 use crate::propose::ProposalQueues;
 use crate::recovery::Recovery;
 use crate::server::PeerService;
-use crate::settings::NodeSettings;
+use crate::settings::RaftSettings;
 use crate::snapshot::Snapshots;
-use crate::state_machine::{StateMachine, StateMachineParts};
-use crate::state_store::{self, StateStore, StoreError};
+use crate::state_machine::{StateMachine, StateMachineConfig};
+use crate::state_store::{self, StateStore, StateStoreError};
 use crate::types::{LogId, Member, TypeConfig};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -36,7 +36,7 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::{CallError, Peers, Service};
-use cryptorun_platform::segments::{Log, NoSpace};
+use cryptorun_platform::segments::{NoSpace, SegmentedLog};
 use cryptorun_platform::spawn::Task;
 use openraft::errors::Fatal;
 use openraft_rt::{Instant, WatchReceiver};
@@ -64,14 +64,14 @@ pub(crate) struct Inner {
     pub log: LogStore,
     pub peers: Arc<dyn Peers>,
     pub disks: Arc<MemberDisks>,
-    pub known: BTreeMap<u64, Member>,
+    pub configured: BTreeMap<u64, Member>,
     pub promise: VotePromise,
     pub recovery: Arc<Recovery>,
-    pub lanes: ProposalQueues,
+    pub proposals: ProposalQueues,
     pub anchor: watch::Receiver<Option<Anchor>>,
     pub leadership: watch::Sender<Leadership>,
     /// When the last append from each peer arrived.
-    heard: Mutex<BTreeMap<u64, BootTime>>,
+    last_appends: Mutex<BTreeMap<u64, BootTime>>,
     pub quorum_lost: Mutex<Option<BootTime>>,
     /// Set while this node leads and no entry has been committed for as long as a lease lasts.
     pub is_stalled: AtomicBool,
@@ -134,16 +134,16 @@ struct LateGate(OnceLock<Arc<dyn PurgeGate>>);
 
 #[async_trait]
 impl PurgeGate for LateGate {
-    async fn open_for(&self, id: LogId) -> io::Result<()> {
+    async fn prepare_purge(&self, id: LogId) -> io::Result<()> {
         match self.0.get() {
-            Some(gate) => gate.open_for(id).await,
+            Some(gate) => gate.prepare_purge(id).await,
             None => Err(io::Error::other("the node is still starting")),
         }
     }
 }
 
 /// How long a forwarded request waits for a starting node to set its [`ForwardHandler`].
-const HANDLER_WITHIN: Duration = Duration::from_secs(2);
+const FORWARD_HANDLER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Opens the node's disk and rejoins its cluster. A node without a membership waits to be added to one.
@@ -152,12 +152,12 @@ impl Node {
     /// The node cannot start. A disk error names the path.
     #[boxed]
     pub async fn start(
-        settings: NodeSettings,
+        settings: RaftSettings,
         platform: Platform,
         peers: Arc<dyn Peers>,
         store: Arc<dyn StateStore>,
-    ) -> Result<Self, StartError> {
-        let config = settings.openraft()?;
+    ) -> Result<Self, RaftStartError> {
+        let config = settings.openraft_config()?;
         let (disk, dir) = (&platform.disk, &settings.dir);
         let gate = Arc::new(LateGate::default());
         let open_logs = || {
@@ -168,7 +168,7 @@ impl Node {
                 settings.segment_bytes,
                 settings.driver(&platform),
                 gate.clone(),
-                DiskId::draw(platform.random.as_ref()),
+                DiskId::generate(platform.random.as_ref()),
             )?
             .with_clock(platform.clock.clone());
             let audit = AuditLog::open(
@@ -178,16 +178,16 @@ impl Node {
                 settings.segment_bytes,
                 settings.driver(&platform),
             )?;
-            Ok::<_, StartError>((log, audit))
+            Ok::<_, RaftStartError>((log, audit))
         };
         // Loading the state store grows with the promotions and opening the logs with the entries, so do both at once.
         let held = store.clone();
         let load = settings.blocking().run(move || Ok(state_store::load(held.as_ref())));
         let (stored, logs) = tokio::join!(load, async { open_logs() });
         let (log, audit) = logs?;
-        let stored = stored.unwrap_or_else(|error| Err(StoreError::Engine(error.to_string())));
+        let stored = stored.unwrap_or_else(|error| Err(StateStoreError::Engine(error.to_string())));
         let disks = Arc::new(MemberDisks::new(log.disk()));
-        let parts = StateMachineParts {
+        let parts = StateMachineConfig {
             id: settings.id,
             clock: platform.clock.clone(),
             store,
@@ -201,7 +201,7 @@ impl Node {
         let machine = StateMachine::open(parts, &log)?;
         if let Some(joined) = disks.of(settings.id).filter(|joined| *joined != disks.own()) {
             let own = disks.own();
-            return Err(StartError::OtherDisk { node: settings.id, own, joined });
+            return Err(RaftStartError::OtherDisk { node: settings.id, own, joined });
         }
         let peers: Arc<dyn Peers> = Arc::new(DiskPeers { peers, disks: disks.clone() });
         drop(gate.0.set(machine.gate()));
@@ -209,13 +209,13 @@ impl Node {
         let applied = machine.inner().applied();
         let recovery =
             Recovery::new(settings.id, log.clone(), peers.clone(), applied, &settings.timing);
-        let (recovery, next) = (Arc::new(recovery), NextIndex::new(log.clone()));
-        let network = Network { peers: peers.clone(), next, recovery: recovery.clone() };
+        let (recovery, next_index) = (Arc::new(recovery), NextIndex::new(log.clone()));
+        let network = Network { peers: peers.clone(), next_index, recovery: recovery.clone() };
         let raft = Raft::new(settings.id, config, network, log.clone(), machine.clone())
             .await
             .map_err(|error| match machine.inner().outdated() {
-                Some(outdated) => StartError::Outdated(outdated),
-                None => StartError::Raft(error.to_string()),
+                Some(outdated) => RaftStartError::Outdated(outdated),
+                None => RaftStartError::Raft(error.to_string()),
             })?;
         let inner = Arc::new(Inner {
             id: settings.id,
@@ -229,12 +229,12 @@ impl Node {
             log,
             peers,
             disks,
-            known: settings.known,
+            configured: settings.configured,
             promise,
             recovery,
-            lanes: ProposalQueues::default(),
+            proposals: ProposalQueues::default(),
             leadership: watch::Sender::new(Leadership::default()),
-            heard: Mutex::default(),
+            last_appends: Mutex::default(),
             quorum_lost: Mutex::default(),
             is_stalled: AtomicBool::default(),
             members: watch::Sender::new(Members::default()),
@@ -296,7 +296,7 @@ impl Node {
 
     /// Returns the term and index of the last log entry, committed or not.
     pub fn last_entry(&self) -> Option<(u64, u64)> {
-        self.0.log.ends().0.map(|id| (id.leader_id.term, id.index))
+        self.0.log.last_and_purged().0.map(|id| (id.leader_id.term, id.index))
     }
 
     /// Returns the last applied index and the state hash at that index. The hash at an index is equal on all nodes.
@@ -339,10 +339,10 @@ impl Node {
         for (id, matched) in now.replication.iter().flatten() {
             replicated.insert(*id, matched.as_ref().map(|id| id.index));
         }
-        let patience = self.0.timing.election_max.to_duration();
+        let ack_timeout = self.0.timing.election_max.to_duration();
         let mut voters_up: BTreeSet<u64> = BTreeSet::new();
         for (id, acked) in now.heartbeat.iter().flatten() {
-            if acked.as_ref().is_some_and(|at| at.elapsed() < patience) {
+            if acked.as_ref().is_some_and(|at| at.elapsed() < ack_timeout) {
                 voters_up.insert(*id);
             }
         }
@@ -397,8 +397,8 @@ impl Node {
 
     async fn outdated(&self) -> String {
         let mut outdated = self.0.outdated.subscribe();
-        match outdated.wait_for(Option::is_some).await.map(|why| why.clone()) {
-            Ok(Some(why)) => why,
+        match outdated.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
+            Ok(Some(reason)) => reason,
             _ => std::future::pending().await,
         }
     }
@@ -436,12 +436,14 @@ impl Node {
         request: Bytes,
         ttl: Duration,
     ) -> Result<Bytes, CallError> {
-        use crate::codec::frame::Kind;
+        use crate::codec::frame::FrameKind;
         use crate::codec::rpc;
-        let refused = |error: crate::codec::CodecError| CallError::Refused(error.to_string());
-        let body = rpc::opaque(Kind::Forward, &request).map_err(refused)?;
-        let answer = self.0.peers.call(to, lane::FORWARD, body.into(), ttl).await?;
-        rpc::read_opaque(&answer, Kind::Forwarded).map(Bytes::copy_from_slice).map_err(refused)
+        let refused = |error: crate::codec::RaftCodecError| CallError::Refused(error.to_string());
+        let body = rpc::encode_opaque(FrameKind::Forward, &request).map_err(refused)?;
+        let response = self.0.peers.call(to, lane::FORWARD, body.into(), ttl).await?;
+        rpc::decode_opaque(&response, FrameKind::ForwardResponse)
+            .map(Bytes::copy_from_slice)
+            .map_err(refused)
     }
 
     /// Stops the node like a killed process, leaving its disk as it is. For simulations.
@@ -496,21 +498,22 @@ impl Inner {
             }
             now.membership_config.nodes().any(|(id, _)| *id == self.id)
         };
-        let brings_up_to_date = || lane::is_raft_traffic(lane) && self.has_lost_quorum();
-        let known = self.known.iter().find(|(_, member)| is(member)).map(|(id, _)| *id);
-        known.filter(|_| !joined || brings_up_to_date())
+        let is_catch_up_traffic = || lane::is_raft_traffic(lane) && self.has_lost_quorum();
+        let known = self.configured.iter().find(|(_, member)| is(member)).map(|(id, _)| *id);
+        known.filter(|_| !joined || is_catch_up_traffic())
     }
 
     /// Returns the forward handler, waiting briefly for it: a node may become leader just before the handler is set.
     pub async fn forward_handler(&self) -> Option<Arc<dyn ForwardHandler>> {
         let mut handler = self.forward.subscribe();
-        let known = tokio::time::timeout(HANDLER_WITHIN, handler.wait_for(Option::is_some)).await;
+        let known =
+            tokio::time::timeout(FORWARD_HANDLER_TIMEOUT, handler.wait_for(Option::is_some)).await;
         known.ok()?.ok()?.clone()
     }
 
     /// Fails the node if `error` shows that a peer sent a message from a newer program. Such a message must not be
     /// skipped, so the process exits and reports what to install.
-    pub fn heard_newer(&self, from: u64, error: &CodecError) {
+    pub fn fail_if_newer(&self, from: u64, error: &RaftCodecError) {
         if !error.is_newer() {
             return;
         }
@@ -524,33 +527,33 @@ impl Inner {
     pub fn no_space(&self) -> Option<NoSpace> {
         let machine = self.machine.inner();
         let logs = [self.log.segments(), machine.audit().segments()];
-        logs.into_iter().find_map(Log::no_space).or_else(|| machine.no_space())
+        logs.into_iter().find_map(SegmentedLog::no_space).or_else(|| machine.no_space())
     }
 
     pub fn has_lost_quorum(&self) -> bool {
         lock(&self.quorum_lost).is_some()
     }
 
-    pub fn heard_from(&self, peer: u64) {
-        lock(&self.heard).insert(peer, self.platform.clock.boot());
+    pub fn record_append_from(&self, peer: u64) {
+        lock(&self.last_appends).insert(peer, self.platform.clock.boot());
     }
 
-    pub fn last_heard(&self, peer: u64) -> Option<BootTime> {
-        lock(&self.heard).get(&peer).copied()
+    pub fn last_append_from(&self, peer: u64) -> Option<BootTime> {
+        lock(&self.last_appends).get(&peer).copied()
     }
 
     pub async fn read_audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {
         let audit: AuditLog = self.machine.inner().audit().clone();
-        audit.settle().await?; // Audit entries are synced lazily, but the reader needs them now.
+        audit.sync().await?; // Audit entries are synced lazily, but the reader needs them now.
         self.machine.inner().blocking().run(move || audit.read(from, max)).await
     }
 
-    pub fn keep_task(&self, task: Task) {
+    pub fn register_task(&self, task: Task) {
         lock(&self.tasks).push(task);
     }
 
     fn stop_tasks(&self) {
-        self.machine.inner().give_up_waiting();
+        self.machine.inner().stop_waiting_for_space();
         for task in lock(&self.tasks).drain(..) {
             task.abort();
         }

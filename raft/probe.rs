@@ -1,9 +1,9 @@
 //! Hooks through which the simulator checks this crate's invariants.
 
 use crate::codec::rpc;
-use crate::codec::snapshot::read_where;
+use crate::codec::snapshot::decode_snapshot_header;
 use crate::disk_id::DiskId;
-use crate::error::StartError;
+use crate::error::RaftStartError;
 use crate::log_store::{LogStore, NoGate};
 use crate::snapshot::Snapshots;
 use crate::types::{LogEntry, LogId, Vote};
@@ -12,13 +12,13 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_platform::boxed;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use openraft::RaftLogReader;
 use std::path::Path;
 use std::sync::Arc;
 
 /// Observes state machine events in the order in which they happen. It must not call back into the node.
-pub trait Probe: Send + Sync + 'static {
+pub trait RaftProbe: Send + Sync + 'static {
     /// Called after an entry was applied.
     fn applied(&self, seen: AppliedEntry<'_>) {
         let _ = seen;
@@ -50,13 +50,13 @@ pub enum DurabilityClaim {
 }
 
 /// Returns the durability claim that an append response makes, if any.
-pub fn promised_by_append(answer: &[u8]) -> Option<DurabilityClaim> {
-    rpc::read_appended(answer).ok()?.ok().flatten().map(DurabilityClaim::Entry)
+pub fn claim_of_append_reply(response: &[u8]) -> Option<DurabilityClaim> {
+    rpc::decode_append_reply(response).ok()?.ok().flatten().map(DurabilityClaim::Entry)
 }
 
 /// Returns the durability claim that a vote response makes, if the vote was granted.
-pub fn promised_by_vote(answer: &[u8]) -> Option<DurabilityClaim> {
-    let voted = rpc::read_voted(answer).ok()?;
+pub fn claim_of_vote_reply(response: &[u8]) -> Option<DurabilityClaim> {
+    let voted = rpc::decode_vote_reply(response).ok()?;
     voted.vote_granted.then_some(DurabilityClaim::Vote(voted.vote))
 }
 
@@ -65,22 +65,24 @@ pub fn promised_by_vote(answer: &[u8]) -> Option<DurabilityClaim> {
 /// # Errors
 /// The node would not start.
 #[boxed]
-pub async fn is_kept(
-    promise: DurabilityClaim,
+pub async fn is_claim_durable(
+    claim: DurabilityClaim,
     disk: Arc<dyn Disk>,
     dir: &Path,
     owner: Owner,
-    driver: Driver,
-) -> Result<bool, StartError> {
+    driver: WriterMode,
+) -> Result<bool, RaftStartError> {
     let snapshots = Snapshots::open(disk.clone(), &dir.join("snapshots"))?;
     let mut log = open_log(disk, dir, owner, driver)?;
-    Ok(match promise {
+    Ok(match claim {
         DurabilityClaim::Entry(id) => {
-            let (_, purged) = log.ends();
+            let (_, purged) = log.last_and_purged();
             let in_log = log.log_id(id.index) == Some(id) || purged >= Some(id);
             // A snapshot may have replaced the entries before the response to an older append was sent.
             in_log
-                || snapshots.newest(read_where)?.and_then(|found| found.content.meta.last_log_id)
+                || snapshots
+                    .newest(decode_snapshot_header)?
+                    .and_then(|found| found.content.meta.last_log_id)
                     >= Some(id)
         }
         DurabilityClaim::Vote(vote) => {
@@ -98,8 +100,8 @@ pub fn remembered_batches(
     disk: Arc<dyn Disk>,
     dir: &Path,
     owner: Owner,
-    driver: Driver,
-) -> Result<u64, StartError> {
+    driver: WriterMode,
+) -> Result<u64, RaftStartError> {
     Ok(open_log(disk, dir, owner, driver)?.peer_batches().remove(&peer).unwrap_or_default())
 }
 
@@ -107,9 +109,17 @@ fn open_log(
     disk: Arc<dyn Disk>,
     dir: &Path,
     owner: Owner,
-    driver: Driver,
-) -> Result<LogStore, StartError> {
+    driver: WriterMode,
+) -> Result<LogStore, RaftStartError> {
     // A copy of an initialized disk has an id already.
-    let drawn = DiskId::draw(&SeededRandom::new(0));
-    LogStore::open(disk, &dir.join("log"), owner, Some(256 << 10), driver, Arc::new(NoGate), drawn)
+    let new_disk_id = DiskId::generate(&SeededRandom::new(0));
+    LogStore::open(
+        disk,
+        &dir.join("log"),
+        owner,
+        Some(256 << 10),
+        driver,
+        Arc::new(NoGate),
+        new_disk_id,
+    )
 }

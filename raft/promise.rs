@@ -8,7 +8,7 @@
 //! It delays no election needlessly. A node with an empty disk, or that was itself the leader, has promised nothing. A
 //! leadership transfer releases the promise. If all nodes restart, none campaigns before it expires ([`crate::tasks`]).
 
-use crate::codec::rpc::AskVote;
+use crate::codec::rpc::RequestVote;
 use crate::types::Vote;
 use cryptorun_core::types::time::Timing;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ impl VotePromise {
     }
 
     /// Returns whether this node must refuse the vote request.
-    pub fn forbids(&self, request: &AskVote) -> bool {
+    pub fn forbids(&self, request: &RequestVote) -> bool {
         !request.leadership_transfer && self.until.is_some_and(|until| Instant::now() < until)
     }
 }
@@ -38,11 +38,11 @@ mod tests {
     use cryptorun_core::types::time::Profile;
 
     #[tokio::test(start_paused = true)]
-    async fn only_whoever_followed_another_before_a_restart_holds_its_vote_back_and_not_for_long() {
+    async fn only_a_restarted_follower_withholds_its_vote_for_one_timeout() {
         let timing = Timing::of(Profile::Wan);
         let followed = |node| Vote::new_committed(7, node);
-        let other = AskVote::new(Vote::new(8, 3), None);
-        let handed_over = AskVote { leadership_transfer: true, ..other.clone() };
+        let other = RequestVote::new(Vote::new(8, 3), None);
+        let handed_over = RequestVote { leadership_transfer: true, ..other.clone() };
         for vote in [None, Some(Vote::new(7, 2)), Some(followed(1))] {
             assert!(!VotePromise::of(1, vote, &timing).forbids(&other), "{vote:?}");
         }

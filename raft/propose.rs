@@ -13,7 +13,7 @@ use crate::error::ProposeError;
 use crate::leadership::Leadership;
 use crate::node::{Inner, Node};
 use crate::types::{Payload, TypeConfig};
-use cryptorun_core::model::command::{Answer, Command, Entry};
+use cryptorun_core::model::command::{Command, CommandResult, Entry};
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::time::{LogTime, Stamp};
@@ -35,7 +35,7 @@ pub const RENEWALS_MAX: usize = 1024;
 pub(crate) struct ProposalQueues {
     admissions: Semaphore,
     renewals: Semaphore,
-    appending: Mutex<()>,
+    append_lock: Mutex<()>,
     in_flight: std::sync::Mutex<InFlight>,
     /// Sequence number of the last appended proposal.
     appended: watch::Sender<u64>,
@@ -46,14 +46,14 @@ pub(crate) struct ProposalQueues {
 pub type InFlight = BTreeMap<u64, Arc<Entry>>;
 
 /// Removes a command from the in-flight set when dropped.
-struct Flight<'a> {
-    lanes: &'a ProposalQueues,
+struct InFlightGuard<'a> {
+    queues: &'a ProposalQueues,
     number: u64,
 }
 
-impl Drop for Flight<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        self.lanes.entries().remove(&self.number);
+        self.queues.entries().remove(&self.number);
     }
 }
 
@@ -62,7 +62,7 @@ impl Default for ProposalQueues {
         Self {
             admissions: Semaphore::new(ADMISSIONS_MAX),
             renewals: Semaphore::new(RENEWALS_MAX),
-            appending: Mutex::new(()),
+            append_lock: Mutex::new(()),
             in_flight: std::sync::Mutex::default(),
             appended: watch::Sender::default(),
         }
@@ -70,8 +70,8 @@ impl Default for ProposalQueues {
 }
 
 impl ProposalQueues {
-    fn of(&self, command: &Command) -> &Semaphore {
-        match keeps_sessions(command) {
+    fn semaphore_for(&self, command: &Command) -> &Semaphore {
+        match is_session_command(command) {
             true => &self.renewals,
             false => &self.admissions,
         }
@@ -82,17 +82,17 @@ impl ProposalQueues {
     }
 
     /// Adds an entry to the in-flight set. Must be called in append order.
-    fn appended(&self, entry: Arc<Entry>) -> Flight<'_> {
+    fn appended(&self, entry: Arc<Entry>) -> InFlightGuard<'_> {
         let number = *self.appended.borrow() + 1;
         self.entries().insert(number, entry);
         self.appended.send_replace(number);
-        Flight { lanes: self, number }
+        InFlightGuard { queues: self, number }
     }
 }
 
 /// Returns whether a command maintains or ends sessions and leases. Such a command is accepted even when others are
 /// limited or rejected.
-fn keeps_sessions(command: &Command) -> bool {
+fn is_session_command(command: &Command) -> bool {
     matches!(
         command,
         Command::OpenSession(_)
@@ -129,7 +129,7 @@ pub struct Committed {
     pub index: u64,
     pub stamp: Stamp,
     /// The state machine's result, which may be a refusal.
-    pub answer: Answer,
+    pub answer: CommandResult,
 }
 
 impl Node {
@@ -152,40 +152,40 @@ impl Node {
     /// Returns the entries in flight. Call it before reading the state machine: the two together then miss no entry,
     /// although some of the returned entries may already be applied.
     pub fn in_flight(&self) -> InFlight {
-        self.0.lanes.entries().clone()
+        self.0.proposals.entries().clone()
     }
 
     /// Watches the sequence number of the last appended proposal.
     pub fn appended(&self) -> watch::Receiver<u64> {
-        self.0.lanes.appended.subscribe()
+        self.0.proposals.appended.subscribe()
     }
 }
 
 impl Inner {
     pub async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
         let Proposal { actor, via, request, command } = proposal;
-        let lane = self.lanes.of(&command);
-        let _place = lane.try_acquire().map_err(|_| ProposeError::Overloaded)?;
-        self.until_anchored().await?;
-        if let Some(short) = self.no_space().filter(|_| !keeps_sessions(&command)) {
-            return Err(ProposeError::NoSpace(short));
+        let semaphore = self.proposals.semaphore_for(&command);
+        let _permit = semaphore.try_acquire().map_err(|_| ProposeError::Overloaded)?;
+        self.wait_for_anchor().await?;
+        if let Some(shortage) = self.no_space().filter(|_| !is_session_command(&command)) {
+            return Err(ProposeError::NoSpace(shortage));
         }
         let (responder, answer) = ProgressResponder::complete_only();
         let (stamp, _flight) = {
-            let _order = self.lanes.appending.lock().await;
+            let _order = self.proposals.append_lock.lock().await;
             let anchor = *self.anchor.borrow();
             let Some(anchor) = anchor.filter(|_| self.leadership.borrow().may_propose) else {
-                return Err(elsewhere(&self.leadership.borrow()));
+                return Err(not_leader_error(&self.leadership.borrow()));
             };
             let stamp = anchor.stamp(&self.clock);
             let payload = Payload::new(Entry { stamp, actor, via, request, command })
                 .map_err(|error| ProposeError::TooLarge(error.to_string()))?;
-            let entry = payload.shared();
+            let entry = payload.shared_entry();
             let write = self.raft.write(payload).with_leader(anchor.leader).responder(responder);
             write.await.map_err(|_| ProposeError::Stopped)?;
-            (stamp, self.lanes.appended(entry))
+            (stamp, self.proposals.appended(entry))
         };
-        let answered = tokio::time::timeout(self.patience(), answer).await;
+        let answered = tokio::time::timeout(self.commit_timeout(), answer).await;
         match answered {
             Ok(Ok(Ok(written))) => match written.data.0 {
                 Some(answer) => Ok(Committed { index: written.log_id.index, stamp, answer }),
@@ -193,14 +193,14 @@ impl Inner {
                 None => Err(ProposeError::OutcomeUnknown),
             },
             // openraft returns this error only for an entry that it did not append.
-            Ok(Ok(Err(ClientWriteError::ForwardToLeader(to)))) => Err(self.turned_away(&to)),
+            Ok(Ok(Err(ClientWriteError::ForwardToLeader(to)))) => Err(self.rejection_error(&to)),
             Ok(Ok(Err(_)) | Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),
         }
     }
 
     /// Appends a tick without waiting for its commit. Called once per anchor, before `may_propose` is published.
     pub async fn append_tick(&self) {
-        let _order = self.lanes.appending.lock().await;
+        let _order = self.proposals.append_lock.lock().await;
         let Some(anchor) = *self.anchor.borrow() else { return };
         let entry = Entry {
             stamp: anchor.stamp(&self.clock),
@@ -215,26 +215,26 @@ impl Inner {
     }
 
     /// Waits until this leader has an anchor. It must first apply its own first entry: a round trip and a sync.
-    async fn until_anchored(&self) -> Result<(), ProposeError> {
+    async fn wait_for_anchor(&self) -> Result<(), ProposeError> {
         let mut leadership = self.leadership.subscribe();
         let now = *leadership.borrow();
         if now.may_propose {
             return Ok(());
         }
         if !now.leading {
-            return Err(elsewhere(&now));
+            return Err(not_leader_error(&now));
         }
         let settled = leadership.wait_for(|now| now.may_propose || !now.leading);
         let wait = self.timing.election_max.to_duration();
         match tokio::time::timeout(wait, settled).await {
             Ok(Ok(now)) if now.may_propose => Ok(()),
-            Ok(Ok(now)) => Err(elsewhere(&now)),
+            Ok(Ok(now)) => Err(not_leader_error(&now)),
             Ok(Err(_)) => Err(ProposeError::Stopped),
             Err(_) => Err(ProposeError::NoLeader),
         }
     }
 
-    fn turned_away(&self, to: &ForwardToLeader<TypeConfig>) -> ProposeError {
+    fn rejection_error(&self, to: &ForwardToLeader<TypeConfig>) -> ProposeError {
         match (to.reason, to.leader_id) {
             (ForwardReason::LeaseExpired, _) | (_, None) => ProposeError::NoLeader,
             (_, Some(leader)) if leader == self.id => ProposeError::NoLeader,
@@ -244,12 +244,12 @@ impl Inner {
 
     /// Returns how long to wait for a commit. This covers a leader losing its quorum, the election of its successor,
     /// and the truncation through which the old leader learns the outcome.
-    fn patience(&self) -> Duration {
+    fn commit_timeout(&self) -> Duration {
         self.timing.election_max.to_duration() * 3 + Duration::from_secs(1)
     }
 }
 
-fn elsewhere(now: &Leadership) -> ProposeError {
+fn not_leader_error(now: &Leadership) -> ProposeError {
     match now.leader {
         Some(_) if now.leading => ProposeError::NoLeader,
         Some(leader) => ProposeError::NotLeader { leader },

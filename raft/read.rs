@@ -7,7 +7,7 @@
 //! - Stale: the local state, with its age.
 
 use crate::codec::rpc;
-use crate::error::ReadError;
+use crate::error::RaftReadError;
 use crate::network::lane;
 use crate::node::{Inner, Node};
 use crate::types::TypeConfig;
@@ -39,17 +39,17 @@ impl Node {
     /// # Errors
     /// The freshness could not be confirmed in time. A stale read never fails.
     #[boxed]
-    pub async fn read(&self, consistency: Consistency) -> Result<ReadInfo, ReadError> {
+    pub async fn read(&self, consistency: Consistency) -> Result<ReadInfo, RaftReadError> {
         match consistency {
-            Consistency::Linearizable => self.fresh(false).await,
-            Consistency::Lease => self.fresh(true).await,
-            Consistency::Stale => Ok(self.as_it_is()),
+            Consistency::Linearizable => self.read_confirmed(false).await,
+            Consistency::Lease => self.read_confirmed(true).await,
+            Consistency::Stale => Ok(self.read_stale()),
         }
     }
 
     /// Waits up to `timeout` until this node has applied the entry at `index`.
     #[boxed]
-    pub async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<(), ReadError> {
+    pub async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<(), RaftReadError> {
         if self.applied_index() >= index {
             return Ok(());
         }
@@ -57,82 +57,88 @@ impl Node {
         let reached = applied.wait_for(|at| *at >= index);
         match tokio::time::timeout(timeout, reached).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ReadError::Stopped),
-            Err(_) => Err(ReadError::TooSlow { index, applied: self.applied_index() }),
+            Ok(Err(_)) => Err(RaftReadError::Stopped),
+            Err(_) => Err(RaftReadError::TooSlow { index, applied: self.applied_index() }),
         }
     }
 
-    async fn fresh(&self, lease: bool) -> Result<ReadInfo, ReadError> {
+    async fn read_confirmed(&self, lease: bool) -> Result<ReadInfo, RaftReadError> {
         let now = *self.0.leadership.borrow();
         let (index, term) = match now.leader {
-            Some(leader) if leader != self.0.id => self.ask(leader, lease).await?,
-            _ => self.0.confirm(lease).await?,
+            Some(leader) if leader != self.0.id => self.request_read_index(leader, lease).await?,
+            _ => self.0.confirm_leadership(lease).await?,
         };
-        self.wait_applied(index, self.0.read_patience()).await?;
+        self.wait_applied(index, self.0.read_timeout()).await?;
         let leader = self.0.leadership.borrow().leader;
         Ok(ReadInfo { index, term, leader, age: Millis::ZERO })
     }
 
-    async fn ask(&self, leader: u64, lease: bool) -> Result<(u64, u64), ReadError> {
-        let refused = |_| ReadError::NoQuorum;
-        let body = rpc::read_index(lease).map_err(refused)?;
-        let ttl = self.0.read_patience();
-        let answer = self.0.peers.call(leader, lane::READ_INDEX, body.into(), ttl).await;
-        let answer = answer.map_err(|error| match error {
-            CallError::Unreachable => ReadError::NoLeader,
-            CallError::TimedOut | CallError::Refused(_) => ReadError::NoQuorum,
+    async fn request_read_index(
+        &self,
+        leader: u64,
+        lease: bool,
+    ) -> Result<(u64, u64), RaftReadError> {
+        let refused = |_| RaftReadError::NoQuorum;
+        let body = rpc::encode_read_index(lease).map_err(refused)?;
+        let ttl = self.0.read_timeout();
+        let response = self.0.peers.call(leader, lane::READ_INDEX, body.into(), ttl).await;
+        let response = response.map_err(|error| match error {
+            CallError::Unreachable => RaftReadError::NoLeader,
+            CallError::TimedOut | CallError::Refused(_) => RaftReadError::NoQuorum,
         })?;
-        let from = rpc::read_read_from(&answer).map_err(refused)?;
+        let from = rpc::decode_read_index_reply(&response).map_err(refused)?;
         Ok((from.index, from.term))
     }
 
-    fn as_it_is(&self) -> ReadInfo {
+    fn read_stale(&self) -> ReadInfo {
         let now = *self.0.leadership.borrow();
         let boot = self.0.platform.clock.boot();
-        let heard = match now.leader {
+        let since_contact = match now.leader {
             Some(leader) if leader == self.0.id => self.0.quorum_age().map(Millis::from),
-            Some(leader) => self.0.last_heard(leader).map(|at| Millis::from(boot - at)),
+            Some(leader) => self.0.last_append_from(leader).map(|at| Millis::from(boot - at)),
             None => self.quorum_lost_for(),
         };
         let index = self.applied_index();
-        let age = heard.unwrap_or(Millis(u64::MAX));
+        let age = since_contact.unwrap_or(Millis(u64::MAX));
         ReadInfo { index, term: now.term, leader: now.leader, age }
     }
 }
 
 impl Inner {
     /// Confirms this node's leadership. Returns the index that a reader must have applied, and the confirmed term.
-    pub async fn confirm(&self, lease: bool) -> Result<(u64, u64), ReadError> {
+    pub async fn confirm_leadership(&self, lease: bool) -> Result<(u64, u64), RaftReadError> {
         // If nothing commits, heartbeats alone would confirm a state whose leases have expired.
         if self.is_stalled.load(Ordering::Relaxed) {
-            return Err(ReadError::NoQuorum);
+            return Err(RaftReadError::NoQuorum);
         }
         let option = if lease {
-            let young = self.timing.election_max.to_duration() * 4 / 5;
-            LinearizerOption::new(Some(young), true)
+            let max_ack_age = self.timing.election_max.to_duration() * 4 / 5;
+            LinearizerOption::new(Some(max_ack_age), true)
         } else {
             ReadPolicy::ReadIndex.into()
         };
         let confirmed = self.raft.get_read_linearizer(option);
-        match tokio::time::timeout(self.read_patience(), confirmed).await {
+        match tokio::time::timeout(self.read_timeout(), confirmed).await {
             Ok(Ok(linearizer)) => {
                 let id = linearizer.read_log_id();
                 Ok((id.index(), id.committed_leader_id().term))
             }
-            Ok(Err(error)) => Err(not_confirmed(&error)),
-            Err(_) => Err(ReadError::NoQuorum),
+            Ok(Err(error)) => Err(to_read_error(&error)),
+            Err(_) => Err(RaftReadError::NoQuorum),
         }
     }
 
-    fn read_patience(&self) -> Duration {
+    fn read_timeout(&self) -> Duration {
         self.timing.election_max.to_duration() * 2
     }
 }
 
-fn not_confirmed(error: &RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> ReadError {
+fn to_read_error(
+    error: &RaftError<TypeConfig, LinearizableReadError<TypeConfig>>,
+) -> RaftReadError {
     match error {
-        RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => ReadError::NoLeader,
-        RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => ReadError::NoQuorum,
-        RaftError::Fatal(_) => ReadError::Stopped,
+        RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => RaftReadError::NoLeader,
+        RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => RaftReadError::NoQuorum,
+        RaftError::Fatal(_) => RaftReadError::Stopped,
     }
 }

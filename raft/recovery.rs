@@ -124,7 +124,7 @@ impl Recovery {
     }
 
     /// Records that a member called with another disk than the one it joined with.
-    pub fn saw_other_disk(&self, peer: u64) {
+    pub fn mark_wiped(&self, peer: u64) {
         self.state().conditions.insert(peer, (NodeCondition::Wiped, Instant::now()));
     }
 
@@ -138,10 +138,10 @@ impl Recovery {
     /// Sends this node's progress to a peer. Returns the peer's [`Floor`] if it was requested and the peer is the
     /// leader.
     async fn exchange(&self, peer: u64, wants_floor: bool) -> Option<Floor> {
-        let request = rpc::progress(&Progress { wants_floor, ..self.message(peer) }).ok()?;
+        let request = rpc::encode_progress(&Progress { wants_floor, ..self.message(peer) }).ok()?;
         match self.peers.call(peer, lane::PROGRESS, request.into(), self.election_max * 2).await {
             Ok(response) => {
-                let response = rpc::read_progress(&response).ok()?;
+                let response = rpc::decode_progress(&response).ok()?;
                 self.receive(peer, &response);
                 response.floor
             }
@@ -207,7 +207,7 @@ impl Recovery {
         let is_free = self.started.elapsed() >= self.election_max;
         if has_vote
             && is_free
-            && self.log.ends().0 >= floor.last
+            && self.log.last_and_purged().0 >= floor.last
             && self.log.segments().flush().await.is_ok()
         {
             tracing::info!("caught up after a restored disk; voting again");
@@ -215,7 +215,7 @@ impl Recovery {
         }
     }
 
-    fn record(&self) {
+    fn persist_batch_counts(&self) {
         let own = if self.may_vote() { 0 } else { RECOVERING };
         let batches = self.state().batches.clone();
         for (node, batches) in batches.into_iter().chain([(self.id, own)]) {
@@ -238,7 +238,7 @@ pub(crate) async fn run(node: Arc<Inner>) {
     while node.raft.metrics().borrow_watched().running_state.is_ok() {
         let phase = recovery.state().phase;
         if node.machine.inner().with_machine(|it| it.has_cluster_version(RECORDED_SINCE)) {
-            recovery.record();
+            recovery.persist_batch_counts();
         }
         let wants_floor = phase == Phase::Fenced;
         let peers = peers_of(&node).into_iter();
@@ -266,7 +266,7 @@ pub(crate) async fn run(node: Arc<Inner>) {
 fn peers_of(node: &Inner) -> BTreeSet<u64> {
     let metrics = node.raft.metrics();
     let members = metrics.borrow_watched().membership_config.clone();
-    let configured = node.known.keys().filter(|_| node.has_lost_quorum());
+    let configured = node.configured.keys().filter(|_| node.has_lost_quorum());
     let all = members.nodes().map(|(id, _)| id).chain(configured);
     all.copied().filter(|id| *id != node.id).collect()
 }
@@ -275,7 +275,7 @@ fn peers_of(node: &Inner) -> BTreeSet<u64> {
 async fn floor_of(node: &Inner) -> Option<Floor> {
     let vote =
         node.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == node.id)?;
-    node.confirm(false).await.ok()?;
-    let last = node.log.ends().0;
+    node.confirm_leadership(false).await.ok()?;
+    let last = node.log.last_and_purged().0;
     (node.log.vote() == Some(vote)).then_some(Floor { vote, last })
 }

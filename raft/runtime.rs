@@ -19,8 +19,8 @@ tokio::task_local! {
 }
 
 /// Increments of two separate sequences: one for a task's own numbers, and one for its children's seeds.
-const OWN: u64 = 0x9E37_79B9_7F4A_7C15;
-const CHILD: u64 = 0x6A09_E667_F3BC_C909;
+const OWN_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
+const CHILD_STEP: u64 = 0x6A09_E667_F3BC_C909;
 
 fn mix(seed: u64, step: u64) -> u64 {
     let mut z = seed.wrapping_add(step);
@@ -33,8 +33,8 @@ fn mix(seed: u64, step: u64) -> u64 {
 fn child_seed() -> Option<u64> {
     SEED.try_with(|seed| {
         let now = seed.get();
-        seed.set(mix(now, OWN));
-        mix(now, CHILD)
+        seed.set(mix(now, OWN_STEP));
+        mix(now, CHILD_STEP)
     })
     .ok()
 }
@@ -62,7 +62,7 @@ pub struct Rng(u64);
 
 impl Rng {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(OWN);
+        self.0 = self.0.wrapping_add(OWN_STEP);
         mix(self.0, 0)
     }
 }
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_seed_repeats_and_children_draw_other_numbers() {
+    async fn seeded_runs_repeat_and_child_tasks_get_different_numbers() {
         let (first, again) = (seeded(7, draws()).await, seeded(7, draws()).await);
         assert_eq!(first, again);
         assert_ne!(first.0, first.1);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn outside_a_seed_nothing_repeats() {
+    async fn unseeded_runs_differ() {
         assert_ne!(draws().await, draws().await);
     }
 }

@@ -1,14 +1,14 @@
 //! A Raft node's startup settings, and the openraft configuration derived from them.
 
-use crate::error::StartError;
-use crate::log_store::PAYLOAD_MAX;
-use crate::probe::Probe;
+use crate::error::RaftStartError;
+use crate::log_store::APPEND_ENTRIES_MAX;
+use crate::probe::RaftProbe;
 use crate::state_machine::Blocking;
 use crate::types::Member;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::Timing;
 use cryptorun_platform::Platform;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use openraft::{Config, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The settings of one Raft node.
 #[derive(Clone)]
-pub struct NodeSettings {
+pub struct RaftSettings {
     /// The node id. It is tied to one disk, so a wiped node must rejoin under a new id.
     pub id: u64,
     /// The cluster name, as it appears in certificates.
@@ -27,63 +27,63 @@ pub struct NodeSettings {
     /// Timings of elections and leases.
     pub timing: Timing,
     /// The nodes in the configuration, including this one. Their messages are accepted until this node is a member.
-    pub known: BTreeMap<u64, Member>,
+    pub configured: BTreeMap<u64, Member>,
     /// Number of entries between snapshots.
     pub snapshot_every: u64,
     /// Number of entries retained after a snapshot covers them, so that a briefly absent peer needs no snapshot.
     pub keep_entries: u64,
     /// Size of a segment of the Raft log and the audit log. `None` selects each log's default.
     pub segment_bytes: Option<u64>,
-    pub io: Io,
+    pub io: IoMode,
     /// An observer through which the simulator checks invariants.
-    pub probe: Option<Arc<dyn Probe>>,
+    pub probe: Option<Arc<dyn RaftProbe>>,
 }
 
 /// Selects where blocking file I/O runs.
 #[derive(Clone)]
-pub enum Io {
+pub enum IoMode {
     /// On dedicated threads.
     Threads,
     /// On the async runtime, for simulations. The function returns the duration of each sync.
     Tasks(Arc<dyn Fn() -> Duration + Send + Sync>),
 }
 
-impl NodeSettings {
+impl RaftSettings {
     /// Returns settings with the production defaults.
     pub fn new(
         id: u64,
         cluster: &str,
         dir: PathBuf,
         timing: Timing,
-        known: BTreeMap<u64, Member>,
+        configured: BTreeMap<u64, Member>,
     ) -> Self {
         Self {
             id,
             cluster: cluster.to_owned(),
             dir,
             timing,
-            known,
+            configured,
             snapshot_every: 10_000,
             keep_entries: 5_000,
             segment_bytes: None,
-            io: Io::Threads,
+            io: IoMode::Threads,
             probe: None,
         }
     }
 
-    pub(crate) fn driver(&self, platform: &Platform) -> Driver {
+    pub(crate) fn driver(&self, platform: &Platform) -> WriterMode {
         match &self.io {
-            Io::Threads => Driver::Thread,
-            Io::Tasks(sync_delay) => {
-                Driver::Task { spawn: platform.spawn.clone(), sync_delay: sync_delay.clone() }
+            IoMode::Threads => WriterMode::Thread,
+            IoMode::Tasks(sync_delay) => {
+                WriterMode::Task { spawn: platform.spawn.clone(), sync_delay: sync_delay.clone() }
             }
         }
     }
 
     pub(crate) fn blocking(&self) -> Blocking {
         match self.io {
-            Io::Threads => Blocking::Threads,
-            Io::Tasks(_) => Blocking::Inline,
+            IoMode::Threads => Blocking::Threads,
+            IoMode::Tasks(_) => Blocking::Inline,
         }
     }
 
@@ -97,7 +97,7 @@ impl NodeSettings {
     }
 
     /// Returns the openraft configuration for these settings.
-    pub(crate) fn openraft(&self) -> Result<Arc<Config>, StartError> {
+    pub(crate) fn openraft_config(&self) -> Result<Arc<Config>, RaftStartError> {
         let timing = &self.timing;
         let (heartbeat, max) = (timing.heartbeat.0, timing.election_max.0);
         Config {
@@ -117,7 +117,7 @@ impl NodeSettings {
             quorum_loss_probe_interval: Some(2 * max),
             // With openraft's default of 200 ms, no snapshot would complete over a 150 ms round trip.
             install_snapshot_timeout: timing.snapshot_within().0,
-            max_payload_entries: PAYLOAD_MAX,
+            max_payload_entries: APPEND_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.keep_entries,
             replication_lag_threshold: 2 * self.snapshot_every,
@@ -127,7 +127,7 @@ impl NodeSettings {
         }
         .validate()
         .map(Arc::new)
-        .map_err(|error| StartError::Timing(error.to_string()))
+        .map_err(|error| RaftStartError::Timing(error.to_string()))
     }
 }
 
@@ -143,11 +143,11 @@ mod tests {
     use cryptorun_core::types::time::Profile;
 
     #[test]
-    fn every_profile_gives_a_configuration_that_openraft_takes() {
+    fn every_profile_gives_a_valid_openraft_config() {
         for profile in [Profile::Wan, Profile::Near, Profile::Local] {
             let timing = Timing::of(profile);
-            let settings = NodeSettings::new(1, "c", PathBuf::from("n"), timing, BTreeMap::new());
-            let config = settings.openraft().expect("is valid");
+            let settings = RaftSettings::new(1, "c", PathBuf::from("n"), timing, BTreeMap::new());
+            let config = settings.openraft_config().expect("is valid");
             assert_eq!(config.heartbeat_interval, timing.heartbeat.0);
             assert!(config.install_snapshot_timeout >= 100 * timing.rtt_max.0);
             assert_eq!(config.enable_pre_vote, Some(true));

@@ -4,8 +4,8 @@
 //! intact. The two newest files are kept, so a node survives corruption of the newest if its log still reaches back to
 //! the older.
 
-use crate::codec::CodecError;
-use crate::error::StartError;
+use crate::codec::RaftCodecError;
+use crate::error::RaftStartError;
 use crate::types::{LogId, SnapshotData};
 use bytes::Bytes;
 use cryptorun_platform::disk::{self, Disk};
@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const KEPT: usize = 2;
+const SNAPSHOTS_KEPT: usize = 2;
 const SUFFIX: &str = ".snapshot";
 
 /// A directory of snapshots.
@@ -32,32 +32,33 @@ pub(crate) struct LoadedSnapshot<T> {
 
 impl Snapshots {
     /// Opens the directory, creating it if necessary.
-    pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, StartError> {
-        let failed = |source| StartError::Disk { action: "make", path: disk.show(dir), source };
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, RaftStartError> {
+        let failed =
+            |source| RaftStartError::Disk { action: "make", path: disk.display_path(dir), source };
         disk.create_dir_all(dir).map_err(failed)?;
         Ok(Self { dir: dir.to_owned(), disk })
     }
 
     /// Returns the directory's path for use in messages.
-    pub fn shown(&self) -> PathBuf {
-        self.disk.show(&self.dir)
+    pub fn display_path(&self) -> PathBuf {
+        self.disk.display_path(&self.dir)
     }
 
     /// Returns the newest snapshot that `read` can decode, skipping damaged files.
     pub(crate) fn newest<T>(
         &self,
-        read: impl Fn(&[u8]) -> Result<T, CodecError>,
-    ) -> Result<Option<LoadedSnapshot<T>>, StartError> {
-        let names = self.names().map_err(|source| StartError::Disk {
+        read: impl Fn(&[u8]) -> Result<T, RaftCodecError>,
+    ) -> Result<Option<LoadedSnapshot<T>>, RaftStartError> {
+        let names = self.names().map_err(|source| RaftStartError::Disk {
             action: "list",
-            path: self.shown(),
+            path: self.display_path(),
             source,
         })?;
         for name in names.iter().rev() {
             let path = self.dir.join(name);
-            let bytes = self.disk.read(&path).map_err(|source| StartError::Disk {
+            let bytes = self.disk.read(&path).map_err(|source| RaftStartError::Disk {
                 action: "read",
-                path: self.disk.show(&path),
+                path: self.disk.display_path(&path),
                 source,
             })?;
             match read(&bytes) {
@@ -65,7 +66,7 @@ impl Snapshots {
                     return Ok(Some(LoadedSnapshot { content, bytes: Bytes::from(bytes) }));
                 }
                 Err(error) => {
-                    let path = self.disk.show(&path);
+                    let path = self.disk.display_path(&path);
                     tracing::error!(path = %path.display(), %error, "snapshot is damaged");
                 }
             }
@@ -74,10 +75,10 @@ impl Snapshots {
     }
 
     /// Writes a snapshot durably, then removes all but the two newest.
-    pub(crate) fn keep(&self, last: Option<LogId>, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn save(&self, last: Option<LogId>, bytes: &[u8]) -> io::Result<()> {
         disk::replace(self.disk.as_ref(), &self.dir.join(file_name(last)), bytes)?;
         let names = self.names()?;
-        let old = names.len().saturating_sub(KEPT);
+        let old = names.len().saturating_sub(SNAPSHOTS_KEPT);
         for name in &names[..old] {
             self.disk.remove(&self.dir.join(name))?;
         }
@@ -86,8 +87,8 @@ impl Snapshots {
 
     /// Describes the space shortage that prevents writing a snapshot of this size.
     pub(crate) fn no_space(&self, bytes: usize) -> NoSpace {
-        let free = self.disk.free(&self.dir).ok();
-        NoSpace { path: self.shown(), needed: bytes as u64, free }
+        let free = self.disk.free_bytes(&self.dir).ok();
+        NoSpace { path: self.display_path(), needed: bytes as u64, free }
     }
 
     /// Returns the snapshot file names, oldest first. The names are zero-padded, so they sort by index.
@@ -107,7 +108,7 @@ fn file_name(last: Option<LogId>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::snapshot::{AppliedState, encode, read_where};
+    use crate::codec::snapshot::{AppliedState, decode_snapshot_header, encode};
     use crate::types::{LeaderId, SnapshotMeta};
     use cryptorun_core::machine::Machine;
     use cryptorun_platform::disk::{Keep, SimDisk};
@@ -121,17 +122,17 @@ mod tests {
 
     fn newest(disk: &SimDisk) -> Option<u64> {
         let kept = Snapshots::open(Arc::new(disk.clone()), Path::new("s")).expect("opens");
-        let found = kept.newest(read_where).expect("lists");
+        let found = kept.newest(decode_snapshot_header).expect("lists");
         found.and_then(|found| found.content.meta.last_log_id).map(|id| id.index)
     }
 
     #[test]
-    fn what_was_kept_survives_a_power_cut_and_rot_falls_back_to_the_one_before() {
+    fn snapshots_survive_power_loss_and_corrupted_ones_are_skipped() {
         let disk = SimDisk::new();
         let kept = Snapshots::open(Arc::new(disk.clone()), Path::new("s")).expect("opens");
         for index in [5, 90, 700] {
             let (last, bytes) = bytes(index);
-            kept.keep(last, &bytes).expect("keeps");
+            kept.save(last, &bytes).expect("keeps");
         }
         disk.crash(Keep::Nothing);
         let disk = disk.restarted();

@@ -14,15 +14,15 @@
 pub mod changes;
 
 use crate::audit_log::AuditLog;
-use crate::codec::snapshot::{AppliedState, decode, encode, read_where};
-use crate::codec::{CodecError, record};
+use crate::codec::snapshot::{AppliedState, decode, decode_snapshot_header, encode};
+use crate::codec::{RaftCodecError, record};
 use crate::disk_id::MemberDisks;
-use crate::error::{Outdated, StartError};
+use crate::error::{Outdated, RaftStartError};
 use crate::leadership::{Anchor, counted_election_time};
 use crate::log_store::{AppendTimes, LogStore, PurgeGate};
-use crate::probe::{AppliedEntry, Probe};
+use crate::probe::{AppliedEntry, RaftProbe};
 use crate::snapshot::{LoadedSnapshot, Snapshots};
-use crate::state_store::{self, StateStore, StoreError};
+use crate::state_store::{self, StateStore, StateStoreError};
 use crate::types::{
     ApplyResponse, EntryPayload, LogEntry, LogId, SnapshotData, SnapshotMeta, SnapshotOf,
     StoredMembership, TypeConfig,
@@ -31,7 +31,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use changes::Subscribers;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::Answer;
+use cryptorun_core::model::command::CommandResult;
 use cryptorun_core::model::record::{RecordKey, RecordRef};
 use cryptorun_core::types::position::Hash;
 use cryptorun_platform::clock::Clock;
@@ -50,10 +50,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// How far the state store may lag. Changes that it loses in a crash are applied again from the log.
-pub const SAVE_EVERY: Duration = Duration::from_secs(1);
+pub const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay between attempts to write a snapshot on a full disk.
-const SPACE_RETRY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Number of recent state hashes cached: more than half a minute's worth at 100 entries per second.
 const HASHES_KEPT: usize = 4096;
@@ -65,22 +65,22 @@ pub struct StateMachine(Arc<Inner>);
 pub(crate) struct Inner {
     id: u64,
     clock: Arc<dyn Clock>,
-    held: RwLock<Held>,
+    state: RwLock<MachineState>,
     /// The lock serializes writers, so that the last write to the store is the newest.
     store: Mutex<Arc<dyn StateStore>>,
     store_failed: AtomicBool,
     snapshots: Snapshots,
     audit: AuditLog,
     /// Index of the newest durable snapshot plus one, or zero if there is no snapshot.
-    durable: AtomicU64,
-    current: Mutex<Option<(SnapshotMeta, Bytes)>>,
+    durable_snapshot_end: AtomicU64,
+    current_snapshot: Mutex<Option<(SnapshotMeta, Bytes)>>,
     blocking: Blocking,
-    space: watch::Sender<Space>,
+    space: watch::Sender<SpaceWait>,
     /// Index of the last applied entry.
     applied: watch::Sender<u64>,
     /// Index of the last entry that changed more than the time ([`Machine::last_change`]).
     last_change: watch::Sender<u64>,
-    followers: Subscribers,
+    subscribers: Subscribers,
     /// Recent state hashes with their indexes, oldest first.
     hashes: Mutex<VecDeque<(u64, Hash)>>,
     anchor: watch::Sender<Option<Anchor>>,
@@ -90,25 +90,25 @@ pub(crate) struct Inner {
     /// Set when applying stopped because this program is too old for the cluster.
     outdated: OnceLock<Outdated>,
     disks: Arc<MemberDisks>,
-    probe: Option<Arc<dyn Probe>>,
+    probe: Option<Arc<dyn RaftProbe>>,
 }
 
 /// The state of a snapshot write that waits for disk space.
 #[derive(Default)]
-struct Space {
-    short: Option<NoSpace>,
+struct SpaceWait {
+    shortage: Option<NoSpace>,
     /// The node is stopping, so writes no longer wait for space.
-    given_up: bool,
+    is_stopping: bool,
 }
 
 #[derive(Default)]
-struct Held {
+struct MachineState {
     machine: Machine,
     applied_state: AppliedState,
     /// Keys of the records that changed since the last write to the state store.
     unsaved: BTreeSet<RecordKey>,
     /// The input of the last entry's hash, kept to reuse the allocation.
-    hashed: Vec<u8>,
+    hash_buffer: Vec<u8>,
 }
 
 /// Selects where blocking file I/O runs.
@@ -132,23 +132,23 @@ impl Blocking {
     }
 }
 
-pub(crate) struct StateMachineParts {
+pub(crate) struct StateMachineConfig {
     pub id: u64,
     pub clock: Arc<dyn Clock>,
     pub store: Arc<dyn StateStore>,
     /// The result of loading the state machine from `store`.
-    pub stored: Result<Option<(AppliedState, Machine)>, StoreError>,
+    pub stored: Result<Option<(AppliedState, Machine)>, StateStoreError>,
     pub snapshots: Snapshots,
     pub audit: AuditLog,
     pub blocking: Blocking,
     pub disks: Arc<MemberDisks>,
-    pub probe: Option<Arc<dyn Probe>>,
+    pub probe: Option<Arc<dyn RaftProbe>>,
 }
 
 impl StateMachine {
     /// Resumes from the newest state that is consistent with the log: the state store's, else a snapshot's, else empty.
-    pub(crate) fn open(parts: StateMachineParts, log: &LogStore) -> Result<Self, StartError> {
-        let StateMachineParts {
+    pub(crate) fn open(config: StateMachineConfig, log: &LogStore) -> Result<Self, RaftStartError> {
+        let StateMachineConfig {
             id,
             clock,
             store,
@@ -158,14 +158,14 @@ impl StateMachine {
             blocking,
             disks,
             probe,
-        } = parts;
+        } = config;
         let stored = stored.unwrap_or_else(|error| {
             tracing::warn!(%error, "rebuilding the state store");
             None
         });
-        let newest = snapshots.newest(read_where)?;
+        let newest = snapshots.newest(decode_snapshot_header)?;
         let last = newest.as_ref().and_then(|found| found.content.meta.last_log_id);
-        let stored = stored.filter(|(at, _)| goes_on(log, last, at.meta.last_log_id));
+        let stored = stored.filter(|(at, _)| can_resume_from(log, last, at.meta.last_log_id));
         let is_stored = stored.is_some();
         let (held, current) = match stored {
             Some(stored) => (
@@ -187,18 +187,18 @@ impl StateMachine {
         let inner = Inner {
             id,
             clock,
-            held: RwLock::new(Held { machine, applied_state, ..Held::default() }),
+            state: RwLock::new(MachineState { machine, applied_state, ..MachineState::default() }),
             store: Mutex::new(store),
             store_failed: AtomicBool::new(false),
             snapshots,
             audit,
-            durable: AtomicU64::new(durable.map_or(0, |id| id.index + 1)),
-            current: Mutex::new(current),
+            durable_snapshot_end: AtomicU64::new(durable.map_or(0, |id| id.index + 1)),
+            current_snapshot: Mutex::new(current),
             blocking,
-            space: watch::Sender::new(Space::default()),
+            space: watch::Sender::new(SpaceWait::default()),
             applied: watch::Sender::new(applied.map_or(0, |id| id.index)),
             last_change: watch::Sender::new(0),
-            followers: Subscribers::default(),
+            subscribers: Subscribers::default(),
             hashes: Mutex::default(),
             anchor: watch::Sender::new(None),
             append_times: log.append_times(),
@@ -210,17 +210,17 @@ impl StateMachine {
         if !is_stored {
             inner.reset_store();
         }
-        if let (_, Some(purged)) = log.ends()
+        if let (_, Some(purged)) = log.last_and_purged()
             && applied < Some(purged)
         {
-            let path = inner.snapshots.shown();
-            return Err(StartError::NoSnapshot { path, needed: purged.index });
+            let path = inner.snapshots.display_path();
+            return Err(RaftStartError::NoSnapshot { path, needed: purged.index });
         }
         {
             let held = inner.read();
             Outdated::check(&held.machine)?;
-            inner.keep_audit(&held.machine);
-            inner.disks.learn(held.applied_state.meta.last_membership.membership());
+            inner.import_audit_entries(&held.machine);
+            inner.disks.set_membership(held.applied_state.meta.last_membership.membership());
         }
         Ok(Self(Arc::new(inner)))
     }
@@ -281,8 +281,8 @@ impl Inner {
         self.last_change.subscribe()
     }
 
-    pub fn followers(&self) -> &Subscribers {
-        &self.followers
+    pub fn subscribers(&self) -> &Subscribers {
+        &self.subscribers
     }
 
     pub fn anchor(&self) -> watch::Receiver<Option<Anchor>> {
@@ -302,12 +302,12 @@ impl Inner {
         self.blocking
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Held> {
-        self.held.read().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> RwLockReadGuard<'_, MachineState> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Held> {
-        self.held.write().unwrap_or_else(PoisonError::into_inner)
+    fn write(&self) -> RwLockWriteGuard<'_, MachineState> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn store(&self) -> MutexGuard<'_, Arc<dyn StateStore>> {
@@ -316,7 +316,7 @@ impl Inner {
 
     /// Checks that this program supports the cluster version both before and after `entry`. Called before anything is
     /// changed, so that a newer program can resume from this entry.
-    fn takes_part(&self, machine: &Machine, entry: &LogEntry) -> io::Result<()> {
+    fn ensure_version_supported(&self, machine: &Machine, entry: &LogEntry) -> io::Result<()> {
         let checked = Outdated::check(machine).and_then(|()| match &entry.payload {
             EntryPayload::Normal(payload) => {
                 Outdated::check_entry(machine, &payload.entry().command)
@@ -330,44 +330,44 @@ impl Inner {
     }
 
     /// Updates the audit log with the audit start and entries of a state machine that came from disk or from a peer.
-    fn keep_audit(&self, machine: &Machine) {
-        self.audit.begin_after(machine.audit_start().end.seq);
+    fn import_audit_entries(&self, machine: &Machine) {
+        self.audit.mark_pruned_through(machine.audit_start().end.seq);
         self.audit.put(machine.audit().values().cloned());
     }
 
-    fn apply(&self, entry: &LogEntry) -> io::Result<Option<Answer>> {
+    fn apply(&self, entry: &LogEntry) -> io::Result<Option<CommandResult>> {
         let log_id = entry.log_id;
         let mut held = self.write();
-        let Held { machine, applied_state, unsaved, hashed } = &mut *held;
-        self.takes_part(machine, entry)?;
+        let MachineState { machine, applied_state, unsaved, hash_buffer } = &mut *held;
+        self.ensure_version_supported(machine, entry)?;
         applied_state.meta.last_log_id = Some(log_id);
         let mut answer = None;
-        let mut chain = StateHasher::after(applied_state.hash, log_id.index, hashed);
+        let mut chain = StateHasher::after(applied_state.hash, log_id.index, hash_buffer);
         match &entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(members) => {
-                self.disks.learn(members);
+                self.disks.set_membership(members);
                 applied_state.meta.last_membership =
                     StoredMembership::new(Some(log_id), members.clone());
             }
             EntryPayload::Normal(payload) => {
                 let applied = machine.apply(log_id.index, payload.entry());
-                self.followers.record(&applied.changed);
+                self.subscribers.record(&applied.changed);
                 for key in applied.changed {
                     match machine.record(&key) {
                         Some(RecordRef::Audit(entry)) => self.audit.put([entry.clone()]),
                         Some(RecordRef::AuditMarks(_)) => {
-                            self.audit.begin_after(machine.audit_start().end.seq);
+                            self.audit.mark_pruned_through(machine.audit_start().end.seq);
                         }
                         _ => {}
                     }
-                    chain.take(machine, &key).map_err(io::Error::other)?;
+                    chain.add_record(machine, &key).map_err(io::Error::other)?;
                     unsaved.insert(key);
                 }
                 answer = Some(applied.answer);
             }
         }
-        applied_state.hash = chain.end();
+        applied_state.hash = chain.finish();
         self.remember_hash(log_id.index, applied_state.hash);
         if let Some(probe) = &self.probe {
             probe.applied(AppliedEntry {
@@ -377,7 +377,9 @@ impl Inner {
                 machine,
             });
         }
-        if log_id.leader_id.node_id == self.id && (!self.leads(entry) || jumped(machine, entry)) {
+        if log_id.leader_id.node_id == self.id
+            && (!self.has_anchor_for(entry) || log_time_jumped(machine, entry))
+        {
             let mut base = machine.now().log;
             // Read the clock after taking the base: `LogTime` may fall behind real time, but must not run ahead.
             let at = self.clock.boot();
@@ -399,7 +401,7 @@ impl Inner {
     }
 
     /// Returns whether the current anchor belongs to the leadership that appended `entry`.
-    fn leads(&self, entry: &LogEntry) -> bool {
+    fn has_anchor_for(&self, entry: &LogEntry) -> bool {
         self.anchor.borrow().is_some_and(|anchor| anchor.leader == entry.log_id.leader_id)
     }
 
@@ -423,9 +425,11 @@ impl Inner {
             if unsaved.is_empty() || self.store_failed.load(Ordering::Relaxed) {
                 return;
             }
-            state_store::changes(&held.machine, &unsaved, &held.applied_state)
+            state_store::batch_for_keys(&held.machine, &unsaved, &held.applied_state)
         };
-        self.stored(changes.map_err(StoreError::from).and_then(|changes| store.write(changes)));
+        self.record_store_result(
+            changes.map_err(StateStoreError::from).and_then(|changes| store.write(changes)),
+        );
     }
 
     /// Replaces the content of the state store with the whole state machine.
@@ -436,10 +440,12 @@ impl Inner {
             held.unsaved.clear();
             state_store::all_records(&held.machine, &held.applied_state)
         };
-        self.stored(whole.map_err(StoreError::from).and_then(|whole| store.reset(whole)));
+        self.record_store_result(
+            whole.map_err(StateStoreError::from).and_then(|whole| store.reset(whole)),
+        );
     }
 
-    fn stored(&self, result: Result<(), StoreError>) {
+    fn record_store_result(&self, result: Result<(), StateStoreError>) {
         self.store_failed.store(result.is_err(), Ordering::Relaxed);
         if let Err(error) = result {
             tracing::warn!(%error, "state store failed; it is rebuilt at the next start");
@@ -461,7 +467,7 @@ impl<'a> StateHasher<'a> {
     }
 
     /// Adds a changed record's key and current value to the hash.
-    pub fn take(&mut self, machine: &Machine, key: &RecordKey) -> Result<(), CodecError> {
+    pub fn add_record(&mut self, machine: &Machine, key: &RecordKey) -> Result<(), RaftCodecError> {
         put_sized(self.0, |out| record::put_key(out, key))?;
         let content = machine.record(key);
         self.0.push(u8::from(content.is_some()));
@@ -472,7 +478,7 @@ impl<'a> StateHasher<'a> {
     }
 
     /// Returns the new state hash.
-    pub fn end(self) -> Hash {
+    pub fn finish(self) -> Hash {
         Hash::of(self.0)
     }
 }
@@ -480,8 +486,8 @@ impl<'a> StateHasher<'a> {
 /// Appends the output of `write`, prefixed with its length.
 fn put_sized(
     out: &mut Vec<u8>,
-    write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
-) -> Result<(), CodecError> {
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), RaftCodecError>,
+) -> Result<(), RaftCodecError> {
     let at = out.len();
     out.extend_from_slice(&[0; 8]);
     write(out)?;
@@ -492,15 +498,15 @@ fn put_sized(
 
 /// Returns whether a state machine applied up to `stored` can continue with the log, and is not older than the
 /// snapshot.
-fn goes_on(log: &LogStore, snapshot: Option<LogId>, stored: Option<LogId>) -> bool {
-    let (end, _) = log.ends();
+fn can_resume_from(log: &LogStore, snapshot: Option<LogId>, stored: Option<LogId>) -> bool {
+    let (end, _) = log.last_and_purged();
     let is_there = |id: LogId| Some(id) == snapshot || log.log_id(id.index) == Some(id);
     stored >= snapshot && stored <= end && stored.is_none_or(is_there)
 }
 
 /// Returns whether the state machine's time is ahead of the entry's stamp. This happens when a restored cluster
 /// continues from its backup's `LogTime`, and the leader must then count from there.
-fn jumped(machine: &Machine, entry: &LogEntry) -> bool {
+fn log_time_jumped(machine: &Machine, entry: &LogEntry) -> bool {
     match &entry.payload {
         EntryPayload::Normal(payload) => machine.now().log > payload.entry().stamp.log,
         EntryPayload::Blank | EntryPayload::Membership(_) => false,
@@ -509,11 +515,11 @@ fn jumped(machine: &Machine, entry: &LogEntry) -> bool {
 
 #[async_trait]
 impl PurgeGate for Inner {
-    async fn open_for(&self, id: LogId) -> io::Result<()> {
-        if self.durable.load(Ordering::Acquire) <= id.index {
+    async fn prepare_purge(&self, id: LogId) -> io::Result<()> {
+        if self.durable_snapshot_end.load(Ordering::Acquire) <= id.index {
             return Err(io::Error::other(format!("no durable snapshot holds entry {}", id.index)));
         }
-        self.audit.settle().await
+        self.audit.sync().await
     }
 }
 
@@ -559,14 +565,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         Outdated::check(&machine).map_err(io::Error::other)?;
         let inner = self.0.clone();
-        inner.save(meta.clone(), bytes).await?;
+        inner.save_snapshot(meta.clone(), bytes).await?;
         let (last, hash) = (meta.last_log_id, applied_state.hash);
-        inner.keep_audit(&machine);
-        inner.disks.learn(applied_state.meta.last_membership.membership());
+        inner.import_audit_entries(&machine);
+        inner.disks.set_membership(applied_state.meta.last_membership.membership());
         {
             let mut held = inner.write();
-            *held = Held { machine, applied_state, ..Held::default() };
-            inner.followers.record_all();
+            *held = MachineState { machine, applied_state, ..MachineState::default() };
+            inner.subscribers.record_all();
         }
         inner.reset_store();
         if let Some(probe) = &inner.probe {
@@ -579,7 +585,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf>, io::Error> {
-        let current = self.0.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.0.current_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(current
             .as_ref()
             .map(|(meta, bytes)| SnapshotOf { meta: meta.clone(), snapshot: bytes.clone() }))
@@ -589,33 +595,43 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 impl Inner {
     /// Returns the space shortage while a snapshot cannot be written.
     pub fn no_space(&self) -> Option<NoSpace> {
-        self.space.borrow().short.clone()
+        self.space.borrow().shortage.clone()
     }
 
     /// Stops snapshot writes from waiting for disk space, because the node is stopping.
-    pub fn give_up_waiting(&self) {
-        self.space.send_modify(|space| space.given_up = true);
+    pub fn stop_waiting_for_space(&self) {
+        self.space.send_modify(|space| space.is_stopping = true);
     }
 
     /// Writes a snapshot, retrying while the disk is full. Returning that error would stop openraft, and waiting is
     /// safe because the log still has the entries.
-    async fn keep_when_there_is_space(&self, last: Option<LogId>, bytes: &Bytes) -> io::Result<()> {
+    async fn write_snapshot_when_space_allows(
+        &self,
+        last: Option<LogId>,
+        bytes: &Bytes,
+    ) -> io::Result<()> {
         let mut space = self.space.subscribe();
         loop {
             let (files, written) = (self.snapshots.clone(), bytes.clone());
-            let kept = self.blocking.run(move || files.keep(last, &written)).await;
+            let kept = self.blocking.run(move || files.save(last, &written)).await;
             match kept {
-                Err(error) if is_full(&error) && !space.borrow().given_up => {
+                Err(error) if is_full(&error) && !space.borrow().is_stopping => {
                     let short = self.snapshots.no_space(bytes.len());
                     self.space.send_modify(|space| {
-                        if space.short.replace(short).is_none() {
+                        if space.shortage.replace(short).is_none() {
                             tracing::error!(%error, "no space for a snapshot; waiting");
                         }
                     });
-                    drop(tokio::time::timeout(SPACE_RETRY, space.wait_for(|s| s.given_up)).await);
+                    drop(
+                        tokio::time::timeout(
+                            DISK_FULL_RETRY_DELAY,
+                            space.wait_for(|s| s.is_stopping),
+                        )
+                        .await,
+                    );
                 }
                 other => {
-                    self.space.send_modify(|space| space.short = None);
+                    self.space.send_modify(|space| space.shortage = None);
                     return other;
                 }
             }
@@ -623,11 +639,11 @@ impl Inner {
     }
 
     /// Writes a snapshot durably, then makes it the current one.
-    async fn save(self: &Arc<Self>, meta: SnapshotMeta, bytes: Bytes) -> io::Result<()> {
+    async fn save_snapshot(self: &Arc<Self>, meta: SnapshotMeta, bytes: Bytes) -> io::Result<()> {
         let last = meta.last_log_id;
-        self.keep_when_there_is_space(last, &bytes).await?;
-        self.durable.fetch_max(last.map_or(0, |id| id.index + 1), Ordering::AcqRel);
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        self.write_snapshot_when_space_allows(last, &bytes).await?;
+        self.durable_snapshot_end.fetch_max(last.map_or(0, |id| id.index + 1), Ordering::AcqRel);
+        let mut current = self.current_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         // A build that finishes after an install must not replace the newer snapshot.
         if current.as_ref().is_none_or(|(held, _)| held.last_log_id <= meta.last_log_id) {
             *current = Some((meta, bytes));
@@ -645,7 +661,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             let bytes = encode(&held.machine, &held.applied_state).map_err(io::Error::other)?;
             (Bytes::from(bytes), held.applied_state.meta.clone())
         };
-        self.0.save(meta.clone(), bytes.clone()).await?;
+        self.0.save_snapshot(meta.clone(), bytes.clone()).await?;
         Ok(SnapshotOf { meta, snapshot: bytes })
     }
 }

@@ -6,9 +6,9 @@
 //! Each batch contains the changed records together with the resulting applied state, so after a crash the store holds
 //! a consistent earlier state.
 
-use crate::codec::CodecError;
+use crate::codec::RaftCodecError;
 use crate::codec::record;
-use crate::codec::snapshot::{AppliedState, applied_state, read_applied_state};
+use crate::codec::snapshot::{AppliedState, decode_applied_state, encode_applied_state};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::record::RecordKey;
 use cryptorun_platform::disk::private;
@@ -19,13 +19,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The reason why a state store is unusable. The caller recovers with [`StateStore::reset`].
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum StateStoreError {
     /// sled returned an error or panicked.
     #[error("state store: {0}")]
     Engine(String),
     /// A record does not decode.
     #[error("cannot decode the state store")]
-    Codec(#[from] CodecError),
+    Codec(#[from] RaftCodecError),
     /// The directory could not be moved aside.
     #[error("cannot move {path} aside")]
     Aside { path: PathBuf, source: std::io::Error },
@@ -44,31 +44,33 @@ pub struct WriteBatch {
 /// A key-value store for the state machine's records.
 pub trait StateStore: Send + Sync + 'static {
     /// Returns all keys and values. A store that was never written is empty.
-    fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError>;
+    fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StateStoreError>;
 
     /// Applies a batch atomically.
     ///
     /// # Errors
     /// The batch may be lost, but the previous content is not.
-    fn write(&self, changes: WriteBatch) -> Result<(), StoreError>;
+    fn write(&self, changes: WriteBatch) -> Result<(), StateStoreError>;
 
     /// Replaces all content. The old content is moved aside or dropped.
     ///
     /// # Errors
     /// The store is unusable.
-    fn reset(&self, content: WriteBatch) -> Result<(), StoreError>;
+    fn reset(&self, content: WriteBatch) -> Result<(), StateStoreError>;
 }
 
 /// The key of the applied state. It sorts before every record's key.
 const APPLIED_STATE: &[u8] = &[0];
 
 /// Loads the state machine from a store. Returns `None` if the store has no applied state.
-pub(crate) fn load(store: &dyn StateStore) -> Result<Option<(AppliedState, Machine)>, StoreError> {
+pub(crate) fn load(
+    store: &dyn StateStore,
+) -> Result<Option<(AppliedState, Machine)>, StateStoreError> {
     let mut content = store.read()?;
     let Some(at) = content.remove(APPLIED_STATE) else {
         return Ok(None);
     };
-    let at = read_applied_state(&at)?;
+    let at = decode_applied_state(&at)?;
     let mut machine = Machine::default();
     for bytes in content.values() {
         machine.load(record::decode(bytes)?);
@@ -77,22 +79,25 @@ pub(crate) fn load(store: &dyn StateStore) -> Result<Option<(AppliedState, Machi
 }
 
 /// Returns a batch with all records of the state machine, for [`StateStore::reset`].
-pub(crate) fn all_records(machine: &Machine, at: &AppliedState) -> Result<WriteBatch, CodecError> {
-    changes(machine, &machine.keys(), at)
+pub(crate) fn all_records(
+    machine: &Machine,
+    at: &AppliedState,
+) -> Result<WriteBatch, RaftCodecError> {
+    batch_for_keys(machine, &machine.keys(), at)
 }
 
 /// Returns a batch that writes the current records for `keys`, and removes those that no longer exist.
-pub(crate) fn changes<'a>(
+pub(crate) fn batch_for_keys<'a>(
     machine: &Machine,
     keys: impl IntoIterator<Item = &'a RecordKey>,
     at: &AppliedState,
-) -> Result<WriteBatch, CodecError> {
+) -> Result<WriteBatch, RaftCodecError> {
     let mut records = Records::new();
     for key in keys {
         let content = machine.record(key).map(record::encode).transpose()?;
-        records.insert(record::key(key)?, content);
+        records.insert(record::encode_key(key)?, content);
     }
-    Ok(WriteBatch { records, applied_state: applied_state(at)? })
+    Ok(WriteBatch { records, applied_state: encode_applied_state(at)? })
 }
 
 /// An in-memory store for simulations, where the test decides how much of it survives a crash.
@@ -112,11 +117,11 @@ impl MemoryStore {
 }
 
 impl StateStore for MemoryStore {
-    fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError> {
+    fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StateStoreError> {
         Ok(self.content().clone())
     }
 
-    fn write(&self, changes: WriteBatch) -> Result<(), StoreError> {
+    fn write(&self, changes: WriteBatch) -> Result<(), StateStoreError> {
         let mut content = self.content();
         for (key, value) in changes.records {
             match value {
@@ -128,7 +133,7 @@ impl StateStore for MemoryStore {
         Ok(())
     }
 
-    fn reset(&self, changes: WriteBatch) -> Result<(), StoreError> {
+    fn reset(&self, changes: WriteBatch) -> Result<(), StateStoreError> {
         self.content().clear();
         self.write(changes)
     }
@@ -146,14 +151,14 @@ impl SledStore {
     ///
     /// # Errors
     /// The empty store cannot be created either.
-    pub fn open(dir: &Path) -> Result<Self, StoreError> {
+    pub fn open(dir: &Path) -> Result<Self, StateStoreError> {
         let store = Self { dir: dir.to_owned(), db: Mutex::new(None) };
-        let db = match guarded(|| open_sled(dir)) {
+        let db = match catch_sled_panic(|| open_sled(dir)) {
             Ok(db) => db,
             Err(error) => {
                 tracing::warn!(%error, dir = %dir.display(), "state store set aside");
                 store.move_aside()?;
-                guarded(|| open_sled(dir))?
+                catch_sled_panic(|| open_sled(dir))?
             }
         };
         *store.slot() = Some(db);
@@ -164,17 +169,20 @@ impl SledStore {
         self.db.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with<T>(&self, act: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, StoreError> {
+    fn with_db<T>(
+        &self,
+        act: impl FnOnce(&sled::Db) -> sled::Result<T>,
+    ) -> Result<T, StateStoreError> {
         match self.slot().as_ref() {
-            Some(db) => guarded(|| act(db)),
-            None => Err(StoreError::Engine("closed".to_owned())),
+            Some(db) => catch_sled_panic(|| act(db)),
+            None => Err(StateStoreError::Engine("closed".to_owned())),
         }
     }
 
     /// Moves the directory aside. Only the latest such copy is kept, for inspection.
-    fn move_aside(&self) -> Result<(), StoreError> {
+    fn move_aside(&self) -> Result<(), StateStoreError> {
         let aside = self.dir.with_extension("bad");
-        let failed = |source| StoreError::Aside { path: self.dir.clone(), source };
+        let failed = |source| StateStoreError::Aside { path: self.dir.clone(), source };
         if !self.dir.exists() {
             return Ok(());
         }
@@ -196,31 +204,31 @@ fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
 /// only on every 128th batch. Two minutes of thousands of changes per second would accumulate hundreds of megabytes.
 fn free_replaced(changes: usize) {
     /// One flush frees at most 8 bags of 64 objects, and each change replaces a few objects.
-    const CHANGES_A_LOOK: usize = 64;
+    const CHANGES_PER_FLUSH: usize = 64;
     /// An object that is replaced now can be freed two epochs later.
     const EPOCHS: usize = 3;
-    for _ in 0..EPOCHS + changes / CHANGES_A_LOOK {
+    for _ in 0..EPOCHS + changes / CHANGES_PER_FLUSH {
         crossbeam_epoch::pin().flush();
     }
 }
 
 /// Runs a sled operation and turns a panic into an error, because sled panics on some damaged files.
-fn guarded<T>(act: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
+fn catch_sled_panic<T>(act: impl FnOnce() -> sled::Result<T>) -> Result<T, StateStoreError> {
     match catch_unwind(AssertUnwindSafe(act)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(StoreError::Engine(error.to_string())),
-        Err(_) => Err(StoreError::Engine("panicked".to_owned())),
+        Ok(Err(error)) => Err(StateStoreError::Engine(error.to_string())),
+        Err(_) => Err(StateStoreError::Engine("panicked".to_owned())),
     }
 }
 
 impl StateStore for SledStore {
-    fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError> {
-        self.with(|db| {
+    fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StateStoreError> {
+        self.with_db(|db| {
             db.iter().map(|pair| pair.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
         })
     }
 
-    fn write(&self, changes: WriteBatch) -> Result<(), StoreError> {
+    fn write(&self, changes: WriteBatch) -> Result<(), StateStoreError> {
         let mut batch = sled::Batch::default();
         let count = changes.records.len();
         for (key, value) in changes.records {
@@ -230,7 +238,7 @@ impl StateStore for SledStore {
             }
         }
         batch.insert(APPLIED_STATE, changes.applied_state);
-        self.with(|db| {
+        self.with_db(|db| {
             db.apply_batch(batch)?;
             db.flush()?; // Otherwise an exiting process loses half a second of writes.
             free_replaced(count);
@@ -238,12 +246,12 @@ impl StateStore for SledStore {
         })
     }
 
-    fn reset(&self, content: WriteBatch) -> Result<(), StoreError> {
-        if !self.with(|db| Ok(db.is_empty())).unwrap_or(false) {
+    fn reset(&self, content: WriteBatch) -> Result<(), StateStoreError> {
+        if !self.with_db(|db| Ok(db.is_empty())).unwrap_or(false) {
             // Close the database first: two handles on one directory conflict over its lock.
             drop(self.slot().take());
             self.move_aside()?;
-            let db = guarded(|| open_sled(&self.dir))?;
+            let db = catch_sled_panic(|| open_sled(&self.dir))?;
             *self.slot() = Some(db);
         }
         self.write(content)
@@ -267,13 +275,13 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_reads_back_with_its_standing() {
+    fn state_machine_is_loaded_with_its_applied_state() {
         let dir = tempfile::tempdir().expect("a directory");
         for store in stores(dir.path()) {
             assert!(load(store.as_ref()).expect("reads").is_none());
             let machine = Machine::default();
             store.reset(all_records(&machine, &at(1)).expect("encodes")).expect("resets");
-            let applied_state = applied_state(&at(2)).expect("encodes");
+            let applied_state = encode_applied_state(&at(2)).expect("encodes");
             store.write(WriteBatch { applied_state, ..WriteBatch::default() }).expect("writes");
             let (applied_state, read) = load(store.as_ref()).expect("reads").expect("is there");
             assert_eq!((applied_state, read), (at(2), machine));
@@ -281,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ruined_sled_is_set_aside_and_begun_anew() {
+    fn corrupted_store_is_moved_aside_and_recreated() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("state");
         let store = SledStore::open(&dir).expect("opens");
@@ -295,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_store_is_closed_to_others_even_where_an_older_program_left_it_open() {
+    fn opening_makes_the_store_directory_private() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("state");
         let mode = || dir.metadata().expect("is there").permissions().mode() & 0o777;
@@ -307,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_set_aside_where_nothing_was() {
+    fn reset_moves_only_a_non_empty_store_aside() {
         let root = tempfile::tempdir().expect("a directory");
         let store = SledStore::open(&root.path().join("state")).expect("opens");
         store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
@@ -319,12 +327,12 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_does_not_decode_spoils_the_store() {
+    fn undecodable_record_fails_the_load() {
         let store = MemoryStore::default();
         store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
         if let Some(value) = store.content().values_mut().last() {
-            value.truncate(crate::codec::frame::HEADER);
+            value.truncate(crate::codec::frame::HEADER_BYTES);
         }
-        assert!(matches!(load(&store), Err(StoreError::Codec(_))));
+        assert!(matches!(load(&store), Err(StateStoreError::Codec(_))));
     }
 }

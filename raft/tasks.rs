@@ -6,7 +6,7 @@ use crate::leadership::Leadership;
 use crate::network::lane;
 use crate::node::Inner;
 use crate::propose::Proposal;
-use crate::state_machine::SAVE_EVERY;
+use crate::state_machine::SAVE_INTERVAL;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::{self, AuditEntry};
 use cryptorun_core::model::command::Command;
@@ -19,23 +19,23 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 /// How often `LogTime` is advanced while something can expire.
-const TICK_EVERY: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often missing audit entries are requested again.
-const AUDIT_EVERY: Duration = Duration::from_secs(10);
+const AUDIT_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 const AUDIT_BATCH: u32 = 1000;
-const AUDIT_TTL: Duration = Duration::from_secs(5);
+const AUDIT_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts all background tasks. They are aborted when the node stops.
 pub(crate) fn start(node: &Arc<Inner>) {
-    let spawn = |name, task| node.keep_task(node.platform.spawn.spawn(name, task));
-    spawn("raft leadership", Box::pin(follow_leadership(node.clone())));
-    spawn("raft members", Box::pin(crate::members::follow_members(node.clone())));
+    let spawn = |name, task| node.register_task(node.platform.spawn.spawn(name, task));
+    spawn("raft leadership", Box::pin(publish_leadership(node.clone())));
+    spawn("raft members", Box::pin(crate::members::publish_members(node.clone())));
     spawn("raft tick", Box::pin(tick(node.clone())));
     spawn("raft quorum", Box::pin(watch_quorum(node.clone())));
     spawn("raft recovery", Box::pin(crate::recovery::run(node.clone())));
-    spawn("raft audit", Box::pin(keep_audit(node.clone())));
+    spawn("raft audit", Box::pin(maintain_audit_log(node.clone())));
     spawn("raft state", Box::pin(save_state(node.clone())));
-    spawn("raft elections", Box::pin(stand_for_election(node.clone())));
+    spawn("raft elections", Box::pin(enable_elections(node.clone())));
 }
 
 /// Lets this node campaign only after two maximum election timeouts.
@@ -44,13 +44,13 @@ pub(crate) fn start(node: &Arc<Inner>) {
 /// election timeout and then campaign at a random time within the next. Two winners in one term take half a second
 /// longer than one, during which leases keep running. Meanwhile the node still votes, and is elected on request: when a
 /// cluster is initialized or leadership is transferred to it.
-async fn stand_for_election(node: Arc<Inner>) {
+async fn enable_elections(node: Arc<Inner>) {
     tokio::time::sleep(2 * node.timing.election_max.to_duration()).await;
     node.raft.runtime_config().elect(true);
 }
 
 /// Publishes [`Leadership`], which combines openraft's view of the leader with whether this node has an anchor for it.
-async fn follow_leadership(node: Arc<Inner>) {
+async fn publish_leadership(node: Arc<Inner>) {
     let mut metrics = node.raft.server_metrics();
     let mut anchors = node.anchor.clone();
     loop {
@@ -99,7 +99,7 @@ async fn tick(node: Arc<Inner>) {
     // Half of the clock rate error that the protocol tolerates, in parts per million.
     let tolerated = i64::from(node.timing.rate_error_permille) * 1000 / 2;
     loop {
-        tokio::time::sleep(TICK_EVERY).await;
+        tokio::time::sleep(TICK_INTERVAL).await;
         let rate = meter.observe(node.platform.clock.as_ref());
         if !node.leadership.borrow().may_propose {
             continue;
@@ -124,7 +124,7 @@ async fn tick(node: Arc<Inner>) {
             tracing::error!(%short, to, "disk is full; transferring leadership");
             drop(node.raft.trigger().transfer_leader(to).await);
         }
-        if node.machine.inner().with_machine(waits_for_time) {
+        if node.machine.inner().with_machine(needs_ticks) {
             let actor = Actor::Node(node.id);
             if let Err(error) = node.propose(Proposal::new(actor, Command::Tick)).await {
                 tracing::debug!(%error, "tick");
@@ -134,7 +134,7 @@ async fn tick(node: Arc<Inner>) {
 }
 
 /// Returns whether anything can expire by `LogTime`, such as a lease, an approval or a pause.
-fn waits_for_time(machine: &Machine) -> bool {
+fn needs_ticks(machine: &Machine) -> bool {
     !machine.sessions().is_empty()
         || machine.scopes().values().any(|scope| scope.lease.is_some() || scope.pause.is_some())
         || machine.promotions().values().rev().any(|promotion| promotion.is_open())
@@ -144,7 +144,7 @@ fn waits_for_time(machine: &Machine) -> bool {
 /// Periodically writes the state machine's changes to the state store.
 async fn save_state(node: Arc<Inner>) {
     loop {
-        tokio::time::sleep(SAVE_EVERY).await;
+        tokio::time::sleep(SAVE_INTERVAL).await;
         node.machine.inner().save_state().await;
     }
 }
@@ -152,7 +152,7 @@ async fn save_state(node: Arc<Inner>) {
 /// Tracks since when this node has had no quorum. A leader judges by acknowledgements and commits, and a follower by
 /// the leader's appends.
 async fn watch_quorum(node: Arc<Inner>) {
-    let patience = node.timing.election_max.to_duration();
+    let election_max = node.timing.election_max.to_duration();
     // While later entries are uncommitted: the commit index, and since when it has not advanced.
     let mut waiting = None;
     loop {
@@ -161,7 +161,7 @@ async fn watch_quorum(node: Arc<Inner>) {
         let leader = node.leadership.borrow().leader;
         let age = match leader {
             Some(leader) if leader == node.id => node.quorum_age(),
-            Some(leader) => node.last_heard(leader).map(|at| now - at),
+            Some(leader) => node.last_append_from(leader).map(|at| now - at),
             None => None,
         };
         let committed = node.committed_below_last().filter(|_| leader == Some(node.id));
@@ -173,9 +173,9 @@ async fn watch_quorum(node: Arc<Inner>) {
             tracing::error!(committed, "nothing commits; check the nodes' disks");
         }
         node.is_stalled.store(is_stalled, Ordering::Relaxed);
-        let has = !is_stalled && age.is_some_and(|age| age < patience * 2);
+        let has_quorum = !is_stalled && age.is_some_and(|age| age < election_max * 2);
         let mut lost = node.quorum_lost.lock().unwrap_or_else(PoisonError::into_inner);
-        *lost = match (has, *lost) {
+        *lost = match (has_quorum, *lost) {
             (true, _) => None,
             (false, since) => since.or(Some(now)),
         };
@@ -209,21 +209,23 @@ impl Inner {
 }
 
 /// Fetches from peers the audit entries that a snapshot covered only by their hash, and removes pruned entries.
-async fn keep_audit(node: Arc<Inner>) {
+async fn maintain_audit_log(node: Arc<Inner>) {
     loop {
         let gap = node.machine.inner().audit_gap.notified();
-        drop(tokio::time::timeout(AUDIT_EVERY, gap).await);
+        drop(tokio::time::timeout(AUDIT_FETCH_INTERVAL, gap).await);
         let audit = node.machine.inner().audit().clone();
-        let removed = node.machine.inner().blocking().run(move || audit.remove_given_up()).await;
+        let removed =
+            node.machine.inner().blocking().run(move || audit.remove_pruned_segments()).await;
         match removed {
             Ok(0) => {}
             Ok(segments) => tracing::info!(segments, "pruning audit entries past their retention"),
             Err(error) => tracing::warn!(%error, "cannot prune old audit entries"),
         }
         for peer in node.other_members() {
-            while let Some(missing) = missing(&node) {
+            while let Some(missing) = missing_audit_range(&node) {
                 let before = missing.start;
-                if let Err(why) = fetch_from(&node, peer, missing.start, missing.end).await {
+                if let Err(why) = fetch_audit_entries(&node, peer, missing.start, missing.end).await
+                {
                     tracing::debug!(peer, why, "cannot fetch audit entries");
                     break;
                 }
@@ -235,18 +237,18 @@ async fn keep_audit(node: Arc<Inner>) {
     }
 }
 
-fn missing(node: &Inner) -> Option<std::ops::Range<u64>> {
+fn missing_audit_range(node: &Inner) -> Option<std::ops::Range<u64>> {
     let machine = node.machine.inner();
     machine.audit().missing(machine.with_machine(|machine| machine.audit_head().end.seq))
 }
 
-async fn fetch_from(node: &Inner, peer: u64, from: u64, to: u64) -> Result<(), String> {
+async fn fetch_audit_entries(node: &Inner, peer: u64, from: u64, to: u64) -> Result<(), String> {
     let text = |error: &dyn std::fmt::Display| error.to_string();
     let count = u32::try_from(to - from).unwrap_or(u32::MAX).min(AUDIT_BATCH);
-    let body = rpc::audit_fetch(from, count).map_err(|error| text(&error))?;
-    let answer = node.peers.call(peer, lane::AUDIT, body.into(), AUDIT_TTL).await;
-    let bodies = answer.map_err(|error| text(&error))?;
-    let mut bodies = rpc::read_audit_bodies(&bodies).map_err(|error| text(&error))?;
+    let body = rpc::encode_audit_fetch(from, count).map_err(|error| text(&error))?;
+    let response = node.peers.call(peer, lane::AUDIT, body.into(), AUDIT_FETCH_TIMEOUT).await;
+    let bodies = response.map_err(|error| text(&error))?;
+    let mut bodies = rpc::decode_audit_entries(&bodies).map_err(|error| text(&error))?;
     bodies.retain(|entry| entry.seq >= from && entry.seq < to);
     if bodies.is_empty() {
         return Err("it has none".to_owned());

@@ -3,11 +3,11 @@
 //! openraft's types do not use serde. Everything written to disk or sent to a peer is encoded by [`crate::codec`], so
 //! upgrading openraft changes neither format.
 
-use crate::codec::CodecError;
+use crate::codec::RaftCodecError;
 use crate::disk_id::DiskId;
 use crate::runtime::Runtime;
 use bytes::Bytes;
-use cryptorun_core::model::command::{Answer, Entry};
+use cryptorun_core::model::command::{CommandResult, Entry};
 use cryptorun_core::model::restore::NodeAddress;
 use cryptorun_core::types::region::RegionName;
 use std::fmt;
@@ -60,8 +60,8 @@ impl Default for Member {
 
 /// Creates a member from a declared address. Its certificate name and disk id are not known yet.
 impl From<&NodeAddress> for Member {
-    fn from(said: &NodeAddress) -> Self {
-        let NodeAddress { region, node: _, raft, api } = said.clone();
+    fn from(address: &NodeAddress) -> Self {
+        let NodeAddress { region, node: _, raft, api } = address.clone();
         Self { region, raft, api, ..Self::default() }
     }
 }
@@ -82,14 +82,14 @@ pub struct Payload {
 impl Payload {
     /// # Errors
     /// The encoded entry exceeds [`crate::codec::ENTRY_MAX`].
-    pub fn new(entry: Entry) -> Result<Self, CodecError> {
+    pub fn new(entry: Entry) -> Result<Self, RaftCodecError> {
         let bytes = crate::codec::command::encode(&entry)?;
         Ok(Self { entry: Arc::new(entry), bytes: bytes.into() })
     }
 
     /// # Errors
     /// The bytes are not an entry that this version can decode.
-    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, RaftCodecError> {
         let entry = crate::codec::command::decode(bytes)?;
         // Copy the bytes: a slice would pin the whole receive buffer for as long as the log keeps the entry.
         Ok(Self { entry: Arc::new(entry), bytes: Bytes::copy_from_slice(bytes) })
@@ -99,7 +99,7 @@ impl Payload {
         &self.entry
     }
 
-    pub fn shared(&self) -> Arc<Entry> {
+    pub fn shared_entry(&self) -> Arc<Entry> {
         self.entry.clone()
     }
 
@@ -130,7 +130,7 @@ impl fmt::Display for Payload {
 
 /// The result of applying an entry, for its proposer. `None` if the entry carried no command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApplyResponse(pub Option<Answer>);
+pub struct ApplyResponse(pub Option<CommandResult>);
 
 impl fmt::Display for ApplyResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

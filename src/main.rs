@@ -72,12 +72,12 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> ExitCode {
     match command {
-        Command::Node(args) => roles::node(&args),
-        Command::Worker(args) => roles::worker(&args),
+        Command::Node(args) => roles::run_node(&args),
+        Command::Worker(args) => roles::run_worker(&args),
         #[cfg(feature = "lab")]
-        Command::Demo(args) => roles::on_runtime(args.run()),
+        Command::Demo(args) => roles::run_to_exit_code(args.run()),
         #[cfg(feature = "lab")]
-        Command::Lab(args) => roles::on_runtime(args.run()),
+        Command::Lab(args) => roles::run_to_exit_code(args.run()),
         Command::Console(args) => cryptorun_console::run(&args).into(),
         Command::Lease(args) => cryptorun_cli::commands::lease::run(*args),
         Command::Backup(args) => backup::run(&args),
@@ -85,8 +85,10 @@ fn run(command: Command) -> ExitCode {
         Command::Manual(args) => manual::run(&args, Program::command()),
         Command::Pki(args) => pki::run(&args),
         Command::Client(verb) => {
-            let host =
-                Host { grammar: Program::command(), checker: Box::new(settings_files::Files) };
+            let host = Host {
+                grammar: Program::command(),
+                checker: Box::new(settings_files::SettingsChecker),
+            };
             cryptorun_cli::run(*verb, &host).into()
         }
     }

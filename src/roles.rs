@@ -6,8 +6,8 @@ use cryptorun_control::settings::read_node;
 use cryptorun_platform::Platform;
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::systemd;
-use cryptorun_platform::telemetry::{self, Format};
-use cryptorun_worker::app::run::Stopped;
+use cryptorun_platform::telemetry::{self, LogFormat};
+use cryptorun_worker::app::run::WorkerStopReason;
 use cryptorun_worker::app::settings::read_worker;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ pub struct RoleArgs {
 
 /// Runs a future to completion on a new runtime, and returns its result as the exit code.
 #[cfg(feature = "lab")]
-pub fn on_runtime(role: impl Future<Output = u8>) -> ExitCode {
+pub fn run_to_exit_code(role: impl Future<Output = u8>) -> ExitCode {
     match runtime() {
         Ok(runtime) => ExitCode::from(runtime.block_on(role)),
         Err(error) => fail(&error, CANNOT_START),
@@ -41,7 +41,7 @@ where
     R: Future<Output = Result<T, E>>,
     E: std::error::Error + 'static,
 {
-    let format = if json { Format::Json } else { Format::Text };
+    let format = if json { LogFormat::Json } else { LogFormat::Text };
     telemetry::start(format, log).map_err(|error| fail(&error, USAGE))?;
     // Transparent huge pages increase memory use by half without any speedup. Failing to disable them is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -51,31 +51,32 @@ where
     })
 }
 
-pub fn node(args: &RoleArgs) -> ExitCode {
+pub fn run_node(args: &RoleArgs) -> ExitCode {
     let settings = match read_node(&args.config) {
         Ok(settings) => settings,
         Err(error) => return fail(&error, USAGE),
     };
     let (log, json) = (settings.log.clone(), settings.log_json);
-    let ended = serve(&log, json, cryptorun_control::StartError::exit_code, |shutdown| {
+    let result = serve(&log, json, cryptorun_control::NodeStartError::exit_code, |shutdown| {
         cryptorun_control::run(settings, shutdown)
     });
-    ended.err().unwrap_or(ExitCode::SUCCESS)
+    result.err().unwrap_or(ExitCode::SUCCESS)
 }
 
-pub fn worker(args: &RoleArgs) -> ExitCode {
+pub fn run_worker(args: &RoleArgs) -> ExitCode {
     let settings = match read_worker(&args.config) {
         Ok(settings) => settings,
         Err(error) => return fail(&error, USAGE),
     };
     let (log, json) = (settings.log.clone(), settings.log_json);
     let platform = Platform::real(settings.data.clone());
-    let ended = serve(&log, json, cryptorun_worker::app::run::StartError::exit_code, |shutdown| {
-        cryptorun_worker::app::run::run(args.config.clone(), settings, platform, shutdown)
-    });
-    match ended {
-        Ok(Stopped::ForGood) => ExitCode::SUCCESS,
-        Ok(Stopped::ForReload) => fail(&reload(), CANNOT_START),
+    let result =
+        serve(&log, json, cryptorun_worker::app::run::WorkerError::exit_code, |shutdown| {
+            cryptorun_worker::app::run::run(args.config.clone(), settings, platform, shutdown)
+        });
+    match result {
+        Ok(WorkerStopReason::ShutdownRequested) => ExitCode::SUCCESS,
+        Ok(WorkerStopReason::Reload) => fail(&reload(), CANNOT_START),
         Err(code) => code,
     }
 }

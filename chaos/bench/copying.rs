@@ -2,8 +2,8 @@
 //! simulated WAN link.
 
 use crate::BenchError;
-use crate::machine::load;
-use crate::report::{Floor, median};
+use crate::machine::load_average;
+use crate::report::{PerfThreshold, median};
 use clap::Args;
 use cryptorun_archive::version::DataFile;
 use cryptorun_client::session::state::SessionState;
@@ -17,7 +17,7 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::identity::{Class, SpiffeId};
-use cryptorun_platform::listener::{Limits, MtlsListener};
+use cryptorun_platform::listener::{ListenerLimits, MtlsListener};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::segments::Owner;
 use cryptorun_platform::tls::{Expect, Protocol, TlsFiles, TlsStore};
@@ -38,22 +38,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-type Failed = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 const CLUSTER: &str = "bench";
 const DOMAIN: &str = "bench.example";
-const NEAR: &str = "us-east-1";
-const FAR: &str = "eu-west-1";
+const SOURCE_REGION: &str = "us-east-1";
+const TARGET_REGION: &str = "eu-west-1";
 
-const SMALL: usize = 2_000;
+const SMALL_FILES: usize = 2_000;
 const SMALL_BYTES: usize = 30_000;
 const LARGE_BYTES: usize = 1 << 30;
 /// Number of files copied over the WAN link.
-const MANY: usize = 10_000;
-const MANY_BYTES: usize = 3_000;
-const OCEAN: Duration = Duration::from_millis(150);
+const WAN_FILES: usize = 10_000;
+const WAN_FILE_BYTES: usize = 3_000;
+const WAN_RTT: Duration = Duration::from_millis(150);
 /// Number of files fetched one at a time. Their median time is extrapolated to the other files.
-const ONE_BY_ONE: usize = 20;
+const SEQUENTIAL_FILES: usize = 20;
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
@@ -68,51 +68,54 @@ pub struct Options {
 /// Runs the benchmark and prints the results. Returns false if a threshold in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     // In production each region is its own process. Here both share a runtime with one thread per core.
-    let measured = std::thread::spawn(move || -> Result<bool, Failed> {
+    let measured = std::thread::spawn(move || -> Result<bool, BoxError> {
         tokio::runtime::Runtime::new()?.block_on(measure(&options))
     });
     let measured = measured.join().unwrap_or_else(|_| Err("it panicked".into()));
-    measured.map_err(|error| BenchError::cannot("copying", error))
+    measured.map_err(|error| BenchError::failed("copying", error))
 }
 
-async fn measure(options: &Options) -> Result<bool, Failed> {
-    let before = load();
+async fn measure(options: &Options) -> Result<bool, BoxError> {
+    let before = load_average();
     drop(std::fs::remove_dir_all(&options.data));
     std::fs::create_dir_all(&options.data)?;
     let data = options.data.canonicalize()?;
-    let world = World::new(&data)?;
-    let near = world.region(NEAR, FAR).await?;
-    let sizes = std::iter::repeat_n(SMALL_BYTES, SMALL).chain([LARGE_BYTES]);
-    let files = near.make("2026-01-10", sizes)?;
-    let many = near.make("2026-01-11", std::iter::repeat_n(MANY_BYTES, MANY))?;
+    let world = Fixture::new(&data)?;
+    let near = world.start_region(SOURCE_REGION, TARGET_REGION).await?;
+    let sizes = std::iter::repeat_n(SMALL_BYTES, SMALL_FILES).chain([LARGE_BYTES]);
+    let files = near.write_random_files("2026-01-10", sizes)?;
+    let many =
+        near.write_random_files("2026-01-11", std::iter::repeat_n(WAN_FILE_BYTES, WAN_FILES))?;
 
     let (mut ours, mut rsync, mut read) = (Vec::new(), Vec::new(), Vec::new());
-    let daemon = Rsync::start(&data.join(NEAR))?;
+    let daemon = Rsync::start(&data.join(SOURCE_REGION))?;
     for round in 0..options.rounds {
-        let far = world.region(FAR, NEAR).await?;
-        far.reach(&near, near.addr);
-        ours.push(far.bring(&files).await?);
-        read.push(far.read_all(&files)?);
-        far.forget()?;
+        let far = world.start_region(TARGET_REGION, SOURCE_REGION).await?;
+        far.set_peer_address(&near, near.addr);
+        ours.push(far.time_fetch(&files).await?);
+        read.push(far.time_verify(&files)?);
+        far.stop_and_delete()?;
         if let Some(daemon) = &daemon {
             rsync.push(daemon.copy("2026-01-10", &data.join(format!("rsync-{round}")))?);
         }
     }
-    let far = world.region(FAR, NEAR).await?;
-    far.reach(&near, world.ocean(near.addr).await?);
-    far.bring(&many[..1]).await?; // Establishes the connection before timing starts.
-    let (singly, together) = many[1..].split_at(ONE_BY_ONE);
+    let far = world.start_region(TARGET_REGION, SOURCE_REGION).await?;
+    far.set_peer_address(&near, world.start_wan_link(near.addr).await?);
+    far.time_fetch(&many[..1]).await?; // Establishes the connection before timing starts.
+    let (singly, together) = many[1..].split_at(SEQUENTIAL_FILES);
     let mut one = Vec::new();
     for file in singly {
-        one.push(far.bring(std::slice::from_ref(file)).await?);
+        one.push(far.time_fetch(std::slice::from_ref(file)).await?);
     }
-    let (one, all) = (median(one), far.bring(together).await?);
+    let (one, all) = (median(one), far.time_fetch(together).await?);
     let faster = one * together.len() as f64 / all;
     let (ours, rsync) = (median(ours), median(rsync));
     std::fs::remove_dir_all(&data)?;
 
     println!("| what | s |\n|---|---|");
-    println!("| {SMALL} files of 30 kB and one of 1 GiB, with TLS, hashes and syncs | {ours:.2} |");
+    println!(
+        "| {SMALL_FILES} files of 30 kB and one of 1 GiB, with TLS, hashes and syncs | {ours:.2} |"
+    );
     println!("| the same by rsync from its daemon, without any of them | {rsync:.2} |");
     println!(
         "| all of them read to their ends and compared with their hashes | {:.2} |",
@@ -120,20 +123,20 @@ async fn measure(options: &Options) -> Result<bool, Failed> {
     );
     println!("| {} files of 3 kB with round trips of 150 ms | {all:.2} |", together.len());
     println!("| one of them alone | {one:.3} |");
-    println!("load {before:.1} before and {:.1} after", load());
+    println!("load {before:.1} before and {:.1} after", load_average());
     let bounds = [
-        Floor::at_most("of rsync's time ≤ 2 ×", 2.0, ours / rsync),
-        Floor::at_least("faster than one by one ≥ 10 ×", 10.0, faster),
+        PerfThreshold::at_most("of rsync's time ≤ 2 ×", 2.0, ours / rsync),
+        PerfThreshold::at_least("faster than one by one ≥ 10 ×", 10.0, faster),
     ];
     for bound in &bounds {
-        let word = if bound.holds || bound.reached.is_nan() { "holds" } else { "missed" };
-        println!("{word}: {}: {:.2}", bound.text, bound.reached);
+        let verdict = if bound.holds || bound.reached.is_nan() { "holds" } else { "missed" };
+        println!("{verdict}: {}: {:.2}", bound.text, bound.reached);
     }
     Ok(bounds.iter().all(|bound| bound.holds || bound.reached.is_nan()))
 }
 
 /// The data directory and CA that both regions share.
-struct World {
+struct Fixture {
     data: PathBuf,
     authority: Authority,
 }
@@ -150,20 +153,20 @@ fn scope() -> ScopeId {
     ScopeId::new(Tier::Cold, "global")
 }
 
-impl World {
-    fn new(data: &Path) -> Result<Self, Failed> {
+impl Fixture {
+    fn new(data: &Path) -> Result<Self, BoxError> {
         Ok(Self { data: data.to_owned(), authority: Authority::new(DOMAIN, CLUSTER)? })
     }
 
     /// Starts a region with empty tables that serves its files to the region `other`.
-    async fn region(&self, name: &'static str, other: &str) -> Result<Region, Failed> {
+    async fn start_region(&self, name: &'static str, other: &str) -> Result<Region, BoxError> {
         let data = self.data.join(name);
         std::fs::create_dir_all(&data)?;
         let id = SpiffeId::new(DOMAIN, CLUSTER, Class::Worker, name, "w")?;
-        let leaf = self.authority.issue_for(
+        let leaf = self.authority.issue_with_hosts(
             &id,
             &["localhost"],
-            Validity::lasting(Duration::from_secs(3600)),
+            Validity::from_now(Duration::from_secs(3600)),
         )?;
         leaf.write(&self.authority, &data.join("pki"))?;
         let tls = TlsStore::load(TlsFiles::in_folder(&data.join("pki")))?;
@@ -175,7 +178,7 @@ impl World {
             &tls,
             Expect::workers(CLUSTER),
             BTreeMap::new(),
-            framed::Timing::default(),
+            framed::FramedTiming::default(),
             Arc::clone(&platform.spawn),
             Arc::clone(&platform.random),
         );
@@ -186,30 +189,31 @@ impl World {
         let regions = Regions::new(framed, Arc::clone(&platform.clock), BTreeMap::new(), locate);
         let copier = Arc::new(Copier::new(scope(), folder, versions, regions));
         let session = SessionState::new(Arc::clone(&platform.clock));
-        session.direct(vec![told(other, String::new())]);
+        session.direct(vec![directive_with_peer(other, String::new())]);
         let access = Access::new(Arc::clone(&session), own, BTreeMap::new());
         let sinks = BTreeMap::from([(scope(), sink)]);
         let service = DataService::new(sinks, session, access, Arc::clone(&platform.clock))
             .with_streams([FILES], Arc::new(FileServer([(scope(), Arc::clone(&copier))].into())));
         let server = tls.server(Expect::workers(CLUSTER), Protocol::Framed);
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let listener = MtlsListener::bind(any, server, Limits::default()).await?;
+        let listener = MtlsListener::bind(any, server, ListenerLimits::default()).await?;
         let (addr, stop) = (listener.addr(), CancellationToken::new());
         tokio::spawn(serve_framed(listener, Arc::new(service), stop.clone()));
         Ok(Region { name, data, addr, copier, stop })
     }
 
     /// Starts a simulated WAN link to `to` and returns the address to connect to.
-    async fn ocean(&self, to: SocketAddr) -> Result<SocketAddr, Failed> {
+    async fn start_wan_link(&self, to: SocketAddr) -> Result<SocketAddr, BoxError> {
         let route = RouteSettings {
-            from: FAR.to_owned(),
-            to: NEAR.to_owned(),
+            from: TARGET_REGION.to_owned(),
+            to: SOURCE_REGION.to_owned(),
             purpose: "data".to_owned(),
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             target: to,
         };
         let settings = WanSettings {
-            paths: PathSettings::both(FAR, NEAR, OCEAN, None).into(),
+            paths: PathSettings::both_directions(TARGET_REGION, SOURCE_REGION, WAN_RTT, None)
+                .into(),
             routes: vec![route],
             control: None,
             hold_bytes: HOLD_BYTES,
@@ -223,7 +227,7 @@ impl World {
     }
 }
 
-fn told(other: &str, data: String) -> Directive {
+fn directive_with_peer(other: &str, data: String) -> Directive {
     let addresses = WorkerAddresses { data, ..WorkerAddresses::default() };
     Directive {
         members: Vec::new(),
@@ -245,11 +249,11 @@ fn told(other: &str, data: String) -> Directive {
 
 impl Region {
     /// Writes incompressible pseudo-random files of the given sizes.
-    fn make(
+    fn write_random_files(
         &self,
         date: &str,
         sizes: impl Iterator<Item = usize>,
-    ) -> Result<Vec<DataFile>, Failed> {
+    ) -> Result<Vec<DataFile>, BoxError> {
         let mut state = 0x9E37_79B9_7F4A_7C15_u64;
         let (mut files, mut written) = (Vec::new(), Vec::new());
         for size in sizes {
@@ -277,12 +281,12 @@ impl Region {
         Ok(files)
     }
 
-    fn reach(&self, other: &Region, at: SocketAddr) {
-        self.copier.regions.learn(&told(other.name, at.to_string()));
+    fn set_peer_address(&self, other: &Region, at: SocketAddr) {
+        self.copier.regions.register_peers(&directive_with_peer(other.name, at.to_string()));
     }
 
     /// Fetches `files` from the peer and returns the elapsed seconds.
-    async fn bring(&self, files: &[DataFile]) -> Result<f64, Failed> {
+    async fn time_fetch(&self, files: &[DataFile]) -> Result<f64, BoxError> {
         let files = files.iter().map(|file| MissingFile::new(TRADES, file.clone())).collect();
         let begun = SystemClock.boot();
         self.copier.fetch_missing(files, None).await?;
@@ -290,14 +294,14 @@ impl Region {
     }
 
     /// Checks `files` against their hashes and returns the elapsed seconds.
-    fn read_all(&self, files: &[DataFile]) -> Result<f64, Failed> {
+    fn time_verify(&self, files: &[DataFile]) -> Result<f64, BoxError> {
         let begun = SystemClock.boot();
         let damaged = self.copier.folder.damaged(TRADES, files.to_vec())?;
         let took = (SystemClock.boot() - begun).as_secs_f64();
         if damaged.is_empty() { Ok(took) } else { Err("a file is damaged".into()) }
     }
 
-    fn forget(self) -> Result<(), Failed> {
+    fn stop_and_delete(self) -> Result<(), BoxError> {
         self.stop.cancel();
         Ok(std::fs::remove_dir_all(&self.data)?)
     }
@@ -311,7 +315,7 @@ struct Rsync {
 
 impl Rsync {
     /// Starts the daemon. Returns `None` if rsync is not installed.
-    fn start(region: &Path) -> Result<Option<Self>, Failed> {
+    fn start(region: &Path) -> Result<Option<Self>, BoxError> {
         let known = Command::new("rsync").arg("--version").stdout(Stdio::null()).status();
         if !known.is_ok_and(|status| status.success()) {
             println!("rsync is not installed: its figures are left out");
@@ -334,7 +338,7 @@ impl Rsync {
     }
 
     /// Copies one day's files and returns the elapsed seconds.
-    fn copy(&self, day: &str, to: &Path) -> Result<f64, Failed> {
+    fn copy(&self, day: &str, to: &Path) -> Result<f64, BoxError> {
         let from = format!("rsync://127.0.0.1:{}/trades/date={day}/", self.port);
         let begun = SystemClock.boot();
         let copied = Command::new("rsync").arg("-a").arg(from).arg(to).status()?;

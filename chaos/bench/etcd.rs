@@ -2,9 +2,9 @@
 //! gateway and gRPC API.
 
 use crate::BenchError;
-use crate::failover::{ATTEMPT, Probe};
-use crate::load::{Asked, Client, Reach, Way};
-use crate::streams::{Dialect, Shared, grpc};
+use crate::failover::{ATTEMPT_TIMEOUT, Probe};
+use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
+use crate::streams::{RequestEncoding, SharedConnection, encode_grpc};
 use bytes::Bytes;
 use cryptorun_lab::demo::layout::Lab;
 use cryptorun_lab::ports::PortBlock;
@@ -24,8 +24,8 @@ use tokio::net::TcpStream;
 
 /// Number of keys that the clients cycle through, comparable to the leases of a large installation.
 const KEYS: u64 = 10_000;
-const ELECTED_WITHIN: Duration = Duration::from_secs(30);
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A running etcd cluster and the address of its leader.
 pub struct Etcd {
@@ -36,23 +36,23 @@ pub struct Etcd {
 }
 
 /// Returns the installed etcd version, or `None` if etcd is not installed.
-pub fn installed() -> Option<String> {
+pub fn installed_version() -> Option<String> {
     let output = Command::new("etcd").arg("--version").output().ok()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     text.lines().next()?.strip_prefix("etcd Version: ").map(str::to_owned)
 }
 
 /// Offset of etcd's ports from the base port. The lab uses the first 64.
-const PORTS_BEHIND: u16 = 64;
+const PORT_OFFSET: u16 = 64;
 
 impl Etcd {
     /// Starts three members under the lab's supervisor. Returns `None` if etcd is not installed.
-    pub async fn beside(lab: &Lab, base_port: u16) -> Result<Option<Self>, BenchError> {
-        if installed().is_none() {
+    pub async fn start_in_lab(lab: &Lab, base_port: u16) -> Result<Option<Self>, BenchError> {
+        if installed_version().is_none() {
             return Ok(None);
         }
-        let mut ports = PortBlock::take(base_port + PORTS_BEHIND, 8)
-            .map_err(|e| BenchError::cannot("ports for etcd", e))?;
+        let mut ports = PortBlock::take(base_port + PORT_OFFSET, 8)
+            .map_err(|e| BenchError::failed("ports for etcd", e))?;
         Self::start(&lab.supervisor, &lab.folder.join("etcd"), &mut ports).await.map(Some)
     }
 
@@ -62,7 +62,7 @@ impl Etcd {
         folder: &Path,
         ports: &mut PortBlock,
     ) -> Result<Self, BenchError> {
-        let mut next = || ports.next_address().map_err(|e| BenchError::cannot("etcd", e));
+        let mut next = || ports.next_address().map_err(|e| BenchError::failed("etcd", e));
         let mut members = Vec::new();
         for n in 1..=3 {
             members.push((format!("etcd-{n}"), next()?, next()?));
@@ -73,10 +73,10 @@ impl Etcd {
         let by_address: Vec<(String, SocketAddr)> =
             members.iter().map(|(name, client, _)| (name.clone(), *client)).collect();
         for (name, client, peer) in members {
-            let child = member(&folder.join(&name), name, client, peer, &cluster);
-            supervisor.start(child).await.map_err(|e| BenchError::cannot("etcd", e))?;
+            let child = member_settings(&folder.join(&name), name, client, peer, &cluster);
+            supervisor.start(child).await.map_err(|e| BenchError::failed("etcd", e))?;
         }
-        let leader = elected(&by_address).await?;
+        let leader = wait_for_leader(&by_address).await?;
         let running = supervisor.status().into_iter().filter(|child| child.role == "etcd");
         Ok(Self {
             pids: running.filter_map(|child| child.pid).collect(),
@@ -86,7 +86,7 @@ impl Etcd {
     }
 
     /// Returns the leader's process name, and for each follower a probe that retries a put until it is acknowledged.
-    pub fn before_the_loss(&self) -> (String, Vec<Probe>) {
+    pub fn leader_and_probes(&self) -> (String, Vec<Probe>) {
         let is_leader = |addr: &SocketAddr| *addr == self.leader;
         let leading = self.members.iter().find(|(_, addr)| is_leader(addr));
         let others = self.members.iter().filter(|(_, addr)| !is_leader(addr));
@@ -95,18 +95,18 @@ impl Etcd {
     }
 
     /// Waits until all members respond again and have a leader.
-    pub async fn lead_again(&mut self) -> Result<(), BenchError> {
+    pub async fn wait_for_recovery(&mut self) -> Result<(), BenchError> {
         for (_, addr) in &self.members {
-            let there = async {
+            let reachable = async {
                 while post(*addr, "/v3/maintenance/status", "{}").await.is_err() {
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
-            tokio::time::timeout(ELECTED_WITHIN, there)
+            tokio::time::timeout(ELECTION_WAIT_TIMEOUT, reachable)
                 .await
-                .map_err(|_| BenchError::answer("etcd", "a member does not come back"))?;
+                .map_err(|_| BenchError::bad_response("etcd", "a member does not come back"))?;
         }
-        self.leader = elected(&self.members).await?;
+        self.leader = wait_for_leader(&self.members).await?;
         Ok(())
     }
 
@@ -130,13 +130,13 @@ impl Etcd {
         (0..count as u64)
             .map(|client| {
                 let body = body.clone();
-                let ask = move |n: u64, _: &[u8]| Asked {
+                let ask = move |n: u64, _: &[u8]| LoadRequest {
                     method: Method::POST,
                     path: path.to_owned(),
                     body: body(key(client * 7919 + n)).to_string().into(),
                 };
-                let way = Way::Own(Reach::Plain(self.leader));
-                Client { way, first: Vec::new(), ask: Box::new(ask) }
+                let connection = ConnectionMode::Dedicated(ServerEndpoint::Plain(self.leader));
+                Client { connection, setup_requests: Vec::new(), next_request: Box::new(ask) }
             })
             .collect()
     }
@@ -144,33 +144,36 @@ impl Etcd {
     /// Like [`Self::writers`], but over gRPC with `each` clients per connection.
     pub fn grpc_writers(&self, count: usize, value: usize, each: usize) -> Vec<Client> {
         let value = vec![b'v'; value];
-        self.grpc(count, each, "/etcdserverpb.KV/Put", move |key| grpc(&[key, &value]))
+        self.grpc_clients(count, each, "/etcdserverpb.KV/Put", move |key| {
+            encode_grpc(&[key, &value])
+        })
     }
 
     /// Like [`Self::readers`], but over gRPC with `each` clients per connection.
     pub fn grpc_readers(&self, count: usize, each: usize) -> Vec<Client> {
-        self.grpc(count, each, "/etcdserverpb.KV/Range", |key| grpc(&[key]))
+        self.grpc_clients(count, each, "/etcdserverpb.KV/Range", |key| encode_grpc(&[key]))
     }
 
-    fn grpc(
+    fn grpc_clients(
         &self,
         count: usize,
         each: usize,
         path: &'static str,
         body: impl Fn(&[u8]) -> Bytes + Clone + Send + 'static,
     ) -> Vec<Client> {
-        let connection = || Shared::new(Reach::Plain(self.leader), Dialect::Grpc);
+        let connection =
+            || SharedConnection::new(ServerEndpoint::Plain(self.leader), RequestEncoding::Grpc);
         let shared: Vec<_> = (0..count.div_ceil(each)).map(|_| connection()).collect();
         (0..count)
             .map(|client| {
                 let body = body.clone();
-                let ask = move |n: u64, _: &[u8]| Asked {
+                let ask = move |n: u64, _: &[u8]| LoadRequest {
                     method: Method::POST,
                     path: path.to_owned(),
                     body: body(plain_key(client as u64 * 7919 + n).as_bytes()),
                 };
-                let way = Way::Shared(Arc::clone(&shared[client / each]));
-                Client { way, first: Vec::new(), ask: Box::new(ask) }
+                let way = ConnectionMode::Shared(Arc::clone(&shared[client / each]));
+                Client { connection: way, setup_requests: Vec::new(), next_request: Box::new(ask) }
             })
             .collect()
     }
@@ -184,7 +187,7 @@ fn key(n: u64) -> String {
     base64(plain_key(n).as_bytes())
 }
 
-fn member(
+fn member_settings(
     data: &Path,
     name: String,
     client: SocketAddr,
@@ -217,30 +220,30 @@ fn member(
 }
 
 /// Waits for an election and returns the leader's client address.
-async fn elected(members: &[(String, SocketAddr)]) -> Result<SocketAddr, BenchError> {
+async fn wait_for_leader(members: &[(String, SocketAddr)]) -> Result<SocketAddr, BenchError> {
     let search = async {
         loop {
             for (_, addr) in members {
-                let asked = post(*addr, "/v3/maintenance/status", "{}").await;
-                let Ok(status) = asked else { continue };
+                let response = post(*addr, "/v3/maintenance/status", "{}").await;
+                let Ok(status) = response else { continue };
                 let own = status.pointer("/header/member_id");
                 if own.is_some() && own == status.get("leader") {
                     return *addr;
                 }
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(ELECTED_WITHIN, search)
+    tokio::time::timeout(ELECTION_WAIT_TIMEOUT, search)
         .await
-        .map_err(|_| BenchError::answer("etcd", "no leader within 30 s"))
+        .map_err(|_| BenchError::bad_response("etcd", "no leader within 30 s"))
 }
 
 async fn put_until_done(addr: SocketAddr) {
     let put = json!({"key": key(1), "value": base64(b"v")}).to_string();
     loop {
         let put = post(addr, "/v3/kv/put", &put);
-        if let Ok(Ok(done)) = tokio::time::timeout(ATTEMPT, put).await
+        if let Ok(Ok(done)) = tokio::time::timeout(ATTEMPT_TIMEOUT, put).await
             && done.get("header").is_some()
         {
             return;
@@ -284,7 +287,7 @@ mod tests {
     use super::base64;
 
     #[test]
-    fn base64_of_each_length() {
+    fn base64_pads_every_input_length() {
         let texts = ["", "f", "fo", "foo", "foob"].map(|text| base64(text.as_bytes()));
         assert_eq!(texts, ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]);
     }

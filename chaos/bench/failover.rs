@@ -9,7 +9,7 @@ mod fresh;
 use crate::BenchError;
 use crate::etcd::Etcd;
 use crate::machine;
-use crate::ours::{self, Ours, Place};
+use crate::ours::{self, BenchCluster, BenchLabArgs};
 use clap::Args;
 use cryptorun_lab::demo::{DemoOptions, RegionLinks};
 use cryptorun_platform::clock::{Clock, SystemClock};
@@ -20,9 +20,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 /// Timeout of one write attempt by a [`Probe`].
-pub const ATTEMPT: Duration = Duration::from_millis(120);
+pub const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(120);
 /// Time after which a cluster without a new leader is considered broken.
-const BACK_WITHIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
@@ -39,7 +39,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     older: Option<PathBuf>,
     #[command(flatten)]
-    place: Place,
+    place: BenchLabArgs,
 }
 
 /// A future that retries a write on one surviving node until it is acknowledged.
@@ -47,23 +47,23 @@ pub type Probe = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Runs the benchmarks and prints the results. Returns false if a target in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
-    let before = machine::load();
-    let mut held = true;
+    let before = machine::load_average();
+    let mut passed = true;
     if options.rounds > 0 {
-        held &= leaders(&options).await?;
+        passed &= measure_leader_loss(&options).await?;
     }
     if options.regions > 0 {
-        held &= regions(&options).await?;
+        passed &= regions(&options).await?;
     }
     if options.fresh > 0 {
-        held &= fresh_candles(&options).await?;
+        passed &= measure_fresh_candles(&options).await?;
     }
-    println!("load {before:.1} before and {:.1} after", machine::load());
-    Ok(held)
+    println!("load {before:.1} before and {:.1} after", machine::load_average());
+    Ok(passed)
 }
 
-async fn leaders(options: &Options) -> Result<bool, BenchError> {
-    let ours = Ours::start(ours::Settings {
+async fn measure_leader_loss(options: &Options) -> Result<bool, BenchError> {
+    let ours = BenchCluster::start(ours::Settings {
         lab: options.place.lab("failover"),
         links: RegionLinks([Duration::ZERO; 3]),
         clients: 1,
@@ -72,29 +72,32 @@ async fn leaders(options: &Options) -> Result<bool, BenchError> {
     let measured = kill_leaders(options, &ours).await;
     ours.lab.stop().await;
     let (own, peer) = measured?;
-    let own = shown("leader killed to next commit, profile local", &own);
+    let own = print_median("leader killed to next commit, profile local", &own);
     if !peer.is_empty() {
-        shown("the same of etcd, defaults", &peer);
+        print_median("the same of etcd, defaults", &peer);
     }
     Ok(own <= 500.0)
 }
 
 type Times = Vec<Duration>;
 
-async fn kill_leaders(options: &Options, ours: &Ours) -> Result<(Times, Times), BenchError> {
-    let mut peer = Etcd::beside(&ours.lab, options.place.base_port).await?;
+async fn kill_leaders(
+    options: &Options,
+    ours: &BenchCluster,
+) -> Result<(Times, Times), BenchError> {
+    let mut peer = Etcd::start_in_lab(&ours.lab, options.place.base_port).await?;
     let supervisor = &ours.lab.supervisor;
     let (mut own, mut others) = (Vec::new(), Vec::new());
     for round in 0..options.rounds {
         for turn in 0..2 {
             if (round + turn) % 2 == 0 {
-                let (process, probes) = ours.before_the_loss().await?;
-                own.push(lose(supervisor, &process, probes).await?);
-                ours.lead_again().await?;
+                let (process, probes) = ours.leader_and_probes().await?;
+                own.push(time_recovery(supervisor, &process, probes).await?);
+                ours.wait_for_recovery().await?;
             } else if let Some(peer) = &mut peer {
-                let (process, probes) = peer.before_the_loss();
-                others.push(lose(supervisor, &process, probes).await?);
-                peer.lead_again().await?;
+                let (process, probes) = peer.leader_and_probes();
+                others.push(time_recovery(supervisor, &process, probes).await?);
+                peer.wait_for_recovery().await?;
             }
         }
     }
@@ -102,33 +105,34 @@ async fn kill_leaders(options: &Options, ours: &Ours) -> Result<(Times, Times), 
 }
 
 /// Kills `process`, returns the time until the first probe succeeds, and restarts the process.
-async fn lose(
+async fn time_recovery(
     supervisor: &cryptorun_lab::supervisor::Supervisor,
     process: &str,
     probes: Vec<Probe>,
 ) -> Result<Duration, BenchError> {
     use cryptorun_lab::protocol::KillSignal;
-    let broken = |e| BenchError::cannot(process, e);
+    let broken = |e| BenchError::failed(process, e);
     let lost = SystemClock.boot();
     supervisor.kill(process, KillSignal::Kill, true).map_err(broken)?;
-    let first = tokio::time::timeout(BACK_WITHIN, select_all(probes)).await;
+    let first = tokio::time::timeout(RECOVERY_TIMEOUT, select_all(probes)).await;
     let took = SystemClock.boot() - lost;
     supervisor.start_again(process).map_err(broken)?;
-    first.map(|_| took).map_err(|_| BenchError::answer(process, "no new leader took over"))
+    first.map(|_| took).map_err(|_| BenchError::bad_response(process, "no new leader took over"))
 }
 
 /// Measures failover after the loss of the leader's whole region, in mode `auto` with the minimum detection time.
 async fn regions(options: &Options) -> Result<bool, BenchError> {
     let mut took = Vec::new();
     for _ in 0..options.regions {
-        took.push(ours::region_lost(options.place.lab("region")).await?);
+        took.push(ours::time_region_failover(options.place.lab("region")).await?);
     }
-    Ok(shown("region lost to new authority, profile near, auto, detection 5 s", &took) <= 7_000.0)
+    Ok(print_median("region lost to new authority, profile near, auto, detection 5 s", &took)
+        <= 7_000.0)
 }
 
 /// Measures the time from a grant to fresh candles. The current and the older binary alternate, so that both see the
 /// same host load.
-async fn fresh_candles(options: &Options) -> Result<bool, BenchError> {
+async fn measure_fresh_candles(options: &Options) -> Result<bool, BenchError> {
     let (mut own, mut older) = (Vec::new(), Vec::new());
     for _ in 0..options.fresh {
         let lab = options.place.lab("fresh");
@@ -137,21 +141,22 @@ async fn fresh_candles(options: &Options) -> Result<bool, BenchError> {
             older.push(fresh::measure(DemoOptions { program, ..lab }).await?);
         }
     }
-    let own = shown("grant to fresh candles in both remaining regions, shipped timers", &own);
+    let own =
+        print_median("grant to fresh candles in both remaining regions, shipped timers", &own);
     if !older.is_empty() {
-        shown("the same of the older program", &older);
+        print_median("the same of the older program", &older);
     }
     Ok(own <= 3_000.0)
 }
 
 /// Prints the median and range of `took`, and returns the median in ms.
-fn shown(what: &str, took: &[Duration]) -> f64 {
+fn print_median(label: &str, took: &[Duration]) -> f64 {
     let mut ms: Vec<f64> = took.iter().map(|took| took.as_secs_f64() * 1e3).collect();
     ms.sort_by(f64::total_cmp);
     let median = crate::report::median(ms.clone());
     let (least, most) = (ms.first().copied(), ms.last().copied());
     println!(
-        "{what}: median {median:.0} ms of {}, {:.0} to {:.0}",
+        "{label}: median {median:.0} ms of {}, {:.0} to {:.0}",
         ms.len(),
         least.unwrap_or(f64::NAN),
         most.unwrap_or(f64::NAN)

@@ -4,10 +4,10 @@
 //! Also measures workers that follow many pairs at four venues.
 
 use crate::BenchError;
-use crate::events::{self, Market};
-use crate::machine::{cpu_us, load};
-use crate::ours::Place;
-use crate::report::{Floor, median};
+use crate::events::{self, WorkerUsage};
+use crate::machine::{cpu_us, load_average};
+use crate::ours::BenchLabArgs;
+use crate::report::{PerfThreshold, median};
 use clap::Args;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_lab::demo::DemoOptions;
@@ -16,7 +16,7 @@ use cryptorun_platform::random::{Random, SeededRandom};
 use cryptorun_worker::ingest::book::Book;
 use cryptorun_worker::ingest::decimal::{parse_fixed, render};
 use cryptorun_worker::ingest::feed::{FeedEvent, FeedReport};
-use cryptorun_worker::ingest::intake::{Action, Intake, Now};
+use cryptorun_worker::ingest::intake::{Intake, IntakeAction, Now};
 use cryptorun_worker::ingest::kraken::Kraken;
 use cryptorun_worker::ingest::kraken::checksum::book_checksum;
 use cryptorun_worker::ingest::model::{Level, Symbol};
@@ -48,34 +48,34 @@ pub struct Options {
     #[arg(long, default_value_t = 30)]
     secs: u64,
     #[command(flatten)]
-    place: Place,
+    place: BenchLabArgs,
 }
 
 /// Runs the benchmark and prints the results. Returns false if a threshold in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
-    let before = load();
+    let before = load_average();
     let frames = frames();
     let bytes: usize = frames.iter().map(String::len).sum();
-    let own = i32::try_from(std::process::id()).map_err(|e| BenchError::cannot("a process", e))?;
-    let per_second = |what: &mut dyn FnMut()| {
+    let own = i32::try_from(std::process::id()).map_err(|e| BenchError::failed("a process", e))?;
+    let per_second = |work: &mut dyn FnMut()| {
         let begun = cpu_us(&[own]);
-        what();
+        work();
         frames.len() as f64 * 1e6 / (cpu_us(&[own]) - begun).max(1) as f64
     };
     let (mut ours, mut peer) = (Vec::new(), Vec::new());
     for _ in 0..options.rounds {
         let mut report = FeedReport::default();
-        ours.push(per_second(&mut || report = through_the_intake(&frames)));
+        ours.push(per_second(&mut || report = run_intake(&frames)));
         let proven: u64 = report.symbols.values().map(|symbol| symbol.checksums_passed).sum();
         let trades: u64 = report.symbols.values().map(|symbol| symbol.trades).sum();
         if proven + trades != frames.len() as u64 {
-            return Err(BenchError::answer(
+            return Err(BenchError::bad_response(
                 "the intake",
                 format!("{proven} books, {trades} trades"),
             ));
         }
         peer.push(per_second(&mut || {
-            frames.iter().for_each(|frame| assert!(black_box(read(frame)).is_some()))
+            frames.iter().for_each(|frame| assert!(black_box(parse_with_serde(frame)).is_some()))
         }));
     }
     let (ours, peer) = (median(ours), median(peer));
@@ -83,19 +83,27 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     println!("| decoded, in the book, proven by checksum | {ours:.0} |");
     println!("| serde_json into fixed point alone | {peer:.0} |");
     let wide = DemoOptions { all_venues: true, pairs: options.pairs, ..options.place.lab("wide") };
-    let Market { cores, resident, stored, between, whole } =
-        events::watched(wide, Duration::from_secs(options.secs)).await?;
+    let WorkerUsage {
+        cores,
+        max_resident_mib,
+        stored_bytes_per_sec,
+        sent_bytes_per_sec,
+        complete_sources,
+    } = events::run_and_measure_workers(wide, Duration::from_secs(options.secs)).await?;
     println!("\n| a worker with {} pairs at each of four venues | |\n|---|---|", options.pairs);
     println!("| CPU | {:.1} % of a core |", 100.0 * cores);
-    println!("| memory | {resident:.0} MiB |");
-    println!("| pairs without a gap, of {} | {whole} |", 4 * u32::from(options.pairs));
-    println!("| stored | {:.0} MB an hour |", stored * 3600.0 / 1e6);
-    println!("| sent between two regions, both ways | {:.1} % of that |", 100.0 * between / stored);
-    println!("load {before:.1} before and {:.1} after", load());
+    println!("| memory | {max_resident_mib:.0} MiB |");
+    println!("| pairs without a gap, of {} | {complete_sources} |", 4 * u32::from(options.pairs));
+    println!("| stored | {:.0} MB an hour |", stored_bytes_per_sec * 3600.0 / 1e6);
+    println!(
+        "| sent between two regions, both ways | {:.1} % of that |",
+        100.0 * sent_bytes_per_sec / stored_bytes_per_sec
+    );
+    println!("load {before:.1} before and {:.1} after", load_average());
     let bounds = [
-        Floor::at_least("frames a second ≥ 0.7 million", 700_000.0, ours),
-        Floor::at_most("cores ≤ 0.1", 0.1, cores),
-        Floor::at_most("MiB ≤ 200", 200.0, resident),
+        PerfThreshold::at_least("frames a second ≥ 0.7 million", 700_000.0, ours),
+        PerfThreshold::at_most("cores ≤ 0.1", 0.1, cores),
+        PerfThreshold::at_most("MiB ≤ 200", 200.0, max_resident_mib),
     ];
     for bound in bounds.iter().filter(|bound| !bound.holds) {
         println!("missed: {}: {:.3}", bound.text, bound.reached);
@@ -103,7 +111,7 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     Ok(bounds.iter().all(|bound| bound.holds))
 }
 
-fn through_the_intake(frames: &[String]) -> FeedReport {
+fn run_intake(frames: &[String]) -> FeedReport {
     let symbol: Symbol = "BTC/USD".parse().unwrap_or_else(|_| unreachable!("a symbol"));
     let venue = Box::new(Kraken::new(DEPTH as u16));
     let mut intake = Intake::new(venue, &[symbol], DEPTH, &ResumePoints::new());
@@ -114,11 +122,11 @@ fn through_the_intake(frames: &[String]) -> FeedReport {
     let pairs = format!(
         r#"{{"channel":"instrument","type":"snapshot","data":{{"assets":[],"pairs":[{pair}]}}}}"#
     );
-    intake.frame(now, pairs.as_bytes(), &mut acts);
+    intake.on_frame(now, pairs.as_bytes(), &mut acts);
     for frame in frames {
-        intake.frame(now, frame.as_bytes(), &mut acts);
+        intake.on_frame(now, frame.as_bytes(), &mut acts);
         for act in acts.drain(..) {
-            if let Action::Emit(FeedEvent::Trade(trade, _)) = act {
+            if let IntakeAction::Emit(FeedEvent::Trade(trade, _)) = act {
                 black_box(trade);
             }
         }
@@ -133,7 +141,7 @@ fn frames() -> Vec<String> {
         (0..DEPTH as i64).map(|at| Level { price: from + step * at, qty: 5 + at }).collect()
     };
     let (bids, asks) = (levels(BEST_BID, -1), levels(BEST_BID + 10, 1));
-    book.restart(&bids, &asks);
+    book.load_snapshot(&bids, &asks);
     let mut frames = vec![book_frame("snapshot", &bids, &asks, &book)];
     for id in 1..FRAMES {
         let far = i64::try_from(random.below(DEPTH as u64)).unwrap_or_default();
@@ -156,7 +164,7 @@ fn frames() -> Vec<String> {
 
 fn book_frame(kind: &str, bids: &[Level], asks: &[Level], after: &Book) -> String {
     let side = |levels: &[Level]| {
-        let levels = levels.iter().map(|level| format!("{{{}}}", priced(*level)));
+        let levels = levels.iter().map(|level| format!("{{{}}}", level_json(*level)));
         levels.collect::<Vec<_>>().join(",")
     };
     format!(
@@ -170,11 +178,11 @@ fn book_frame(kind: &str, bids: &[Level], asks: &[Level], after: &Book) -> Strin
 fn trade_frame(id: u64, level: Level) -> String {
     format!(
         r#"{{"channel":"trade","type":"update","data":[{{"symbol":"BTC/USD","side":"buy",{},"ord_type":"limit","trade_id":{id},"timestamp":"{TIME}"}}]}}"#,
-        priced(level)
+        level_json(level)
     )
 }
 
-fn priced(Level { price, qty }: Level) -> String {
+fn level_json(Level { price, qty }: Level) -> String {
     let (price, qty) = (render(price.into(), PRICE_SCALE), render(qty.into(), QTY_SCALE));
     format!(r#""price":{price},"qty":{qty}"#)
 }
@@ -191,9 +199,9 @@ struct Entry<'a> {
     #[serde(borrow)]
     symbol: &'a str,
     #[serde(borrow, default)]
-    bids: Vec<Priced<'a>>,
+    bids: Vec<RawLevel<'a>>,
     #[serde(borrow, default)]
-    asks: Vec<Priced<'a>>,
+    asks: Vec<RawLevel<'a>>,
     #[serde(borrow, default)]
     price: Option<&'a RawValue>,
     #[serde(borrow, default)]
@@ -202,7 +210,7 @@ struct Entry<'a> {
 }
 
 #[derive(Deserialize)]
-struct Priced<'a> {
+struct RawLevel<'a> {
     #[serde(borrow)]
     price: &'a RawValue,
     #[serde(borrow)]
@@ -210,7 +218,7 @@ struct Priced<'a> {
 }
 
 /// Parses every number in a frame with `serde_json`, as the baseline.
-fn read(frame: &str) -> Option<(usize, i64, u32)> {
+fn parse_with_serde(frame: &str) -> Option<(usize, i64, u32)> {
     let frame: Frame<'_> = serde_json::from_str(frame).ok()?;
     let (mut symbols, mut numbers, mut sum) = (0, 0i64, 0);
     for entry in &frame.data {

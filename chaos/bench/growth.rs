@@ -7,14 +7,14 @@ mod control;
 mod history;
 pub mod worker;
 
-use crate::ours::Place;
+use crate::ours::BenchLabArgs;
 use crate::{BenchError, machine};
 use clap::Args;
 use std::path::PathBuf;
 
 /// The amount of history that a cluster has accumulated.
 #[derive(Clone, Copy, Debug)]
-pub struct Size {
+pub struct HistorySize {
     /// Number of finished promotions.
     pub promotions: usize,
     /// Number of audit log entries.
@@ -26,25 +26,25 @@ pub struct Size {
 }
 
 /// A typical size and ten times that size. The number of symbols is the same, because it does not grow with age.
-pub const SIZES: [Size; 2] = [
-    Size { promotions: 100, audit: 10_000, symbols: 300, days: 3 },
-    Size { promotions: 1_000, audit: 100_000, symbols: 300, days: 30 },
+pub const SIZES: [HistorySize; 2] = [
+    HistorySize { promotions: 100, audit: 10_000, symbols: 300, days: 3 },
+    HistorySize { promotions: 1_000, audit: 100_000, symbols: 300, days: 30 },
 ];
 
 /// How much a metric may grow from the first size to the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Grows {
-    Not,
+pub enum AllowedGrowth {
+    Constant,
     /// For operations that read the whole history.
-    Linearly,
+    Linear,
 }
 
-impl Grows {
+impl AllowedGrowth {
     /// Returns the highest allowed ratio of the second measurement to the first.
-    fn most(self) -> f64 {
+    fn max_ratio(self) -> f64 {
         match self {
-            Self::Not => 1.3,
-            Self::Linearly => 13.0,
+            Self::Constant => 1.3,
+            Self::Linear => 13.0,
         }
     }
 }
@@ -53,19 +53,19 @@ impl Grows {
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The metric's name and unit.
-    pub what: &'static str,
+    pub label: &'static str,
     /// The measurements, in the order of [`SIZES`].
-    pub figures: [f64; 2],
-    pub grows: Grows,
+    pub values: [f64; 2],
+    pub allowed_growth: AllowedGrowth,
 }
 
 impl Row {
-    fn times(&self) -> f64 {
-        self.figures[1] / self.figures[0]
+    fn ratio(&self) -> f64 {
+        self.values[1] / self.values[0]
     }
 
-    fn holds(&self) -> bool {
-        self.times() <= self.grows.most()
+    fn is_within_limit(&self) -> bool {
+        self.ratio() <= self.allowed_growth.max_ratio()
     }
 }
 
@@ -82,7 +82,7 @@ pub struct Options {
     #[arg(long, value_delimiter = ',', conflicts_with = "rows")]
     pub batch_gb: Vec<u16>,
     #[command(flatten)]
-    pub place: Place,
+    pub place: BenchLabArgs,
     /// Internal: measure the worker data in this directory and print the results as JSON
     #[arg(long, hide = true)]
     pub look: Option<PathBuf>,
@@ -90,31 +90,31 @@ pub struct Options {
 
 impl Options {
     /// Returns whether `--rows` selects the row. Data for unselected rows is not generated.
-    pub fn wants(&self, what: &str) -> bool {
-        self.rows.is_empty() || self.rows.iter().any(|word| what.contains(word.as_str()))
+    pub fn selects_row(&self, label: &str) -> bool {
+        self.rows.is_empty() || self.rows.iter().any(|word| label.contains(word.as_str()))
     }
 }
 
 /// Runs the benchmark and prints the results. Returns false if a metric grows more than allowed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     if let Some(folder) = &options.look {
-        let figures = match folder.join(history::FOLDER).exists() {
-            true => serde_json::to_string(&history::look(folder).await?),
-            false => serde_json::to_string(&worker::look(folder).await?),
+        let figures = match folder.join(history::SCOPE_DIR).exists() {
+            true => serde_json::to_string(&history::measure_folder(folder).await?),
+            false => serde_json::to_string(&worker::measure_folder(folder).await?),
         };
-        println!("{}", figures.map_err(|error| BenchError::cannot("the figures", error))?);
+        println!("{}", figures.map_err(|error| BenchError::failed("the figures", error))?);
         return Ok(true);
     }
     if !options.batch_gb.is_empty() {
-        return worker::opening(&options).await;
+        return worker::measure_startup(&options).await;
     }
-    let before = machine::load();
-    let mut rows = control::rows(&options).await?;
-    rows.extend(worker::rows(&options).await?);
-    rows.extend(history::rows(&options).await?);
+    let before = machine::load_average();
+    let mut rows = control::measure_rows(&options).await?;
+    rows.extend(worker::measure_rows(&options).await?);
+    rows.extend(history::measure_rows(&options).await?);
     print!("{}", table(&rows));
-    println!("load {before:.1} before and {:.1} after", machine::load());
-    Ok(rows.iter().all(Row::holds))
+    println!("load {before:.1} before and {:.1} after", machine::load_average());
+    Ok(rows.iter().all(Row::is_within_limit))
 }
 
 /// Formats the rows as a Markdown table for `docs/performance.md`.
@@ -122,12 +122,12 @@ fn table(rows: &[Row]) -> String {
     let mut text =
         "| what | usual | ten times that | | at most |\n|---|---|---|---|---|\n".to_owned();
     for row in rows {
-        let [usual, tenfold] = row.figures;
-        let (times, most) = (row.times(), row.grows.most());
-        let word = if row.holds() { "holds" } else { "**grows**" };
-        let what = row.what;
+        let [usual, tenfold] = row.values;
+        let (times, most) = (row.ratio(), row.allowed_growth.max_ratio());
+        let word = if row.is_within_limit() { "holds" } else { "**grows**" };
+        let label = row.label;
         text.push_str(&format!(
-            "| {what} | {usual:.2} | {tenfold:.2} | {times:.2} × | {most} ×: {word} |\n"
+            "| {label} | {usual:.2} | {tenfold:.2} | {times:.2} × | {most} ×: {word} |\n"
         ));
     }
     text
@@ -138,14 +138,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_grows_beyond_its_bound_is_named() {
-        let row = |what, tenfold, grows| Row { what, figures: [10.0, tenfold], grows };
+    fn table_flags_rows_that_grow_too_much() {
+        let row =
+            |label, tenfold, allowed_growth| Row { label, values: [10.0, tenfold], allowed_growth };
         let rows = [
-            row("pause, ms", 12.9, Grows::Not),
-            row("status, ms", 13.1, Grows::Not),
-            row("simulate, s", 129.0, Grows::Linearly),
+            row("pause, ms", 12.9, AllowedGrowth::Constant),
+            row("status, ms", 13.1, AllowedGrowth::Constant),
+            row("simulate, s", 129.0, AllowedGrowth::Linear),
         ];
-        assert_eq!(rows.each_ref().map(Row::holds), [true, false, true]);
+        assert_eq!(rows.each_ref().map(Row::is_within_limit), [true, false, true]);
         assert_eq!(
             table(&rows).lines().skip(2).collect::<Vec<_>>(),
             [

@@ -8,7 +8,7 @@ use clap::Args;
 use cryptorun_control::settings::read_cluster;
 use cryptorun_core::controller::directive::for_session;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::command::{Answer, Command, Entry, Found, Outcome, Renew};
+use cryptorun_core::model::command::{Command, CommandResult, Entry, Found, Outcome, Renew};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId};
 use cryptorun_core::model::record::{Record, RecordKey};
 use cryptorun_core::model::report::{ScopeReport, WorkerReport};
@@ -49,12 +49,15 @@ pub struct Options {
 /// Runs the benchmark and prints the results. Returns false if the threshold in `docs/performance.md` is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let config = config(&options).await?;
-    let mut held: Vec<Held> =
-        options.leases.iter().map(|count| Held::new(&config, *count)).collect::<Result<_, _>>()?;
-    let mut took = vec![Vec::new(); held.len()];
+    let mut fixture: Vec<LeaseFixture> = options
+        .leases
+        .iter()
+        .map(|count| LeaseFixture::new(&config, *count))
+        .collect::<Result<_, _>>()?;
+    let mut took = vec![Vec::new(); fixture.len()];
     for _ in 0..options.rounds {
-        for (held, took) in held.iter_mut().zip(&mut took) {
-            took.push(held.round()?);
+        for (fixture, took) in fixture.iter_mut().zip(&mut took) {
+            took.push(fixture.round()?);
         }
     }
     let medians: Vec<f64> = took
@@ -80,13 +83,13 @@ async fn config(options: &Options) -> Result<ClusterConfig, BenchError> {
     })
     .await?;
     let config = read_cluster(&lab.folder.join("cluster.yaml"))
-        .map_err(|e| BenchError::cannot("cluster.yaml", e));
+        .map_err(|e| BenchError::failed("cluster.yaml", e));
     lab.stop().await;
     config
 }
 
 /// A state machine with many sessions that hold one lease each.
-struct Held {
+struct LeaseFixture {
     machine: Machine,
     index: u64,
     sessions: Vec<Worker>,
@@ -101,12 +104,12 @@ struct Worker {
     scope: ScopeId,
     seq: u64,
     /// The log index up to which the worker has received its directives.
-    directed: Option<u64>,
+    directives_index: Option<u64>,
 }
 
 impl Worker {
     /// Returns the JSON body of the worker's next renewal.
-    fn body(&mut self) -> Result<Vec<u8>, BenchError> {
+    fn next_renewal_body(&mut self) -> Result<Vec<u8>, BenchError> {
         self.seq += 1;
         let report = ScopeReport { token: TOKEN, ..ScopeReport::default() };
         let report = WorkerReport {
@@ -114,7 +117,7 @@ impl Worker {
             ..WorkerReport::default()
         };
         let request = RenewRequest { cluster: CLUSTER, seq: self.seq, report };
-        serde_json::to_vec(&request).map_err(|error| BenchError::cannot("a request", error))
+        serde_json::to_vec(&request).map_err(|error| BenchError::failed("a request", error))
     }
 }
 
@@ -122,7 +125,7 @@ impl Worker {
 const CLUSTER: ClusterId = ClusterId(0x724b_e603_e6f9_de1e_b2e0_cd7b_b2f5_7f72);
 const TOKEN: Token = Token { incarnation: 0, epoch: 1 };
 
-impl Held {
+impl LeaseFixture {
     fn new(config: &ClusterConfig, count: usize) -> Result<Self, BenchError> {
         let mut this = Self {
             machine: Machine::default(),
@@ -133,15 +136,15 @@ impl Held {
             hashed: Vec::new(),
         };
         let policy = config.scopes.values().next().cloned();
-        let policy = policy.ok_or_else(|| BenchError::cannot("cluster.yaml", "it has no scope"))?;
+        let policy = policy.ok_or_else(|| BenchError::failed("cluster.yaml", "it has no scope"))?;
         let scope_of = |n| ScopeId::new(Tier::Warm, &format!("group-{n}"));
         let found = Found { id: CLUSTER, config: config.clone() };
-        let refused = |refusal| BenchError::cannot("a machine with leases", refusal);
+        let refused = |refusal| BenchError::failed("a machine with leases", refusal);
         let ana = Actor::Person(OperatorId("ana".into()));
         this.apply(ana, Command::Found(found))?.map_err(refused)?;
         // Add the scopes to the configuration, or they would be retired.
         let cluster = this.machine.cluster().cloned();
-        let mut cluster = cluster.ok_or_else(|| BenchError::cannot("a machine", "it is empty"))?;
+        let mut cluster = cluster.ok_or_else(|| BenchError::failed("a machine", "it is empty"))?;
         cluster.config.scopes.extend((0..count).map(|n| (scope_of(n), policy.clone())));
         this.machine.load(Record::Cluster(cluster));
         for n in 0..count {
@@ -150,40 +153,41 @@ impl Held {
             let key = SessionKey { worker: format!("worker-{n}").into(), boot };
             let scope = scope_of(n);
             this.machine.load(Record::Session(session(&key, n)));
-            this.machine.load(Record::Scope(leased(&scope, policy.clone(), &key, n)));
-            this.sessions.push(Worker { key, scope, seq: 0, directed: None });
+            this.machine.load(Record::Scope(leased_scope(&scope, policy.clone(), &key, n)));
+            this.sessions.push(Worker { key, scope, seq: 0, directives_index: None });
         }
         this.apply(Actor::Node(1), Command::Tick)?.map_err(refused)?;
         // A session receives all of its directives when it is opened.
-        let told = Some(this.index);
-        this.sessions.iter_mut().for_each(|worker| worker.directed = told);
+        let index = Some(this.index);
+        this.sessions.iter_mut().for_each(|worker| worker.directives_index = index);
         Ok(this)
     }
 
     /// Encodes, decodes, applies and hashes an entry, as a leader and its state machine do.
-    fn apply(&mut self, actor: Actor, command: Command) -> Result<Answer, BenchError> {
+    fn apply(&mut self, actor: Actor, command: Command) -> Result<CommandResult, BenchError> {
         self.index += 1;
         // 20 entries per millisecond, the rate of a busy leader.
         let stamp = Stamp { log: LogTime(1_000 + self.index / 20), wall: WallTime(0) };
         let entry = Entry { stamp, actor, via: None, request: None, command };
-        let coded = |error| BenchError::cannot("an entry", error);
-        let sent = Payload::new(entry).map_err(coded)?;
-        let taken = Payload::decode(sent.bytes()).map_err(coded)?;
+        let to_error = |error| BenchError::failed("an entry", error);
+        let sent = Payload::new(entry).map_err(to_error)?;
+        let taken = Payload::decode(sent.bytes()).map_err(to_error)?;
         let applied = self.machine.apply(self.index, taken.entry());
         let mut chain = StateHasher::after(self.hash, self.index, &mut self.hashed);
         for key in applied.changed {
-            chain.take(&self.machine, &key).map_err(coded)?;
+            chain.add_record(&self.machine, &key).map_err(to_error)?;
             self.unsaved.insert(key);
         }
-        self.hash = chain.end();
+        self.hash = chain.finish();
         Ok(applied.answer)
     }
 
     /// Renews the sessions round-robin [`RENEWALS`] times and returns the elapsed time.
     fn round(&mut self) -> Result<Duration, BenchError> {
         let workers = self.sessions.len();
-        let bodies: Vec<Vec<u8>> =
-            (0..RENEWALS).map(|n| self.sessions[n % workers].body()).collect::<Result<_, _>>()?;
+        let bodies: Vec<Vec<u8>> = (0..RENEWALS)
+            .map(|n| self.sessions[n % workers].next_renewal_body())
+            .collect::<Result<_, _>>()?;
         self.unsaved.clear();
         let begun = SystemClock.boot();
         for (n, body) in bodies.iter().enumerate() {
@@ -194,27 +198,27 @@ impl Held {
 
     fn renew(&mut self, n: usize, body: &[u8]) -> Result<(), BenchError> {
         let worker = &self.sessions[n];
-        let (key, known) = (worker.key.clone(), worker.directed);
+        let (key, known) = (worker.key.clone(), worker.directives_index);
         let RenewRequest { seq, report, .. } =
-            serde_json::from_slice(body).map_err(|error| BenchError::cannot("a request", error))?;
+            serde_json::from_slice(body).map_err(|error| BenchError::failed("a request", error))?;
         let renew = Renew { session: key.clone(), seq, report };
         let answer = self.apply(Actor::Worker(key.worker.to_string()), Command::Renew(renew))?;
         let renewed = match answer {
             Ok(Outcome::Renewed(renewed)) if renewed.extended.len() == 1 => renewed,
-            other => return Err(BenchError::answer("a renewal", format!("{other:?}"))),
+            other => return Err(BenchError::bad_response("a renewal", format!("{other:?}"))),
         };
         let directives = match known.is_some_and(|known| self.machine.last_change() <= known) {
             true => Vec::new(),
             false => for_session(&self.machine, &key),
         };
         let directed = Some(self.index);
-        self.sessions[n].directed = directed;
+        self.sessions[n].directives_index = directed;
         let index = self.index;
         let (wall, people) = (WallTime(0), None);
         let answer =
             RenewAnswer { index, wall, renewed, directed, directives, people, assignment: None };
         let written = serde_json::to_vec(&answer);
-        written.map(drop).map_err(|error| BenchError::cannot("an answer", error))
+        written.map(drop).map_err(|error| BenchError::failed("an answer", error))
     }
 }
 
@@ -232,7 +236,7 @@ fn session(key: &SessionKey, n: usize) -> Session {
     }
 }
 
-fn leased(
+fn leased_scope(
     id: &ScopeId,
     policy: cryptorun_core::model::scope::ScopePolicy,
     holder: &SessionKey,

@@ -13,15 +13,15 @@ use tokio_util::sync::CancellationToken;
 const RTT: Duration = Duration::from_millis(10);
 const SAMPLES: usize = 201;
 /// Allowed excess of the 10th percentile over [`RTT`]. tokio's own timer would be 1 to 2 ms late in each direction.
-const LATE_MAX: Duration = Duration::from_millis(2);
+const MAX_EXCESS_DELAY: Duration = Duration::from_millis(2);
 
 /// Returns whether the link's delay is as accurate as the lab's measurements assume.
 pub async fn run() -> Result<bool, BenchError> {
-    let mut times = round_trips().await.map_err(|error| BenchError::cannot("the link", error))?;
+    let mut times = round_trips().await.map_err(|error| BenchError::failed("the link", error))?;
     times.sort();
     let (best_tenth, median, worst) = (times[SAMPLES / 10], times[SAMPLES / 2], times[SAMPLES - 1]);
     println!("configured {RTT:?}: best tenth {best_tenth:?}, median {median:?}, worst {worst:?}");
-    Ok(best_tenth < RTT + LATE_MAX)
+    Ok(best_tenth < RTT + MAX_EXCESS_DELAY)
 }
 
 async fn round_trips() -> Result<Vec<Duration>, Box<dyn std::error::Error>> {
@@ -35,7 +35,7 @@ async fn round_trips() -> Result<Vec<Duration>, Box<dyn std::error::Error>> {
         target: echo.local_addr()?,
     };
     let wan = Wan::bind(WanSettings {
-        paths: PathSettings::both("east", "west", RTT, None).into(),
+        paths: PathSettings::both_directions("east", "west", RTT, None).into(),
         routes: vec![route],
         control: None,
         hold_bytes: HOLD_BYTES,

@@ -7,8 +7,8 @@
 
 use crate::BenchError;
 use crate::machine::cpu_us;
-use crate::streams::{Shared, Streams};
-use crate::wire::Wire;
+use crate::streams::{Http2Client, SharedConnection};
+use crate::wire::Http1Client;
 use bytes::Bytes;
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
 use cryptorun_platform::tls::ClientTls;
@@ -19,27 +19,27 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// Unmeasured time at the start of a run, in which connections settle and caches fill.
-const WARM: Duration = Duration::from_millis(700);
+const WARMUP: Duration = Duration::from_millis(700);
 
 /// A server's address, with the TLS configuration if it requires mutual TLS.
 #[derive(Clone)]
-pub enum Reach {
+pub enum ServerEndpoint {
     Plain(SocketAddr),
-    Mutual(SocketAddr, Arc<ClientTls>),
+    MutualTls(SocketAddr, Arc<ClientTls>),
 }
 
 /// Whether a client has its own HTTP/1.1 connection or shares an HTTP/2 connection.
 #[derive(Clone)]
-pub enum Way {
-    Own(Reach),
-    Shared(Arc<Shared>),
+pub enum ConnectionMode {
+    Dedicated(ServerEndpoint),
+    Shared(Arc<SharedConnection>),
 }
 
 /// Builds a client's nth request from the body of the previous response.
-pub type Ask = Box<dyn FnMut(u64, &[u8]) -> Asked + Send>;
+pub type RequestFactory = Box<dyn FnMut(u64, &[u8]) -> LoadRequest + Send>;
 
 #[derive(Clone)]
-pub struct Asked {
+pub struct LoadRequest {
     pub method: Method,
     pub path: String,
     pub body: Bytes,
@@ -47,15 +47,15 @@ pub struct Asked {
 
 /// A closed-loop client, with one request in flight at a time.
 pub struct Client {
-    pub way: Way,
+    pub connection: ConnectionMode,
     /// Sent once, in order, before the loop starts.
-    pub first: Vec<Asked>,
-    pub ask: Ask,
+    pub setup_requests: Vec<LoadRequest>,
+    pub next_request: RequestFactory,
 }
 
 /// Latency, throughput and CPU use of one run.
 #[derive(Clone, Copy, Debug)]
-pub struct Measured {
+pub struct LoadResult {
     pub p50: Duration,
     pub p99: Duration,
     pub per_second: f64,
@@ -69,44 +69,46 @@ pub struct Measured {
 /// Fails if a connection cannot be established or a response's status is not 200.
 pub async fn run(
     clients: Vec<Client>,
-    lasting: Duration,
+    duration: Duration,
     pids: Vec<i32>,
-) -> Result<Measured, BenchError> {
-    let (tell, told) = tokio::sync::oneshot::channel();
+) -> Result<LoadResult, BenchError> {
+    let (result_tx, result_rx) = tokio::sync::oneshot::channel();
     let work = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let measured = match runtime {
-            Ok(runtime) => runtime.block_on(measure(clients, lasting, &pids)),
-            Err(error) => Err(BenchError::cannot("the generator has no runtime", error)),
+            Ok(runtime) => runtime.block_on(measure(clients, duration, &pids)),
+            Err(error) => Err(BenchError::failed("the generator has no runtime", error)),
         };
-        drop(tell.send(measured));
+        drop(result_tx.send(measured));
     };
     std::thread::Builder::new()
         .name("generator".into())
         .spawn(work)
-        .map_err(|error| BenchError::cannot("the generator has no thread", error))?;
-    told.await.map_err(|_| BenchError::Cannot("the generator exited without a result".into()))?
+        .map_err(|error| BenchError::failed("the generator has no thread", error))?;
+    result_rx
+        .await
+        .map_err(|_| BenchError::Failed("the generator exited without a result".into()))?
 }
 
 async fn measure(
     clients: Vec<Client>,
-    lasting: Duration,
+    duration: Duration,
     pids: &[i32],
-) -> Result<Measured, BenchError> {
+) -> Result<LoadResult, BenchError> {
     // Prepare concurrently: over WAN links, the first session would expire before the last one is opened.
     let mut preparing = JoinSet::new();
     for client in clients {
-        preparing.spawn(Loop::prepare(client));
+        preparing.spawn(ClientLoop::prepare(client));
     }
     let mut ready = Vec::with_capacity(preparing.len());
     while let Some(prepared) = preparing.join_next().await {
-        ready.push(prepared.map_err(|error| BenchError::cannot("a client task failed", error))??);
+        ready.push(prepared.map_err(|error| BenchError::failed("a client task failed", error))??);
     }
-    let start = SystemClock.boot() + WARM;
-    let end = start + lasting;
+    let start = SystemClock.boot() + WARMUP;
+    let end = start + duration;
     let mut loops = JoinSet::new();
     for one in ready {
-        loops.spawn(one.go(start, end));
+        loops.spawn(one.run(start, end));
     }
     tokio::time::sleep(start - SystemClock.boot()).await;
     let before = cpu_us(pids);
@@ -114,7 +116,7 @@ async fn measure(
     let spent = cpu_us(pids).saturating_sub(before);
     let mut took = Vec::new();
     while let Some(ended) = loops.join_next().await {
-        let one = ended.map_err(|error| BenchError::cannot("a client task failed", error))?;
+        let one = ended.map_err(|error| BenchError::failed("a client task failed", error))?;
         took.append(&mut one?);
     }
     took.sort_unstable();
@@ -122,63 +124,65 @@ async fn measure(
         let place = (took.len() as f64 * share) as usize;
         took.get(place.min(took.len().saturating_sub(1))).copied().unwrap_or_default()
     };
-    Ok(Measured {
+    Ok(LoadResult {
         p50: at(0.5),
         p99: at(0.99),
-        per_second: took.len() as f64 / lasting.as_secs_f64(),
+        per_second: took.len() as f64 / duration.as_secs_f64(),
         cpu_us: spent as f64 / took.len().max(1) as f64,
     })
 }
 
-struct Loop {
+struct ClientLoop {
     link: Link,
-    ask: Ask,
+    next_request: RequestFactory,
 }
 
 enum Link {
-    Own(Wire),
-    Shared(Streams),
+    Dedicated(Http1Client),
+    Shared(Http2Client),
 }
 
 impl Link {
-    async fn ask(&mut self, asked: Asked) -> Result<(), BenchError> {
+    async fn send(&mut self, asked: LoadRequest) -> Result<(), BenchError> {
         match self {
-            Self::Own(wire) => wire.ask(asked).await,
-            Self::Shared(streams) => streams.ask(asked).await,
+            Self::Dedicated(wire) => wire.send(asked).await,
+            Self::Shared(streams) => streams.send(asked).await,
         }
     }
 
     /// Returns the body of the last response.
-    fn answer(&self) -> &[u8] {
+    fn response_body(&self) -> &[u8] {
         match self {
-            Self::Own(wire) => wire.answer(),
-            Self::Shared(streams) => streams.answer(),
+            Self::Dedicated(wire) => wire.response_body(),
+            Self::Shared(streams) => streams.response_body(),
         }
     }
 }
 
-impl Loop {
+impl ClientLoop {
     async fn prepare(client: Client) -> Result<Self, BenchError> {
-        let mut link = match client.way {
-            Way::Own(reach) => Link::Own(Wire::connect(&reach).await?),
-            Way::Shared(shared) => Link::Shared(shared.open().await?),
+        let mut link = match client.connection {
+            ConnectionMode::Dedicated(endpoint) => {
+                Link::Dedicated(Http1Client::connect(&endpoint).await?)
+            }
+            ConnectionMode::Shared(shared) => Link::Shared(shared.open().await?),
         };
-        for first in client.first {
-            link.ask(first).await?;
+        for first in client.setup_requests {
+            link.send(first).await?;
         }
-        Ok(Self { link, ask: client.ask })
+        Ok(Self { link, next_request: client.next_request })
     }
 
     /// Sends requests until `end` and returns the latencies of those sent at or after `start`.
-    async fn go(mut self, start: BootTime, end: BootTime) -> Result<Vec<Duration>, BenchError> {
+    async fn run(mut self, start: BootTime, end: BootTime) -> Result<Vec<Duration>, BenchError> {
         let mut took = Vec::new();
         for n in 0.. {
             let asked = SystemClock.boot();
             if asked >= end {
                 break;
             }
-            let next = (self.ask)(n, self.link.answer());
-            self.link.ask(next).await?;
+            let next = (self.next_request)(n, self.link.response_body());
+            self.link.send(next).await?;
             if asked >= start {
                 took.push(SystemClock.boot() - asked);
             }

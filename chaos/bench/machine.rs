@@ -10,7 +10,7 @@ use std::time::Duration;
 const TICK_US: u64 = 10_000;
 
 /// Returns the one-minute load average.
-pub fn load() -> f64 {
+pub fn load_average() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(f64::NAN)
 }
@@ -35,15 +35,15 @@ fn cpu_of(pid: i32) -> Option<u64> {
 
 /// Returns the median time of one small write and sync in `folder`, which is a lower bound on commit latency.
 pub fn sync_cost(folder: &Path) -> std::io::Result<Duration> {
-    const TIMES: usize = 200;
+    const SAMPLES: usize = 200;
     const BLOCK: [u8; 4096] = [7; 4096];
     let path = folder.join("sync-cost");
     let mut file = File::create(&path)?;
-    file.write_all(&vec![0; BLOCK.len() * TIMES])?;
+    file.write_all(&vec![0; BLOCK.len() * SAMPLES])?;
     file.sync_all()?;
     file.seek(SeekFrom::Start(0))?;
-    let mut took = Vec::with_capacity(TIMES);
-    for _ in 0..TIMES {
+    let mut took = Vec::with_capacity(SAMPLES);
+    for _ in 0..SAMPLES {
         let begun = SystemClock.boot();
         file.write_all(&BLOCK)?;
         file.sync_data()?;
@@ -51,7 +51,7 @@ pub fn sync_cost(folder: &Path) -> std::io::Result<Duration> {
     }
     std::fs::remove_file(&path)?;
     took.sort_unstable();
-    Ok(took[TIMES / 2])
+    Ok(took[SAMPLES / 2])
 }
 
 /// Returns a process's resident memory in MiB, or `None` if the process has exited.

@@ -59,20 +59,20 @@ enum Verb {
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     #[error("{0}")]
-    Cannot(String),
+    Failed(String),
     #[error("the three nodes cannot be run")]
     Lab(#[from] cryptorun_lab::demo::DemoError),
     #[error("{what} does not answer as it must: {why}")]
-    Answer { what: String, why: String },
+    BadResponse { what: String, why: String },
 }
 
 impl BenchError {
-    fn cannot(what: &str, why: impl std::fmt::Display) -> Self {
-        Self::Cannot(format!("{what}: {why}"))
+    fn failed(what: &str, why: impl std::fmt::Display) -> Self {
+        Self::Failed(format!("{what}: {why}"))
     }
 
-    fn answer(what: impl Into<String>, why: impl std::fmt::Display) -> Self {
-        Self::Answer { what: what.into(), why: why.to_string() }
+    fn bad_response(what: impl Into<String>, why: impl std::fmt::Display) -> Self {
+        Self::BadResponse { what: what.into(), why: why.to_string() }
     }
 }
 

@@ -1,16 +1,16 @@
 //! Aggregates benchmark rounds into medians, and formats them as a table with ratios and thresholds.
 
-use crate::load::Measured;
+use crate::load::LoadResult;
 use serde::Serialize;
 use std::time::Duration;
 
 /// The results of one system, one per round.
 #[derive(Clone, Default)]
-pub struct Rounds(pub Vec<Measured>);
+pub struct Rounds(pub Vec<LoadResult>);
 
 /// Medians over the rounds.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Figures {
+pub struct MedianMetrics {
     pub p50_us: f64,
     pub p99_us: f64,
     pub per_second: f64,
@@ -30,15 +30,15 @@ pub struct Ratios {
 pub struct Row {
     pub what: &'static str,
     pub clients: usize,
-    pub ours: Figures,
-    pub peer: Option<Figures>,
+    pub ours: MedianMetrics,
+    pub peer: Option<MedianMetrics>,
     pub ratios: Option<Ratios>,
-    pub floor: Option<Floor>,
+    pub floor: Option<PerfThreshold>,
 }
 
 /// A performance target and the value that was measured for it.
 #[derive(Clone, Debug, Serialize)]
-pub struct Floor {
+pub struct PerfThreshold {
     pub text: &'static str,
     pub reached: f64,
     pub holds: bool,
@@ -58,9 +58,9 @@ pub struct Report {
 }
 
 impl Rounds {
-    pub fn figures(&self) -> Figures {
-        let of = |what: fn(&Measured) -> f64| median(self.0.iter().map(what).collect());
-        Figures {
+    pub fn medians(&self) -> MedianMetrics {
+        let of = |metric: fn(&LoadResult) -> f64| median(self.0.iter().map(metric).collect());
+        MedianMetrics {
             p50_us: of(|m| micros(m.p50)),
             p99_us: of(|m| micros(m.p99)),
             per_second: of(|m| m.per_second),
@@ -69,9 +69,9 @@ impl Rounds {
     }
 
     /// Returns the median ratios to `peer`. Ratios are taken per round, so that a slowdown of both systems cancels out.
-    pub fn over(&self, peer: &Self) -> Ratios {
-        let of = |what: fn(&Measured) -> f64| {
-            median(self.0.iter().zip(&peer.0).map(|(a, b)| what(a) / what(b)).collect())
+    pub fn ratios_to(&self, peer: &Self) -> Ratios {
+        let of = |metric: fn(&LoadResult) -> f64| {
+            median(self.0.iter().zip(&peer.0).map(|(a, b)| metric(a) / metric(b)).collect())
         };
         Ratios {
             p50: of(|m| micros(m.p50)),
@@ -81,7 +81,7 @@ impl Rounds {
     }
 }
 
-impl Floor {
+impl PerfThreshold {
     pub fn at_most(text: &'static str, bound: f64, reached: f64) -> Self {
         Self { text, reached, holds: reached <= bound }
     }
@@ -92,7 +92,7 @@ impl Floor {
 }
 
 impl Report {
-    pub fn holds(&self) -> bool {
+    pub fn meets_thresholds(&self) -> bool {
         self.rows.iter().filter_map(|row| row.floor.as_ref()).all(|floor| floor.holds)
     }
 
@@ -119,8 +119,8 @@ impl Report {
                 "| {} | {} | {} | {} | {} | {} | {} | {} |\n",
                 row.what,
                 row.clients,
-                shown(&row.ours),
-                row.peer.as_ref().map_or("–".to_owned(), shown),
+                format_metrics(&row.ours),
+                row.peer.as_ref().map_or("–".to_owned(), format_metrics),
                 ratio(|r| r.p50),
                 ratio(|r| r.p99),
                 ratio(|r| r.per_second),
@@ -136,7 +136,7 @@ impl Report {
     }
 }
 
-fn shown(figures: &Figures) -> String {
+fn format_metrics(figures: &MedianMetrics) -> String {
     format!(
         "{:.2} / {:.2}, {:.0}, {:.0}",
         figures.p50_us / 1e3,
@@ -164,9 +164,9 @@ pub fn median(mut values: Vec<f64>) -> f64 {
 mod tests {
     use super::*;
 
-    fn measured(p50_us: u64) -> Measured {
+    fn measured(p50_us: u64) -> LoadResult {
         let p50 = Duration::from_micros(p50_us);
-        Measured { p50, p99: p50 * 2, per_second: 1e6 / p50_us as f64, cpu_us: 1.0 }
+        LoadResult { p50, p99: p50 * 2, per_second: 1e6 / p50_us as f64, cpu_us: 1.0 }
     }
 
     #[test]
@@ -179,13 +179,13 @@ mod tests {
     fn a_round_that_slowed_both_does_not_move_the_ratio() {
         let ours = Rounds([100, 1000, 110].map(measured).to_vec());
         let peer = Rounds([200, 2000, 220].map(measured).to_vec());
-        let ratios = ours.over(&peer);
+        let ratios = ours.ratios_to(&peer);
         assert_eq!((ratios.p50, ratios.per_second), (0.5, 2.0));
     }
 
     #[test]
-    fn a_floor_that_is_missed_fails_the_report() {
-        assert!(Floor::at_most("", 0.8, 0.8).holds);
-        assert!(!Floor::at_least("", 3.0, 2.99).holds);
+    fn threshold_holds_at_its_bound_but_not_beyond() {
+        assert!(PerfThreshold::at_most("", 0.8, 0.8).holds);
+        assert!(!PerfThreshold::at_least("", 3.0, 2.99).holds);
     }
 }

@@ -6,9 +6,9 @@
 
 use crate::BenchError;
 use crate::growth::worker::{MINUTE_US, candle};
-use crate::machine::{cpu_us, load};
-use crate::ours::{self, Place};
-use crate::report::{Floor, median};
+use crate::machine::{cpu_us, load_average};
+use crate::ours::{self, BenchLabArgs};
+use crate::report::{PerfThreshold, median};
 use clap::Args;
 use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::wire::PromotionStatus;
@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Wait for the workers' startup work to finish before CPU time is measured.
-const SETTLE: Duration = Duration::from_secs(20);
+const SETTLE_DELAY: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Args)]
 pub struct Options {
@@ -41,10 +41,10 @@ pub struct Options {
     #[arg(long, default_value_t = 300)]
     secs: u64,
     #[command(flatten)]
-    place: Place,
+    place: BenchLabArgs,
 }
 
-struct Figures {
+struct ValidationMetrics {
     pause_ms: f64,
     /// Time from the last approval to the end of the promotion, including both validation rounds.
     total_ms: f64,
@@ -54,7 +54,7 @@ struct Figures {
 
 /// Runs the benchmark and prints the results. Returns false if a target is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
-    let before = load();
+    let before = load_average();
     let empty = measure(&options, 0).await?;
     let full = measure(&options, options.days).await?;
     let Options { days, symbols, .. } = options;
@@ -63,27 +63,27 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     println!("| the whole switchover, ms | {:.0} | {:.0} |", empty.total_ms, full.total_ms);
     let percent = [empty.cores * 100.0, full.cores * 100.0];
     println!("| CPU of a worker, % of a core | {:.2} | {:.2} |", percent[0], percent[1]);
-    println!("load {before:.1} before and {:.1} after", load());
-    let aims = [
-        Floor::at_most("added write pause ≤ 100 ms", 100.0, full.pause_ms - empty.pause_ms),
-        Floor::at_most("added CPU ≤ 2 % of a core", 2.0, percent[1] - percent[0]),
+    println!("load {before:.1} before and {:.1} after", load_average());
+    let targets = [
+        PerfThreshold::at_most("added write pause ≤ 100 ms", 100.0, full.pause_ms - empty.pause_ms),
+        PerfThreshold::at_most("added CPU ≤ 2 % of a core", 2.0, percent[1] - percent[0]),
     ];
-    for aim in aims.iter().filter(|aim| !aim.holds) {
-        println!("missed: {}: {:.2}", aim.text, aim.reached);
+    for threshold in targets.iter().filter(|threshold| !threshold.holds) {
+        println!("missed: {}: {:.2}", threshold.text, threshold.reached);
     }
-    Ok(aims.iter().all(|aim| aim.holds))
+    Ok(targets.iter().all(|threshold| threshold.holds))
 }
 
-async fn measure(options: &Options, days: u64) -> Result<Figures, BenchError> {
+async fn measure(options: &Options, days: u64) -> Result<ValidationMetrics, BenchError> {
     let settings = options.place.lab("validation");
     let lab = Lab::prepare(&DemoOptions { fast: false, shipped_timers: true, ..settings }).await?;
     let measured = async {
-        fill(&lab, days, options.symbols).map_err(|e| BenchError::cannot("the candles", e))?;
+        fill(&lab, days, options.symbols).map_err(|e| BenchError::failed("the candles", e))?;
         // List the symbols in the cluster configuration, so that stored symbols without a feed do not block a
         // switchover.
         let listed = "  warm/global:\n    symbols: [BTC/USD, ETH/USD]\n";
-        ours::rewrite(&lab, |text| text.replacen("  warm/global:\n", listed, 1))?;
-        ours::begin_work(&lab).await?;
+        ours::edit_cluster_config(&lab, |text| text.replacen("  warm/global:\n", listed, 1))?;
+        ours::start_prepared_lab(&lab).await?;
         observe(&lab, options).await
     };
     let measured = measured.await;
@@ -98,7 +98,7 @@ async fn measure(options: &Options, days: u64) -> Result<Figures, BenchError> {
 fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
     let mut files = Vec::new();
     for site in &lab.sites {
-        let folder = lab.folder.join(site.worker_process()).join("warm-global");
+        let folder = lab.folder.join(site.worker_process_name()).join("warm-global");
         std::fs::create_dir_all(&folder)?;
         files.push(folder.join("candles.sqlite"));
     }
@@ -118,11 +118,11 @@ fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn observe(lab: &Lab, options: &Options) -> Result<Figures, BenchError> {
+async fn observe(lab: &Lab, options: &Options) -> Result<ValidationMetrics, BenchError> {
     let children = lab.supervisor.status().into_iter();
     let workers: Vec<i32> =
         children.filter(|it| it.role == "worker").filter_map(|it| it.pid).collect();
-    sleep(SETTLE).await;
+    sleep(SETTLE_DELAY).await;
     let used = cpu_us(&workers);
     sleep(Duration::from_secs(options.secs)).await;
     let seconds = (cpu_us(&workers) - used) as f64 / 1e6;
@@ -133,12 +133,13 @@ async fn observe(lab: &Lab, options: &Options) -> Result<Figures, BenchError> {
     for to in [REGIONS[1], REGIONS[0]].into_iter().cycle().take(options.rounds) {
         let moved = timeout(PROMOTION_TIMEOUT, switch_over(&ana, &ben, to)).await;
         let moved = moved.unwrap_or_else(|_| Err("it did not end in time".into()));
-        let (pause_ms, total_ms) = moved.map_err(|e| BenchError::answer("a switchover", e))?;
+        let (pause_ms, total_ms) =
+            moved.map_err(|e| BenchError::bad_response("a switchover", e))?;
         pauses.push(pause_ms as f64);
         totals.push(total_ms as f64);
         sleep(Duration::from_secs(5)).await;
     }
-    Ok(Figures { pause_ms: median(pauses), total_ms: median(totals), cores })
+    Ok(ValidationMetrics { pause_ms: median(pauses), total_ms: median(totals), cores })
 }
 
 /// Runs a switchover. Returns the write pause and the time from approval to completion, in milliseconds.
@@ -152,12 +153,12 @@ async fn switch_over(
         Ok(all.max_by_key(|it| it.promotion.id).ok_or("no promotion was opened")?)
     };
     let target = ["--tier", "warm", "--to", to, "--execute", "--reason", "benchmark"];
-    let asked = ana.types(&[&["replication", "switchover"], &target[..]].concat()).await?;
-    if asked.code != 6 {
-        return Err(format!("{}{}", asked.out, asked.err).into());
+    let output = ana.run_cli(&[&["replication", "switchover"], &target[..]].concat()).await?;
+    if output.code != 6 {
+        return Err(format!("{}{}", output.stdout, output.stderr).into());
     }
     let id = newest().await?.promotion.id.to_string();
-    ben.types(&["replication", "approve", &id, "--yes", "--reason", "benchmark"]).await?;
+    ben.run_cli(&["replication", "approve", &id, "--yes", "--reason", "benchmark"]).await?;
     loop {
         let promotion = newest().await?.promotion;
         match (

@@ -4,124 +4,131 @@
 //! supports only what both systems send: a status line, headers, and a body with a `Content-Length`.
 
 use crate::BenchError;
-use crate::load::{Asked, Reach};
+use crate::load::{LoadRequest, ServerEndpoint};
 use std::fmt::Display;
 use std::io::Write as _;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-const DIAL_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADERS_MAX: usize = 32;
-const READ_AT_ONCE: usize = 8 << 10;
+const READ_CHUNK_BYTES: usize = 8 << 10;
 
 /// A byte stream, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-pub struct Wire {
+pub struct Http1Client {
     stream: Box<dyn Stream>,
-    out: Vec<u8>,
+    write_buffer: Vec<u8>,
     /// The bytes received so far of the latest response.
-    read: Vec<u8>,
+    read_buffer: Vec<u8>,
     /// Offset of the response body in `read_buffer`.
-    body: usize,
+    body_offset: usize,
 }
 
-pub async fn dial(reach: &Reach) -> Result<Box<dyn Stream>, BenchError> {
-    Ok(match reach {
-        Reach::Plain(addr) => {
-            let wrong = |error| BenchError::answer(addr.to_string(), error);
-            let tcp = TcpStream::connect(addr).await.map_err(wrong)?;
-            tcp.set_nodelay(true).map_err(wrong)?;
+pub async fn dial(endpoint: &ServerEndpoint) -> Result<Box<dyn Stream>, BenchError> {
+    Ok(match endpoint {
+        ServerEndpoint::Plain(addr) => {
+            let to_error = |error| BenchError::bad_response(addr.to_string(), error);
+            let tcp = TcpStream::connect(addr).await.map_err(to_error)?;
+            tcp.set_nodelay(true).map_err(to_error)?;
             Box::new(tcp)
         }
-        Reach::Mutual(addr, tls) => {
-            let io = tls.dial(&addr.to_string(), DIAL_WITHIN).await;
-            Box::new(io.map_err(|error| BenchError::answer(addr.to_string(), error))?)
+        ServerEndpoint::MutualTls(addr, tls) => {
+            let io = tls.dial(&addr.to_string(), CONNECT_TIMEOUT).await;
+            Box::new(io.map_err(|error| BenchError::bad_response(addr.to_string(), error))?)
         }
     })
 }
 
-impl Wire {
-    pub async fn connect(reach: &Reach) -> Result<Self, BenchError> {
-        Ok(Self { stream: dial(reach).await?, out: Vec::new(), read: Vec::new(), body: 0 })
+impl Http1Client {
+    pub async fn connect(endpoint: &ServerEndpoint) -> Result<Self, BenchError> {
+        Ok(Self {
+            stream: dial(endpoint).await?,
+            write_buffer: Vec::new(),
+            read_buffer: Vec::new(),
+            body_offset: 0,
+        })
     }
 
     /// Sends a request and waits for the complete response.
     ///
     /// # Errors
     /// Fails if the connection closes, or the response is malformed or its status is not 200.
-    pub async fn ask(&mut self, asked: Asked) -> Result<(), BenchError> {
-        let wrong = |why: &dyn Display| BenchError::answer(asked.path.clone(), why);
-        self.out.clear();
-        self.read.clear();
-        let Asked { method, path, body } = &asked;
+    pub async fn send(&mut self, request: LoadRequest) -> Result<(), BenchError> {
+        let to_error = |cause: &dyn Display| BenchError::bad_response(request.path.clone(), cause);
+        self.write_buffer.clear();
+        self.read_buffer.clear();
+        let LoadRequest { method, path, body } = &request;
         let length = body.len();
         write!(
-            self.out,
+            self.write_buffer,
             "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
              content-length: {length}\r\n\r\n"
         )
-        .map_err(|error| wrong(&error))?;
-        self.out.extend_from_slice(body);
-        self.stream.write_all(&self.out).await.map_err(|error| wrong(&error))?;
-        self.stream.flush().await.map_err(|error| wrong(&error))?;
+        .map_err(|error| to_error(&error))?;
+        self.write_buffer.extend_from_slice(body);
+        self.stream.write_all(&self.write_buffer).await.map_err(|error| to_error(&error))?;
+        self.stream.flush().await.map_err(|error| to_error(&error))?;
         let head = loop {
-            if let Some(head) = Head::of(&self.read).map_err(|why| wrong(&why))? {
+            if let Some(head) =
+                ResponseHead::parse(&self.read_buffer).map_err(|cause| to_error(&cause))?
+            {
                 break head;
             }
-            self.more().await.map_err(|error| wrong(&error))?;
+            self.read_more().await.map_err(|error| to_error(&error))?;
         };
-        let end = head.bytes + head.body;
-        while self.read.len() < end {
-            self.more().await.map_err(|error| wrong(&error))?;
+        let end = head.head_len + head.body_len;
+        while self.read_buffer.len() < end {
+            self.read_more().await.map_err(|error| to_error(&error))?;
         }
         if head.status != 200 {
-            let text = String::from_utf8_lossy(&self.read[head.bytes..end]);
-            return Err(wrong(&format!("{}: {text}", head.status)));
+            let text = String::from_utf8_lossy(&self.read_buffer[head.head_len..end]);
+            return Err(to_error(&format!("{}: {text}", head.status)));
         }
-        self.body = head.bytes;
+        self.body_offset = head.head_len;
         Ok(())
     }
 
-    pub fn answer(&self) -> &[u8] {
-        self.read.get(self.body..).unwrap_or_default()
+    pub fn response_body(&self) -> &[u8] {
+        self.read_buffer.get(self.body_offset..).unwrap_or_default()
     }
 
-    async fn more(&mut self) -> std::io::Result<()> {
-        self.read.reserve(READ_AT_ONCE);
-        match self.stream.read_buf(&mut self.read).await? {
+    async fn read_more(&mut self) -> std::io::Result<()> {
+        self.read_buffer.reserve(READ_CHUNK_BYTES);
+        match self.stream.read_buf(&mut self.read_buffer).await? {
             0 => Err(std::io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         }
     }
 }
 
-struct Head {
+struct ResponseHead {
     status: u16,
     /// Length of the status line and headers, in bytes.
-    bytes: usize,
-    body: usize,
+    head_len: usize,
+    body_len: usize,
 }
 
-impl Head {
+impl ResponseHead {
     /// Parses a response head. Returns `None` if it is still incomplete.
-    fn of(read: &[u8]) -> Result<Option<Self>, String> {
+    fn parse(read: &[u8]) -> Result<Option<Self>, String> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut answer = httparse::Response::new(&mut headers);
-        let bytes = match answer.parse(read).map_err(|error| error.to_string())? {
-            httparse::Status::Complete(bytes) => bytes,
+        let mut response = httparse::Response::new(&mut headers);
+        let head_len = match response.parse(read).map_err(|error| error.to_string())? {
+            httparse::Status::Complete(head_len) => head_len,
             httparse::Status::Partial => return Ok(None),
         };
-        let length = answer
+        let length = response
             .headers
             .iter()
             .find(|header| header.name.eq_ignore_ascii_case("content-length"))
             .and_then(|header| std::str::from_utf8(header.value).ok()?.parse().ok())
             .ok_or("the response has no content-length")?;
-        Ok(Some(Self { status: answer.code.unwrap_or(0), bytes, body: length }))
+        Ok(Some(Self { status: response.code.unwrap_or(0), head_len, body_len: length }))
     }
 }
 
@@ -130,13 +137,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_read_once_it_is_whole() {
+    fn response_head_parses_only_when_complete() {
         let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello";
         for cut in 0..whole.len() - 5 {
-            assert!(Head::of(&whole[..cut]).unwrap().is_none(), "{cut} bytes");
+            assert!(ResponseHead::parse(&whole[..cut]).unwrap().is_none(), "{cut} bytes");
         }
-        let head = Head::of(whole).unwrap().unwrap();
-        assert_eq!((head.status, head.bytes, head.body), (200, whole.len() - 5, 5));
-        assert!(Head::of(b"HTTP/1.1 200 OK\r\n\r\n").is_err(), "no length");
+        let head = ResponseHead::parse(whole).unwrap().unwrap();
+        assert_eq!((head.status, head.head_len, head.body_len), (200, whole.len() - 5, 5));
+        assert!(ResponseHead::parse(b"HTTP/1.1 200 OK\r\n\r\n").is_err(), "no length");
     }
 }

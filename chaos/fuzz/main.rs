@@ -9,7 +9,7 @@ use cryptorun_platform::decoders::Decoder;
 use libfuzzer_sys::{Corpus, fuzz_target};
 use std::sync::OnceLock;
 
-fn all() -> impl Iterator<Item = (&'static str, Decoder)> {
+fn all_decoders() -> impl Iterator<Item = (&'static str, Decoder)> {
     let lists = [
         cryptorun_platform::decoders::ALL,
         cryptorun_raft::decoders::ALL,
@@ -20,7 +20,7 @@ fn all() -> impl Iterator<Item = (&'static str, Decoder)> {
     lists.into_iter().flatten().copied()
 }
 
-static CHOSEN: OnceLock<Decoder> = OnceLock::new();
+static SELECTED_DECODER: OnceLock<Decoder> = OnceLock::new();
 
 fn choose() {
     let name = std::env::var("CRYPTORUN_DECODER").unwrap_or_default();

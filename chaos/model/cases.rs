@@ -1,17 +1,17 @@
 //! The model checking runs: the bounds for each model, and for each mutant bounds wide enough to detect it.
 
 use crate::clock::Rate;
-use crate::lease::{self, Lease};
+use crate::lease::{self, LeaseModel};
 use crate::mutants::Mutant;
-use crate::people::{self, People};
+use crate::people::{self, ApprovalModel};
 use crate::report::Order::{BreadthFirst, DepthFirst};
 use crate::report::{Run, explore};
-use crate::sinks::{self, Sinks};
+use crate::sinks::{self, SinkModel};
 use cryptorun_core::model::scope::Mode;
 use std::time::Duration;
 
 /// Stops a search whose bounds are too wide. Long enough that a normal run on a busy host does not reach it.
-const LIMIT: Duration = Duration::from_secs(600);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The name of a run and the function that executes it.
 pub type Check = (&'static str, Box<dyn Fn() -> Run>);
@@ -19,43 +19,68 @@ pub type Check = (&'static str, Box<dyn Fn() -> Run>);
 /// Returns the runs that check the models without mutants.
 pub fn checks() -> Vec<Check> {
     let lease = |name, bounds: fn(u8) -> lease::Bounds, ticks| -> Check {
-        (name, Box::new(move || explore(name, Lease::new(bounds(ticks), None), DepthFirst, LIMIT)))
+        (
+            name,
+            Box::new(move || {
+                explore(name, LeaseModel::new(bounds(ticks), None), DepthFirst, SEARCH_TIMEOUT)
+            }),
+        )
     };
     let people = |name, bounds: fn() -> people::Bounds| -> Check {
-        (name, Box::new(move || explore(name, People::new(bounds(), None), DepthFirst, LIMIT)))
+        (
+            name,
+            Box::new(move || {
+                explore(name, ApprovalModel::new(bounds(), None), DepthFirst, SEARCH_TIMEOUT)
+            }),
+        )
     };
     let sinks = |name, bounds: fn() -> sinks::Bounds| -> Check {
-        (name, Box::new(move || explore(name, Sinks::new(bounds(), None), DepthFirst, LIMIT)))
+        (
+            name,
+            Box::new(move || {
+                explore(name, SinkModel::new(bounds(), None), DepthFirst, SEARCH_TIMEOUT)
+            }),
+        )
     };
     vec![
         lease("lease, clocks and leaders", lease_time, 5),
         lease("lease, longer, fast leaders", lease_fast, 6),
-        lease("lease, given back", lease_given, 4),
+        lease("lease, given back", lease_released, 4),
         lease("lease, repeated requests", lease_repeated, 4),
         lease("lease, a second start", lease_reopened, 4),
         lease("lease, restored", lease_restored, 4),
         sinks("sinks, failover", failover),
         sinks("sinks, switchover", switchover),
-        sinks("sinks, switchover cut short", cut_short),
-        people("people, requests side by side", side_by_side),
-        people("people, noes and time", noes_and_time),
+        sinks("sinks, switchover cut short", interrupted_switchover),
+        people("people, requests side by side", concurrent_requests),
+        people("people, noes and time", denials_and_expiry),
     ]
 }
 
 /// Runs the model that is expected to detect `mutant`.
 pub fn mutant(mutant: Mutant) -> Run {
-    if let Some(bounds) = in_sinks(mutant) {
-        return explore(mutant.id(), Sinks::new(bounds, Some(mutant)), BreadthFirst, LIMIT);
+    if let Some(bounds) = sink_bounds_for(mutant) {
+        return explore(
+            mutant.id(),
+            SinkModel::new(bounds, Some(mutant)),
+            BreadthFirst,
+            SEARCH_TIMEOUT,
+        );
     }
-    if let Some(bounds) = in_people(mutant) {
-        return explore(mutant.id(), People::new(bounds, Some(mutant)), BreadthFirst, LIMIT);
+    if let Some(bounds) = approval_bounds_for(mutant) {
+        return explore(
+            mutant.id(),
+            ApprovalModel::new(bounds, Some(mutant)),
+            BreadthFirst,
+            SEARCH_TIMEOUT,
+        );
     }
     let fast = lease::Bounds { leader_rates: vec![Rate::Fast], ..lease_time(5) };
-    let alone = lease::Bounds { leaders: 0, ..fast.clone() };
+    let alone = lease::Bounds { leader_changes: 0, ..fast.clone() };
     let bounds = match mutant {
         Mutant::ActWithoutDeadline => lease::Bounds { renewals: [0, 0, 3], ..alone },
         Mutant::LateAnswerRevives | Mutant::OthersRelease => {
-            lease::Bounds { given: 1, ticks: 2, ..alone }
+            lease::Bounds { releases: 1, ticks: 2, ..alone }
         }
         Mutant::OpenFrees | Mutant::OpenInherits => {
             lease::Bounds { reopens: true, renewals: [1, 2, 0], ticks: 1, ..alone }
@@ -68,7 +93,9 @@ pub fn mutant(mutant: Mutant) -> Run {
             lease::Bounds { reopens: true, renewals: [0, 3, 1], ticks: 4, ..alone }
         }
         Mutant::ClockBeforeBase => lease::Bounds { ticks: 4, ..fast },
-        Mutant::OldAnchorKept => lease::Bounds { leaders: 2, uncommitted: 1, ticks: 4, ..fast },
+        Mutant::OldAnchorKept => {
+            lease::Bounds { leader_changes: 2, uncommitted: 1, ticks: 4, ..fast }
+        }
         Mutant::RateBeyondRho
         | Mutant::NoRateAllowance
         | Mutant::StampBeforeReceipt
@@ -76,44 +103,44 @@ pub fn mutant(mutant: Mutant) -> Run {
         | Mutant::GrantWithoutExpiry => alone,
         _ => alone, // Mutants of the other models returned above.
     };
-    explore(mutant.id(), Lease::new(bounds, Some(mutant)), BreadthFirst, LIMIT)
+    explore(mutant.id(), LeaseModel::new(bounds, Some(mutant)), BreadthFirst, SEARCH_TIMEOUT)
 }
 
-fn in_people(mutant: Mutant) -> Option<people::Bounds> {
+fn approval_bounds_for(mutant: Mutant) -> Option<people::Bounds> {
     Some(match mutant {
         Mutant::ApprovalNotBound | Mutant::ApprovalNotUsedUp => {
-            people::Bounds { leaves: 0, ..side_by_side() }
+            people::Bounds { leaves: 0, ..concurrent_requests() }
         }
         Mutant::OneHumanTwice | Mutant::ApprovalOutlivesLog | Mutant::ApprovalOutlivesWall => {
-            people::Bounds { noes: 0, ..noes_and_time() }
+            people::Bounds { denials: 0, ..denials_and_expiry() }
         }
-        Mutant::DenialIgnored => people::Bounds { waits: 0, ..noes_and_time() },
+        Mutant::DenialIgnored => people::Bounds { waits: 0, ..denials_and_expiry() },
         _ => return None,
     })
 }
 
 /// Returns bounds for two concurrent or consecutive requests, their approvals, and a worker that leaves.
-pub fn side_by_side() -> people::Bounds {
-    people::Bounds { asks: 2, approvals: 2, noes: 0, waits: 0, leaves: 1 }
+pub fn concurrent_requests() -> people::Bounds {
+    people::Bounds { requests: 2, approvals: 2, denials: 0, waits: 0, leaves: 1 }
 }
 
 /// Returns bounds for one request that is approved, denied or cancelled, or that expires.
-pub fn noes_and_time() -> people::Bounds {
-    people::Bounds { asks: 1, approvals: 1, noes: 1, waits: 2, leaves: 0 }
+pub fn denials_and_expiry() -> people::Bounds {
+    people::Bounds { requests: 1, approvals: 1, denials: 1, waits: 2, leaves: 0 }
 }
 
-fn in_sinks(mutant: Mutant) -> Option<sinks::Bounds> {
+fn sink_bounds_for(mutant: Mutant) -> Option<sinks::Bounds> {
     Some(match mutant {
         Mutant::TailBeforeSeal
         | Mutant::EverySinkRequired
         | Mutant::SealDuringWrite
         | Mutant::SealNotKept => failover(),
-        Mutant::ForkNotCut => sinks::Bounds { returns: 1, ..failover() },
+        Mutant::ForkNotCut => sinks::Bounds { reconnects: 1, ..failover() },
         Mutant::MaximumInMemory => sinks::Bounds { crashes: 1, ..failover() },
-        Mutant::TokenReadAtWrite => sinks::Bounds { crashes: 0, returns: 1, ..failover() },
-        Mutant::SwitchoverUnsealed => cut_short(),
+        Mutant::TokenReadAtWrite => sinks::Bounds { crashes: 0, reconnects: 1, ..failover() },
+        Mutant::SwitchoverUnsealed => interrupted_switchover(),
         Mutant::BarrierIsAFlag | Mutant::AbortAfterHandover | Mutant::ControllerHandsOver => {
-            sinks::Bounds { prompt: true, ..switchover() }
+            sinks::Bounds { immediate: true, ..switchover() }
         }
         _ => return None,
     })
@@ -126,14 +153,14 @@ pub fn failover() -> sinks::Bounds {
         turns: 4,
         silences: 1,
         may_be_silent: vec![0],
-        returns: 0,
+        reconnects: 0,
         crashes: 0,
         may_crash: vec![2],
         switchovers: 0,
         resumes: 0,
-        late: 0,
+        delayed_responses: 0,
         mode: Mode::Auto,
-        prompt: true,
+        immediate: true,
     }
 }
 
@@ -146,7 +173,7 @@ pub fn switchover() -> sinks::Bounds {
         switchovers: 1,
         resumes: 1,
         mode: Mode::Approve,
-        prompt: false,
+        immediate: false,
         ..failover()
     }
 }
@@ -157,10 +184,10 @@ pub fn lease_time(ticks: u8) -> lease::Bounds {
         ticks,
         renewals: [1, 0, 2],
         reopens: false,
-        leaders: 1,
+        leader_changes: 1,
         uncommitted: 2,
         repeats: 0,
-        given: 0,
+        releases: 0,
         restores: 0,
         leader_rates: vec![Rate::Slow, Rate::Fast],
     }
@@ -172,13 +199,23 @@ pub fn lease_fast(ticks: u8) -> lease::Bounds {
 }
 
 /// Returns bounds with a lease release or session end, combined with a leader change.
-pub fn lease_given(ticks: u8) -> lease::Bounds {
-    lease::Bounds { given: 1, uncommitted: 1, leader_rates: vec![Rate::Fast], ..lease_time(ticks) }
+pub fn lease_released(ticks: u8) -> lease::Bounds {
+    lease::Bounds {
+        releases: 1,
+        uncommitted: 1,
+        leader_rates: vec![Rate::Fast],
+        ..lease_time(ticks)
+    }
 }
 
 /// Returns bounds with duplicated requests and retried renewals.
 pub fn lease_repeated(ticks: u8) -> lease::Bounds {
-    lease::Bounds { repeats: 1, leaders: 0, leader_rates: vec![Rate::Fast], ..lease_time(ticks) }
+    lease::Bounds {
+        repeats: 1,
+        leader_changes: 0,
+        leader_rates: vec![Rate::Fast],
+        ..lease_time(ticks)
+    }
 }
 
 /// Returns bounds in which a second process starts with the holder's identity while the first is still running.
@@ -186,7 +223,7 @@ pub fn lease_reopened(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         renewals: [1, 2, 1],
         reopens: true,
-        leaders: 0,
+        leader_changes: 0,
         leader_rates: vec![Rate::Fast],
         ..lease_time(ticks)
     }
@@ -197,15 +234,15 @@ pub fn lease_restored(ticks: u8) -> lease::Bounds {
     lease::Bounds {
         renewals: [1, 0, 2],
         restores: 1,
-        leaders: 0,
+        leader_changes: 0,
         leader_rates: vec![Rate::Fast],
         ..lease_time(ticks)
     }
 }
 
 /// Returns bounds for a switchover whose holder goes silent midway, with enough time for its lease to expire.
-pub fn cut_short() -> sinks::Bounds {
-    sinks::Bounds { writes: 0, silences: 1, turns: 3, prompt: true, ..switchover() }
+pub fn interrupted_switchover() -> sinks::Bounds {
+    sinks::Bounds { writes: 0, silences: 1, turns: 3, immediate: true, ..switchover() }
 }
 
 #[cfg(test)]
@@ -215,32 +252,32 @@ mod tests {
     #[test]
     fn the_lease_holds_within_a_small_bound() {
         for bounds in [
-            lease::Bounds { leader_rates: vec![Rate::Fast], leaders: 0, ..lease_time(5) },
+            lease::Bounds { leader_rates: vec![Rate::Fast], leader_changes: 0, ..lease_time(5) },
             lease::Bounds { renewals: [0, 0, 2], ..lease_restored(4) },
         ] {
-            let run = explore("small", Lease::new(bounds, None), DepthFirst, LIMIT);
-            assert!(run.is_green(), "{run}");
+            let run = explore("small", LeaseModel::new(bounds, None), DepthFirst, SEARCH_TIMEOUT);
+            assert!(run.passed(), "{run}");
         }
     }
 
     #[test]
     fn the_fence_holds_within_a_small_bound() {
-        let moved = sinks::Bounds { prompt: true, resumes: 0, ..switchover() };
+        let moved = sinks::Bounds { immediate: true, resumes: 0, ..switchover() };
         for bounds in [failover(), moved] {
-            let run = explore("small", Sinks::new(bounds, None), DepthFirst, LIMIT);
-            assert!(run.is_green(), "{run}");
+            let run = explore("small", SinkModel::new(bounds, None), DepthFirst, SEARCH_TIMEOUT);
+            assert!(run.passed(), "{run}");
         }
     }
 
     #[test]
-    fn people_are_counted_within_a_small_bound() {
-        let bounds = people::Bounds { noes: 0, waits: 2, ..noes_and_time() };
-        let run = explore("small", People::new(bounds, None), DepthFirst, LIMIT);
-        assert!(run.is_green(), "{run}");
+    fn approval_rules_hold_within_a_small_bound() {
+        let bounds = people::Bounds { denials: 0, waits: 2, ..denials_and_expiry() };
+        let run = explore("small", ApprovalModel::new(bounds, None), DepthFirst, SEARCH_TIMEOUT);
+        assert!(run.passed(), "{run}");
     }
 
     #[test]
-    fn mistakes_are_found() {
+    fn mutants_violate_the_expected_properties() {
         for (mutant_, property) in [
             (Mutant::DeadlineFromAnswer, "holder_stops_g_before_the_next_grant"),
             (Mutant::OpenInherits, "one_holder"),
@@ -250,7 +287,7 @@ mod tests {
             (Mutant::DenialIgnored, "a_no_is_final"),
         ] {
             let run = mutant(mutant_);
-            assert!(run.found.iter().any(|found| found.property == property), "{run}");
+            assert!(run.counterexamples.iter().any(|found| found.property == property), "{run}");
         }
     }
 }

@@ -23,7 +23,7 @@ pub enum Rate {
 }
 
 impl Rate {
-    pub fn ms(self) -> u64 {
+    pub fn ms_per_tick(self) -> u64 {
         match self {
             Self::TooSlow => TICK_MS / 2,
             Self::Slow => TICK_MS * 3 / 4,
@@ -45,14 +45,14 @@ pub fn timing(mutant: Option<Mutant>) -> Timing {
 
 /// Returns the reading at `tick` of a process clock that runs at `rate`.
 pub fn boot_ns(rate: Rate, tick: u8) -> BootNs {
-    u64::from(tick) * rate.ms() * 1_000_000
+    u64::from(tick) * rate.ms_per_tick() * 1_000_000
 }
 
 /// Returns whether the holder's deadline passes at least `guard` of true time before `tick`.
 pub fn stops_before(held: &HeldLease, rate: Rate, tick: u8, guard: Millis) -> bool {
     // The deadline in true time is `deadline / rate * TICK_MS`. Cross-multiply to avoid dividing by the rate.
     let stop = held.deadline / 1_000_000 * TICK_MS;
-    let start = (u64::from(tick) * TICK_MS).saturating_sub(guard.0) * rate.ms();
+    let start = (u64::from(tick) * TICK_MS).saturating_sub(guard.0) * rate.ms_per_tick();
     stop <= start
 }
 
@@ -63,8 +63,8 @@ mod tests {
     #[test]
     fn both_spans_are_whole_ticks_of_the_worst_clock() {
         let timing = timing(None);
-        assert_eq!(timing.holder_span().0, 3 * Rate::Slow.ms());
-        assert_eq!(timing.expiry().0, 4 * Rate::Fast.ms());
+        assert_eq!(timing.holder_span().0, 3 * Rate::Slow.ms_per_tick());
+        assert_eq!(timing.expiry().0, 4 * Rate::Fast.ms_per_tick());
         assert!(timing.guard.0 < TICK_MS, "a tick less than the proof's gap breaks the margin");
     }
 }

@@ -38,31 +38,31 @@ pub const NOW: Stamp = Stamp { log: LogTime(1 << 40), wall: WallTime(1 << 41) };
 
 /// A canonical state machine and its controller's lazily computed proposals.
 #[derive(Debug)]
-pub struct Node {
+pub struct CanonicalMachine {
     machine: Machine,
     advance: OnceLock<Vec<Digested<Command>>>,
 }
 
-impl PartialEq for Node {
+impl PartialEq for CanonicalMachine {
     fn eq(&self, other: &Self) -> bool {
         self.machine == other.machine
     }
 }
 
-impl Eq for Node {}
+impl Eq for CanonicalMachine {}
 
 /// A shared state machine in canonical form.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Cluster(Digested<Node>);
+pub struct Cluster(Digested<CanonicalMachine>);
 
 impl Cluster {
     pub fn new(machine: &Machine) -> Self {
-        let node = Node { machine: canonical(machine), advance: OnceLock::new() };
+        let node = CanonicalMachine { machine: canonical(machine), advance: OnceLock::new() };
         // The digest omits the configuration, which is the same in every state of a model.
         let machine = &node.machine;
         let (sessions, scopes) = (machine.sessions(), machine.scopes());
         let digest = digest_of(&(sessions, scopes, machine.promotions(), machine.regions()));
-        Self(Digested::with(digest, node))
+        Self(Digested::with_digest(digest, node))
     }
 
     pub fn machine(&self) -> &Machine {
@@ -84,29 +84,29 @@ pub struct Step {
     /// The entry's outcome. Of a refusal only the kind is kept, since the rest is human-readable text.
     pub answer: Arc<Result<Outcome, &'static str>>,
     /// How far the entry advanced LogTime.
-    pub moved: u64,
+    pub advanced_ms: u64,
 }
 
 /// An entry's timestamp, as offsets in milliseconds from the state machine's current time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Ahead {
+pub struct TimeOffset {
     pub log: i64,
     pub wall: i64,
 }
 
-impl Ahead {
+impl TimeOffset {
     pub fn both(ms: i64) -> Self {
         Self { log: ms, wall: ms }
     }
 }
 
-type Shard = HashMap<(u64, u64), Applied>;
+type Shard = HashMap<(u64, u64), CacheEntry>;
 
 /// A cached result, with the state and entry that produced it.
 #[derive(Debug)]
-struct Applied {
+struct CacheEntry {
     before: Cluster,
-    ahead: Ahead,
+    ahead: TimeOffset,
     actor: Actor,
     command: Command,
     step: Step,
@@ -117,32 +117,38 @@ struct Applied {
 pub struct Applier {
     mutant: Option<Mutant>,
     shards: Vec<Mutex<Shard>>,
-    applied: AtomicUsize,
+    applied_count: AtomicUsize,
 }
 
 /// Number of separately locked cache shards that the checker's threads share.
 const SHARDS: usize = 64;
 /// Maximum cached entries per shard. An entry that includes promotions takes about 20 kB.
-const SHARD_KEEPS: usize = 1024;
+const SHARD_CAPACITY: usize = 1024;
 
 impl Applier {
     pub fn new(mutant: Option<Mutant>) -> Arc<Self> {
         Arc::new(Self {
             mutant,
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            applied: AtomicUsize::new(0),
+            applied_count: AtomicUsize::new(0),
         })
     }
 
     /// Returns the number of entries that were applied rather than found in the cache.
-    pub fn applied(&self) -> usize {
-        self.applied.load(Ordering::Relaxed)
+    pub fn applied_count(&self) -> usize {
+        self.applied_count.load(Ordering::Relaxed)
     }
 
-    pub fn apply(&self, before: &Cluster, ahead: Ahead, actor: &Actor, command: &Command) -> Step {
+    pub fn apply(
+        &self,
+        before: &Cluster,
+        ahead: TimeOffset,
+        actor: &Actor,
+        command: &Command,
+    ) -> Step {
         let key = (before.0.digest(), quick_digest(ahead, command));
         let shard = &self.shards[(key.0 ^ key.1) as usize % SHARDS];
-        let same = |known: &&Applied| {
+        let same = |known: &&CacheEntry| {
             known.before == *before
                 && known.ahead == ahead
                 && known.actor == *actor
@@ -152,19 +158,26 @@ impl Applier {
         if let Some(step) = known(&shard.lock().unwrap_or_else(PoisonError::into_inner)) {
             return step;
         }
-        let step = self.apply_anew(before, ahead, actor, command);
+        let step = self.apply_uncached(before, ahead, actor, command);
         let (actor, command) = (actor.clone(), command.clone());
-        let applied = Applied { before: before.clone(), ahead, actor, command, step: step.clone() };
-        self.applied.fetch_add(1, Ordering::Relaxed);
+        let applied =
+            CacheEntry { before: before.clone(), ahead, actor, command, step: step.clone() };
+        self.applied_count.fetch_add(1, Ordering::Relaxed);
         let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
-        if shard.len() >= SHARD_KEEPS {
+        if shard.len() >= SHARD_CAPACITY {
             shard.clear(); // Evicted results are recomputed on demand.
         }
         shard.insert(key, applied);
         step
     }
 
-    fn apply_anew(&self, before: &Cluster, ahead: Ahead, actor: &Actor, command: &Command) -> Step {
+    fn apply_uncached(
+        &self,
+        before: &Cluster,
+        ahead: TimeOffset,
+        actor: &Actor,
+        command: &Command,
+    ) -> Step {
         let mut machine = before.machine().clone();
         let stamp = Stamp {
             log: LogTime(NOW.log.0.saturating_add_signed(ahead.log)),
@@ -172,20 +185,20 @@ impl Applier {
         };
         let entry = entry(stamp, actor, command);
         let answer = machine.apply(1, &entry).answer;
-        let moved = machine.now().log.since(NOW.log).0;
+        let advanced_ms = machine.now().log.since(NOW.log).0;
         if let Some(mutant) = self.mutant {
             mutant.edit(before.machine(), command, &answer, &mut machine);
         }
         Step {
             cluster: Cluster::new(&machine),
             answer: Arc::new(answer.map_err(|refusal| refusal.kind())),
-            moved,
+            advanced_ms,
         }
     }
 }
 
 /// Returns a cheap hash for the cache lookup. Collisions are harmless, because a hit is confirmed by comparison.
-fn quick_digest(ahead: Ahead, command: &Command) -> u64 {
+fn quick_digest(ahead: TimeOffset, command: &Command) -> u64 {
     let mut hasher = DefaultHasher::new();
     ahead.hash(&mut hasher);
     match command {
@@ -248,28 +261,28 @@ pub fn canonical(machine: &Machine) -> Machine {
         form.load(Record::Region(region));
     }
     for session in machine.sessions().values() {
-        form.load(Record::Session(session_form(session.clone(), &shift)));
+        form.load(Record::Session(canonical_session(session.clone(), &shift)));
     }
     let window = machine.limits().regrant_window;
     for scope in machine.scopes().values() {
         let mut scope = scope.clone();
         scope.regrants.retain(|at| now.log.since(*at) < window);
-        form.load(Record::Scope(scope_form(scope, &shift)));
+        form.load(Record::Scope(canonical_scope(scope, &shift)));
     }
     for promotion in machine.promotions().values() {
-        form.load(Record::Promotion(promotion_form(promotion.clone(), &shift)));
+        form.load(Record::Promotion(canonical_promotion(promotion.clone(), &shift)));
     }
     form
 }
 
 /// Canonicalizes a session. Wall times inside reports are not shifted, because the model's workers report no real ones.
-fn session_form(mut session: Session, shift: &Shift) -> Session {
+fn canonical_session(mut session: Session, shift: &Shift) -> Session {
     shift.log(&mut session.opened_at);
     shift.log(&mut session.renewed_at);
     session
 }
 
-fn scope_form(mut scope: Scope, shift: &Shift) -> Scope {
+fn canonical_scope(mut scope: Scope, shift: &Shift) -> Scope {
     scope.rev = 1;
     shift.log(&mut scope.phase_since);
     if let Some(lease) = &mut scope.lease {
@@ -289,7 +302,7 @@ fn scope_form(mut scope: Scope, shift: &Shift) -> Scope {
     scope
 }
 
-fn promotion_form(mut promotion: Promotion, shift: &Shift) -> Promotion {
+fn canonical_promotion(mut promotion: Promotion, shift: &Shift) -> Promotion {
     shift.log(&mut promotion.opened.log);
     promotion.opened.wall = WallTime::default();
     if promotion.state == State::Waiting {
@@ -338,7 +351,7 @@ mod tests {
     use crate::setup;
     use cryptorun_core::controller::directive::{self, Want};
     use cryptorun_core::model::command::{
-        Answer, Approve, Cancel, Deny, OpenSession, Release, Renew, Report, RequestPromotion,
+        Approve, Cancel, CommandResult, Deny, OpenSession, Release, Renew, Report, RequestPromotion,
     };
     use cryptorun_core::model::config::Limits;
     use cryptorun_core::model::promotion::Kind;
@@ -350,9 +363,9 @@ mod tests {
     use cryptorun_core::types::time::{Millis, Profile, Timing};
 
     /// A SplitMix64 random number generator.
-    struct Dice(u64);
+    struct SplitMix64(u64);
 
-    impl Dice {
+    impl SplitMix64 {
         fn below(&mut self, bound: u64) -> u64 {
             self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mut z = self.0;
@@ -363,37 +376,37 @@ mod tests {
     }
 
     /// Returns a random actor and command, usually valid in the cluster's current state.
-    fn draw(dice: &mut Dice, cluster: &Cluster) -> (Actor, Command) {
+    fn random_command(rng: &mut SplitMix64, cluster: &Cluster) -> (Actor, Command) {
         let machine = cluster.machine();
-        let at = dice.below(3) as usize;
+        let at = rng.below(3) as usize;
         let region = setup::regions()[at].clone();
         let worker = Actor::Worker(region.to_string());
         let newest = machine.sessions().values().filter(|s| s.region == region);
         let newest = newest.max_by_key(|s| s.key.boot);
-        let boot = newest.map_or(0, |s| s.key.boot) + u64::from(dice.below(8) == 0);
+        let boot = newest.map_or(0, |s| s.key.boot) + u64::from(rng.below(8) == 0);
         let session = SessionKey { worker: region.0.clone(), boot };
         let id = machine.promotions().keys().last().copied();
-        let person = Actor::Person(["ana", "ben"][dice.below(2) as usize].into());
-        match dice.below(16) {
+        let person = Actor::Person(["ana", "ben"][rng.below(2) as usize].into());
+        match rng.below(16) {
             0..4 => {
                 let commands = cluster.advance();
-                let at = dice.below(commands.len().max(1) as u64) as usize;
+                let at = rng.below(commands.len().max(1) as u64) as usize;
                 let command = commands.get(at).map_or(Command::Tick, |c| Command::clone(c));
                 (Actor::Controller, command)
             }
-            4..11 if newest.is_some() && dice.below(8) > 0 => {
+            4..11 if newest.is_some() && rng.below(8) > 0 => {
                 let wants = directive::for_session(machine, &session);
                 let sealed = wants.iter().find_map(|directive| match directive.want {
                     Want::Seal { token } => Some(Sealed { token, end: Position::START }),
                     _ => None,
                 });
-                let token = machine.scopes()[&setup::warm()].highest;
+                let token = machine.scopes()[&setup::warm_scope()].highest;
                 let drains = wants.iter().any(|d| matches!(d.want, Want::Drain { .. }));
                 let barrier = drains.then_some(Position::START);
                 let report = ScopeReport { sealed, token, barrier, ..ScopeReport::default() };
-                let scopes = [(setup::warm(), report)].into();
+                let scopes = [(setup::warm_scope(), report)].into();
                 let report = WorkerReport { scopes, ..WorkerReport::default() };
-                let seq = newest.map_or(0, |s| s.renew_seq) + dice.below(4).min(1);
+                let seq = newest.map_or(0, |s| s.renew_seq) + rng.below(4).min(1);
                 (worker, Command::Renew(Renew { session, seq, report }))
             }
             4..11 => {
@@ -403,8 +416,8 @@ mod tests {
             11 => {
                 let kind = [Kind::Switchover, Kind::Failover, Kind::Emergency];
                 let ask = RequestPromotion {
-                    kind: kind[dice.below(3) as usize],
-                    scope: setup::warm(),
+                    kind: kind[rng.below(3) as usize],
+                    scope: setup::warm_scope(),
                     from: None,
                     to: region,
                     reason: Some("a test".to_owned()),
@@ -412,7 +425,7 @@ mod tests {
                 };
                 (person, Command::RequestPromotion(ask))
             }
-            12 => match (id, dice.below(8)) {
+            12 => match (id, rng.below(8)) {
                 (None, _) => (Actor::Node(1), Command::Tick),
                 (Some(promotion), 0) => {
                     (person, Command::Deny(Deny { promotion, reason: "no".to_owned() }))
@@ -424,7 +437,7 @@ mod tests {
                 }
             },
             13 => {
-                let down = Path::down(Millis(dice.below(50_000)));
+                let down = Path::down(Millis(rng.below(50_000)));
                 let mut report = RegionReport::default();
                 for other in setup::regions().into_iter().filter(|other| *other != region) {
                     report.control.insert(other.clone(), down);
@@ -433,10 +446,10 @@ mod tests {
                 let node = Actor::Node(at as u64 + 1);
                 (node, Command::Report(Report { region, report }))
             }
-            14 if dice.below(6) == 0 => {
-                let token = machine.scopes()[&setup::warm()].highest;
+            14 if rng.below(6) == 0 => {
+                let token = machine.scopes()[&setup::warm_scope()].highest;
                 let end = Position::START;
-                let scope = setup::warm();
+                let scope = setup::warm_scope();
                 (worker, Command::Release(Release { session, scope, token, end, keep_for: None }))
             }
             _ => (Actor::Node(1), Command::Tick),
@@ -444,7 +457,7 @@ mod tests {
     }
 
     /// Returns whether two responses are of the same kind. Their contents may differ, because they mention times.
-    fn alike(a: &Answer, b: &Result<Outcome, &'static str>) -> bool {
+    fn is_same_kind(a: &CommandResult, b: &Result<Outcome, &'static str>) -> bool {
         match (a, b) {
             (Ok(a), Ok(b)) => std::mem::discriminant(a) == std::mem::discriminant(b),
             (Err(a), Err(b)) => a.kind() == *b,
@@ -458,14 +471,14 @@ mod tests {
         let config = || setup::config(timing, Limits::default(), 3, Mode::Approve);
         let (mut accepted, mut grants) = (0, 0);
         for seed in 0..40 {
-            let mut dice = Dice(seed);
-            let mut canon = setup::founded(config());
+            let mut rng = SplitMix64(seed);
+            let mut canon = setup::init_cluster(config());
             let mut full = canon.machine().clone();
             let applier = Applier::new(None);
             for index in 2..400 {
-                let (actor, command) = draw(&mut dice, &canon);
-                let spread = [1_500, 1_500, 1_500, 20_000][dice.below(4) as usize];
-                let ahead = Ahead::both(dice.below(spread) as i64 - 200);
+                let (actor, command) = random_command(&mut rng, &canon);
+                let spread = [1_500, 1_500, 1_500, 20_000][rng.below(4) as usize];
+                let ahead = TimeOffset::both(rng.below(spread) as i64 - 200);
                 let now = full.now();
                 let stamp = Stamp {
                     log: LogTime(now.log.0.saturating_add_signed(ahead.log)),
@@ -473,7 +486,11 @@ mod tests {
                 };
                 let answer = full.apply(index, &entry(stamp, &actor, &command)).answer;
                 let step = applier.apply(&canon, ahead, &actor, &command);
-                assert!(alike(&answer, &step.answer), "{command:?}: {answer:?}, {:?}", step.answer);
+                assert!(
+                    is_same_kind(&answer, &step.answer),
+                    "{command:?}: {answer:?}, {:?}",
+                    step.answer
+                );
                 assert_eq!(canonical(&full), *step.cluster.machine(), "after {command:?}");
                 let commands: Vec<Command> = steps::advance(&full);
                 let same = step.cluster.advance().iter().map(|command| &**command).eq(&commands);
@@ -481,7 +498,7 @@ mod tests {
                 accepted += u32::from(answer.is_ok());
                 canon = step.cluster;
             }
-            grants += full.scopes()[&setup::warm()].history.len();
+            grants += full.scopes()[&setup::warm_scope()].history.len();
         }
         assert!(accepted > 5000 && grants > 20, "{accepted} accepted, {grants} grants");
     }

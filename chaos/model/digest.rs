@@ -21,7 +21,7 @@ impl<T: Debug> Digested<T> {
     }
 
     /// Wraps `value` with a caller-supplied digest, which must be the same for equal values.
-    pub fn with(digest: u64, value: T) -> Self {
+    pub fn with_digest(digest: u64, value: T) -> Self {
         Self { value: Arc::new(value), digest }
     }
 
@@ -32,16 +32,16 @@ impl<T: Debug> Digested<T> {
 
 /// Returns the hash of a value's `Debug` output.
 pub fn digest_of(value: &impl Debug) -> u64 {
-    let mut sink = Sink(DefaultHasher::new());
+    let mut sink = HashWriter(DefaultHasher::new());
     // Hashing cannot fail. A failing `Debug` implementation would only weaken the digest, since equality compares the
     // values.
     let _ = write!(sink, "{value:?}");
     sink.0.finish()
 }
 
-struct Sink(DefaultHasher);
+struct HashWriter(DefaultHasher);
 
-impl Write for Sink {
+impl Write for HashWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.0.write(text.as_bytes());
         Ok(())

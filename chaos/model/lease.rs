@@ -10,10 +10,10 @@
 mod explore;
 mod trace;
 
-pub use trace::short;
+pub use trace::describe_command;
 
 use crate::clock::{self, Rate, boot_ns};
-use crate::cluster::{Ahead, Applier, Cluster};
+use crate::cluster::{Applier, Cluster, TimeOffset};
 use crate::digest::Digested;
 use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
@@ -41,13 +41,13 @@ pub struct Bounds {
     pub renewals: [u8; 3],
     /// Whether the second process with the holder's identity may open a session.
     pub reopens: bool,
-    pub leaders: u8,
+    pub leader_changes: u8,
     /// Maximum number of entries that are stamped but not yet committed.
     pub uncommitted: usize,
     /// Number of duplicated requests and retried renewals.
     pub repeats: u8,
     /// Number of lease releases and session ends.
-    pub given: u8,
+    pub releases: u8,
     /// Number of restores from the snapshot.
     pub restores: u8,
     /// Clock rates that a leader may have.
@@ -66,34 +66,34 @@ pub struct State {
     pub leader: Option<Leader>,
     /// The LogTime offset that the first leader would have if it had kept its clock anchor. Used only by a mutant.
     pub old_anchor: Option<i64>,
-    pub pending: Vec<Stamped>,
+    pub pending: Vec<PendingEntry>,
     pub requests: BTreeSet<Request>,
-    pub answers: Vec<Reply>,
+    pub responses: Vec<Reply>,
     pub processes: [Process; 3],
     /// Tokens granted so far, with the tick of the grant's stamp.
     pub grants: Vec<(Token, u8)>,
     /// How the previous lease ended.
-    pub ended: Option<Ended>,
+    pub ended: Option<LeaseEnd>,
     /// Milliseconds of LogTime that must still pass after a restore before the controller may grant a lease.
-    pub quarantine: u64,
-    pub left: Left,
+    pub quarantine_ms: u64,
+    pub budget: ActionBudget,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
     /// The leader's LogTime minus the state machine's, in milliseconds.
-    pub ahead: i64,
+    pub offset_ms: i64,
     pub rate: Rate,
     /// Ticks since the leader first read its clock, capped at 1.
-    pub since: u8,
+    pub ticks_since_anchor: u8,
 }
 
 /// An uncommitted entry in the leader's log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Stamped {
-    pub ahead: i64,
+pub struct PendingEntry {
+    pub offset_ms: i64,
     pub tick: u8,
-    pub what: Proposal,
+    pub proposal: Proposal,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -134,31 +134,31 @@ pub struct Process {
     pub opening: bool,
     pub leases: Option<Digested<HeldLeases>>,
     /// The held leases as they were before the outstanding renewal was sent. Used only by a mutant.
-    pub unsent: Option<Digested<HeldLeases>>,
+    pub before_attempt: Option<Digested<HeldLeases>>,
     /// Sequence number of the renewal that awaits a response.
     pub outstanding: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Ended {
-    RanOut,
-    GivenBack,
+pub enum LeaseEnd {
+    Expired,
+    Released,
 }
 
 /// How many more times each bounded action may occur.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Left {
+pub struct ActionBudget {
     pub renewals: [u8; 3],
-    pub leaders: u8,
+    pub leader_changes: u8,
     pub repeats: u8,
-    pub given: u8,
+    pub releases: u8,
     pub restores: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A tick of true time passes.
-    Pass,
+    AdvanceTime,
     /// A process opens its session.
     Open(usize),
     /// A process starts a renewal.
@@ -178,16 +178,16 @@ pub enum Action {
     /// The oldest entry is committed and applied.
     Commit,
     /// A response reaches a process.
-    Answer { reply: Reply, to: usize },
+    DeliverResponse { reply: Reply, to: usize },
     /// The leader fails. Only its first `keep` uncommitted entries survive.
     LoseLeader { keep: usize },
     /// A node becomes leader. With `again`, it is the first leader being re-elected.
-    Lead { rate: Rate, again: bool },
+    ElectLeader { rate: Rate, again: bool },
     /// The cluster is restored from the snapshot taken before the first grant.
     Restore,
 }
 
-pub struct Lease {
+pub struct LeaseModel {
     pub bounds: Bounds,
     pub mutant: Option<Mutant>,
     pub facts: Arc<Facts>,
@@ -196,21 +196,21 @@ pub struct Lease {
     snapshot: Cluster,
 }
 
-impl Lease {
+impl LeaseModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
         let config = setup::one_region(clock::timing(mutant));
-        let founded = setup::founded(config);
+        let initialized = setup::init_cluster(config);
         Self {
             bounds,
             mutant,
             facts: Arc::default(),
             applier: Applier::new(mutant),
-            scope: setup::warm(),
-            snapshot: founded,
+            scope: setup::warm_scope(),
+            snapshot: initialized,
         }
     }
 
-    fn is(&self, mutant: Mutant) -> bool {
+    fn has_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 
@@ -225,14 +225,14 @@ impl Lease {
 
     fn apply(&self, state: &mut State, ahead: i64, actor: &Actor, command: &Command, tick: u8) {
         let before = state.cluster.clone();
-        let step = self.applier.apply(&before, Ahead::both(ahead), actor, command);
+        let step = self.applier.apply(&before, TimeOffset::both(ahead), actor, command);
         state.cluster = step.cluster;
-        let moved = step.moved.cast_signed();
-        state.leader.iter_mut().for_each(|leader| leader.ahead -= moved);
+        let moved = step.advanced_ms.cast_signed();
+        state.leader.iter_mut().for_each(|leader| leader.offset_ms -= moved);
         state.old_anchor.iter_mut().for_each(|ahead| *ahead -= moved);
-        state.pending.iter_mut().for_each(|entry| entry.ahead -= moved);
-        state.quarantine = state.quarantine.saturating_sub(step.moved);
-        self.watch(state, &before, command, tick);
+        state.pending.iter_mut().for_each(|entry| entry.offset_ms -= moved);
+        state.quarantine_ms = state.quarantine_ms.saturating_sub(step.advanced_ms);
+        self.update_ghost_state(state, &before, command, tick);
         if let Ok(Outcome::Renewed(renewed)) = &*step.answer {
             let to = PROCESSES
                 .iter()
@@ -243,28 +243,28 @@ impl Lease {
             let mut renewed = renewed.clone();
             renewed.now = Default::default(); // Informational only; no worker reads it.
             let reply = Reply { to, renewed: Digested::new(renewed) };
-            if !state.answers.contains(&reply) {
-                state.answers.push(reply);
-                state.answers.sort_by_key(|reply| (reply.to, reply.renewed.digest()));
+            if !state.responses.contains(&reply) {
+                state.responses.push(reply);
+                state.responses.sort_by_key(|reply| (reply.to, reply.renewed.digest()));
             }
         }
     }
 
     /// Updates the ghost state that the properties read: when each token was granted, and how the previous lease ended.
-    fn watch(&self, state: &mut State, before: &Cluster, command: &Command, tick: u8) {
+    fn update_ghost_state(&self, state: &mut State, before: &Cluster, command: &Command, tick: u8) {
         let lease = |cluster: &Cluster| {
             cluster.machine().scopes()[&self.scope].lease.as_ref().map(|lease| lease.token)
         };
-        let (was, is) = (lease(before), lease(&state.cluster));
-        if was.is_some() && is != was {
-            let given = matches!(command, Command::Release(_) | Command::EndSession(_));
-            state.ended = Some(if given { Ended::GivenBack } else { Ended::RanOut });
+        let (old_token, new_token) = (lease(before), lease(&state.cluster));
+        if old_token.is_some() && new_token != old_token {
+            let released = matches!(command, Command::Release(_) | Command::EndSession(_));
+            state.ended = Some(if released { LeaseEnd::Released } else { LeaseEnd::Expired });
         }
-        if let Some(token) = is.filter(|token| was != Some(*token)) {
+        if let Some(token) = new_token.filter(|token| old_token != Some(*token)) {
             state.grants.push((token, tick));
             match state.ended {
-                Some(Ended::RanOut) => self.facts.reached(Fact::GrantAfterRunOut),
-                Some(Ended::GivenBack) => self.facts.reached(Fact::GrantAfterGivingBack),
+                Some(LeaseEnd::Expired) => self.facts.reached(Fact::GrantAfterRunOut),
+                Some(LeaseEnd::Released) => self.facts.reached(Fact::GrantAfterGivingBack),
                 None => {}
             }
         }
@@ -300,7 +300,7 @@ impl Lease {
     }
 
     /// Returns the token at which the process's directive tells it to seal, if any.
-    fn to_seal(&self, cluster: &Cluster, process: usize) -> Option<Token> {
+    fn token_to_seal(&self, cluster: &Cluster, process: usize) -> Option<Token> {
         directive::for_session(cluster.machine(), &self.session(process)).into_iter().find_map(
             |directive| match directive.want {
                 Want::Seal { token } => Some(token),
@@ -310,29 +310,29 @@ impl Lease {
     }
 
     fn renew(&self, state: &mut State, from: usize) {
-        let sealed = self.to_seal(&state.cluster, from);
+        let sealed = self.token_to_seal(&state.cluster, from);
         let process = &mut state.processes[from];
         let Some(leases) = &process.leases else { return };
         let now = boot_ns(process.rate, state.tick);
         let mut next = HeldLeases::clone(leases);
-        let seq = next.attempt(now);
-        if self.is(Mutant::RetryResetsTime) {
-            match &process.unsent {
+        let seq = next.begin_attempt(now);
+        if self.has_mutant(Mutant::RetryResetsTime) {
+            match &process.before_attempt {
                 Some(unsent) if process.outstanding.is_some() => {
                     next = HeldLeases::clone(unsent);
-                    next.attempt(now);
+                    next.begin_attempt(now);
                 }
-                _ => process.unsent = Some(leases.clone()),
+                _ => process.before_attempt = Some(leases.clone()),
             }
         }
-        if !self.is(Mutant::DeadlineFromAnswer) {
+        if !self.has_mutant(Mutant::DeadlineFromAnswer) {
             process.leases = Some(Digested::new(next));
         }
         process.outstanding = Some(seq);
         state.requests.insert(Request::Renew { from, seq, sealed });
     }
 
-    fn answered(&self, state: &mut State, reply: &Reply, to: usize) {
+    fn handle_response(&self, state: &mut State, reply: &Reply, to: usize) {
         let process = &mut state.processes[to];
         let Some(leases) = &process.leases else {
             if process.opening && reply.to == to && reply.renewed.seq == 0 {
@@ -344,44 +344,46 @@ impl Lease {
         };
         let mut leases = HeldLeases::clone(leases);
         let mut renewed = Renewed::clone(&reply.renewed);
-        if self.is(Mutant::AnswerBySeqAlone) {
+        if self.has_mutant(Mutant::AnswerBySeqAlone) {
             renewed.cluster = leases.cluster();
             renewed.session = leases.session().clone();
         }
-        if self.is(Mutant::DeadlineFromAnswer) {
-            leases.attempt(boot_ns(process.rate, state.tick));
+        if self.has_mutant(Mutant::DeadlineFromAnswer) {
+            leases.begin_attempt(boot_ns(process.rate, state.tick));
         }
-        if self.is(Mutant::LateAnswerRevives) {
+        if self.has_mutant(Mutant::LateAnswerRevives) {
             for lease in &renewed.extended {
-                leases.refused(&lease.scope, lease.token);
+                leases.undo_relinquish(&lease.scope, lease.token);
             }
         }
-        if leases.answered(&renewed) {
+        if leases.apply_response(&renewed) {
             process.outstanding = None;
-            process.unsent = None;
+            process.before_attempt = None;
             process.leases = Some(Digested::new(leases));
         }
     }
 
     /// Returns the token under which the process would act now, if any.
-    fn acts(&self, state: &State, process: usize) -> Option<Token> {
+    fn acting_token(&self, state: &State, process: usize) -> Option<Token> {
         let process = &state.processes[process];
         let leases = process.leases.as_ref()?;
-        if self.is(Mutant::ActWithoutDeadline) {
+        if self.has_mutant(Mutant::ActWithoutDeadline) {
             return leases.held(&self.scope).map(|held| held.token);
         }
         leases.may_act(&self.scope, boot_ns(process.rate, state.tick))
     }
 
-    fn stamp(&self, leader: &Leader, what: &Proposal) -> i64 {
-        let renewal = matches!(what, Proposal::Request(Request::Renew { .. }));
-        let early = self.is(Mutant::StampBeforeReceipt) && renewal && leader.since > 0;
-        leader.ahead - if early { leader.rate.ms().cast_signed() } else { 0 }
+    fn stamp(&self, leader: &Leader, proposal: &Proposal) -> i64 {
+        let renewal = matches!(proposal, Proposal::Request(Request::Renew { .. }));
+        let early =
+            self.has_mutant(Mutant::StampBeforeReceipt) && renewal && leader.ticks_since_anchor > 0;
+        leader.offset_ms - if early { leader.rate.ms_per_tick().cast_signed() } else { 0 }
     }
 
-    fn append(&self, state: &mut State, what: Proposal) {
+    fn append(&self, state: &mut State, proposal: Proposal) {
         let Some(leader) = &state.leader else { return };
-        let stamped = Stamped { ahead: self.stamp(leader, &what), tick: state.tick, what };
+        let stamped =
+            PendingEntry { offset_ms: self.stamp(leader, &proposal), tick: state.tick, proposal };
         state.pending.push(stamped);
     }
 
@@ -390,27 +392,27 @@ impl Lease {
             return;
         }
         let entry = state.pending.remove(0);
-        let (actor, command) = match &entry.what {
+        let (actor, command) = match &entry.proposal {
             Proposal::Request(request) => (self.actor(request.from()), self.command(request)),
             Proposal::Controller(command) => (Actor::Controller, Command::clone(command)),
             Proposal::Tick => (Actor::Node(1), Command::Tick),
         };
-        self.apply(state, entry.ahead, &actor, &command, entry.tick);
+        self.apply(state, entry.offset_ms, &actor, &command, entry.tick);
     }
 
     /// Installs a new leader, which commits all surviving entries before it anchors its clock.
-    fn lead(&self, state: &mut State, rate: Rate, again: bool) {
+    fn elect_leader(&self, state: &mut State, rate: Rate, again: bool) {
         while !state.pending.is_empty() {
             self.commit(state);
         }
-        let mut ahead = 0;
-        if self.is(Mutant::ClockBeforeBase) {
-            ahead = i64::from(state.tick) * rate.ms().cast_signed();
+        let mut offset_ms = 0;
+        if self.has_mutant(Mutant::ClockBeforeBase) {
+            offset_ms = i64::from(state.tick) * rate.ms_per_tick().cast_signed();
         }
         if let Some(old) = state.old_anchor.filter(|_| again) {
-            ahead = old;
+            offset_ms = old;
         }
-        state.leader = Some(Leader { ahead, rate, since: 0 });
+        state.leader = Some(Leader { offset_ms, rate, ticks_since_anchor: 0 });
     }
 
     fn restore(&self, state: &mut State) {
@@ -419,21 +421,21 @@ impl Lease {
         state.pending.clear();
         state.grants.clear(); // Leases from before the restore are still checked against new grants.
         state.ended = None;
-        state.quarantine = match self.is(Mutant::RestoreGrantsAtOnce) {
+        state.quarantine_ms = match self.has_mutant(Mutant::RestoreGrantsAtOnce) {
             true => 0,
             false => clock::timing(self.mutant).expiry().0,
         };
         let rate = state.leader.map_or(Rate::Fast, |leader| leader.rate);
-        state.leader = Some(Leader { ahead: 0, rate, since: 0 });
+        state.leader = Some(Leader { offset_ms: 0, rate, ticks_since_anchor: 0 });
     }
 
     /// Drops responses that no worker can accept any more, which is equivalent to losing them.
-    fn forget_stale(&self, state: &mut State) {
-        if self.is(Mutant::AnswerBySeqAlone) {
+    fn drop_stale_responses(&self, state: &mut State) {
+        if self.has_mutant(Mutant::AnswerBySeqAlone) {
             return;
         }
         let processes = &state.processes;
-        state.answers.retain(|reply| {
+        state.responses.retain(|reply| {
             let process = &processes[reply.to];
             process.outstanding == Some(reply.renewed.seq)
                 || (process.opening && reply.renewed.seq == 0)

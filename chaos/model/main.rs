@@ -36,52 +36,53 @@ enum Cmd {
 
 fn main() -> ExitCode {
     let begun = Instant::now();
-    let good = match Args::parse().command {
+    let passed = match Args::parse().command {
         Cmd::Check { only } => check(&only.unwrap_or_default()),
         Cmd::Mutants { only } => mutants(&only.unwrap_or_default()),
         Cmd::Explain { mutant } => return explain(&mutant),
     };
     println!(
         "{} in {:.1} s",
-        if good { "all good" } else { "FAILED" },
+        if passed { "all good" } else { "FAILED" },
         begun.elapsed().as_secs_f32()
     );
-    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn check(only: &str) -> bool {
-    let mut good = true;
+    let mut passed = true;
     for (_, case) in cases::checks().into_iter().filter(|(name, _)| name.contains(only)) {
         let run = case();
         println!("{run}");
-        good &= run.is_green();
+        passed &= run.passed();
     }
-    good
+    passed
 }
 
 fn mutants(only: &str) -> bool {
-    let mut good = true;
+    let mut passed = true;
     for mutant in Mutant::ALL.iter().copied().filter(|m| m.id().contains(only)) {
         let run = cases::mutant(mutant);
         // A mutant that only blocks progress violates no property. It is detected by a fact that is never reached.
-        let missed = mutant.hides().filter(|fact| run.missed().contains(fact) && run.complete);
+        let missed =
+            mutant.blocked_fact().filter(|fact| run.missed_facts().contains(fact) && run.complete);
         let missed = missed.map_or("NOT FOUND", |fact| fact.name());
-        let by = run.found.first().map_or(missed, |found| found.property);
-        let steps = run.found.first().map_or(0, |found| found.trace.len());
+        let by = run.counterexamples.first().map_or(missed, |found| found.property);
+        let steps = run.counterexamples.first().map_or(0, |found| found.trace.len());
         println!(
             "{:<28} {by:<40} {steps:>3} steps {:>9} states {:>6.1} s   {}",
             mutant.id(),
             run.states,
-            run.took.as_secs_f32(),
+            run.elapsed.as_secs_f32(),
             mutant.text(),
         );
-        good &= by != "NOT FOUND";
+        passed &= by != "NOT FOUND";
     }
-    good
+    passed
 }
 
 fn explain(name: &str) -> ExitCode {
-    let Some(mutant) = Mutant::named(name) else {
+    let Some(mutant) = Mutant::from_id(name) else {
         let known: Vec<&str> = Mutant::ALL.iter().map(|mutant| mutant.id()).collect();
         eprintln!("error: no mutant '{name}'; known: {}", known.join(", "));
         return ExitCode::from(2);

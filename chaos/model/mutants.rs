@@ -7,7 +7,7 @@
 use crate::facts::Fact;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::{MoveRequest, decide};
-use cryptorun_core::model::command::{Answer, Command, StepDone, StepFailed};
+use cryptorun_core::model::command::{Command, CommandResult, StepDone, StepFailed};
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Outcome as Ended, Promotion, State, StepState};
 use cryptorun_core::model::record::Record;
@@ -70,17 +70,23 @@ mutants! {
 }
 
 impl Mutant {
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_id(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|mutant| mutant.id() == name)
     }
 
     /// Returns the fact that this mutant makes unreachable, if the mutant only blocks progress.
-    pub fn hides(self) -> Option<Fact> {
+    pub fn blocked_fact(self) -> Option<Fact> {
         (self == Self::EverySinkRequired).then_some(Fact::GrantWithUnsealedSink)
     }
 
     /// Modifies the state machine after an entry was applied, as the bug would have.
-    pub fn edit(self, before: &Machine, command: &Command, answer: &Answer, after: &mut Machine) {
+    pub fn edit(
+        self,
+        before: &Machine,
+        command: &Command,
+        answer: &CommandResult,
+        after: &mut Machine,
+    ) {
         let accepted = answer.is_ok();
         match (self, command) {
             (Self::OpenFrees, Command::OpenSession(open)) if accepted => {
@@ -115,9 +121,9 @@ impl Mutant {
                     after.clone_from(before);
                 }
             }
-            (Self::ApprovalNotBound, _) => bind_anew(after),
+            (Self::ApprovalNotBound, _) => rebind_open_promotions(after),
             (Self::ApprovalNotUsedUp, Command::StepDone(done)) if accepted => {
-                run_again(done, after);
+                restart_completed_promotions(done, after);
             }
             (Self::ApprovalOutlivesLog, Command::RequestPromotion(_)) => {
                 change_promotions(after, |promotion| promotion.expires_log.0 += 1 << 32);
@@ -175,7 +181,7 @@ fn change_promotions(machine: &mut Machine, change: impl Fn(&mut Promotion)) {
 }
 
 /// Rebinds each open promotion to the current facts, so that its approvals never become void.
-fn bind_anew(machine: &mut Machine) {
+fn rebind_open_promotions(machine: &mut Machine) {
     for mut promotion in machine.promotions().values().cloned().collect::<Vec<_>>() {
         if promotion.is_open() {
             bind(machine, &mut promotion);
@@ -195,7 +201,7 @@ fn bind(machine: &Machine, promotion: &mut Promotion) {
 }
 
 /// Restarts all earlier completed promotions when another promotion completes.
-fn run_again(done: &StepDone, machine: &mut Machine) {
+fn restart_completed_promotions(done: &StepDone, machine: &mut Machine) {
     if done.step != Step::Report {
         return;
     }

@@ -8,7 +8,7 @@
 mod explore;
 mod trace;
 
-use crate::cluster::{Ahead, Applier, Cluster, Step};
+use crate::cluster::{Applier, Cluster, Step, TimeOffset};
 use crate::digest::Digested;
 use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
@@ -38,11 +38,11 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct Bounds {
     /// Number of switchover requests.
-    pub asks: u8,
+    pub requests: u8,
     /// Number of approvals sent, whether accepted or rejected.
     pub approvals: u8,
     /// Number of denials and cancellations.
-    pub noes: u8,
+    pub denials: u8,
     /// Number of time jumps, each just over half an approval's lifetime, on LogTime, the wall clock or both.
     pub waits: u8,
     /// Number of workers that may end their session.
@@ -50,7 +50,7 @@ pub struct Bounds {
 }
 
 /// Slightly more than half of an approval's lifetime.
-const WAIT: Millis = Millis::mins(16);
+const WAIT_STEP: Millis = Millis::mins(16);
 
 /// Returns timing in which sessions outlast all waits, because this model does not check lease expiry.
 fn timing() -> Timing {
@@ -69,7 +69,7 @@ fn limits() -> Limits {
 
 /// The certificate name and the human behind each identity. The last is a second certificate of the first human, which
 /// only a mutant's configuration includes.
-pub const HANDLES: [(&str, &str); 4] =
+pub const IDENTITIES: [(&str, &str); 4] =
     [("ana", "ana"), ("ben", "ben"), ("eve", "eve"), ("ana-2", "ana")];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -78,8 +78,8 @@ pub struct State {
     pub workers: [Option<Worker>; 3],
     pub requests: Vec<Request>,
     /// The first approval rule that a grant or an approval violated.
-    pub wrong: Option<Wrong>,
-    pub left: Left,
+    pub violation: Option<ApprovalViolation>,
+    pub budget: ActionBudget,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -106,33 +106,33 @@ pub struct Request {
     pub id: u64,
     pub to: usize,
     /// The humans who approved, each with the scope's assignment version at the time of approval.
-    pub behind: BTreeSet<(&'static str, u64)>,
+    pub approvers: BTreeSet<(&'static str, u64)>,
     /// Number of waits since the request was opened, on LogTime and on the wall clock.
     pub age: (u8, u8),
     /// Whether the promotion was denied or cancelled before it had a token.
-    pub refused: bool,
+    pub denied: bool,
     pub granted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Wrong {
-    TooFewPeople,
-    OtherFacts,
-    TooLate,
+pub enum ApprovalViolation {
+    TooFewApprovers,
+    FactsChanged,
+    ApprovedAfterExpiry,
     UsedTwice,
-    AgainstANo,
+    GrantedAfterDenial,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Left {
-    pub asks: u8,
+pub struct ActionBudget {
+    pub requests: u8,
     pub approvals: u8,
-    pub noes: u8,
+    pub denials: u8,
     pub waits: u8,
     pub leaves: u8,
 }
 
-pub struct People {
+pub struct ApprovalModel {
     pub bounds: Bounds,
     pub mutant: Option<Mutant>,
     pub facts: Arc<Facts>,
@@ -140,14 +140,14 @@ pub struct People {
     scope: ScopeId,
 }
 
-impl People {
+impl ApprovalModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
         Self {
             bounds,
             mutant,
             facts: Arc::default(),
             applier: Applier::new(mutant),
-            scope: setup::warm(),
+            scope: setup::warm_scope(),
         }
     }
 
@@ -155,62 +155,68 @@ impl People {
         &cluster.machine().scopes()[&self.scope]
     }
 
-    fn apply(&self, state: &mut State, ahead: Ahead, actor: &Actor, command: &Command) -> Step {
+    fn apply(
+        &self,
+        state: &mut State,
+        ahead: TimeOffset,
+        actor: &Actor,
+        command: &Command,
+    ) -> Step {
         let before = state.cluster.clone();
         let step = self.applier.apply(&before, ahead, actor, command);
         state.cluster = step.cluster.clone();
-        self.judge_grant(state, &before);
+        self.check_grant(state, &before);
         step
     }
 
-    fn now(&self, state: &mut State, actor: &Actor, command: &Command) -> Step {
-        self.apply(state, Ahead::default(), actor, command)
+    fn apply_now(&self, state: &mut State, actor: &Actor, command: &Command) -> Step {
+        self.apply(state, TimeOffset::default(), actor, command)
     }
 
     /// If the last entry granted a promotion, checks that the promotion had valid approvals, and records any violation.
-    fn judge_grant(&self, state: &mut State, before: &Cluster) {
-        let (was, is) = (self.scope(before), self.scope(&state.cluster));
+    fn check_grant(&self, state: &mut State, before: &Cluster) {
+        let (old_scope, new_scope) = (self.scope(before), self.scope(&state.cluster));
         let done = |p: &Promotion| p.state == Stage::Ended(PromotionOutcome::Done);
         if state.cluster.machine().promotions().values().any(done) {
             self.facts.reached(Fact::SwitchoverDone);
         }
-        if is.history.len() == was.history.len() {
+        if new_scope.history.len() == old_scope.history.len() {
             return;
         }
-        let Some(id) = is.epoch().and_then(|epoch| epoch.promotion) else { return };
+        let Some(id) = new_scope.epoch().and_then(|epoch| epoch.promotion) else { return };
         self.facts.reached(Fact::SwitchoverGranted);
-        let version = was.assignment_version;
+        let version = old_scope.assignment_version;
         let Some(request) = state.requests.iter_mut().find(|request| request.id == id.0) else {
             return;
         };
-        let humans: BTreeSet<&str> = request.behind.iter().map(|(human, _)| *human).collect();
+        let humans: BTreeSet<&str> = request.approvers.iter().map(|(human, _)| *human).collect();
         let wrong = if humans.len() < 2 {
-            Some(Wrong::TooFewPeople)
+            Some(ApprovalViolation::TooFewApprovers)
         } else if request.granted {
-            Some(Wrong::UsedTwice)
-        } else if request.refused {
-            Some(Wrong::AgainstANo)
-        } else if request.behind.iter().any(|(_, bound)| *bound != version) {
-            Some(Wrong::OtherFacts)
+            Some(ApprovalViolation::UsedTwice)
+        } else if request.denied {
+            Some(ApprovalViolation::GrantedAfterDenial)
+        } else if request.approvers.iter().any(|(_, bound)| *bound != version) {
+            Some(ApprovalViolation::FactsChanged)
         } else {
             None
         };
         request.granted = true;
-        state.wrong = state.wrong.or(wrong);
+        state.violation = state.violation.or(wrong);
     }
 
     /// Lets each worker follow its directive and report, then applies the controller's proposals.
-    fn work(&self, state: &mut State) {
+    fn run_workers_and_controller(&self, state: &mut State) {
         for at in 0..state.workers.len() {
-            self.obey(state, at);
+            self.apply_directives(state, at);
             self.renew(state, at);
         }
         for command in state.cluster.clone().advance() {
-            self.now(state, &Actor::Controller, command);
+            self.apply_now(state, &Actor::Controller, command);
         }
     }
 
-    fn obey(&self, state: &mut State, at: usize) {
+    fn apply_directives(&self, state: &mut State, at: usize) {
         let Some(worker) = &mut state.workers[at] else { return };
         let session = worker.leases.session().clone();
         let directives = directive::for_session(state.cluster.machine(), &session);
@@ -239,10 +245,10 @@ impl People {
                     let session = session.clone();
                     let handover = Handover { session, promotion, token, end };
                     let actor = Actor::Worker(handover.session.worker.to_string());
-                    let step = self.now(state, &actor, &Command::Handover(handover));
+                    let step = self.apply_now(state, &actor, &Command::Handover(handover));
                     if let (Err(_), Some(worker)) = (&*step.answer, &mut state.workers[at]) {
                         let mut leases = HeldLeases::clone(&worker.leases);
-                        leases.refused(&self.scope, token);
+                        leases.undo_relinquish(&self.scope, token);
                         worker.leases = Digested::new(leases);
                     }
                     return;
@@ -254,11 +260,12 @@ impl People {
     /// Makes the worker a caught-up replica, and releases any superseded lease that it still holds.
     fn follow(&self, state: &mut State, at: usize, upstream: Option<&RegionName>, token: Token) {
         let up = upstream.and_then(|name| setup::regions().iter().position(|r| r == name));
-        let level = up.and_then(|up| state.workers[up].as_ref()).map(|worker| worker.records);
+        let upstream_records =
+            up.and_then(|up| state.workers[up].as_ref()).map(|worker| worker.records);
         let Some(worker) = &mut state.workers[at] else { return };
         (worker.sealed, worker.stopped) = (None, false);
         worker.token = worker.token.max(token);
-        worker.records = level.unwrap_or(worker.records);
+        worker.records = upstream_records.unwrap_or(worker.records);
         let mut leases = HeldLeases::clone(&worker.leases);
         let Some(held) = leases.relinquish(&self.scope) else { return };
         let session = leases.session().clone();
@@ -266,7 +273,7 @@ impl People {
         worker.leases = Digested::new(leases);
         let actor = Actor::Worker(session.worker.to_string());
         let release = Release { session, scope, token: held, end, keep_for: None };
-        self.now(state, &actor, &Command::Release(release));
+        self.apply_now(state, &actor, &Command::Release(release));
     }
 
     fn renew(&self, state: &mut State, at: usize) {
@@ -296,15 +303,15 @@ impl People {
         }
         let mut leases = HeldLeases::clone(&worker.leases);
         let session = leases.session().clone();
-        let seq = leases.attempt(0);
+        let seq = leases.begin_attempt(0);
         let actor = Actor::Worker(session.worker.to_string());
         let scopes = [(self.scope.clone(), report)].into();
         let report = WorkerReport { scopes, ..WorkerReport::default() };
-        let step = self.now(state, &actor, &Command::Renew(Renew { session, seq, report }));
+        let step = self.apply_now(state, &actor, &Command::Renew(Renew { session, seq, report }));
         if let (Ok(Outcome::Renewed(renewed)), Some(worker)) =
             (&*step.answer, &mut state.workers[at])
         {
-            leases.answered(renewed);
+            leases.apply_response(renewed);
             worker.leases = Digested::new(leases);
         }
     }
@@ -315,7 +322,7 @@ impl People {
         let actor = Actor::Worker(region.to_string());
         let addresses = WorkerAddresses::default();
         let open = Command::OpenSession(OpenSession { session, region, addresses });
-        let step = self.now(state, &actor, &open);
+        let step = self.apply_now(state, &actor, &open);
         if let Ok(Outcome::Renewed(renewed)) = &*step.answer {
             let leases = Digested::new(HeldLeases::new(timing(), renewed));
             state.workers[at] = Some(Worker {
@@ -332,22 +339,22 @@ impl People {
         let Some(worker) = state.workers[at].take() else { return };
         let session = worker.leases.session().clone();
         let actor = Actor::Worker(session.worker.to_string());
-        self.now(state, &actor, &Command::EndSession(EndSession { session }));
+        self.apply_now(state, &actor, &Command::EndSession(EndSession { session }));
     }
 
-    fn person(handle: usize) -> Actor {
-        Actor::Person(OperatorId::from(HANDLES[handle].0))
+    fn person(identity: usize) -> Actor {
+        Actor::Person(OperatorId::from(IDENTITIES[identity].0))
     }
 
     /// Records an accepted approval, and a violation if the request should already have expired.
-    fn note_yes(&self, state: &mut State, id: PromotionId, handle: usize) {
+    fn record_approval(&self, state: &mut State, id: PromotionId, identity: usize) {
         let version = self.scope(&state.cluster).assignment_version;
         let Some(request) = state.requests.iter_mut().find(|request| request.id == id.0) else {
             return;
         };
-        request.behind.insert((HANDLES[handle].1, version));
+        request.approvers.insert((IDENTITIES[identity].1, version));
         if request.age.0 >= 2 || request.age.1 >= 2 {
-            state.wrong = state.wrong.or(Some(Wrong::TooLate));
+            state.violation = state.violation.or(Some(ApprovalViolation::ApprovedAfterExpiry));
         }
     }
 }

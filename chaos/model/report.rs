@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 const THREADS: usize = 2;
 
 /// A model that can be run from the command line.
-pub trait Checked: Model<State: Hash + Clone + PartialEq + Send + Sync + fmt::Debug>
+pub trait CheckedModel: Model<State: Hash + Clone + PartialEq + Send + Sync + fmt::Debug>
 where
     Self: Send + Sync + Sized + 'static,
 {
@@ -19,16 +19,16 @@ where
     /// Returns the counts of the facts that the exploration reached.
     fn facts(&self) -> &Facts;
     /// Returns the facts that the exploration must reach.
-    fn required(&self) -> Vec<Fact>;
+    fn required_facts(&self) -> Vec<Fact>;
     /// Returns the number of entries applied to a state machine, excluding cache hits.
-    fn applied(&self) -> usize;
+    fn applied_count(&self) -> usize;
     /// Returns a human-readable description of one step of a trace.
     fn describe(&self, before: &Self::State, action: &Self::Action, after: &Self::State) -> String;
 }
 
 /// A violated property and the steps that lead to the violation.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct Counterexample {
     pub property: &'static str,
     pub trace: Vec<String>,
 }
@@ -42,21 +42,21 @@ pub struct Run {
     pub generated: usize,
     pub applied: usize,
     pub depth: usize,
-    pub took: Duration,
+    pub elapsed: Duration,
     /// Whether every state within the bounds was visited.
     pub complete: bool,
     pub properties: Vec<&'static str>,
     pub reached: Vec<(Fact, u64)>,
-    pub found: Vec<Found>,
+    pub counterexamples: Vec<Counterexample>,
 }
 
 impl Run {
     /// Returns whether the search completed, found no violation, and reached every required fact.
-    pub fn is_green(&self) -> bool {
-        self.complete && self.found.is_empty() && self.missed().is_empty()
+    pub fn passed(&self) -> bool {
+        self.complete && self.counterexamples.is_empty() && self.missed_facts().is_empty()
     }
 
-    pub fn missed(&self) -> Vec<Fact> {
+    pub fn missed_facts(&self) -> Vec<Fact> {
         self.reached.iter().filter(|(_, count)| *count == 0).map(|(fact, _)| *fact).collect()
     }
 }
@@ -71,7 +71,7 @@ pub enum Order {
 }
 
 /// Visits every state within the model's bounds, or stops at the first failure.
-pub fn explore<M: Checked>(name: &str, model: M, order: Order, limit: Duration) -> Run
+pub fn explore<M: CheckedModel>(name: &str, model: M, order: Order, limit: Duration) -> Run
 where
     M::Action: Clone + PartialEq + fmt::Debug + Send + Sync,
 {
@@ -84,36 +84,46 @@ where
     }
 }
 
-fn report<M: Checked>(name: &str, checker: &impl Checker<M>, begun: Instant, limit: Duration) -> Run
+fn report<M: CheckedModel>(
+    name: &str,
+    checker: &impl Checker<M>,
+    begun: Instant,
+    limit: Duration,
+) -> Run
 where
     M::Action: Clone + PartialEq + fmt::Debug,
 {
-    let took = begun.elapsed();
+    let elapsed = begun.elapsed();
     let model = checker.model();
     let bounds = model.bounds();
     let properties = model.properties().iter().map(|property| property.name).collect();
-    let mut found: Vec<Found> = checker
+    let mut counterexamples: Vec<Counterexample> = checker
         .discoveries()
         .into_iter()
-        .map(|(property, path)| Found { property, trace: trace(model, path.into_vec()) })
+        .map(|(property, path)| Counterexample { property, trace: trace(model, path.into_vec()) })
         .collect();
-    found.sort_by_key(|found| (found.trace.len(), found.property));
+    counterexamples
+        .sort_by_key(|counterexamples| (counterexamples.trace.len(), counterexamples.property));
     Run {
         name: name.to_owned(),
         bounds,
         states: checker.unique_state_count(),
         generated: checker.state_count(),
-        applied: model.applied(),
+        applied: model.applied_count(),
         depth: checker.max_depth(),
-        took,
-        complete: took < limit,
+        elapsed,
+        complete: elapsed < limit,
         properties,
-        reached: model.required().iter().map(|fact| (*fact, model.facts().count(*fact))).collect(),
-        found,
+        reached: model
+            .required_facts()
+            .iter()
+            .map(|fact| (*fact, model.facts().count(*fact)))
+            .collect(),
+        counterexamples,
     }
 }
 
-fn trace<M: Checked>(model: &M, path: Vec<(M::State, Option<M::Action>)>) -> Vec<String> {
+fn trace<M: CheckedModel>(model: &M, path: Vec<(M::State, Option<M::Action>)>) -> Vec<String> {
     let steps = path.windows(2).filter_map(|pair| {
         let (before, action) = (&pair[0].0, pair[0].1.as_ref()?);
         Some(model.describe(before, action, &pair[1].0))
@@ -123,7 +133,7 @@ fn trace<M: Checked>(model: &M, path: Vec<(M::State, Option<M::Action>)>) -> Vec
 
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = if self.is_green() { "holds" } else { "FAILS" };
+        let verdict = if self.passed() { "holds" } else { "FAILS" };
         writeln!(f, "{}: {verdict}", self.name)?;
         writeln!(f, "  bounds      {}", self.bounds)?;
         writeln!(
@@ -133,21 +143,21 @@ impl fmt::Display for Run {
             self.generated,
             self.depth,
             if self.complete { "all" } else { "NOT all" },
-            self.took.as_secs_f32(),
+            self.elapsed.as_secs_f32(),
             self.applied,
         )?;
         let holds: Vec<&str> = self
             .properties
             .iter()
-            .filter(|name| self.found.iter().all(|found| found.property != **name))
+            .filter(|name| self.counterexamples.iter().all(|found| found.property != **name))
             .copied()
             .collect();
         writeln!(f, "  holds       {}", holds.join(", "))?;
         for (fact, count) in &self.reached {
-            let word = if *count == 0 { "NOT reached" } else { "reached" };
-            writeln!(f, "  {word:<11} {} ({count})", fact.text())?;
+            let status = if *count == 0 { "NOT reached" } else { "reached" };
+            writeln!(f, "  {status:<11} {} ({count})", fact.text())?;
         }
-        for found in &self.found {
+        for found in &self.counterexamples {
             writeln!(f, "  BROKEN      {}:", found.property)?;
             for (at, line) in found.trace.iter().enumerate() {
                 writeln!(f, "    {:>3}. {line}", at + 1)?;

@@ -11,7 +11,7 @@ use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, Timing};
 
-pub fn warm() -> ScopeId {
+pub fn warm_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
@@ -56,7 +56,7 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
         timing,
         regions: members.iter().cloned().zip((1..).map(region)).collect(),
         people: ["ana", "ben"].map(|id| (OperatorId::from(id), approver.clone())).into(),
-        scopes: [(warm(), policy)].into(),
+        scopes: [(warm_scope(), policy)].into(),
         limits,
         notify: Notify::default(),
         traffic: Default::default(),
@@ -67,7 +67,7 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
     }
 }
 
-pub fn founded(config: ClusterConfig) -> Cluster {
+pub fn init_cluster(config: ClusterConfig) -> Cluster {
     let mut machine = Machine::default();
     let found = Command::Found(Found { id: ClusterId(1), config });
     machine.apply(1, &entry(NOW, &Actor::Node(1), &found));

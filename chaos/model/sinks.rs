@@ -10,7 +10,7 @@ mod explore;
 mod obey;
 mod trace;
 
-use crate::cluster::{Ahead, Applier, Cluster, Step};
+use crate::cluster::{Applier, Cluster, Step, TimeOffset};
 use crate::digest::Digested;
 use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
@@ -45,7 +45,7 @@ pub struct Bounds {
     /// Indexes of the workers that may go silent.
     pub may_be_silent: Vec<usize>,
     /// Number of times a silent worker may reconnect.
-    pub returns: u8,
+    pub reconnects: u8,
     /// Number of worker crashes. Data on disk survives a crash.
     pub crashes: u8,
     /// Indexes of the workers that may crash.
@@ -55,16 +55,16 @@ pub struct Bounds {
     /// Number of times a drained holder may time out and resume writing.
     pub resumes: u8,
     /// Number of renewal responses that may be delayed.
-    pub late: u8,
+    pub delayed_responses: u8,
     /// Determines whether the controller may fail the scope over automatically.
     pub mode: Mode,
     /// Whether workers report changes and the controller acts immediately, as they do when no message is lost. If
     /// false, each report and proposal can be delayed arbitrarily.
-    pub prompt: bool,
+    pub immediate: bool,
 }
 
 /// Iteration limit of `settle`; more than the number of steps in a promotion.
-const SETTLES_WITHIN: usize = 40;
+const MAX_SETTLE_ROUNDS: usize = 40;
 
 /// Slightly more than half the lease expiry time, so that two turns without a renewal end a session.
 const TURN_MS: u64 = 20_300;
@@ -89,24 +89,24 @@ pub struct State {
     pub cluster: Cluster,
     pub sites: [Site; 3],
     /// Id of the next data record.
-    pub next: u8,
+    pub next_record_id: u8,
     /// Tokens whose handover the state machine has accepted.
-    pub handed: Vec<Token>,
+    pub handed_over: Vec<Token>,
     /// Whether a promotion was granted while the new holder lacked records of a sealed sink.
-    pub left_behind: bool,
-    pub left: Left,
+    pub lost_sealed_records: bool,
+    pub budget: ActionBudget,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Left {
+pub struct ActionBudget {
     pub writes: u8,
     pub turns: u8,
     pub silences: u8,
-    pub returns: u8,
+    pub reconnects: u8,
     pub crashes: u8,
     pub switchovers: u8,
     pub resumes: u8,
-    pub late: u8,
+    pub delayed_responses: u8,
 }
 
 /// A worker and its sink.
@@ -116,13 +116,13 @@ pub struct Site {
     pub silent: bool,
     pub leases: Option<Digested<HeldLeases>>,
     /// A delayed renewal response that is still in flight.
-    pub late: Option<Digested<Renewed>>,
+    pub delayed_response: Option<Digested<Renewed>>,
     /// The token under which the worker writes as primary.
     pub epoch: Option<Token>,
     /// The promotion for which the worker has stopped writing, and the position of its barrier.
     pub drained: Option<(PromotionId, Position)>,
     /// The promotion whose drain timed out on this worker. The worker does not drain for it again.
-    pub gave_up: Option<PromotionId>,
+    pub abandoned_drain: Option<PromotionId>,
     /// The index of the upstream site and the token under which this site replicates.
     pub follows: Option<(usize, Token)>,
     /// A handover request in flight to the cluster.
@@ -135,12 +135,12 @@ pub struct Site {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Write {
     /// The fencing token presented to the sink.
-    pub shown: Token,
+    pub presented_token: Token,
     pub record: Record,
     /// Whether the write has passed the sink's token check.
     pub checked: bool,
     /// Whether the record is replicated from another sink.
-    pub followed: bool,
+    pub replicated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -168,9 +168,9 @@ pub struct Sink {
     /// The token and chain length reported by the last seal.
     pub sealed: Option<(Token, usize)>,
     /// Ghost: the highest token below which the sink has ever promised to reject writes.
-    pub ever: Token,
+    pub highest_ever: Token,
     /// Ghost: whether the sink accepted a write with a token below `highest_ever`.
-    pub broken: bool,
+    pub fence_violated: bool,
 }
 
 impl Sink {
@@ -178,12 +178,12 @@ impl Sink {
         position(&self.chain)
     }
 
-    fn raise(&mut self, token: Token) {
+    fn raise_token(&mut self, token: Token) {
         self.highest = self.highest.max(token);
-        self.ever = self.ever.max(self.highest);
+        self.highest_ever = self.highest_ever.max(self.highest);
     }
 
-    fn is_behind_barrier(&self, token: Token) -> bool {
+    fn ends_with_barrier(&self, token: Token) -> bool {
         self.chain
             .last()
             .is_some_and(|last| last.kind == RecordKind::Barrier && last.token == token)
@@ -202,7 +202,7 @@ pub fn position(chain: &[Record]) -> Position {
     Position { seq: chain.len() as u64, hash: RecordHash(bytes) }
 }
 
-pub struct Sinks {
+pub struct SinkModel {
     pub bounds: Bounds,
     pub mutant: Option<Mutant>,
     pub facts: Arc<Facts>,
@@ -210,18 +210,18 @@ pub struct Sinks {
     scope: ScopeId,
 }
 
-impl Sinks {
+impl SinkModel {
     pub fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
         Self {
             bounds,
             mutant,
             facts: Arc::default(),
             applier: Applier::new(mutant),
-            scope: setup::warm(),
+            scope: setup::warm_scope(),
         }
     }
 
-    fn is(&self, mutant: Mutant) -> bool {
+    fn has_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 
@@ -239,21 +239,29 @@ impl Sinks {
 
     fn apply(&self, state: &mut State, ms: u64, actor: &Actor, command: &Command) -> Step {
         let before = state.cluster.clone();
-        let ahead = Ahead::both(ms.cast_signed());
+        let ahead = TimeOffset::both(ms.cast_signed());
         let step = self.applier.apply(&before, ahead, actor, command);
         state.cluster = step.cluster.clone();
-        self.watch(state, &before, command, step.answer.is_ok());
+        self.update_ghost_state(state, &before, command, step.answer.is_ok());
         step
     }
 
     /// Updates the ghost state and coverage facts after an entry, including whether a grant lost sealed records.
-    fn watch(&self, state: &mut State, before: &Cluster, command: &Command, accepted: bool) {
-        let (was, is) = (self.scope(before), self.scope(&state.cluster));
+    fn update_ghost_state(
+        &self,
+        state: &mut State,
+        before: &Cluster,
+        command: &Command,
+        accepted: bool,
+    ) {
+        let (old_scope, new_scope) = (self.scope(before), self.scope(&state.cluster));
         if let (Command::Handover(handover), true) = (command, accepted) {
-            state.handed.push(handover.token);
+            state.handed_over.push(handover.token);
         }
-        let granted = is.history.len() > was.history.len();
-        if let (true, Some(reservation), Some(epoch)) = (granted, &was.reservation, is.epoch()) {
+        let granted = new_scope.history.len() > old_scope.history.len();
+        if let (true, Some(reservation), Some(epoch)) =
+            (granted, &old_scope.reservation, new_scope.epoch())
+        {
             let winner = setup::regions().iter().position(|r| *r == epoch.region).unwrap_or(0);
             let chain = &state.sites[winner].sink.chain;
             let behind = setup::regions()
@@ -261,25 +269,25 @@ impl Sinks {
                 .zip(&state.sites)
                 .filter(|(region, _)| reservation.sealed.contains_key(*region))
                 .any(|(_, site)| !chain.starts_with(&site.sink.chain));
-            state.left_behind |= behind && reservation.promotion.is_some();
-            self.reached_a_grant(epoch, was, state);
+            state.lost_sealed_records |= behind && reservation.promotion.is_some();
+            self.record_grant_facts(epoch, old_scope, state);
         }
-        let lease = is.lease.as_ref();
+        let lease = new_scope.lease.as_ref();
         if lease.is_some_and(|lease| lease.withheld_why.is_some()) {
             self.facts.reached(Fact::RenewalWithheld);
         }
     }
 
-    fn reached_a_grant(&self, epoch: &Epoch, was: &Scope, state: &State) {
+    fn record_grant_facts(&self, epoch: &Epoch, old_scope: &Scope, state: &State) {
         let promotion =
             epoch.promotion.and_then(|id| state.cluster.machine().promotions().get(&id));
         match promotion.map(|promotion| promotion.kind) {
-            None if !was.history.is_empty() => self.facts.reached(Fact::Regrant),
+            None if !old_scope.history.is_empty() => self.facts.reached(Fact::Regrant),
             None => {}
             Some(Kind::Switchover) => self.facts.reached(Fact::SwitchoverGranted),
             Some(Kind::Failover | Kind::Emergency) => {
                 self.facts.reached(Fact::FailoverGranted);
-                if was.reservation.as_ref().is_some_and(|r| !r.unsealed.is_empty()) {
+                if old_scope.reservation.as_ref().is_some_and(|r| !r.unsealed.is_empty()) {
                     self.facts.reached(Fact::GrantWithUnsealedSink);
                 }
             }
@@ -309,11 +317,11 @@ impl Sinks {
 
     /// Applies a renewal `ms` after the state machine's current time. Delivers the response immediately unless `late`
     /// is set.
-    fn exchange(&self, state: &mut State, at: usize, ms: u64, late: bool) {
+    fn renew(&self, state: &mut State, at: usize, ms: u64, late: bool) {
         let site = &state.sites[at];
         let Some(leases) = &site.leases else { return };
         let mut leases = HeldLeases::clone(leases);
-        let seq = leases.attempt(0);
+        let seq = leases.begin_attempt(0);
         let report = self.report(site);
         let session = leases.session().clone();
         let renew = Command::Renew(Renew { session, seq, report });
@@ -325,29 +333,29 @@ impl Sinks {
                 let mut renewed = renewed.clone();
                 renewed.now = Default::default();
                 match late {
-                    true => site.late = Some(Digested::new(renewed)),
-                    false => self.answered(site, &renewed),
+                    true => site.delayed_response = Some(Digested::new(renewed)),
+                    false => self.handle_response(site, &renewed),
                 }
             }
             // The rejection is permanent: the session is over, and the worker must open a new one.
-            _ => Self::close(site),
+            _ => Self::close_session(site),
         }
     }
 
-    fn answered(&self, site: &mut Site, renewed: &Renewed) {
+    fn handle_response(&self, site: &mut Site, renewed: &Renewed) {
         let Some(leases) = &site.leases else { return };
         let mut leases = HeldLeases::clone(leases);
-        leases.answered(renewed);
+        leases.apply_response(renewed);
         site.leases = Some(Digested::new(leases));
     }
 
     /// Drops the worker's session state and leases. A write already in flight to the sink continues.
-    fn close(site: &mut Site) {
+    fn close_session(site: &mut Site) {
         site.leases = None;
-        site.late = None;
+        site.delayed_response = None;
         site.epoch = None;
         site.drained = None;
-        site.gave_up = None;
+        site.abandoned_drain = None;
         site.handover = None;
     }
 
@@ -366,7 +374,7 @@ impl Sinks {
     }
 
     /// Returns the token under which the worker believes that it may write. The worker's clock never advances.
-    fn believes(&self, site: &Site) -> Option<Token> {
+    fn believed_token(&self, site: &Site) -> Option<Token> {
         site.leases.as_ref()?.may_act(&self.scope, 0)
     }
 
@@ -375,7 +383,7 @@ impl Sinks {
         let mut ms = TURN_MS;
         for at in 0..state.sites.len() {
             if !state.sites[at].silent && state.sites[at].leases.is_some() {
-                self.exchange(state, at, ms, false);
+                self.renew(state, at, ms, false);
                 ms = 0;
             }
         }
@@ -410,14 +418,14 @@ impl Sinks {
 
     /// Applies pending worker reports and controller proposals until the cluster stops changing.
     fn settle(&self, state: &mut State) {
-        for _ in 0..SETTLES_WITHIN {
+        for _ in 0..MAX_SETTLE_ROUNDS {
             let before = state.cluster.clone();
             for at in 0..state.sites.len() {
                 let site = &state.sites[at];
-                if !site.silent && site.late.is_none() && site.leases.is_some() {
+                if !site.silent && site.delayed_response.is_none() && site.leases.is_some() {
                     let session = before.machine().sessions().get(&self.session(at, site.boot));
                     if session.is_none_or(|session| session.report != self.report(site)) {
-                        self.exchange(state, at, 0, false);
+                        self.renew(state, at, 0, false);
                     }
                 }
             }
@@ -444,7 +452,7 @@ impl Sinks {
             let site = &mut state.sites[at];
             let Some(leases) = &site.leases else { return };
             let mut leases = HeldLeases::clone(leases);
-            leases.refused(&self.scope, token);
+            leases.undo_relinquish(&self.scope, token);
             site.leases = Some(Digested::new(leases));
         }
     }

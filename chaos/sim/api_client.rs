@@ -2,7 +2,7 @@
 
 use crate::invariants::Event;
 use crate::net::{identity, spawn};
-use crate::network::place;
+use crate::network::region_id_of;
 use crate::node::NodeHandle;
 use crate::world::World;
 use async_trait::async_trait;
@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 /// The reason that an API call returned no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failed {
+pub(crate) enum RequestError {
     /// The node is not running, so the request was not executed.
     Refused,
     /// The call timed out. The request may have been executed.
@@ -30,76 +30,77 @@ pub(crate) enum Failed {
 }
 
 /// Calls the API of node `to` and waits up to `max_wait`. A timeout does not cancel the request.
-pub(crate) async fn ask<T, A, F>(
+pub(crate) async fn call_api<T, A, F>(
     world: &Arc<World>,
     from: u64,
     to: u64,
-    patience: Duration,
-    what: A,
-) -> Result<T, Failed>
+    max_wait: Duration,
+    operation: A,
+) -> Result<T, RequestError>
 where
     T: Send + 'static,
     A: FnOnce(Api) -> F + Send + 'static,
     F: Future<Output = T> + Send + 'static,
 {
-    let (tell, told) = oneshot::channel();
+    let (response_tx, response_rx) = oneshot::channel();
     let carrier = world.clone();
     spawn(world, async move {
-        if !carrier.hop(from, to, false).await {
+        if !carrier.transmit(from, to, false).await {
             return;
         }
-        let Some(NodeHandle { api, life, .. }) = carrier.state().nodes.get(&to).cloned() else {
-            if carrier.hop(to, from, true).await {
-                drop(tell.send(Err(Failed::Refused)));
+        let Some(NodeHandle { api, lifetime_id, .. }) = carrier.state().nodes.get(&to).cloned()
+        else {
+            if carrier.transmit(to, from, true).await {
+                drop(response_tx.send(Err(RequestError::Refused)));
             }
             return;
         };
-        let answer = what(api).await;
-        if carrier.is_alive(to, life) && carrier.hop(to, from, true).await {
-            drop(tell.send(Ok(answer)));
+        let answer = operation(api).await;
+        if carrier.is_alive(to, lifetime_id) && carrier.transmit(to, from, true).await {
+            drop(response_tx.send(Ok(answer)));
         }
     });
     let answer = async {
-        match told.await {
+        match response_rx.await {
             Ok(answer) => answer,
             Err(_) => std::future::pending().await,
         }
     };
-    tokio::time::timeout(patience, answer).await.unwrap_or(Err(Failed::Unknown))
+    tokio::time::timeout(max_wait, answer).await.unwrap_or(Err(RequestError::Unknown))
 }
 
 /// Returns the caller identity that a certificate for this address and name would carry.
-pub(crate) fn caller(end: u64, name: &str) -> Option<Caller> {
-    Caller::new(Arc::new(identity(end, name)), Some("01".into())).ok()
+pub(crate) fn caller(address: u64, name: &str) -> Option<Caller> {
+    Caller::new(Arc::new(identity(address, name)), Some("01".into())).ok()
 }
 
 /// The transport from a worker or application to the nodes. Endpoint 0 is the node in its own region.
-pub(crate) struct Line {
+pub(crate) struct SimControl {
     pub world: Arc<World>,
-    pub end: u64,
-    pub life: u64,
+    pub address: u64,
+    pub lifetime_id: u64,
 }
 
-impl Line {
-    fn show_renewal(&self, call: &Call) {
+impl SimControl {
+    fn emit_renewal(&self, call: &Call) {
         let session = call.path.strip_prefix("/v1/sessions/");
         let session = session.and_then(|rest| rest.split('?').next()?.strip_suffix("/renew"));
         let Some(session) = session else { return };
         if let Ok(request) = serde_json::from_slice::<RenewRequest>(&call.body) {
-            let (worker, seq) = (self.end, request.seq);
-            self.world.show(&Event::RenewalSent { worker, session, seq });
+            let (worker, seq) = (self.address, request.seq);
+            self.world.emit(&Event::RenewalSent { worker, session, seq });
         }
     }
 
     /// Returns the id of the node that an endpoint index refers to.
-    pub fn node(end: u64, endpoint: usize) -> u64 {
+    pub fn node_for_endpoint(address: u64, endpoint: usize) -> u64 {
         let endpoint = u64::try_from(endpoint).unwrap_or(0);
-        1 + (place(end) - 1 + endpoint) % 3
+        1 + (region_id_of(address) - 1 + endpoint) % 3
     }
 }
 
 #[async_trait]
-impl Control for Line {
+impl Control for SimControl {
     fn endpoints(&self) -> usize {
         3
     }
@@ -110,19 +111,19 @@ impl Control for Line {
         call: Call,
         timeout: Duration,
     ) -> Result<(u16, Bytes), CallFailed> {
-        if !self.world.is_alive(self.end, self.life) {
+        if !self.world.is_alive(self.address, self.lifetime_id) {
             std::future::pending::<()>().await;
         }
-        let (from, to) = (self.end, Self::node(self.end, endpoint));
-        self.show_renewal(&call);
+        let (from, to) = (self.address, Self::node_for_endpoint(self.address, endpoint));
+        self.emit_renewal(&call);
         let sender = crate::worker::name(from);
         let handle = move |api: Api| async move { handle(&api, from, &sender, &call).await };
-        match ask(&self.world, from, to, timeout, handle).await {
+        match call_api(&self.world, from, to, timeout, handle).await {
             Ok(answer) => Ok(answer),
-            Err(Failed::Refused) => {
+            Err(RequestError::Refused) => {
                 Err(CallFailed { sent: false, what: format!("node {to} does not listen") })
             }
-            Err(Failed::Unknown) => {
+            Err(RequestError::Unknown) => {
                 Err(CallFailed { sent: true, what: format!("no answer of node {to}") })
             }
         }
@@ -133,51 +134,54 @@ impl Control for Line {
     }
 }
 
-async fn handle(api: &Api, end: u64, name: &str, call: &Call) -> (u16, Bytes) {
-    match route(api, end, name, call).await {
+async fn handle(api: &Api, address: u64, name: &str, call: &Call) -> (u16, Bytes) {
+    match route(api, address, name, call).await {
         Ok(body) => (200, body),
-        Err(error) => (error.status(), written(&error.problem())),
+        Err(error) => (error.status(), to_json(&error.problem())),
     }
 }
 
-async fn route(api: &Api, end: u64, name: &str, call: &Call) -> Result<Bytes, ApiError> {
-    let caller = caller(end, name).ok_or(ApiError::NoLeader)?;
+async fn route(api: &Api, address: u64, name: &str, call: &Call) -> Result<Bytes, ApiError> {
+    let caller = caller(address, name).ok_or(ApiError::NoLeader)?;
     let (path, query) = call.path.split_once('?').unwrap_or((&call.path, ""));
     let known = |name: &str| {
         let named = |pair: &str| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok();
         query.split('&').find_map(named)
     };
-    let known = KnownVersions { directed: known("directed"), people: known("people") };
+    let known =
+        KnownVersions { directives_index: known("directed"), users_version: known("people") };
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
-    let session = |key: &str| key.parse::<SessionKey>().map_err(ApiError::bad);
+    let session = |key: &str| key.parse::<SessionKey>().map_err(ApiError::bad_request);
     Ok(match (call.method.as_str(), parts.as_slice()) {
-        ("POST", ["v1", "sessions"]) => written(&api.open_session(&caller, read(call)?).await?),
+        ("POST", ["v1", "sessions"]) => {
+            to_json(&api.open_session(&caller, parse_body(call)?).await?)
+        }
         ("POST", ["v1", "sessions", key, "renew"]) => {
-            written(&api.renew(&caller, session(key)?, read(call)?, known).await?)
+            to_json(&api.renew(&caller, session(key)?, parse_body(call)?, known).await?)
         }
         ("POST", ["v1", "sessions", key, "handover"]) => {
-            written(&api.handover(&caller, session(key)?, read(call)?).await?)
+            to_json(&api.handover(&caller, session(key)?, parse_body(call)?).await?)
         }
         ("POST", ["v1", "sessions", key, "release"]) => {
-            written(&api.release(&caller, session(key)?, read(call)?).await?)
+            to_json(&api.release(&caller, session(key)?, parse_body(call)?).await?)
         }
         ("POST", ["v1", "sessions", key, "comparisons"]) => {
-            let (session, found) = (session(key)?, read(call)?);
-            written(
+            let (session, found) = (session(key)?, parse_body(call)?);
+            to_json(
                 &api.compared_trades(&caller, call.idempotency.as_deref(), session, found).await?,
             )
         }
         ("DELETE", ["v1", "sessions", key]) => {
-            written(&api.end_session(&caller, session(key)?).await?)
+            to_json(&api.end_session(&caller, session(key)?).await?)
         }
         _ => return Err(ApiError::not_found(call.path.clone())),
     })
 }
 
-fn read<T: DeserializeOwned>(call: &Call) -> Result<T, ApiError> {
-    serde_json::from_slice(&call.body).map_err(|error| ApiError::bad(error.to_string()))
+fn parse_body<T: DeserializeOwned>(call: &Call) -> Result<T, ApiError> {
+    serde_json::from_slice(&call.body).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
-fn written(value: &impl Serialize) -> Bytes {
+fn to_json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).map(Bytes::from).unwrap_or_default()
 }

@@ -16,69 +16,69 @@ mod table;
 mod tests;
 
 pub(crate) use leader_crash::{Trap, propose};
-pub use point::{Boundary, How, Point, all};
-pub use table::Table;
+pub use point::{Boundary, CrashMode, CrashPoint, all};
+pub use table::BoundarySummary;
 
 use crate::api_client;
 use crate::cluster::{Cluster, region};
-use crate::directed::{holder, lead_from_anywhere, others, rest};
+use crate::directed::{holder, other_regions, randomize_leader, wait_until_stable};
 use crate::net::spawn;
-use crate::network::{PERSON, WORKER, place};
+use crate::network::{PERSON, WORKER, region_id_of};
 use crate::workload;
 use crate::world::World;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, PromotionId, State};
 use cryptorun_platform::disk::Keep;
-use leader_crash::{Aim, When};
+use leader_crash::{EntryStage, Trigger};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The time from the leader's crash within which the promotion must end. In the slowest correct case an approval is
 /// lost with the leader, and cannot be repeated until the new leader has watched the region for a full detection
 /// period.
-const END_MAX: Duration = Duration::from_secs(120);
+const END_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time allowed from the request to the leader's crash. Covers detection, the minimum age for an emergency, and
 /// expiry of the old lease.
-const SPRING_MAX: Duration = Duration::from_secs(120);
+const CRASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The range of delays before a killed leader restarts.
-const DOWN_MS: (u64, u64) = (1000, 6000);
+const LEADER_DOWNTIME_MS: (u64, u64) = (1000, 6000);
 /// The target's worker restarts either before it is declared lost, or long after.
-const AWAY_SHORT_MS: (u64, u64) = (500, 2500);
-const AWAY_LONG_MS: (u64, u64) = (18_000, 24_000);
+const SHORT_DOWNTIME_MS: (u64, u64) = (500, 2500);
+const LONG_DOWNTIME_MS: (u64, u64) = (18_000, 24_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The label of the network cut that separates the target's worker from the other workers.
-const BEHIND: &str = "data_cut";
+const DATA_CUT_LABEL: &str = "data_cut";
 
 /// The result of one boundary run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reached {
+pub struct BoundaryResult {
     pub boundary: Boundary,
     /// The number of leaders that the trap killed.
     pub killed: u32,
     /// How the promotion ended, or `None` if it did not.
-    pub ended: Option<Ended>,
+    pub ended: Option<PromotionEnd>,
 }
 
-impl Reached {
+impl BoundaryResult {
     /// Returns whether as many leaders were killed as the boundary requires.
-    pub fn is_there(&self) -> bool {
-        self.killed >= self.boundary.how.leaders()
+    pub fn was_reached(&self) -> bool {
+        self.killed >= self.boundary.mode.required_kills()
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
+pub struct PromotionEnd {
     /// The outcome's name, such as `rolled_back`.
-    pub how: &'static str,
+    pub outcome: &'static str,
     /// Why the promotion was rolled back or superseded; otherwise empty.
-    pub why: String,
+    pub reason: String,
     /// The time from the last leader crash to the end of the promotion.
-    pub after: Duration,
+    pub elapsed: Duration,
 }
 
 /// A killed process that is due to be restarted.
 #[derive(Clone, Copy, Debug)]
-enum Start {
+enum Restart {
     Node(u64),
     Worker(u64),
 }
@@ -91,7 +91,7 @@ struct Run<'a> {
     trap: Arc<Trap>,
     /// The promotion's target region.
     to: u64,
-    starts: Vec<(Duration, Start)>,
+    restarts: Vec<(Duration, Restart)>,
     killed: u32,
     last_kill: Duration,
 }
@@ -99,48 +99,48 @@ struct Run<'a> {
 /// Runs one promotion on a stable cluster, kills the leader at `boundary`, and records the result.
 pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, boundary: Boundary) {
     let Some(trap) = world.trap.clone() else { return };
-    if !rest(world, cluster).await {
+    if !wait_until_stable(world, cluster).await {
         return;
     }
-    lead_from_anywhere(world, cluster).await;
+    randomize_leader(world, cluster).await;
     let holder = holder(cluster).unwrap_or(1);
-    let to = *world.pick(&others(holder));
+    let to = *world.pick(&other_regions(holder));
     let last_kill = world.now();
     let mut run =
-        Run { world, cluster, boundary, trap, to, starts: Vec::new(), killed: 0, last_kill };
-    run.bring_about(holder).await;
-    run.trap.set(Aim::At(boundary.point), boundary.how.first());
-    let asking = spawn(world, insist(world.clone(), boundary, to));
-    let ended = run.until_ended().await;
+        Run { world, cluster, boundary, trap, to, restarts: Vec::new(), killed: 0, last_kill };
+    run.inject_cause(holder).await;
+    run.trap.arm(Trigger::At(boundary.point), boundary.mode.first_stage());
+    let asking = spawn(world, request_and_approve(world.clone(), boundary, to));
+    let ended = run.wait_for_end().await;
     asking.abort();
-    run.settle_down().await;
+    run.wait_for_consistency().await;
     let killed = run.killed;
-    let reached = Reached { boundary, killed, ended };
-    world.event(format_args!("reached {reached:?}"));
-    world.state().outcome.reached = Some(reached);
+    let reached = BoundaryResult { boundary, killed, ended };
+    world.trace(format_args!("reached {reached:?}"));
+    world.state().outcome.boundary = Some(reached);
 }
 
 /// Checks the sinks and the audit log after the cluster has healed.
-pub(crate) async fn at_the_end(world: &Arc<World>, cluster: &Cluster) {
+pub(crate) async fn check_final_state(world: &Arc<World>, cluster: &Cluster) {
     consistency::check_sinks(world, cluster).await;
-    audit_tells(world, cluster);
+    check_audit(world, cluster);
 }
 
 impl Run<'_> {
     /// Kills the holder, unless the promotion is a switchover.
-    async fn bring_about(&mut self, holder: u64) {
+    async fn inject_cause(&mut self, holder: u64) {
         if self.boundary.kind == Kind::Switchover {
             return;
         }
-        if self.world.below(2) == 0 {
+        if self.world.random_below(2) == 0 {
             // Let the target fall behind the third region, so that it has records to fetch.
-            let others = others(self.to).map(|n| WORKER + n);
-            self.world.event(format_args!("{} falls behind", self.to));
-            self.world.state().network.cut_both(&[WORKER + self.to], &others, BEHIND);
-            tokio::time::sleep(self.world.span_ms(1500, 4000)).await;
+            let others = other_regions(self.to).map(|n| WORKER + n);
+            self.world.trace(format_args!("{} falls behind", self.to));
+            self.world.state().network.cut_both(&[WORKER + self.to], &others, DATA_CUT_LABEL);
+            tokio::time::sleep(self.world.random_ms(1500, 4000)).await;
         }
-        let region_too = self.world.below(2) == 0;
-        self.world.event(format_args!("holder {holder} is lost, its region too: {region_too}"));
+        let region_too = self.world.random_below(2) == 0;
+        self.world.trace(format_args!("holder {holder} is lost, its region too: {region_too}"));
         self.cluster.crash_worker(holder, Keep::Everything);
         if region_too {
             self.cluster.crash_node(holder, Keep::Everything);
@@ -148,30 +148,30 @@ impl Run<'_> {
     }
 
     /// Kills the leaders that the trap catches, restarts processes when due, and waits for the promotion to end.
-    async fn until_ended(&mut self) -> Option<Ended> {
+    async fn wait_for_end(&mut self) -> Option<PromotionEnd> {
         let begun = self.world.now();
         loop {
             tokio::select! {
-                node = self.trap.sprung() => self.kill(node),
+                node = self.trap.next_caught() => self.kill(node),
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            self.start_what_is_due().await;
+            self.restart_due_processes().await;
             drop(self.cluster.reap());
-            if self.world.is_bad() {
+            if self.world.has_violation() {
                 return None;
             }
-            let (now, own) = (self.world.now(), self.own());
-            if own.as_ref().is_some_and(|own| self.killed > 0 || own.is_at(Step::FetchTail)) {
-                self.world.state().network.mend(BEHIND);
+            let (now, own) = (self.world.now(), self.promotion_under_test());
+            if own.as_ref().is_some_and(|own| self.killed > 0 || own.is_at_step(Step::FetchTail)) {
+                self.world.state().network.reconnect(DATA_CUT_LABEL);
             }
-            if let Some(ended) = own.as_ref().and_then(|own| self.ended(own)) {
-                self.trap.take_away();
+            if let Some(ended) = own.as_ref().and_then(|own| self.end_of(own)) {
+                self.trap.disarm();
                 return Some(ended);
             }
             let waited = now - if self.killed == 0 { begun } else { self.last_kill };
-            if waited > if self.killed == 0 { SPRING_MAX } else { END_MAX } {
-                self.trap.take_away();
-                let state = own.map(|own| (own.id, own.state.clone(), own.current().cloned()));
+            if waited > if self.killed == 0 { CRASH_TIMEOUT } else { END_TIMEOUT } {
+                self.trap.disarm();
+                let state = own.map(|own| (own.id, own.state.clone(), own.current_step().cloned()));
                 let killed = self.killed;
                 self.world.violation(format!(
                     "ends: {} after {killed} leaders died, the last {waited:?} ago: {state:?}",
@@ -183,104 +183,106 @@ impl Run<'_> {
     }
 
     /// Returns the promotion under test, from the node with the highest applied index.
-    fn own(&self) -> Option<Promotion> {
+    fn promotion_under_test(&self) -> Option<Promotion> {
         let state = self.world.state();
         let newest = state.nodes.values().max_by_key(|handle| handle.node.applied_index())?;
         newest.node.with_machine(|machine| {
             let kind = self.boundary.kind;
-            let mut own = machine.promotions().values().filter(|p| is_own(p, kind, self.to));
+            let mut own = machine.promotions().values().filter(|p| is_under_test(p, kind, self.to));
             own.next().cloned()
         })
     }
 
-    fn ended(&self, own: &Promotion) -> Option<Ended> {
+    fn end_of(&self, own: &Promotion) -> Option<PromotionEnd> {
         let State::Ended(outcome) = &own.state else { return None };
-        let why = match outcome {
-            Outcome::RolledBack { why } => why.clone(),
+        let reason = match outcome {
+            Outcome::RolledBack { why: reason } => reason.clone(),
             Outcome::Superseded { by } => format!("by {by}"),
             _ => String::new(),
         };
-        let after = self.world.now() - self.last_kill;
-        Some(Ended { how: outcome.as_str(), why, after })
+        let elapsed = self.world.now() - self.last_kill;
+        Some(PromotionEnd { outcome: outcome.as_str(), reason, elapsed })
     }
 
     /// Crashes a leader that the trap caught, usually losing its unsynced writes, and schedules its restart.
     fn kill(&mut self, node: u64) {
         let world = self.world.clone();
-        let keep = match world.below(4) {
+        let keep = match world.random_below(4) {
             0 | 1 => Keep::Nothing,
             2 => Keep::Everything,
-            _ => Keep::Torn { bytes: usize::try_from(world.below(3000)).unwrap_or(0) },
+            _ => Keep::Torn { bytes: usize::try_from(world.random_below(3000)).unwrap_or(0) },
         };
         self.cluster.crash_node(node, keep);
         self.killed += 1;
         self.last_kill = world.now();
-        let back = world.now() + world.span_ms(DOWN_MS.0, DOWN_MS.1);
-        self.starts.push((back, Start::Node(node)));
+        let back = world.now() + world.random_ms(LEADER_DOWNTIME_MS.0, LEADER_DOWNTIME_MS.1);
+        self.restarts.push((back, Restart::Node(node)));
         if self.killed > 1 {
             return;
         }
-        match self.boundary.how {
-            How::Appended | How::Applied => {}
-            How::Twice => self.trap.set(Aim::Next, When::Appended),
-            How::WithCandidate => {
+        match self.boundary.mode {
+            CrashMode::Appended | CrashMode::Applied => {}
+            CrashMode::Twice => self.trap.arm(Trigger::Next, EntryStage::Appended),
+            CrashMode::WithCandidate => {
                 self.cluster.crash_worker(self.to, Keep::Nothing);
-                let long = world.below(3) > 0;
-                let (from, to) = if long { AWAY_LONG_MS } else { AWAY_SHORT_MS };
-                let back = world.now() + world.span_ms(from, to);
-                self.starts.push((back, Start::Worker(self.to)));
+                let long = world.random_below(3) > 0;
+                let (from, to) = if long { LONG_DOWNTIME_MS } else { SHORT_DOWNTIME_MS };
+                let back = world.now() + world.random_ms(from, to);
+                self.restarts.push((back, Restart::Worker(self.to)));
                 // If the promotion is rolled back, kill the leader that rolls it back as well.
-                let when = *world.pick(&[When::Appended, When::Applied]);
-                self.trap.set(Aim::At(Point::Undo), when);
+                let when = *world.pick(&[EntryStage::Appended, EntryStage::Applied]);
+                self.trap.arm(Trigger::At(CrashPoint::Undo), when);
             }
         }
     }
 
-    async fn start_what_is_due(&mut self) {
+    async fn restart_due_processes(&mut self) {
         let now = self.world.now();
-        let starts = std::mem::take(&mut self.starts);
+        let starts = std::mem::take(&mut self.restarts);
         let (due, later) = starts.into_iter().partition(|(at, _)| *at <= now);
-        self.starts = later;
+        self.restarts = later;
         for (_, start) in due {
             match start {
-                Start::Node(id) => drop(self.cluster.start_node(id).await),
-                Start::Worker(at) => drop(self.cluster.start_worker(at)),
+                Restart::Node(id) => drop(self.cluster.start_node(id).await),
+                Restart::Worker(at) => drop(self.cluster.start_worker(at)),
             }
         }
     }
 
     /// Waits until all killed processes are running and the scope has become consistent without intervention, then
     /// checks the audit log.
-    async fn settle_down(&mut self) {
+    async fn wait_for_consistency(&mut self) {
         let begun = self.world.now();
-        while !self.world.is_bad() {
-            self.start_what_is_due().await;
+        while !self.world.has_violation() {
+            self.restart_due_processes().await;
             let found = match self.cluster.leader() {
-                Some(leader) => leader.node.with_machine(consistency::standing),
+                Some(leader) => leader.node.with_machine(consistency::check_scope),
                 None => Err("there is no leader".to_owned()),
             };
             match found {
-                Ok(()) if self.starts.is_empty() => break,
-                Err(why) if self.world.now() - begun > END_MAX => {
-                    return self.world.violation(format!("nothing_half: {}: {why}", self.boundary));
+                Ok(()) if self.restarts.is_empty() => break,
+                Err(reason) if self.world.now() - begun > END_TIMEOUT => {
+                    return self
+                        .world
+                        .violation(format!("nothing_half: {}: {reason}", self.boundary));
                 }
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
-        audit_tells(self.world, self.cluster);
+        check_audit(self.world, self.cluster);
     }
 }
 
-fn audit_tells(world: &World, cluster: &Cluster) {
-    let told = cluster.leader().map(|leader| leader.node.with_machine(audit::check));
-    if let Err(why) = told.unwrap_or(Err("there is no leader".to_owned())) {
-        world.violation(format!("audit_tells: {why}"));
+fn check_audit(world: &World, cluster: &Cluster) {
+    let verdict = cluster.leader().map(|leader| leader.node.with_machine(audit::check));
+    if let Err(reason) = verdict.unwrap_or(Err("there is no leader".to_owned())) {
+        world.violation(format!("audit_tells: {reason}"));
     }
 }
 
 /// Returns whether this is the promotion under test: it has the given kind and target, and did not end without running
 /// (for example, denied or expired).
-fn is_own(promotion: &Promotion, kind: Kind, to: u64) -> bool {
+fn is_under_test(promotion: &Promotion, kind: Kind, to: u64) -> bool {
     let ran = match &promotion.state {
         State::Waiting | State::Running => true,
         State::Ended(Outcome::Superseded { .. }) => promotion.is_past_grant(),
@@ -291,26 +293,26 @@ fn is_own(promotion: &Promotion, kind: Kind, to: u64) -> bool {
 
 /// Acts as the users: repeats the request until it is accepted, and approves it until it runs. If the target's worker
 /// is killed too, also approves the next waiting promotion.
-async fn insist(world: Arc<World>, boundary: Boundary, to: u64) {
+async fn request_and_approve(world: Arc<World>, boundary: Boundary, to: u64) {
     let (me, mut count) = (PERSON + to, 0);
     let Some(ana) = api_client::caller(me, "ana") else { return };
     while !world.stopping() {
-        tokio::time::sleep(world.span_ms(100, 400)).await;
+        tokio::time::sleep(world.random_ms(100, 400)).await;
         count += 1;
         let Some(mut all) = workload::promotions(&world, me, &ana).await else { continue };
         all.reverse(); // The API lists the newest first.
         let waiting = |p: &&Promotion| p.state == State::Waiting;
         let next: Option<PromotionId> = all.iter().find(waiting).map(|p| p.id);
-        let own = all.iter().find(|p| is_own(p, boundary.kind, to));
+        let own = all.iter().find(|p| is_under_test(p, boundary.kind, to));
         match own.map(|own| (own.id, &own.state)) {
             None => {
-                let request = workload::request_for(Some(boundary.kind), region(place(to)));
-                workload::ask_for(&world, me, &ana, format!("b-{count}"), request).await;
+                let request = workload::request_for(Some(boundary.kind), region(region_id_of(to)));
+                workload::request_promotion(&world, me, &ana, format!("b-{count}"), request).await;
             }
             Some((id, State::Waiting)) => {
                 workload::approve(&world, me, id, &format!("a{count}")).await
             }
-            Some((_, State::Running)) if boundary.how == How::WithCandidate => {
+            Some((_, State::Running)) if boundary.mode == CrashMode::WithCandidate => {
                 if let Some(id) = next {
                     workload::approve(&world, me, id, &format!("a{count}")).await;
                 }

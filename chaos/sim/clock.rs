@@ -13,13 +13,13 @@ use std::time::Duration;
 pub(crate) struct SimClock {
     start: tokio::time::Instant,
     /// The raw clock drifts together with the boot clock, so the host cannot detect the drift.
-    blind: bool,
-    hands: Mutex<Hands>,
+    hides_drift: bool,
+    params: Mutex<ClockParams>,
 }
 
 /// The boot clock's reading at true time `at_ns`, its rate since then, and the wall clock's offset.
 #[derive(Clone, Copy)]
-struct Hands {
+struct ClockParams {
     at_ns: i128,
     boot_ns: i128,
     rate_ppm: i64,
@@ -30,20 +30,20 @@ struct Hands {
 /// falls within the fault phase.
 pub(crate) const EPOCH_MS: i64 = 1_735_689_590_000;
 /// The largest rate error that every host may have: half of the rate error bound ρ. A process detects anything larger.
-pub(crate) const RATE_WITHIN_PPM: u64 = 4000;
+pub(crate) const MAX_DRIFT_PPM: u64 = 4000;
 
 impl SimClock {
-    pub fn draw(world: &World) -> Self {
-        let offset_s = 1 + world.below(100_000);
-        let rate = i64::try_from(world.below(2 * RATE_WITHIN_PPM)).unwrap_or(0) - 4000;
+    pub fn random(world: &World) -> Self {
+        let offset_s = 1 + world.random_below(100_000);
+        let rate = i64::try_from(world.random_below(2 * MAX_DRIFT_PPM)).unwrap_or(0) - 4000;
         // Directed runs test clock diagnoses, so their healthy clocks are as accurate as with a time server.
-        let most = if world.theme.is_directed() { 40 } else { 800 };
-        let wall =
-            i64::try_from(world.below(2 * most)).unwrap_or(0) - i64::try_from(most).unwrap_or(0);
+        let max_offset_ms = if world.theme.is_directed() { 40 } else { 800 };
+        let wall = i64::try_from(world.random_below(2 * max_offset_ms)).unwrap_or(0)
+            - i64::try_from(max_offset_ms).unwrap_or(0);
         Self {
             start: tokio::time::Instant::now() - world.now(),
-            blind: world.below(2) == 0,
-            hands: Mutex::new(Hands {
+            hides_drift: world.random_below(2) == 0,
+            params: Mutex::new(ClockParams {
                 at_ns: 0,
                 boot_ns: i128::from(offset_s) * 1_000_000_000,
                 rate_ppm: rate,
@@ -56,37 +56,37 @@ impl SimClock {
         i128::try_from(self.start.elapsed().as_nanos()).unwrap_or(i128::MAX)
     }
 
-    fn hands(&self) -> MutexGuard<'_, Hands> {
-        self.hands.lock().unwrap_or_else(PoisonError::into_inner)
+    fn params(&self) -> MutexGuard<'_, ClockParams> {
+        self.params.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the boot clock's rate error from this moment on.
     pub fn set_rate(&self, rate_ppm: i64) {
         let now = self.now_ns();
-        let mut hands = self.hands();
-        hands.boot_ns = hands.boot_at(now);
-        (hands.at_ns, hands.rate_ppm) = (now, rate_ppm);
+        let mut params = self.params();
+        params.boot_ns = params.boot_at(now);
+        (params.at_ns, params.rate_ppm) = (now, rate_ppm);
     }
 
     pub fn step_wall(&self, by_ms: i64) {
-        self.hands().wall_offset_ms += by_ms;
+        self.params().wall_offset_ms += by_ms;
     }
 
     /// Sets the wall clock's offset from true time, as a time server would.
     pub fn set_wall(&self, offset_ms: i64) {
-        self.hands().wall_offset_ms = offset_ms;
+        self.params().wall_offset_ms = offset_ms;
     }
 
     /// Returns the true time at which the boot clock reads `boot_ns`, assuming its current rate.
     pub fn true_time(&self, boot_ns: u64) -> Duration {
-        let hands = *self.hands();
-        let ahead = i128::from(boot_ns) - hands.boot_ns;
-        let real = hands.at_ns + ahead * 1_000_000 / (1_000_000 + i128::from(hands.rate_ppm));
+        let params = *self.params();
+        let ahead = i128::from(boot_ns) - params.boot_ns;
+        let real = params.at_ns + ahead * 1_000_000 / (1_000_000 + i128::from(params.rate_ppm));
         Duration::from_nanos(u64::try_from(real).unwrap_or(0))
     }
 }
 
-impl Hands {
+impl ClockParams {
     fn boot_at(&self, now_ns: i128) -> i128 {
         let real = now_ns - self.at_ns;
         self.boot_ns + real + real * i128::from(self.rate_ppm) / 1_000_000
@@ -95,12 +95,12 @@ impl Hands {
 
 impl Clock for SimClock {
     fn boot(&self) -> BootTime {
-        let own = self.hands().boot_at(self.now_ns());
+        let own = self.params().boot_at(self.now_ns());
         BootTime(u64::try_from(own).unwrap_or(0))
     }
 
     fn raw(&self) -> Duration {
-        if self.blind {
+        if self.hides_drift {
             return Duration::from_nanos(self.boot().0);
         }
         self.start.elapsed()
@@ -108,7 +108,7 @@ impl Clock for SimClock {
 
     fn wall(&self) -> WallTime {
         let ms = i64::try_from(self.start.elapsed().as_millis()).unwrap_or(i64::MAX / 4);
-        let at = EPOCH_MS + ms + self.hands().wall_offset_ms;
+        let at = EPOCH_MS + ms + self.params().wall_offset_ms;
         WallTime(u64::try_from(at).unwrap_or(0))
     }
 }

@@ -39,8 +39,8 @@ pub(crate) fn timing() -> Timing {
     Timing::of(Profile::Near)
 }
 
-pub(crate) fn region(place: u64) -> &'static str {
-    REGIONS[usize::try_from(place.saturating_sub(1)).unwrap_or(0) % 3]
+pub(crate) fn region(region_id: u64) -> &'static str {
+    REGIONS[usize::try_from(region_id.saturating_sub(1)).unwrap_or(0) % 3]
 }
 
 /// Returns the warm scope, which every run has and all workers compete for.
@@ -64,7 +64,7 @@ pub(crate) fn scopes(theme: Theme, seed: u64) -> Vec<ScopeId> {
 /// Returns this run's policy for a holder that is partitioned from the cluster.
 pub(crate) fn partition_writes(world: &World) -> PartitionWrites {
     let forks = match world.theme {
-        Theme::Story(Story::TakenBack) => world.seed() % 2 == 1,
+        Theme::Story(Story::ForkMerge) => world.seed() % 2 == 1,
         theme => !theme.is_directed() && world.seed() / 16 % 2 == 1,
     };
     if forks { PartitionWrites::Fork } else { PartitionWrites::Stop }
@@ -98,10 +98,10 @@ fn config(world: &World) -> ClusterConfig {
         _ => None,
     };
     // Directed runs require approval: an automatic promotion would end the fault under diagnosis, or start too early.
-    let asks = world.theme.is_directed() || world.below(2) > 0;
-    let mode = if asks { Mode::Approve } else { Mode::Auto };
+    let needs_approval = world.theme.is_directed() || world.random_below(2) > 0;
+    let mode = if needs_approval { Mode::Approve } else { Mode::Auto };
     let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
-    let people_needed = if world.below(4) == 0 && !directed { 1 } else { 2 };
+    let people_needed = if world.random_below(4) == 0 && !directed { 1 } else { 2 };
     let mut scopes = BTreeMap::from([(warm(), policy(&REGIONS, mode, people_needed))]);
     let application = (!world.theme.is_directed()).then(application::scope);
     for id in world.scopes.iter().filter(|id| **id != warm()).chain(&application) {
@@ -120,10 +120,10 @@ fn config(world: &World) -> ClusterConfig {
         let id = nemesis::register(group);
         scopes.insert(id, policy(&[home], Mode::Observe, 2));
     }
-    let hasty = world.below(3) == 0 && !directed;
+    let short_approval = world.random_below(3) == 0 && !directed;
     let approval = match story {
-        Some(Story::OneAwake) => Millis::mins(2), // Several requests must expire within the story's ten minutes.
-        _ if hasty => Millis::secs(4),
+        Some(Story::AbsentApprover) => Millis::mins(2), // Several requests must expire within the story's ten minutes.
+        _ if short_approval => Millis::secs(4),
         _ => Millis::mins(30),
     };
     // These stories need a short detection time: a 43 s cut, for example, ends before the default minute has passed.
@@ -134,8 +134,8 @@ fn config(world: &World) -> ClusterConfig {
     let detection = match quiet {
         true => Millis::secs(5),
         // The default detection time exceeds some step deadlines, unlike the short times that other runs use.
-        false if directed && world.below(3) == 0 && may_wait => Limits::default().detection,
-        false => Millis::secs(5 + world.below(4)),
+        false if directed && world.random_below(3) == 0 && may_wait => Limits::default().detection,
+        false => Millis::secs(5 + world.random_below(4)),
     };
     ClusterConfig {
         version: 1,
@@ -151,7 +151,7 @@ fn config(world: &World) -> ClusterConfig {
             daily_budget: 1000,
             regrant_max: 1000,
             emergency_age: Millis::secs(15),
-            behind_max: Millis::secs(if world.below(2) == 0 || small_gap { 90 } else { 3 }),
+            behind_max: Millis::secs(if world.random_below(2) == 0 || small_gap { 90 } else { 3 }),
             approval,
             ..Limits::default()
         },
@@ -170,34 +170,34 @@ fn config(world: &World) -> ClusterConfig {
 /// Starts and crashes the simulated processes, and owns the state that survives their restarts.
 pub(crate) struct Cluster {
     pub world: Arc<World>,
-    pub nodes: BTreeMap<u64, node::Remains>,
-    pub workers: BTreeMap<u64, worker::Remains>,
+    pub nodes: BTreeMap<u64, node::NodeHost>,
+    pub workers: BTreeMap<u64, worker::WorkerHost>,
     /// The addresses of processes with an injected disk fault, which may therefore fail to start.
-    pub hurt: BTreeSet<u64>,
+    pub faulty_disks: BTreeSet<u64>,
 }
 
 impl Cluster {
     fn new(world: Arc<World>) -> Self {
         let nodes = NODES.map(|id| {
-            let remains = node::Remains {
+            let host = node::NodeHost {
                 disk: SimDisk::new(),
                 history: SimDisk::new(),
                 store: MemoryStore::default(),
-                clock: Arc::new(SimClock::draw(&world)),
+                clock: Arc::new(SimClock::random(&world)),
             };
-            (id, remains)
+            (id, host)
         });
-        let workers = NODES.map(|place| {
-            let remains = worker::Remains {
+        let workers = NODES.map(|region_id| {
+            let host = worker::WorkerHost {
                 disk: SimDisk::new(),
-                clock: Arc::new(SimClock::draw(&world)),
+                clock: Arc::new(SimClock::random(&world)),
                 acknowledged: BTreeMap::new(),
                 disks_lost: 0,
                 omitted: BTreeSet::new(),
             };
-            (place, remains)
+            (region_id, host)
         });
-        Self { nodes: nodes.into(), workers: workers.into(), hurt: BTreeSet::new(), world }
+        Self { nodes: nodes.into(), workers: workers.into(), faulty_disks: BTreeSet::new(), world }
     }
 
     /// Starts a node unless it is running. Returns `false` if it fails to start.
@@ -205,30 +205,30 @@ impl Cluster {
         if self.world.state().alive.contains_key(&id) {
             return true;
         }
-        let Some(remains) = self.nodes.get_mut(&id) else { return true };
-        match node::start(&self.world, id, remains).await {
+        let Some(host) = self.nodes.get_mut(&id) else { return true };
+        match node::start(&self.world, id, host).await {
             Ok(()) => true,
-            Err(why) => self.did_not_start(id, &why),
+            Err(reason) => self.record_failed_start(id, &reason),
         }
     }
 
     /// Starts a region's worker unless it is running. Returns `false` if it fails to start.
-    pub fn start_worker(&mut self, place: u64) -> bool {
-        if self.world.state().alive.contains_key(&(WORKER + place)) {
+    pub fn start_worker(&mut self, region_id: u64) -> bool {
+        if self.world.state().alive.contains_key(&(WORKER + region_id)) {
             return true;
         }
-        let Some(remains) = self.workers.get_mut(&place) else { return true };
-        match worker::start(&self.world, place, remains) {
+        let Some(host) = self.workers.get_mut(&region_id) else { return true };
+        match worker::start(&self.world, region_id, host) {
             Ok(()) => true,
-            Err(why) => self.did_not_start(WORKER + place, &why),
+            Err(reason) => self.record_failed_start(WORKER + region_id, &reason),
         }
     }
 
     /// Records a failed start, which is a violation unless the process has a disk fault. Always returns `false`.
-    fn did_not_start(&mut self, end: u64, why: &str) -> bool {
-        self.world.event(format_args!("{end} does not start: {why}"));
-        if !self.hurt.contains(&end) {
-            self.world.violation(format!("starts: {end}: {why}"));
+    fn record_failed_start(&mut self, end: u64, reason: &str) -> bool {
+        self.world.trace(format_args!("{end} does not start: {reason}"));
+        if !self.faulty_disks.contains(&end) {
+            self.world.violation(format!("starts: {end}: {reason}"));
         }
         self.world.tally("disk_broken");
         false
@@ -244,10 +244,10 @@ impl Cluster {
             state.frozen.remove(&id);
             state.nodes.remove(&id)
         };
-        let (Some(handle), Some(remains)) = (handle, self.nodes.get_mut(&id)) else { return };
+        let (Some(handle), Some(host)) = (handle, self.nodes.get_mut(&id)) else { return };
         world.tally("crashes");
-        let pending = remains.disk.pending();
-        world.event(format_args!("n{id} CRASH {keep:?}, {pending} changes pending"));
+        let pending = host.disk.pending();
+        world.trace(format_args!("n{id} CRASH {keep:?}, {pending} changes pending"));
         if pending > 0 {
             world.tally(match keep {
                 Keep::Nothing => "crash_unsynced_lost",
@@ -259,24 +259,24 @@ impl Cluster {
         if handle.node.leadership().borrow().leading {
             world.tally("crash_leader");
         }
-        remains.disk.crash(keep);
-        crate::mutants::after_crash(&remains.disk);
-        remains.history.crash(Keep::Everything);
+        host.disk.crash(keep);
+        crate::mutants::after_crash(&host.disk);
+        host.history.crash(Keep::Everything);
         // The state store is either lost, or left as it was last flushed.
-        remains.store = if world.below(3) == 0 {
+        host.store = if world.random_below(3) == 0 {
             world.tally("store_lost");
             MemoryStore::default()
         } else {
             world.tally("store_old");
-            remains.store.image()
+            host.store.image()
         };
         handle.tasks.thaw();
         spawn(&world, async move { handle.node.abandon().await });
     }
 
     /// Crashes a worker by aborting all of its tasks.
-    pub fn crash_worker(&mut self, place: u64, keep: Keep) {
-        let (world, end) = (self.world.clone(), WORKER + place);
+    pub fn crash_worker(&mut self, region_id: u64, keep: Keep) {
+        let (world, end) = (self.world.clone(), WORKER + region_id);
         let handle = {
             let mut state = world.state();
             state.alive.remove(&end);
@@ -284,30 +284,30 @@ impl Cluster {
             state.frozen.remove(&end);
             state.workers.remove(&end)
         };
-        let (Some(handle), Some(remains)) = (handle, self.workers.get_mut(&place)) else { return };
-        let pending = remains.disk.pending();
-        world.event(format_args!("w{place} CRASH {keep:?}, {pending} changes pending"));
+        let (Some(handle), Some(host)) = (handle, self.workers.get_mut(&region_id)) else { return };
+        let pending = host.disk.pending();
+        world.trace(format_args!("w{region_id} CRASH {keep:?}, {pending} changes pending"));
         if pending > 0 {
             world.tally(if keep == Keep::Everything { "worker_killed" } else { "worker_crash" });
         }
-        handle.tasks.end();
-        remains.acknowledged = handle.acknowledged();
-        remains.disk.crash(keep);
-        world.show(&Event::Died { worker: end });
+        handle.tasks.abort_all();
+        host.acknowledged = handle.acknowledged();
+        host.disk.crash(keep);
+        world.emit(&Event::Died { worker: end });
     }
 
     /// Crashes a worker and replaces its disk with an empty one.
-    pub fn wipe_worker(&mut self, place: u64) {
-        self.crash_worker(place, Keep::Nothing);
-        let Some(remains) = self.workers.get_mut(&place) else { return };
-        if !remains.disk.files().is_empty() {
+    pub fn wipe_worker(&mut self, region_id: u64) {
+        self.crash_worker(region_id, Keep::Nothing);
+        let Some(host) = self.workers.get_mut(&region_id) else { return };
+        if !host.disk.files().is_empty() {
             self.world.tally("disk_wiped");
         }
-        (remains.disk, remains.acknowledged) = Default::default();
-        remains.disks_lost += 1;
-        self.world.event(format_args!("disk of {} is wiped", WORKER + place));
-        self.world.state().flipped.retain(|(end, _)| *end != WORKER + place);
-        self.world.show(&Event::Wiped { worker: WORKER + place });
+        (host.disk, host.acknowledged) = Default::default();
+        host.disks_lost += 1;
+        self.world.trace(format_args!("disk of {} is wiped", WORKER + region_id));
+        self.world.state().damaged_files.retain(|(end, _)| *end != WORKER + region_id);
+        self.world.emit(&Event::Wiped { worker: WORKER + region_id });
     }
 
     pub fn nodes_up(&self) -> Vec<u64> {
@@ -330,19 +330,19 @@ impl Cluster {
         let workers: Vec<_> = self.world.state().workers.values().cloned().collect();
         let mut gone = Vec::new();
         for worker in workers {
-            if let Some(why) = worker.failure() {
+            if let Some(reason) = worker.failure() {
                 self.world.tally("disk_broken");
-                self.world.event(format_args!("w{} stops: {why}", worker.end - WORKER));
-                self.crash_worker(worker.end - WORKER, Keep::Nothing);
-                gone.push(worker.end);
+                self.world.trace(format_args!("w{} stops: {reason}", worker.address - WORKER));
+                self.crash_worker(worker.address - WORKER, Keep::Nothing);
+                gone.push(worker.address);
             }
         }
         let nodes: Vec<_> = self.world.state().nodes.values().cloned().collect();
         for handle in nodes {
             let failed = futures_util::FutureExt::now_or_never(handle.node.failed());
-            if let Some(why) = failed {
+            if let Some(reason) = failed {
                 self.world.tally("disk_broken");
-                self.world.event(format_args!("n{} stops: {why}", handle.id));
+                self.world.trace(format_args!("n{} stops: {reason}", handle.id));
                 self.crash_node(handle.id, Keep::Nothing);
                 gone.push(handle.id);
             }
@@ -351,22 +351,22 @@ impl Cluster {
     }
 
     /// Initializes the cluster through the API, as an operator would. Returns whether that succeeded.
-    async fn found(&mut self) -> bool {
+    async fn initialize(&mut self) -> bool {
         let config = config(&self.world);
         let Some(root) = api_client::caller(PERSON + 1, "root") else { return false };
         for _ in 0..10 {
             let (caller, request) =
                 (root.clone(), InitRequest { expect: 3, config: config.clone() });
-            let asked = api_client::ask(
+            let response = api_client::call_api(
                 &self.world,
                 PERSON + 1,
                 1,
                 Duration::from_secs(30),
                 move |api| async move { api.init(&caller, request).await },
             );
-            match asked.await {
+            match response.await {
                 Ok(Ok(_)) => return true,
-                other => self.world.event(format_args!("founding: {other:?}")),
+                other => self.world.trace(format_args!("founding: {other:?}")),
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
@@ -377,13 +377,13 @@ impl Cluster {
     async fn heal_and_converge(&mut self, nemesis: &mut Nemesis, clients: Vec<JoinHandle<()>>) {
         let world = self.world.clone();
         nemesis.heal(self).await;
-        world.event(format_args!("healed"));
+        world.trace(format_args!("healed"));
         world.state().stopping = true;
-        let last_words = futures_util::future::join_all(clients);
-        if tokio::time::timeout(Duration::from_secs(60), last_words).await.is_err() {
+        let clients_done = futures_util::future::join_all(clients);
+        if tokio::time::timeout(Duration::from_secs(60), clients_done).await.is_err() {
             world.violation("converges: a client is still waiting for an answer".to_owned());
         }
-        workload::settle(&world).await;
+        workload::resolve_open_requests(&world).await;
         self.converge().await;
     }
 
@@ -404,16 +404,15 @@ impl Cluster {
                 }
             }
             // A holder that lost its disk is not granted its scope again: the controller asks approvers.
-            if self.workers.values().any(|remains| remains.disks_lost > 0) && self.awaits_approval()
-            {
-                workload::settle(&world).await;
+            if self.workers.values().any(|host| host.disks_lost > 0) && self.awaits_approval() {
+                workload::resolve_open_requests(&world).await;
             }
-            if round % 5 == 0 && self.is_level() {
-                world.event(format_args!("level"));
+            if round % 5 == 0 && self.has_converged() {
+                world.trace(format_args!("level"));
                 return;
             }
         }
-        world.violation(format!("converges: {}", self.standing()));
+        world.violation(format!("converges: {}", self.describe_divergence()));
     }
 
     fn awaits_approval(&self) -> bool {
@@ -422,7 +421,7 @@ impl Cluster {
         self.leader().is_some_and(|leader| leader.node.with_machine(is_waiting))
     }
 
-    fn is_level(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let state = self.world.state();
         let mut nodes = state.nodes.values().map(|handle| &handle.node);
         let Some(first) = nodes.next() else { return false };
@@ -450,7 +449,7 @@ impl Cluster {
             && state.workers.len() == NODES.len()
     }
 
-    fn standing(&self) -> String {
+    fn describe_divergence(&self) -> String {
         let state = self.world.state();
         let nodes: Vec<_> = state
             .nodes
@@ -462,7 +461,14 @@ impl Cluster {
             let sink = |worker: &worker::WorkerHandle| {
                 let handle = worker.shared.handles.get(id)?;
                 let (view, role) = (handle.sink.view(), handle.status.borrow().role);
-                Some((worker.end, role, view.end.seq, view.highest, view.sealed, view.degraded))
+                Some((
+                    worker.address,
+                    role,
+                    view.end.seq,
+                    view.highest_token,
+                    view.sealed,
+                    view.degraded,
+                ))
             };
             let sinks: Vec<_> = state.workers.values().filter_map(sink).collect();
             let scope = state.nodes.values().next().map(|n| {
@@ -470,7 +476,7 @@ impl Cluster {
                     let scope = m.scopes().get(id);
                     let open: Vec<_> = (m.promotions().values())
                         .filter(|p| p.is_open() && p.scope == *id)
-                        .map(|p| (p.id, p.kind, p.state.clone(), p.current().map(|c| c.step)))
+                        .map(|p| (p.id, p.kind, p.state.clone(), p.current_step().map(|c| c.step)))
                         .collect();
                     format!("{:?} {:?} {open:?}", scope.map(|s| &s.phase), scope.map(|s| &s.lease))
                 })
@@ -490,19 +496,19 @@ fn is_settled(machine: &Machine, id: &ScopeId) -> bool {
 }
 
 /// Executes one run, from cluster initialization to the final checks.
-pub(crate) async fn story(world: Arc<World>) {
+pub(crate) async fn simulate(world: Arc<World>) {
     let mut cluster = Cluster::new(world.clone());
     for id in NODES {
         cluster.start_node(id).await;
     }
-    if !cluster.found().await {
+    if !cluster.initialize().await {
         world.violation("founds: the cluster could not be initialized without faults".to_owned());
         return;
     }
     let mut nemesis = Nemesis::new(world.clone());
     let late = nemesis.late_joiner();
-    for place in NODES.into_iter().filter(|place| Some(*place) != late) {
-        cluster.start_worker(place);
+    for region_id in NODES.into_iter().filter(|region_id| Some(*region_id) != late) {
+        cluster.start_worker(region_id);
     }
     let mut clients = Vec::new();
     match world.theme {
@@ -511,49 +517,49 @@ pub(crate) async fn story(world: Arc<World>) {
         Theme::Story(story) => stories::run(&world, &mut cluster, story).await,
         _ => {
             clients = workload::start(&world);
-            for place in NODES {
-                spawn(&world, application::supervise(world.clone(), place));
+            for region_id in NODES {
+                spawn(&world, application::supervise(world.clone(), region_id));
             }
             let end = world.now() + Duration::from_secs(world.options.seconds);
-            while world.now() < end && !world.is_bad() {
-                nemesis.next(&mut cluster).await;
+            while world.now() < end && !world.has_violation() {
+                nemesis.step(&mut cluster).await;
             }
         }
     }
-    if world.is_bad() {
+    if world.has_violation() {
         clients.iter().for_each(JoinHandle::abort);
     } else {
         cluster.heal_and_converge(&mut nemesis, clients).await;
     }
-    if !world.is_bad() && matches!(world.theme, Theme::Boundary(_) | Theme::Story(_)) {
-        boundaries::at_the_end(&world, &cluster).await;
+    if !world.has_violation() && matches!(world.theme, Theme::Boundary(_) | Theme::Story(_)) {
+        boundaries::check_final_state(&world, &cluster).await;
     }
-    if !world.is_bad() && !world.theme.is_directed() {
+    if !world.has_violation() && !world.theme.is_directed() {
         data_complete::after_healing(&world).await;
         // A hot scope may have begun to move home meanwhile.
         cluster.converge().await;
     }
-    if !world.is_bad() {
-        finish(&world).await;
+    if !world.has_violation() {
+        run_final_checks(&world).await;
     }
-    if world.theme == Theme::Label(Label::IsolatedSelf) && !world.is_bad() {
-        diagnosis::told_late(&world, &cluster);
+    if world.theme == Theme::Label(Label::IsolatedSelf) && !world.has_violation() {
+        diagnosis::check_late_reports(&world, &cluster);
     }
     for worker in std::mem::take(&mut world.state().workers).into_values() {
-        worker.tasks.end();
+        worker.tasks.abort_all();
     }
     let nodes = std::mem::take(&mut world.state().nodes);
     for handle in nodes.into_values() {
-        handle.tasks.end();
+        handle.tasks.abort_all();
         handle.node.abandon().await;
     }
 }
 
 /// Runs the checks that require a converged cluster.
-async fn finish(world: &Arc<World>) {
+async fn run_final_checks(world: &Arc<World>) {
     let Some(handle) = world.state().nodes.values().next().cloned() else { return };
     crate::final_checks::check(world, &handle).await;
-    handle.node.with_machine(|machine| world.show(&Event::End { machine }));
+    handle.node.with_machine(|machine| world.emit(&Event::End { machine }));
     match handle.api.audit_verify(ReadQuery::default()).await {
         Ok(verdict) if verdict.broken_at.is_none() => {}
         other => world.violation(format!("audit_chain: {other:?}")),

@@ -3,7 +3,7 @@
 //!
 //! Unlike `chaos/fuzz`, this is not coverage-guided, and so needs no special build.
 
-use crate::crash::{count_panics, guarded};
+use crate::crash::{catch_panics, count_panics};
 use cryptorun_platform::decoders::Decoder;
 use cryptorun_platform::random::{Random, SeededRandom};
 use std::io;
@@ -11,16 +11,16 @@ use std::path::{Path, PathBuf};
 
 /// The result of fuzzing one decoder.
 #[derive(Debug)]
-pub struct Bent {
+pub struct FuzzResult {
     pub name: &'static str,
     pub inputs: usize,
     pub runs: u64,
     /// The first input that caused a panic, and the panic message.
-    pub wrong: Option<(Vec<u8>, String)>,
+    pub failure: Option<(Vec<u8>, String)>,
 }
 
 /// Boundary values that commonly break length and count fields.
-const EDGES: [u64; 6] = [0, 1, 0x7FFF_FFFF, 0xFFFF_FFFF, u64::MAX - 1, u64::MAX];
+const BOUNDARY_VALUES: [u64; 6] = [0, 1, 0x7FFF_FFFF, 0xFFFF_FFFF, u64::MAX - 1, u64::MAX];
 
 /// Returns the directory of the checked-in corpus.
 pub fn corpus() -> PathBuf {
@@ -28,7 +28,7 @@ pub fn corpus() -> PathBuf {
 }
 
 /// Feeds each decoder its corpus, followed by `runs` mutated inputs.
-pub fn bend(corpus: &Path, runs: u64, seed: u64) -> io::Result<Vec<Bent>> {
+pub fn fuzz_decoders(corpus: &Path, runs: u64, seed: u64) -> io::Result<Vec<FuzzResult>> {
     count_panics();
     let lists = [
         cryptorun_platform::decoders::ALL,
@@ -37,36 +37,43 @@ pub fn bend(corpus: &Path, runs: u64, seed: u64) -> io::Result<Vec<Bent>> {
         cryptorun_control::decoders::ALL,
     ];
     let all = lists.into_iter().flatten();
-    all.map(|(name, decoder)| one(name, *decoder, &corpus.join(name), runs, seed)).collect()
+    all.map(|(name, decoder)| fuzz_decoder(name, *decoder, &corpus.join(name), runs, seed))
+        .collect()
 }
 
-fn one(name: &'static str, decoder: Decoder, dir: &Path, runs: u64, seed: u64) -> io::Result<Bent> {
-    let mut kept = Vec::new();
+fn fuzz_decoder(
+    name: &'static str,
+    decoder: Decoder,
+    dir: &Path,
+    runs: u64,
+    seed: u64,
+) -> io::Result<FuzzResult> {
+    let mut samples = Vec::new();
     for entry in std::fs::read_dir(dir)? {
-        kept.push(std::fs::read(entry?.path())?);
+        samples.push(std::fs::read(entry?.path())?);
     }
-    kept.sort(); // The order of a directory listing is not deterministic.
+    samples.sort(); // The order of a directory listing is not deterministic.
     let random = SeededRandom::new(seed);
-    let mut bent = Bent { name, inputs: kept.len(), runs: 0, wrong: None };
-    let first = kept.iter().cloned();
-    let more = (0..runs).map(|_| bent_form(&kept, &random));
+    let mut result = FuzzResult { name, inputs: samples.len(), runs: 0, failure: None };
+    let first = samples.iter().cloned();
+    let more = (0..runs).map(|_| mutate(&samples, &random));
     for input in first.chain(more) {
-        bent.runs += 1;
-        let took = guarded(|| {
+        result.runs += 1;
+        let decoded = catch_panics(|| {
             decoder(&input);
             Ok(())
         });
-        if let Err(why) = took {
-            bent.wrong = Some((input, why));
+        if let Err(why) = decoded {
+            result.failure = Some((input, why));
             break;
         }
     }
-    Ok(bent)
+    Ok(result)
 }
 
-fn bent_form(kept: &[Vec<u8>], random: &SeededRandom) -> Vec<u8> {
+fn mutate(samples: &[Vec<u8>], random: &SeededRandom) -> Vec<u8> {
     let below = |n: usize| random.below(n.max(1) as u64) as usize;
-    let mut bytes = kept.get(below(kept.len())).cloned().unwrap_or_default();
+    let mut bytes = samples.get(below(samples.len())).cloned().unwrap_or_default();
     for _ in 0..=below(4) {
         let at = below(bytes.len());
         match below(6) {
@@ -79,12 +86,12 @@ fn bent_form(kept: &[Vec<u8>], random: &SeededRandom) -> Vec<u8> {
             2 => bytes.insert(at, below(256) as u8),
             3 => drop(bytes.splice(at..at, std::iter::repeat_n(below(256) as u8, below(40)))),
             4 => {
-                let edge = EDGES[below(EDGES.len())].to_le_bytes();
+                let edge = BOUNDARY_VALUES[below(BOUNDARY_VALUES.len())].to_le_bytes();
                 let width = [1, 2, 4, 8][below(4)].min(bytes.len() - at);
                 bytes[at..at + width].copy_from_slice(&edge[..width]);
             }
             _ => {
-                let other = kept.get(below(kept.len())).cloned().unwrap_or_default();
+                let other = samples.get(below(samples.len())).cloned().unwrap_or_default();
                 bytes.truncate(at);
                 bytes.extend_from_slice(&other[below(other.len()).min(other.len())..]);
             }
@@ -98,10 +105,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_decoder_has_a_corpus_and_takes_bent_forms_of_it() {
-        for bent in bend(&corpus(), 400, 1).unwrap() {
-            assert!(bent.inputs > 0, "{} has no corpus", bent.name);
-            assert_eq!(bent.wrong, None, "{}", bent.name);
+    fn every_decoder_has_a_corpus_and_survives_mutations() {
+        for result in fuzz_decoders(&corpus(), 400, 1).unwrap() {
+            assert!(result.inputs > 0, "{} has no corpus", result.name);
+            assert_eq!(result.failure, None, "{}", result.name);
         }
     }
 
@@ -112,12 +119,13 @@ mod tests {
                 let _ = &rest[..usize::from(*len)];
             }
         };
-        let dir = std::env::temp_dir().join(format!("cryptorun-bend-{}", std::process::id()));
+        let dir =
+            std::env::temp_dir().join(format!("cryptorun-corrupt-input-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         std::fs::write(dir.join("one"), [3, 1, 2, 3]).unwrap();
         count_panics();
-        let bent = one("trusting", trusting, &dir, 1000, 1).unwrap();
+        let result = fuzz_decoder("trusting", trusting, &dir, 1000, 1).unwrap();
         std::fs::remove_dir_all(&dir).unwrap();
-        assert!(bent.wrong.is_some_and(|(_, why)| why.contains("panic")));
+        assert!(result.failure.is_some_and(|(_, why)| why.contains("panic")));
     }
 }

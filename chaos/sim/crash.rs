@@ -18,7 +18,7 @@ pub mod part;
 pub mod power;
 mod sink;
 
-use part::Part;
+use part::Component;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, Once, PoisonError};
 
 /// The maximum number of failures that are printed. Further ones are only counted.
-const SHOWN_MAX: usize = 20;
+const MAX_PRINTED_FAILURES: usize = 20;
 
 /// The cases that were tried, and the failures among them.
 #[derive(Debug, Default)]
@@ -35,9 +35,9 @@ pub struct Report {
     pub points: BTreeMap<(String, &'static str), u64>,
     /// The number of damage cases that were rejected with an error naming the file or its directory.
     pub refused: u64,
-    pub wrong: u64,
+    pub failed: u64,
     /// The messages of the first failures.
-    pub shown: Vec<String>,
+    pub messages: Vec<String>,
 }
 
 impl Report {
@@ -45,80 +45,80 @@ impl Report {
         self.points.values().sum()
     }
 
-    fn absorb(&mut self, other: Self) {
+    fn merge(&mut self, other: Self) {
         for (point, count) in other.points {
             *self.points.entry(point).or_default() += count;
         }
         self.refused += other.refused;
-        self.wrong += other.wrong;
-        self.shown.extend(other.shown);
-        self.shown.truncate(SHOWN_MAX);
+        self.failed += other.failed;
+        self.messages.extend(other.messages);
+        self.messages.truncate(MAX_PRINTED_FAILURES);
     }
 
     fn count(&mut self, part: &str, kind: &'static str) {
         *self.points.entry((part.to_owned(), kind)).or_default() += 1;
     }
 
-    fn wrong(&mut self, what: String) {
-        self.wrong += 1;
-        if self.shown.len() < SHOWN_MAX {
-            self.shown.push(what);
+    fn failed(&mut self, what: String) {
+        self.failed += 1;
+        if self.messages.len() < MAX_PRINTED_FAILURES {
+            self.messages.push(what);
         }
     }
 }
 
 /// How densely crashes and damage are enumerated, and with how many threads.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
+pub struct CrashOptions {
     pub jobs: usize,
     /// The distance in bytes between the offsets at which the last write is torn.
-    pub step: usize,
+    pub tear_step: usize,
     /// Only every nth crash point and damage case is tried.
-    pub every: u64,
+    pub stride: u64,
 }
 
 /// Runs the crash and damage tests of all components, or of those whose names contain `only`.
-pub fn run(extent: Extent, only: Option<&str>) -> Report {
+pub fn run(options: CrashOptions, only: Option<&str>) -> Report {
     count_panics();
     let mut report = Report::default();
     let wanted = |name: &str| only.is_none_or(|only| name.contains(only));
     if wanted("node") {
-        report.absorb(every(&node::ControlNode, extent));
+        report.merge(every(&node::ControlNode, options));
     }
     if wanted("queue") {
-        report.absorb(every(&event_log::WorkerQueue, extent));
+        report.merge(every(&event_log::WorkerEventLog, options));
     }
     if wanted("sink") {
-        report.absorb(every(&sink::ScopeSink, extent));
+        report.merge(every(&sink::ScopeSink, options));
     }
     if wanted("machine") {
-        report.absorb(machine::every_ruin());
+        report.merge(machine::test_store_damage());
     }
     report
 }
 
-fn every<P: Part>(part: &P, extent: Extent) -> Report {
-    let mut report = crash_points::every_crash(part, extent);
-    report.absorb(damage::every_damage(part, extent));
+fn every<P: Component>(part: &P, options: CrashOptions) -> Report {
+    let mut report = crash_points::test_crashes(part, options);
+    report.merge(damage::test_damage(part, options));
     report
 }
 
 /// Calls `work` in parallel with every `options.stride`th number below `count`, and merges the reports.
-fn spread(count: u64, extent: Extent, work: impl Fn(u64, &mut Report) + Sync) -> Report {
+fn run_cases(count: u64, options: CrashOptions, work: impl Fn(u64, &mut Report) + Sync) -> Report {
     let next = AtomicU64::new(0);
     let all = Mutex::new(Report::default());
     std::thread::scope(|scope| {
-        for _ in 0..extent.jobs.max(1) {
+        for _ in 0..options.jobs.max(1) {
             scope.spawn(|| {
                 let mut own = Report::default();
                 loop {
-                    let at = next.fetch_add(extent.every.max(1), Ordering::Relaxed);
+                    let at = next.fetch_add(options.stride.max(1), Ordering::Relaxed);
                     if at >= count {
                         break;
                     }
                     work(at, &mut own);
                 }
-                all.lock().unwrap_or_else(PoisonError::into_inner).absorb(own);
+                all.lock().unwrap_or_else(PoisonError::into_inner).merge(own);
             });
         }
     });
@@ -136,10 +136,10 @@ thread_local! {
 pub(crate) fn count_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let tell = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if !GUARDED.get() {
-                return tell(info);
+                return previous_hook(info);
             }
             PANICS.set(PANICS.get() + 1);
             LAST.with_borrow_mut(|last| *last = info.to_string());
@@ -148,7 +148,7 @@ pub(crate) fn count_panics() {
 }
 
 /// Runs `work` on this thread, and turns a panic in it or in any of its tasks into an error.
-pub(crate) fn guarded<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+pub(crate) fn catch_panics<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     let before = PANICS.get();
     GUARDED.set(true);
     let done = catch_unwind(AssertUnwindSafe(work));

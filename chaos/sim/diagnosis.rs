@@ -12,9 +12,9 @@ mod fault;
 mod tests;
 
 use crate::cluster::{Cluster, region};
-use crate::directed::rest;
+use crate::directed::wait_until_stable;
 use crate::world::{Outcome, World};
-use cryptorun_control::history::{History, LineBody};
+use cryptorun_control::history::{LineBody, ReportHistory};
 use cryptorun_control::views;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose};
 use cryptorun_core::model::users::Actor;
@@ -68,7 +68,7 @@ impl Label {
     /// Returns the name of the expected diagnosis class.
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Calm => CALM,
+            Self::Calm => NO_DIAGNOSIS,
             Self::RegionLost => "region_lost",
             Self::IsolatedSelf => "isolated_self",
             Self::HolderLost => "holder_lost",
@@ -92,14 +92,14 @@ impl Label {
 
     /// Returns whether the fault justifies a promotion, because a region or the holder is lost, or the holder is
     /// stalled.
-    fn is_a_loss(self) -> bool {
+    fn justifies_promotion(self) -> bool {
         let gone = matches!(self, Self::RegionLost | Self::IsolatedSelf | Self::HolderLost);
         gone || self == Self::StalledWorker
     }
 }
 
 /// The class name that stands for the absence of a diagnosis.
-const CALM: &str = "nothing";
+const NO_DIAGNOSIS: &str = "nothing";
 
 impl fmt::Display for Label {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,54 +129,58 @@ pub fn held_out() -> Vec<(u64, Label)> {
 
 /// The diagnosis that one run produced, compared with its label.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Called {
+pub struct DiagnosisResult {
     /// The injected fault.
     pub label: Label,
     /// The most frequent class in the last samples, or `nothing`.
     pub class: &'static str,
     /// Whether both the class and its region, link or venue were correct.
-    pub right: bool,
+    pub is_correct: bool,
     /// The time from the fault's start to the first correct, confirmed diagnosis.
-    pub after: Option<Duration>,
+    pub time_to_detect: Option<Duration>,
 }
 
 /// The range of a fault's duration. A venue must be silent for 30 s before it is diagnosed.
-const LASTS_MS: (u64, u64) = (60_000, 75_000);
+const FAULT_DURATION_MS: (u64, u64) = (60_000, 75_000);
 /// The number of final samples that determine the result.
-const LAST_LOOKS: usize = 12;
+const FINAL_SAMPLES: usize = 12;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Injects one fault into a stable cluster, samples the diagnoses while it lasts, and records the result.
 pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, label: Label) {
-    if !rest(world, cluster).await {
+    if !wait_until_stable(world, cluster).await {
         return;
     }
-    fault::noise(world);
-    tokio::time::sleep(world.span_ms(3000, 9000)).await;
-    let mut fault = Fault::draw(world, cluster, label);
-    let (begun, end) = (world.now(), world.now() + world.span_ms(LASTS_MS.0, LASTS_MS.1));
-    world.event(format_args!("fault {label}: {fault:?}"));
+    fault::add_noise(world);
+    tokio::time::sleep(world.random_ms(3000, 9000)).await;
+    let mut fault = Fault::random(world, cluster, label);
+    let (begun, end) =
+        (world.now(), world.now() + world.random_ms(FAULT_DURATION_MS.0, FAULT_DURATION_MS.1));
+    world.trace(format_args!("fault {label}: {fault:?}"));
     fault.begin(cluster).await;
-    let mut looks: Vec<(Duration, Vec<Diagnosis>)> = Vec::new();
-    while world.now() < end && !world.is_bad() {
-        fault.keep_up(cluster, POLL_INTERVAL).await;
+    let mut samples: Vec<(Duration, Vec<Diagnosis>)> = Vec::new();
+    while world.now() < end && !world.has_violation() {
+        fault.sustain(cluster, POLL_INTERVAL).await;
         drop(cluster.reap());
-        let said = look(cluster, &fault);
-        if looks.last().is_none_or(|(_, before)| first(before) != first(&said)) {
-            world.event(format_args!("said {:?}", said.iter().map(brief).collect::<Vec<_>>()));
+        let diagnosed = sample_diagnoses(cluster, &fault);
+        if samples.last().is_none_or(|(_, before)| top_class(before) != top_class(&diagnosed)) {
+            world.trace(format_args!(
+                "said {:?}",
+                diagnosed.iter().map(summarize).collect::<Vec<_>>()
+            ));
         }
-        looks.push((world.now() - begun, said));
+        samples.push((world.now() - begun, diagnosed));
     }
-    asked_for_nothing(world, cluster, label);
+    check_no_false_promotion(world, cluster, label);
     fault.end(cluster).await;
-    let called = judge(world, &fault, &looks);
-    world.event(format_args!("called {called:?}"));
-    world.state().outcome.called = Some(called);
+    let result = evaluate(world, &fault, &samples);
+    world.trace(format_args!("called {result:?}"));
+    world.state().outcome.diagnosis = Some(result);
 }
 
 /// Returns the current diagnoses of the leader or, for `IsolatedSelf`, of the isolated node.
-fn look(cluster: &Cluster, fault: &Fault) -> Vec<Diagnosis> {
-    if let Some(own) = fault.asked_of() {
+fn sample_diagnoses(cluster: &Cluster, fault: &Fault) -> Vec<Diagnosis> {
+    if let Some(own) = fault.sampled_node() {
         let nodes = &cluster.world.state().nodes;
         let Some(handle) = nodes.get(&own) else { return Vec::new() };
         let lost = handle.api.log().quorum_lost_for();
@@ -186,28 +190,32 @@ fn look(cluster: &Cluster, fault: &Fault) -> Vec<Diagnosis> {
     leader.map(|leader| leader.node.with_machine(diagnose)).unwrap_or_default()
 }
 
-fn brief(found: &Diagnosis) -> String {
+fn summarize(found: &Diagnosis) -> String {
     let sure = if found.confirmed { "" } else { "?" };
     format!("{}{sure}: {}", found.class, found.evidence.join("; "))
 }
 
 /// Returns the class of the most serious confirmed diagnosis.
-fn first(said: &[Diagnosis]) -> Option<&Class> {
-    said.iter().find(|found| found.confirmed).map(|found| &found.class)
+fn top_class(diagnosed: &[Diagnosis]) -> Option<&Class> {
+    diagnosed.iter().find(|found| found.confirmed).map(|found| &found.class)
 }
 
-fn judge(world: &World, fault: &Fault, looks: &[(Duration, Vec<Diagnosis>)]) -> Called {
+fn evaluate(
+    world: &World,
+    fault: &Fault,
+    samples: &[(Duration, Vec<Diagnosis>)],
+) -> DiagnosisResult {
     let label = fault.label();
     let mut votes: BTreeMap<(&'static str, bool), usize> = BTreeMap::new();
-    for (_, said) in looks.iter().rev().take(LAST_LOOKS) {
-        let class = first(said);
-        let right = fault.is_called(class);
-        *votes.entry((class.map_or(CALM, Class::as_str), right)).or_default() += 1;
+    for (_, diagnosed) in samples.iter().rev().take(FINAL_SAMPLES) {
+        let class = top_class(diagnosed);
+        let is_correct = fault.matches_diagnosis(class);
+        *votes.entry((class.map_or(NO_DIAGNOSIS, Class::as_str), is_correct)).or_default() += 1;
     }
     let most = votes.into_iter().max_by_key(|(_, count)| *count).map(|(what, _)| what);
-    let (class, right) = most.unwrap_or((CALM, label == Label::Calm));
-    for (at, said) in looks {
-        let lost = said
+    let (class, is_correct) = most.unwrap_or((NO_DIAGNOSIS, label == Label::Calm));
+    for (at, diagnosed) in samples {
+        let lost = diagnosed
             .iter()
             .find(|found| found.confirmed && matches!(found.class, Class::RegionLost { .. }));
         if let Some(found) = lost.filter(|_| !fault.loses_a_region()) {
@@ -217,32 +225,32 @@ fn judge(world: &World, fault: &Fault, looks: &[(Duration, Vec<Diagnosis>)]) -> 
             ));
         }
     }
-    let after = looks.iter().find(|(_, said)| fault.is_called(first(said)));
-    Called { label, class, right, after: after.map(|(at, _)| *at) }
+    let after = samples.iter().find(|(_, diagnosed)| fault.matches_diagnosis(top_class(diagnosed)));
+    DiagnosisResult { label, class, is_correct, time_to_detect: after.map(|(at, _)| *at) }
 }
 
 /// Records a violation if the controller requested a promotion that the fault does not justify.
-fn asked_for_nothing(world: &World, cluster: &Cluster, label: Label) {
-    let Some(leader) = cluster.leader().filter(|_| !label.is_a_loss()) else { return };
-    let asked = leader.node.with_machine(|machine| {
+fn check_no_false_promotion(world: &World, cluster: &Cluster, label: Label) {
+    let Some(leader) = cluster.leader().filter(|_| !label.justifies_promotion()) else { return };
+    let request = leader.node.with_machine(|machine| {
         let own = machine.promotions().values().find(|p| p.requester == Actor::Controller);
         own.map(|promotion| format!("{}: {:?}", promotion.id, promotion.reason))
     });
-    if let Some(asked) = asked {
-        world.violation(format!("no_false_promotion: {label} and yet {asked}"));
+    if let Some(request) = request {
+        world.violation(format!("no_false_promotion: {label} and yet {request}"));
     }
 }
 
 /// Checks that the reports which a node made without a quorum reach the other nodes' histories after it reconnects.
-pub(crate) fn told_late(world: &World, cluster: &Cluster) {
+pub(crate) fn check_late_reports(world: &World, cluster: &Cluster) {
     let kept = cluster.nodes.iter().map(|(id, remains)| (*id, reports_of(&remains.history)));
     let kept: BTreeMap<u64, Reports> = kept.collect();
-    let in_vain: usize = kept.values().map(|reports| reports.in_vain.len()).sum();
+    let in_vain: usize = kept.values().map(|reports| reports.uncommitted.len()).sum();
     if in_vain < 10 {
         world.violation(format!("told_late: {in_vain} reports in a minute without a quorum"));
     }
     for ((id, own), (other, others)) in kept.iter().flat_map(|a| kept.iter().map(move |b| (a, b))) {
-        let missing = own.in_vain.difference(&others.late).count();
+        let missing = own.uncommitted.difference(&others.late).count();
         if id != other && missing > 0 {
             world.violation(format!("told_late: {missing} reports of {id} never came to {other}"));
         }
@@ -253,14 +261,14 @@ pub(crate) fn told_late(world: &World, cluster: &Cluster) {
 #[derive(Default)]
 struct Reports {
     /// The node's own reports that were not committed.
-    in_vain: BTreeSet<WallTime>,
+    uncommitted: BTreeSet<WallTime>,
     /// Other nodes' reports that were delivered late.
     late: BTreeSet<WallTime>,
 }
 
 fn reports_of(disk: &SimDisk) -> Reports {
     let mut found = Reports::default();
-    let history = History::open(Arc::new(disk.clone()), u64::MAX);
+    let history = ReportHistory::open(Arc::new(disk.clone()), u64::MAX);
     let read = history.and_then(|history| {
         let all = (WallTime(0), WallTime(u64::MAX));
         history.read(
@@ -268,10 +276,10 @@ fn reports_of(disk: &SimDisk) -> Reports {
             |_| true,
             |line| match line.what {
                 LineBody::Report(own) if own.committed.is_none() => {
-                    found.in_vain.insert(own.report.wall);
+                    found.uncommitted.insert(own.report.wall);
                 }
-                LineBody::Late(told) => {
-                    found.late.insert(told.report.wall);
+                LineBody::Late(late_report) => {
+                    found.late.insert(late_report.report.wall);
                 }
                 LineBody::Report(_) | LineBody::Records(_) => {}
             },
@@ -283,49 +291,50 @@ fn reports_of(disk: &SimDisk) -> Reports {
 
 /// The confusion matrix of many diagnosis runs.
 #[derive(Clone, Debug, Default)]
-pub struct Confusion {
+pub struct ConfusionMatrix {
     /// Run counts by label, then by diagnosed class. `*` marks the correct class with the wrong region, link or venue.
     pub counts: BTreeMap<Label, BTreeMap<String, u64>>,
     /// The times to the first correct diagnosis, by label.
-    pub after: BTreeMap<Label, Vec<Duration>>,
+    pub times_to_detect: BTreeMap<Label, Vec<Duration>>,
     /// The number of correctly diagnosed runs.
-    pub right: u64,
+    pub correct: u64,
     pub runs: u64,
 }
 
-impl crate::Table for Confusion {
-    fn count(&mut self, outcome: &Outcome) {
-        outcome.called.iter().for_each(|called| self.add(called));
+impl crate::RunSummary for ConfusionMatrix {
+    fn record(&mut self, outcome: &Outcome) {
+        outcome.diagnosis.iter().for_each(|result| self.add(result));
     }
 }
 
-impl Confusion {
-    fn add(&mut self, called: &Called) {
-        let starred = called.class == called.label.as_str() && !called.right;
-        let word = format!("{}{}", called.class, if starred { "*" } else { "" });
-        *self.counts.entry(called.label).or_default().entry(word).or_default() += 1;
-        self.after.entry(called.label).or_default().extend(called.after);
+impl ConfusionMatrix {
+    fn add(&mut self, result: &DiagnosisResult) {
+        let starred = result.class == result.label.as_str() && !result.is_correct;
+        let class_name = format!("{}{}", result.class, if starred { "*" } else { "" });
+        *self.counts.entry(result.label).or_default().entry(class_name).or_default() += 1;
+        self.times_to_detect.entry(result.label).or_default().extend(result.time_to_detect);
         self.runs += 1;
-        self.right += u64::from(called.right);
+        self.correct += u64::from(result.is_correct);
     }
 
     /// Returns the share of correctly diagnosed runs, in permille.
-    pub fn right_permille(&self) -> u64 {
-        self.right * 1000 / self.runs.max(1)
+    pub fn correct_permille(&self) -> u64 {
+        self.correct * 1000 / self.runs.max(1)
     }
 }
 
-impl fmt::Display for Confusion {
+impl fmt::Display for ConfusionMatrix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "| fault | runs | correct | misdiagnosed as | time to detect, median | max |")?;
         writeln!(f, "| --- | --- | --- | --- | --- | --- |")?;
-        for (label, said) in &self.counts {
-            let runs: u64 = said.values().sum();
-            let right = said.get(label.as_str()).copied().unwrap_or(0);
-            let others = said.iter().filter(|(word, _)| *word != label.as_str());
-            let others: Vec<String> = others.map(|(word, n)| format!("{word} {n}")).collect();
+        for (label, diagnosed) in &self.counts {
+            let runs: u64 = diagnosed.values().sum();
+            let right = diagnosed.get(label.as_str()).copied().unwrap_or(0);
+            let others = diagnosed.iter().filter(|(class_name, _)| *class_name != label.as_str());
+            let others: Vec<String> =
+                others.map(|(class_name, n)| format!("{class_name} {n}")).collect();
             let others = if others.is_empty() { "–".to_owned() } else { others.join(", ") };
-            let mut after = self.after.get(label).cloned().unwrap_or_default();
+            let mut after = self.times_to_detect.get(label).cloned().unwrap_or_default();
             after.sort_unstable();
             let (median, most) = match label {
                 Label::Calm => ("–".to_owned(), "–".to_owned()),
@@ -341,6 +350,6 @@ fn secs(span: Option<&Duration>) -> String {
     span.map_or("never".to_owned(), |span| format!("{:.0} s", span.as_secs_f64()))
 }
 
-fn named(place: u64) -> cryptorun_core::types::region::RegionName {
-    region(place).into()
+fn region_name(region_id: u64) -> cryptorun_core::types::region::RegionName {
+    region(region_id).into()
 }

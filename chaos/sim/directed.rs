@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the warm scope has a holder and every region has reported, then for a few more seconds. Records a
 /// violation and returns `false` if that takes over a minute.
-pub(crate) async fn rest(world: &World, cluster: &Cluster) -> bool {
+pub(crate) async fn wait_until_stable(world: &World, cluster: &Cluster) -> bool {
     for _ in 0..60 {
         tokio::time::sleep(POLL_INTERVAL).await;
         let held = cluster.leader().is_some_and(|leader| {
@@ -22,7 +22,7 @@ pub(crate) async fn rest(world: &World, cluster: &Cluster) -> bool {
             })
         });
         if held {
-            tokio::time::sleep(world.span_ms(6000, 10_000)).await;
+            tokio::time::sleep(world.random_ms(6000, 10_000)).await;
             return true;
         }
     }
@@ -32,21 +32,21 @@ pub(crate) async fn rest(world: &World, cluster: &Cluster) -> bool {
 
 /// Transfers leadership to a random node. Otherwise the leader would always be the initializing node, in the holder's
 /// region.
-pub(crate) async fn lead_from_anywhere(world: &World, cluster: &Cluster) {
-    let node = 1 + world.below(3);
+pub(crate) async fn randomize_leader(world: &World, cluster: &Cluster) {
+    let node = 1 + world.random_below(3);
     let Some(leader) = cluster.leader() else { return };
     if leader.id != node {
-        hand_lead(world, &leader, node).await;
-        tokio::time::sleep(world.span_ms(1000, 3000)).await;
+        transfer_leadership(world, &leader, node).await;
+        tokio::time::sleep(world.random_ms(1000, 3000)).await;
     }
 }
 
 /// Requests that `leader` transfer leadership to `node`.
-pub(crate) async fn hand_lead(world: &World, leader: &NodeHandle, node: u64) {
+pub(crate) async fn transfer_leadership(world: &World, leader: &NodeHandle, node: u64) {
     let Some(root) = api_client::caller(PERSON + 1, "root") else { return };
     let to = TransferRequest { to: region(node).to_owned() };
-    let asked = leader.api.transfer_leader(&root, to).await;
-    world.event(format_args!("{node} is to lead: {:?}", asked.is_ok()));
+    let result = leader.api.transfer_leader(&root, to).await;
+    world.trace(format_args!("{node} is to lead: {:?}", result.is_ok()));
 }
 
 /// Returns the id of the region that holds the warm scope.
@@ -55,11 +55,11 @@ pub(crate) fn holder(cluster: &Cluster) -> Option<u64> {
     let assigned = leader.node.with_machine(|machine| {
         machine.live_lease(&warm()).and(machine.scopes().get(&warm())).map(|s| s.assigned.clone())
     })?;
-    NODES.into_iter().find(|place| assigned.as_str() == region(*place))
+    NODES.into_iter().find(|region_id| assigned.as_str() == region(*region_id))
 }
 
 /// Returns the ids of the two other regions.
-pub(crate) fn others(place: u64) -> [u64; 2] {
-    let mut rest = NODES.into_iter().filter(|n| *n != place);
+pub(crate) fn other_regions(region_id: u64) -> [u64; 2] {
+    let mut rest = NODES.into_iter().filter(|n| *n != region_id);
     [rest.next().unwrap_or(1), rest.next().unwrap_or(1)]
 }

@@ -28,8 +28,8 @@ pub(crate) fn entry(seen: AppliedEntry<'_>) -> String {
 }
 
 /// Returns the output of the `explain` command: the trace without routine events, then the counters and violations.
-pub fn story(outcome: &Outcome) -> String {
-    let mut told = String::new();
+pub fn render_run(outcome: &Outcome) -> String {
+    let mut output = String::new();
     let mut applied = 0_u64;
     for line in outcome.trace.lines() {
         let (micros, rest) = line.split_once(' ').unwrap_or(("0", line));
@@ -54,15 +54,15 @@ pub fn story(outcome: &Outcome) -> String {
         }
         let at: u64 = micros.parse().unwrap_or(0);
         // Writing to a string does not fail.
-        let _ = writeln!(told, "{:>4}.{:03} s  {rest}", at / 1_000_000, at / 1000 % 1000);
+        let _ = writeln!(output, "{:>4}.{:03} s  {rest}", at / 1_000_000, at / 1000 % 1000);
     }
-    let _ = writeln!(told, "\nreached:");
+    let _ = writeln!(output, "\nreached:");
     for (what, n) in &outcome.tally.0 {
-        let _ = writeln!(told, "  {what:28} {n}");
+        let _ = writeln!(output, "  {what:28} {n}");
     }
-    let _ = writeln!(told, "\nseed {} hash {:016x}", outcome.seed, outcome.hash);
+    let _ = writeln!(output, "\nseed {} hash {:016x}", outcome.seed, outcome.hash);
     for violation in &outcome.violations {
-        let _ = writeln!(told, "VIOLATION {violation}");
+        let _ = writeln!(output, "VIOLATION {violation}");
     }
-    told
+    output
 }

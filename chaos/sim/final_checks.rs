@@ -16,16 +16,16 @@ use std::sync::Arc;
 pub(crate) async fn check(world: &Arc<World>, node: &NodeHandle) {
     let workers: Vec<WorkerHandle> = world.state().workers.values().cloned().collect();
     for id in &world.scopes {
-        let sink = |it: &WorkerHandle| Some((it.end, it.shared.handles.get(id)?.sink.clone()));
+        let sink = |it: &WorkerHandle| Some((it.address, it.shared.handles.get(id)?.sink.clone()));
         let sinks: BTreeMap<u64, Sink> = workers.iter().filter_map(sink).collect();
         let epochs: Vec<Epoch> = node.node.with_machine(|machine| {
             machine.scopes().get(id).map(|scope| scope.history.clone()).unwrap_or_default()
         });
-        one_chain(world, &sinks).await;
-        forks_kept(world, &sinks, &epochs);
+        check_one_chain(world, &sinks).await;
+        check_forks_kept(world, &sinks, &epochs);
     }
     for worker in workers {
-        let end = worker.end;
+        let end = worker.address;
         if let Err(why) = Reader::new(world.clone(), worker).candles().await {
             world.violation(format!("counted_once: {end}: {why}"));
         }
@@ -33,7 +33,7 @@ pub(crate) async fn check(world: &Arc<World>, node: &NodeHandle) {
 }
 
 /// Checks that each sink's chain is a prefix of every chain that is at least as long.
-async fn one_chain(world: &World, sinks: &BTreeMap<u64, Sink>) {
+async fn check_one_chain(world: &World, sinks: &BTreeMap<u64, Sink>) {
     for ((a, sink), (b, other)) in sinks.iter().flat_map(|a| sinks.iter().map(move |b| (a, b))) {
         let end = other.view().end;
         if a != b
@@ -52,7 +52,7 @@ fn committed_end(epochs: &[Epoch], token: Token) -> Option<Position> {
 }
 
 /// Checks that every record that was visible beyond the start of the next epoch is kept in a fork.
-fn forks_kept(world: &World, sinks: &BTreeMap<u64, Sink>, epochs: &[Epoch]) {
+fn check_forks_kept(world: &World, sinks: &BTreeMap<u64, Sink>, epochs: &[Epoch]) {
     for (worker, sink) in sinks {
         let view = sink.view();
         let mut beyond: BTreeMap<(Token, u64), u64> = BTreeMap::new();

@@ -58,13 +58,13 @@ pub enum Event<'a> {
         hash: Hash,
     },
     /// A node became leader and may propose entries.
-    Leads { node: u64, term: u64 },
+    BecameLeader { node: u64, term: u64 },
     /// The log acknowledged a command as committed.
     Acknowledged {
         command: &'a Command,
         /// Whether the command had an idempotency key, in which case the response may be that of an earlier entry.
         keyed: bool,
-        done: &'a Committed,
+        committed: &'a Committed,
     },
     /// A node served a linearizable read.
     Read {
@@ -96,13 +96,13 @@ pub enum Event<'a> {
     /// A worker's process died, and so holds no lease.
     Died { worker: u64 },
     /// A node's or worker's disk is about to fail its writes.
-    DiskFails { end: u64 },
+    DiskFails { address: u64 },
     /// A disk that failed accepts writes again.
-    DiskWorks { end: u64 },
+    DiskWorks { address: u64 },
     /// A dead worker's disk was replaced with an empty or an older one.
     Wiped { worker: u64 },
     /// A sink's state changed.
-    Sink { worker: u64, life: u64, view: &'a SinkView },
+    Sink { worker: u64, lifetime_id: u64, view: &'a SinkView },
     /// A worker's own write became visible to readers.
     Visible { worker: u64, token: Token, at: Position },
     /// The run is over and the nodes have converged on this state.
@@ -120,17 +120,17 @@ pub trait Invariant: Send {
     }
 
     /// Processes an event at true time `now`. Returns a description of the violation, if there is one.
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String>;
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String>;
 
     /// Adds the coverage counts that were collected since the last call to `tally`.
-    fn reached(&mut self, tally: &mut Tally) {
+    fn flush_tally(&mut self, tally: &mut Tally) {
         let _ = tally;
     }
 }
 
 /// Creates the invariants that apply to a theme.
 pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
-    let in_time = theme != Theme::Wild;
+    let drift_bounded = theme != Theme::Wild;
     let mut all: Vec<Box<dyn Invariant>> = vec![
         Box::<one_leader::OneLeader>::default(),
         Box::<hashes_agree::HashesAgree>::default(),
@@ -138,7 +138,7 @@ pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
         Box::<carried_out_once::CarriedOutOnce>::default(),
         Box::<reads_fresh::ReadsFresh>::default(),
         Box::<linearizable::Linearizable>::default(),
-        Box::new(tokens_grow::TokensGrow::new(in_time)),
+        Box::new(tokens_grow::TokensGrow::new(drift_bounded)),
         Box::<people_agree::PeopleAgree>::default(),
         Box::<promotions_end::PromotionsEnd>::default(),
         Box::<audit_chain::AuditChain>::default(),
@@ -147,24 +147,24 @@ pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
         Box::<directives_newest::DirectivesNewest>::default(),
         Box::<crate::state_coverage::RareStates>::default(),
     ];
-    if in_time {
+    if drift_bounded {
         all.push(Box::<deadlines_honest::DeadlinesHonest>::default());
         all.push(Box::<steps_in_time::StepsInTime>::default());
         all.push(Box::<vacancies_reported::VacanciesReported>::default());
     }
     let application = (!theme.is_directed()).then(crate::application::scope);
     for scope in scopes.iter().chain(&application) {
-        all.push(Box::new(one_holder::OneHolder::new(scope.clone(), in_time)));
+        all.push(Box::new(one_holder::OneHolder::new(scope.clone(), drift_bounded)));
         if scope.is_application() {
-            all.push(Box::new(one_program::OneProgram::new(scope.clone(), in_time)));
+            all.push(Box::new(one_program::OneProgram::new(scope.clone(), drift_bounded)));
         } else {
-            all.push(Box::new(visible_once::VisibleOnce::new(scope.clone(), in_time)));
+            all.push(Box::new(visible_once::VisibleOnce::new(scope.clone(), drift_bounded)));
             all.push(Box::new(accepted_in_range::AcceptedInRange::new(scope.clone())));
             all.push(Box::new(fence_holds::FenceHolds::new(scope.clone())));
             all.push(Box::new(grants_sealed::GrantsSealed::new(scope.clone())));
         }
         // A hot scope moves away from a live holder whose feed is down.
-        if in_time && scope.tier != Tier::Hot {
+        if drift_bounded && scope.tier != Tier::Hot {
             all.push(Box::new(no_false_failover::NoFalseFailover::new(scope.clone())));
         }
         if matches!(theme, Theme::OneLink | Theme::ControlOnly) {
@@ -184,9 +184,9 @@ pub(crate) fn entry_of<'a>(seen: &AppliedEntry<'a>) -> Option<&'a Entry> {
 
 /// Deduplicates applied entries, so that each index is processed only for the first node that applies it.
 #[derive(Debug, Default)]
-pub(crate) struct Once(u64);
+pub(crate) struct FirstApply(u64);
 
-impl Once {
+impl FirstApply {
     /// Returns whether the entry's index is higher than any seen before, and records it.
     pub fn is_new(&mut self, seen: &AppliedEntry<'_>) -> bool {
         let new = seen.log_id.index > self.0;

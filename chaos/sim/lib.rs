@@ -44,7 +44,7 @@ mod worker;
 mod workload;
 pub mod world;
 
-pub use batch::{Batch, Pace, Table, run_directed, run_seeds, spread};
+pub use batch::{Batch, BatchOptions, RunSummary, parallel_for, run_directed, run_seeds};
 pub use mutants::Mutant;
 pub use world::{Options, Outcome, Theme, run};
 

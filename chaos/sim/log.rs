@@ -6,9 +6,9 @@ use crate::{boundaries, mutants};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_control::log::{
-    CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
-    LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
-    ReadError, ReadInfo, Voters,
+    CallError, ChangeFeed, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
+    LocalSnapshot, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
+    RaftReadError, ReadInfo, ReplicatedLog, Voters,
 };
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::AuditEntry;
@@ -27,23 +27,23 @@ use tokio::sync::watch;
 
 /// The log of one node for one process lifetime.
 pub(crate) struct SimLog {
-    inner: Arc<dyn Log>,
+    inner: Arc<dyn ReplicatedLog>,
     world: Arc<World>,
-    life: u64,
+    lifetime_id: u64,
 }
 
 impl SimLog {
-    pub fn wrap(inner: Arc<dyn Log>, world: Arc<World>, life: u64) -> Arc<Self> {
-        Arc::new(Self { inner, world, life })
+    pub fn wrap(inner: Arc<dyn ReplicatedLog>, world: Arc<World>, lifetime_id: u64) -> Arc<Self> {
+        Arc::new(Self { inner, world, lifetime_id })
     }
 
     fn is_alive(&self) -> bool {
-        self.world.is_alive(self.inner.node(), self.life)
+        self.world.is_alive(self.inner.node(), self.lifetime_id)
     }
 }
 
 #[async_trait]
-impl Log for SimLog {
+impl ReplicatedLog for SimLog {
     fn node(&self) -> u64 {
         self.inner.node()
     }
@@ -55,7 +55,7 @@ impl Log for SimLog {
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
         let command = proposal.command.clone();
         let keyed = proposal.request.is_some();
-        if mutants::is("vacancy_not_reported")
+        if mutants::is_active("vacancy_not_reported")
             && proposal.actor == Actor::Controller
             && matches!(command, Command::RequestPromotion(_) | Command::OpenIncident(_))
         {
@@ -64,13 +64,16 @@ impl Log for SimLog {
         if proposal.via.is_some() {
             self.world.tally("forwarded");
         }
-        let asked = boundaries::propose(&self.world, &*self.inner, self.life, proposal.clone());
-        let done = match asked.await {
+        let request =
+            boundaries::propose(&self.world, &*self.inner, self.lifetime_id, proposal.clone());
+        let done = match request.await {
             // Mutant: report an unknown outcome as a definite failure, which only the log may do.
-            Err(ProposeError::OutcomeUnknown) if mutants::is("unknown_called_failed") => {
+            Err(ProposeError::OutcomeUnknown) if mutants::is_active("unknown_called_failed") => {
                 return Err(ProposeError::NoLeader);
             }
-            Err(ProposeError::OutcomeUnknown) if mutants::is("proposed_again_when_unknown") => {
+            Err(ProposeError::OutcomeUnknown)
+                if mutants::is_active("proposed_again_when_unknown") =>
+            {
                 let again = Proposal { request: None, ..proposal };
                 self.inner.propose(again).await
             }
@@ -80,12 +83,12 @@ impl Log for SimLog {
             && self.is_alive()
         {
             let ok = if done.answer.is_ok() { "ok" } else { "refused" };
-            self.world.event(format_args!("n{} acknowledges {} {ok}", self.node(), done.index));
+            self.world.trace(format_args!("n{} acknowledges {} {ok}", self.node(), done.index));
             self.world.tally("acknowledged");
-            self.world.show(&Event::Acknowledged { command: &command, keyed, done });
+            self.world.emit(&Event::Acknowledged { command: &command, keyed, committed: done });
         }
         let mut done = done;
-        if mutants::is("answer_of_another_index")
+        if mutants::is_active("answer_of_another_index")
             && let Ok(done) = &mut done
         {
             done.index += 1;
@@ -93,19 +96,19 @@ impl Log for SimLog {
         done
     }
 
-    async fn read(&self, consistency: Consistency) -> Result<ReadInfo, ReadError> {
+    async fn read(&self, consistency: Consistency) -> Result<ReadInfo, RaftReadError> {
         let began = self.world.now();
-        let asked = match consistency {
-            Consistency::Linearizable if mutants::is("stale_read") => Consistency::Stale,
+        let request = match consistency {
+            Consistency::Linearizable if mutants::is_active("stale_read") => Consistency::Stale,
             other => other,
         };
-        let read = self.inner.read(asked).await?;
+        let read = self.inner.read(request).await?;
         if consistency == Consistency::Linearizable && self.is_alive() {
             let (node, mut index) = (self.node(), 0);
             self.inner.with_machine(&mut |_, at| index = at);
-            self.world.event(format_args!("n{node} reads at {index}"));
+            self.world.trace(format_args!("n{node} reads at {index}"));
             self.world.tally("reads");
-            self.world.show(&Event::Read { node, began, index });
+            self.world.emit(&Event::Read { node, began, index });
         }
         Ok(read)
     }
@@ -122,7 +125,7 @@ impl Log for SimLog {
         self.inner.last_change()
     }
 
-    fn changes(&self, of: fn(&RecordKey) -> bool) -> Changes {
+    fn changes(&self, of: fn(&RecordKey) -> bool) -> ChangeFeed {
         self.inner.changes(of)
     }
 
@@ -158,8 +161,8 @@ impl Log for SimLog {
         self.inner.voters()
     }
 
-    fn members_joint(&self) -> bool {
-        self.inner.members_joint()
+    fn is_joint_consensus(&self) -> bool {
+        self.inner.is_joint_consensus()
     }
 
     fn disk(&self) -> Option<u64> {
@@ -182,8 +185,8 @@ impl Log for SimLog {
         self.inner.state_hash_at(index)
     }
 
-    fn extent(&self) -> LogPositions {
-        self.inner.extent()
+    fn positions(&self) -> LogPositions {
+        self.inner.positions()
     }
 
     async fn local_snapshot(&self) -> io::Result<LocalSnapshot> {
@@ -218,8 +221,8 @@ impl Log for SimLog {
         self.inner.remove(node).await
     }
 
-    async fn settle_members(&self) -> Result<bool, MemberError> {
-        self.inner.settle_members().await
+    async fn finish_membership_change(&self) -> Result<bool, MemberError> {
+        self.inner.finish_membership_change().await
     }
 
     async fn snapshot(&self) -> Result<(), MemberError> {

@@ -4,11 +4,11 @@
 use clap::{Parser, Subcommand};
 use cryptorun_chaos::boundaries::{self, Boundary};
 use cryptorun_chaos::crash::power;
-use cryptorun_chaos::diagnosis::{self, Confusion, Label};
+use cryptorun_chaos::diagnosis::{self, ConfusionMatrix, Label};
 use cryptorun_chaos::stories::{self, Story};
 use cryptorun_chaos::{
-    Batch, Mutant, Options, Outcome, Pace, Table, Theme, corrupt_input, crash, explain, mutants,
-    run, run_directed, run_seeds, spread, tally,
+    Batch, BatchOptions, Mutant, Options, Outcome, RunSummary, Theme, corrupt_input, crash,
+    explain, mutants, parallel_for, run, run_directed, run_seeds, tally,
 };
 use cryptorun_platform::settings::parse_duration;
 use std::collections::BTreeMap;
@@ -22,15 +22,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// With at least this many seeds, a fault or rare state that was never reached fails the run. The rarest state occurs
 /// about once in 130 seeds, so 200 seeds miss it in one run of five, and 1000 almost never do.
-const ENOUGH_SEEDS: u64 = 1000;
+const MIN_SEEDS_FOR_COVERAGE: u64 = 1000;
 /// The limit for the median, over all mutants, of the median number of seeds needed to catch each one.
-const MEDIAN_MAX: u64 = 100;
+const MAX_MEDIAN_SEEDS: u64 = 100;
 /// The number of seeds to try from each starting seed before a mutant counts as missed.
-const SEEDS_EACH_MAX: u64 = 250;
+const MAX_SEEDS_PER_SEARCH: u64 = 250;
 /// The exit code of a run in which nothing failed and something was skipped, as in Automake.
 const EXIT_SKIPPED: u8 = 77;
 /// The widely spaced seeds from which the searches for a mutant start.
-const STARTS: [u64; 5] = [1, 10_000, 20_000, 30_000, 40_000];
+const START_SEEDS: [u64; 5] = [1, 10_000, 20_000, 30_000, 40_000];
 
 #[derive(Parser)]
 #[command(about = "Deterministic simulation of the whole product in one thread a seed")]
@@ -40,7 +40,7 @@ struct Arguments {
 }
 
 #[derive(clap::Args, Clone, Copy)]
-struct Setting {
+struct RunArgs {
     /// Simulated seconds of faults per seed, before healing
     #[arg(long, default_value_t = 60)]
     seconds: u64,
@@ -58,7 +58,7 @@ struct Setting {
     story: Option<Story>,
 }
 
-impl Setting {
+impl RunArgs {
     fn options(self, keep_trace: bool) -> Options {
         let Self { seconds, mutant, label, boundary, story } = self;
         let label = label.map(Theme::Label);
@@ -81,7 +81,7 @@ fn explain_command(seed: u64, theme: Option<Theme>, mutant: Option<&Mutant>) -> 
 
 /// Options shared by the commands for directed (scripted) runs.
 #[derive(clap::Args)]
-struct Directed {
+struct DirectedArgs {
     /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
@@ -99,32 +99,32 @@ struct Directed {
     table: bool,
 }
 
-impl Directed {
-    fn wanted<T: ToString>(&self, all: impl IntoIterator<Item = T>) -> Vec<T> {
+impl DirectedArgs {
+    fn select<T: ToString>(&self, all: impl IntoIterator<Item = T>) -> Vec<T> {
         let named = |it: &T| self.only.as_ref().is_none_or(|only| it.to_string().contains(only));
         all.into_iter().filter(named).collect()
     }
 
     /// Returns `each` runs of every theme, in round-robin order. Every run has its own seed, because a shared seed
     /// would generate the same cluster for all.
-    fn list(&self, wanted: impl IntoIterator<Item = Theme>, each: u64) -> Vec<(u64, Theme)> {
+    fn plan_runs(&self, wanted: impl IntoIterator<Item = Theme>, each: u64) -> Vec<(u64, Theme)> {
         let wanted: Vec<Theme> = wanted.into_iter().collect();
         let count = wanted.len() as u64 * each;
         (self.from..self.from + count).zip(wanted.into_iter().cycle()).collect()
     }
 
     /// Executes the runs, printing progress and violations. Returns the summary and the number of failed runs.
-    fn run<T: Table + std::fmt::Display>(
+    fn run<T: RunSummary + std::fmt::Display>(
         &self,
         list: &[(u64, Theme)],
         each: impl Fn(&Outcome) + Sync,
     ) -> (T, u64) {
         let progress = Progress::new(list.len() as u64);
         let (table, bad) = run_directed(list, self.jobs, self.mutant, |outcome, theme| {
-            progress.done_with_one();
+            progress.increment();
             each(outcome);
             if !outcome.violations.is_empty() {
-                self.complain(outcome, theme);
+                self.print_failure(outcome, theme);
             }
         });
         if self.table {
@@ -134,7 +134,7 @@ impl Directed {
     }
 
     /// Prints a run's violations and the command that replays it.
-    fn complain(&self, outcome: &Outcome, theme: Theme) {
+    fn print_failure(&self, outcome: &Outcome, theme: Theme) {
         let seed = outcome.seed;
         println!("seed {seed} {theme}: {}", outcome.violations.join("\n    "));
         println!("    {}", explain_command(seed, Some(theme), self.mutant));
@@ -152,7 +152,7 @@ enum Verb {
         #[arg(long, default_value_t = 1)]
         from: u64,
         #[command(flatten)]
-        setting: Setting,
+        setting: RunArgs,
         /// Run each seed twice and compare the trace hashes
         #[arg(long)]
         twice: bool,
@@ -172,7 +172,7 @@ enum Verb {
         #[arg(long)]
         seeds: Option<u64>,
         #[command(flatten)]
-        directed: Directed,
+        directed: DirectedArgs,
     },
     /// Kill the leader at every step boundary of every kind of promotion
     ///
@@ -183,7 +183,7 @@ enum Verb {
         #[arg(long, default_value_t = 2)]
         seeds: u64,
         #[command(flatten)]
-        directed: Directed,
+        directed: DirectedArgs,
     },
     /// Run scripted incidents, such as `cut_43s`
     ///
@@ -193,13 +193,13 @@ enum Verb {
         #[arg(long, default_value_t = 10)]
         seeds: u64,
         #[command(flatten)]
-        directed: Directed,
+        directed: DirectedArgs,
     },
     /// Print a seed's full trace
     Replay {
         seed: u64,
         #[command(flatten)]
-        setting: Setting,
+        setting: RunArgs,
     },
     /// Print a seed's faults, leaders, grants, promotions and violations
     Explain {
@@ -208,7 +208,7 @@ enum Verb {
         #[arg(long)]
         logs: bool,
         #[command(flatten)]
-        setting: Setting,
+        setting: RunArgs,
     },
     /// Crash each storage component at every disk operation and every byte of the last write, then damage its files
     ///
@@ -228,7 +228,7 @@ enum Verb {
         only: Option<String>,
     },
     /// Fuzz every decoder with mutations of the checked-in corpus, and exit with 1 on a panic
-    Bend {
+    CorruptInput {
         /// Mutated inputs per decoder
         #[arg(long, default_value_t = 20_000)]
         runs: u64,
@@ -274,7 +274,7 @@ enum Verb {
 }
 
 fn mutant(name: &str) -> Result<&'static Mutant, String> {
-    let mutant = mutants::named(name).ok_or_else(|| {
+    let mutant = mutants::find_by_name(name).ok_or_else(|| {
         let names: Vec<_> = mutants::ALL.iter().map(|mutant| mutant.name).collect();
         format!("no mutant '{name}'; known: {}", names.join(", "))
     })?;
@@ -288,18 +288,18 @@ fn mutant(name: &str) -> Result<&'static Mutant, String> {
 
 fn main() -> ExitCode {
     match Arguments::parse().verb {
-        Verb::Run { seeds, from, setting, twice, jobs, within, table } => {
-            runs(from..from + seeds, setting, Pace { jobs, twice, within }, table)
+        Verb::Run { seeds, from, setting, twice, jobs, within: time_limit, table } => {
+            runs(from..from + seeds, setting, BatchOptions { jobs, twice, time_limit }, table)
         }
-        Verb::Detect { seeds, directed } => code(detect(seeds, &directed)),
-        Verb::Boundaries { seeds, directed } => code(all_boundaries(seeds, &directed)),
-        Verb::Stories { seeds, directed } => code(all_stories(seeds, &directed)),
+        Verb::Detect { seeds, directed } => exit_code(detect(seeds, &directed)),
+        Verb::Boundaries { seeds, directed } => exit_code(run_boundaries(seeds, &directed)),
+        Verb::Stories { seeds, directed } => exit_code(run_stories(seeds, &directed)),
         Verb::Replay { seed, setting } => {
             let outcome = run(seed, setting.options(true));
             print!("{}", outcome.trace);
             let (hash, violations) = (outcome.hash, &outcome.violations);
             println!("seed {seed} hash {hash:016x} violations {violations:?}");
-            code(violations.is_empty())
+            exit_code(violations.is_empty())
         }
         Verb::Explain { seed, logs, setting } => {
             if logs {
@@ -308,71 +308,74 @@ fn main() -> ExitCode {
                 lines.with_writer(std::io::stderr).with_ansi(false).init();
             }
             let outcome = run(seed, setting.options(true));
-            print!("{}", explain::story(&outcome));
-            code(outcome.violations.is_empty())
+            print!("{}", explain::render_run(&outcome));
+            exit_code(outcome.violations.is_empty())
         }
-        Verb::Crash { jobs, step, every, only } => {
-            code(crashes(crash::Extent { jobs, step, every }, only.as_deref()))
-        }
-        Verb::Bend { runs, seed } => code(bends(runs, seed)),
-        Verb::PowerCut { cuts, seed } => power_cuts(cuts, seed),
+        Verb::Crash { jobs, step: tear_step, every: stride, only } => exit_code(run_crash_tests(
+            crash::CrashOptions { jobs, tear_step, stride },
+            only.as_deref(),
+        )),
+        Verb::CorruptInput { runs, seed } => exit_code(run_fuzzer(runs, seed)),
+        Verb::PowerCut { cuts, seed } => run_power_cuts(cuts, seed),
         // The child is expected to end with an I/O error.
-        Verb::PowerChild { dir, direct } => code(power::child(&dir, direct).is_ok()),
+        Verb::PowerChild { dir, direct } => exit_code(power::child(&dir, direct).is_ok()),
         Verb::Mutants { sample, only, seconds, starts, jobs } => {
             let chosen = chosen(sample, only.as_deref());
             if chosen.is_empty() {
                 eprintln!("error: this program has no mutant of that name");
                 return ExitCode::FAILURE;
             }
-            code(hunt(&chosen, seconds, usize::from(starts), jobs))
+            exit_code(run_mutants(&chosen, seconds, usize::from(starts), jobs))
         }
     }
 }
 
-fn code(good: bool) -> ExitCode {
+fn exit_code(good: bool) -> ExitCode {
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The minimum share of runs that must be diagnosed correctly.
-const RIGHT_MIN_PERMILLE: u64 = 980;
+const MIN_CORRECT_PERMILLE: u64 = 980;
 
 /// Runs the diagnosis tests. Returns whether enough diagnoses were correct and no run had a violation.
-fn detect(seeds: Option<u64>, directed: &Directed) -> bool {
+fn detect(seeds: Option<u64>, directed: &DirectedArgs) -> bool {
     let begun = Instant::now();
-    let wanted = directed.wanted(Label::ALL);
+    let wanted = directed.select(Label::ALL);
     let list = match seeds {
-        Some(each) => directed.list(wanted.into_iter().map(Theme::Label), each),
+        Some(each) => directed.plan_runs(wanted.into_iter().map(Theme::Label), each),
         None => {
             let held_out = diagnosis::held_out().into_iter();
             let held_out = held_out.filter(|(_, label)| wanted.contains(label));
             held_out.map(|(seed, label)| (seed, Theme::Label(label))).collect()
         }
     };
-    let (confusion, bad): (Confusion, u64) = directed.run(&list, |outcome| {
-        let Some(called) = outcome.called.as_ref().filter(|called| !called.right) else { return };
+    let (confusion, bad): (ConfusionMatrix, u64) = directed.run(&list, |outcome| {
+        let Some(called) = outcome.diagnosis.as_ref().filter(|called| !called.is_correct) else {
+            return;
+        };
         println!(
             "seed {} was {} and was diagnosed as {}: explain {0} --label {1}",
             outcome.seed, called.label, called.class
         );
     });
-    let permille = confusion.right_permille();
+    let permille = confusion.correct_permille();
     println!(
         "{} of {} runs diagnosed correctly, {}.{} %; {bad} bad; {:.1} s",
-        confusion.right,
+        confusion.correct,
         confusion.runs,
         permille / 10,
         permille % 10,
         begun.elapsed().as_secs_f64()
     );
-    permille >= RIGHT_MIN_PERMILLE && bad == 0 && confusion.runs == list.len() as u64
+    permille >= MIN_CORRECT_PERMILLE && bad == 0 && confusion.runs == list.len() as u64
 }
 
 /// Runs the boundary tests. Returns whether no run had a violation and every boundary was reached.
-fn all_boundaries(each: u64, directed: &Directed) -> bool {
+fn run_boundaries(each: u64, directed: &DirectedArgs) -> bool {
     let begun = Instant::now();
-    let wanted = directed.wanted(boundaries::all());
-    let list = directed.list(wanted.iter().copied().map(Theme::Boundary), each);
-    let (ends, bad): (boundaries::Table, u64) = directed.run(&list, |_| {});
+    let wanted = directed.select(boundaries::all());
+    let list = directed.plan_runs(wanted.iter().copied().map(Theme::Boundary), each);
+    let (ends, bad): (boundaries::BoundarySummary, u64) = directed.run(&list, |_| {});
     println!(
         "{} runs at {} boundaries in {:.1} s: {bad} bad, {} that did not reach their boundary",
         list.len(),
@@ -384,60 +387,65 @@ fn all_boundaries(each: u64, directed: &Directed) -> bool {
 }
 
 /// Runs the stories. Returns whether no run had a violation and every story's incident occurred.
-fn all_stories(each: u64, directed: &Directed) -> bool {
+fn run_stories(each: u64, directed: &DirectedArgs) -> bool {
     let begun = Instant::now();
-    let wanted = directed.wanted(Story::ALL);
-    let list = directed.list(wanted.iter().copied().map(Theme::Story), each);
-    let (told, bad): (stories::Table, u64) = directed.run(&list, |_| {});
+    let wanted = directed.select(Story::ALL);
+    let list = directed.plan_runs(wanted.iter().copied().map(Theme::Story), each);
+    let (summary, bad): (stories::StorySummary, u64) = directed.run(&list, |_| {});
     let took = begun.elapsed().as_secs_f64();
     println!("{} runs of {} stories in {took:.1} s: {bad} bad", list.len(), wanted.len());
-    bad == 0 && all_reached("occurred", &wanted, told.missing(&wanted))
+    bad == 0 && all_reached("occurred", &wanted, summary.missing(&wanted))
 }
 
 /// Prints the cases that were never reached. Returns whether at least one case was wanted and none is missing.
-fn all_reached<T: ToString>(word: &str, wanted: &[T], missing: impl Iterator<Item = T>) -> bool {
+fn all_reached<T: ToString>(verb: &str, wanted: &[T], missing: impl Iterator<Item = T>) -> bool {
     let missing: Vec<String> = missing.map(|it| it.to_string()).collect();
     if !missing.is_empty() {
-        println!("never {word}: {}", missing.join(", "));
+        println!("never {verb}: {}", missing.join(", "));
     }
     missing.is_empty() && !wanted.is_empty()
 }
 
 /// Periodically prints the progress of a long batch to stderr.
 struct Progress {
-    all: u64,
+    total: u64,
     begun: Instant,
     /// The number of finished runs, and the number of progress lines printed.
     done: Mutex<(u64, u32)>,
 }
 
 impl Progress {
-    const EVERY: Duration = Duration::from_secs(30);
+    const INTERVAL: Duration = Duration::from_secs(30);
 
-    fn new(all: u64) -> Self {
-        Self { all, begun: Instant::now(), done: Mutex::default() }
+    fn new(total: u64) -> Self {
+        Self { total, begun: Instant::now(), done: Mutex::default() }
     }
 
-    fn done_with_one(&self) {
+    fn increment(&self) {
         let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
-        let (done, said) = &mut *done;
+        let (done, printed) = &mut *done;
         *done += 1;
         let took = self.begun.elapsed();
-        if took >= Self::EVERY * (*said + 1) {
-            *said += 1;
-            let left = took.as_secs_f64() / *done as f64 * (self.all - *done) as f64;
-            eprintln!("{done} of {} seeds, some {left:.0} s to go", self.all);
+        if took >= Self::INTERVAL * (*printed + 1) {
+            *printed += 1;
+            let left = took.as_secs_f64() / *done as f64 * (self.total - *done) as f64;
+            eprintln!("{done} of {} seeds, some {left:.0} s to go", self.total);
         }
     }
 }
 
-fn runs(seeds: std::ops::Range<u64>, setting: Setting, pace: Pace, table: bool) -> ExitCode {
+fn runs(
+    seeds: std::ops::Range<u64>,
+    setting: RunArgs,
+    pace: BatchOptions,
+    table: bool,
+) -> ExitCode {
     let begun = Instant::now();
-    let (options, Setting { seconds, mutant, .. }) = (setting.options(false), setting);
-    let asked = seeds.end - seeds.start;
-    let progress = Progress::new(asked);
+    let (options, RunArgs { seconds, mutant, .. }) = (setting.options(false), setting);
+    let requested = seeds.end - seeds.start;
+    let progress = Progress::new(requested);
     let batch = run_seeds(seeds, pace, options, |outcome: &Outcome| {
-        progress.done_with_one();
+        progress.increment();
         if outcome.violations.is_empty() {
             return;
         }
@@ -446,20 +454,20 @@ fn runs(seeds: std::ops::Range<u64>, setting: Setting, pace: Pace, table: bool) 
         println!("    {command} --seconds {seconds}");
     });
     let took = begun.elapsed().as_secs_f64();
-    let Batch { seeds, bad, tally, events } = batch;
+    let Batch { seeds, failed, tally, events } = batch;
     if table {
         print_table(&tally);
     }
     let gave_up = tally.get("checker_gave_up");
     let figures: Vec<String> =
-        tally::FIGURES.iter().map(|what| format!("{} {what}", tally.get(what))).collect();
+        tally::SUMMARY_COUNTERS.iter().map(|what| format!("{} {what}", tally.get(what))).collect();
     let gap = tally.1.get("gap_ms").map_or("none".to_owned(), |ms| format!("{ms} ms"));
     println!(
         "{seeds} seeds of {seconds} s in {took:.1} s ({:.0} a minute, {:.0} simulated s a s): {} bad; \
          {events} events, {}; smallest gap between two holders in true time: {gap}",
         60.0 * seeds as f64 / took,
         (seeds * seconds) as f64 / took,
-        bad.len(),
+        failed.len(),
         figures.join(", ")
     );
     let reached = tally::FAULTS.iter().filter(|(what, _)| tally.get(what) > 0).count();
@@ -469,20 +477,20 @@ fn runs(seeds: std::ops::Range<u64>, setting: Setting, pace: Pace, table: bool) 
         tally::FAULTS.len(),
         tally::RARE.len()
     );
-    if seeds < asked {
+    if seeds < requested {
         println!(
-            "SKIPPED: {} of {asked} seeds, for which this machine was too slow",
-            asked - seeds
+            "SKIPPED: {} of {requested} seeds, for which this machine was too slow",
+            requested - seeds
         );
     }
     let missing = tally.missing();
     if !missing.is_empty() {
         println!("never reached: {}", missing.join(", "));
     }
-    let enough = seeds < ENOUGH_SEEDS || mutant.is_some() || missing.is_empty();
-    match bad.is_empty() && enough && gave_up == 0 {
-        true if seeds < asked => ExitCode::from(EXIT_SKIPPED),
-        passed => code(passed),
+    let enough = seeds < MIN_SEEDS_FOR_COVERAGE || mutant.is_some() || missing.is_empty();
+    match failed.is_empty() && enough && gave_up == 0 {
+        true if seeds < requested => ExitCode::from(EXIT_SKIPPED),
+        passed => exit_code(passed),
     }
 }
 
@@ -497,75 +505,76 @@ fn print_table(tally: &tally::Tally) {
 }
 
 /// The minimum number of cases that a full crash test must try in order to pass.
-const ENOUGH_POINTS: u64 = 5_000;
+const MIN_CRASH_CASES: u64 = 5_000;
 
 /// Runs the crash tests. Returns whether no case failed and enough cases were tried.
-fn crashes(extent: crash::Extent, only: Option<&str>) -> bool {
+fn run_crash_tests(extent: crash::CrashOptions, only: Option<&str>) -> bool {
     let begun = Instant::now();
     let report = crash::run(extent, only);
     println!("| part | kind | points |\n| --- | --- | --- |");
     for ((part, kind), count) in &report.points {
         println!("| {part} | {kind} | {count} |");
     }
-    for what in &report.shown {
+    for what in &report.messages {
         println!("WRONG {what}");
     }
     let total = report.total();
     println!(
         "{total} points in {:.1} s: {} wrong, {} damages refused with a reason",
         begun.elapsed().as_secs_f64(),
-        report.wrong,
+        report.failed,
         report.refused
     );
-    let enough = total >= ENOUGH_POINTS || only.is_some() || extent.step > 1 || extent.every > 1;
+    let enough =
+        total >= MIN_CRASH_CASES || only.is_some() || extent.tear_step > 1 || extent.stride > 1;
     if !enough {
-        println!("fewer than {ENOUGH_POINTS} points: too few to say anything");
+        println!("fewer than {MIN_CRASH_CASES} points: too few to say anything");
     }
-    report.wrong == 0 && enough
+    report.failed == 0 && enough
 }
 
 /// Fuzzes the decoders. Returns whether none of them panicked.
-fn bends(runs: u64, seed: u64) -> bool {
+fn run_fuzzer(runs: u64, seed: u64) -> bool {
     let begun = Instant::now();
-    let all = match corrupt_input::bend(&corrupt_input::corpus(), runs, seed) {
+    let all = match corrupt_input::fuzz_decoders(&corrupt_input::corpus(), runs, seed) {
         Ok(all) => all,
         Err(error) => {
             println!("WRONG the corpus cannot be read: {error}");
             return false;
         }
     };
-    for bent in &all {
-        if let Some((input, why)) = &bent.wrong {
+    for result in &all {
+        if let Some((input, reason)) = &result.failure {
             let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
-            println!("WRONG {}: {why}\n    {hex}", bent.name);
+            println!("WRONG {}: {reason}\n    {hex}", result.name);
         }
     }
-    let wrong = all.iter().filter(|bent| bent.wrong.is_some()).count();
-    let runs: u64 = all.iter().map(|bent| bent.runs).sum();
+    let wrong = all.iter().filter(|result| result.failure.is_some()).count();
+    let runs: u64 = all.iter().map(|result| result.runs).sum();
     let took = begun.elapsed().as_secs_f64();
     println!("{} decoders, {runs} inputs in {took:.1} s: {wrong} wrong", all.len());
     wrong == 0
 }
 
 /// Runs the power-cut test, which succeeds if no acknowledged write was lost.
-fn power_cuts(cuts: u64, seed: u64) -> ExitCode {
+fn run_power_cuts(cuts: u64, seed: u64) -> ExitCode {
     let begun = Instant::now();
     let scratch = std::env::temp_dir().join(format!("cryptorun-power-{}", std::process::id()));
     let ran = std::env::current_exe().and_then(|this| power::run(cuts, seed, &this, &scratch));
     drop(std::fs::remove_dir_all(&scratch));
     match ran {
-        Ok(power::Outcome::Skipped(why)) => {
-            println!("SKIPPED: no file system can be cut here: {why}");
+        Ok(power::Outcome::Skipped(reason)) => {
+            println!("SKIPPED: no file system can be cut here: {reason}");
             ExitCode::from(EXIT_SKIPPED)
         }
-        Ok(power::Outcome::Done { cuts, acked, wrong }) => {
-            wrong.iter().for_each(|what| println!("WRONG {what}"));
+        Ok(power::Outcome::Done { cuts, acked, failures }) => {
+            failures.iter().for_each(|what| println!("WRONG {what}"));
             println!(
                 "{cuts} power cuts of ext4 in {:.1} s: {acked} records acknowledged, {} wrong",
                 begun.elapsed().as_secs_f64(),
-                wrong.len()
+                failures.len()
             );
-            code(wrong.is_empty())
+            exit_code(failures.is_empty())
         }
         Err(error) => {
             println!("WRONG the test itself: {error}");
@@ -593,10 +602,10 @@ struct Caught {
     by: String,
 }
 
-fn catch(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<Caught> {
+fn find_mutant(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<Caught> {
     let theme = mutant.story.map(Theme::Story);
     let options = Options { seconds, mutant: Some(mutant), theme, ..Options::default() };
-    (start..start + SEEDS_EACH_MAX).find_map(|seed| {
+    (start..start + MAX_SEEDS_PER_SEARCH).find_map(|seed| {
         let outcome = run(seed, options);
         let first = outcome.violations.first()?;
         let by = first.split(':').next().unwrap_or("?").to_owned();
@@ -606,9 +615,9 @@ fn catch(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<Caught> {
 
 /// Searches for each mutant from each starting seed, and prints a table. Returns whether every mutant was caught from
 /// most starting seeds, and the overall median is within [`MAX_MEDIAN_SEEDS`].
-fn hunt(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -> bool {
+fn run_mutants(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -> bool {
     let rows = Mutex::new(BTreeMap::new());
-    spread(0..mutants.len() as u64, jobs, |at| {
+    parallel_for(0..mutants.len() as u64, jobs, |at| {
         let Some((at, mutant)) =
             usize::try_from(at).ok().and_then(|at| Some((at, mutants.get(at)?)))
         else {
@@ -616,7 +625,7 @@ fn hunt(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -
         };
         let begun = Instant::now();
         let caught: Vec<Option<Caught>> =
-            STARTS[..starts].iter().map(|s| catch(mutant, *s, seconds)).collect();
+            START_SEEDS[..starts].iter().map(|s| find_mutant(mutant, *s, seconds)).collect();
         let seeds = caught.iter().map(|caught| caught.as_ref().map(|c| c.seeds));
         let (seeds, took): (Vec<_>, _) = (seeds.collect(), begun.elapsed());
         eprintln!("{}: {seeds:?} seeds in {:.0} s", mutant.name, took.as_secs_f64());
@@ -639,7 +648,7 @@ fn hunt(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -
         let shown = median.map_or("-".to_owned(), |n| n.to_string());
         let most = match escaped {
             0 => seeds.last().map_or("-".to_owned(), u64::to_string),
-            n => format!("{n} of {} not within {SEEDS_EACH_MAX}", caught.len()),
+            n => format!("{n} of {} not within {MAX_SEEDS_PER_SEARCH}", caught.len()),
         };
         println!("| `{}` | {} | {} | {shown} | {most} |", mutant.name, mutant.bug, by.join(", "));
         all &= median.is_some();
@@ -648,5 +657,5 @@ fn hunt(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -
     medians.sort_unstable();
     let middle = medians.get(medians.len() / 2).copied().unwrap_or(0);
     println!("\n{} mutants, median of medians {middle} seeds", mutants.len());
-    all && middle <= MEDIAN_MAX
+    all && middle <= MAX_MEDIAN_SEEDS
 }

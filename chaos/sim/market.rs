@@ -21,9 +21,9 @@ const SYMBOLS: [(&str, u64); 3] =
 #[derive(Default)]
 pub(crate) struct VenueState {
     /// Regions that can reach neither the venue's stream nor its history.
-    pub deaf: BTreeSet<u64>,
+    pub disconnected_regions: BTreeSet<u64>,
     /// While set, only this region's stream carries trades. The other streams silently omit them.
-    pub heard_only_in: Option<u64>,
+    pub streams_only_to: Option<u64>,
     /// No stream carries trades, but the history still lists them.
     pub are_streams_silent: bool,
     pub is_history_down: bool,

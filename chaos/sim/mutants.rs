@@ -6,8 +6,8 @@
 
 use crate::stories::Story;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, FileInfo, Open, SimDisk, SyncMode};
-use cryptorun_raft::state_store::{StoreError, WriteBatch};
+use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, SimDisk, SyncMode};
+use cryptorun_raft::state_store::{StateStoreError, WriteBatch};
 use cryptorun_raft::{MemoryStore, StateStore};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -96,7 +96,7 @@ pub const ALL: &[Mutant] = &[
     slow("start_is_lowest", "the new epoch starts at the lowest sealed end"),
     // Approvals and promotions.
     seeded_in(
-        Story::NewRules,
+        Story::RuleChange,
         "approval_unbound",
         "an approval still counts after the facts that it was given on have changed",
     ),
@@ -109,7 +109,7 @@ pub const ALL: &[Mutant] = &[
     seeded("undo_leaves_token", "a promotion that is rolled back leaves its token reserved"),
     seeded("inherited_left_alone", "a new leader does not go on with a promotion that it finds"),
     seeded_in(
-        Story::OneAwake,
+        Story::AbsentApprover,
         "nobody_else_is_notified",
         "later escalation levels are never notified",
     ),
@@ -142,7 +142,7 @@ pub const ALL: &[Mutant] = &[
     seeded("request_table_ignored", "a command asked again under its key is carried out again"),
 ];
 
-pub fn named(name: &str) -> Option<&'static Mutant> {
+pub fn find_by_name(name: &str) -> Option<&'static Mutant> {
     ALL.iter().find(|mutant| mutant.name == name)
 }
 
@@ -162,33 +162,33 @@ pub(crate) fn arm(mutant: Option<&'static Mutant>) {
 }
 
 /// Returns whether the mutant with this name is active on this thread.
-pub(crate) fn is(name: &str) -> bool {
+pub(crate) fn is_active(name: &str) -> bool {
     ASKED.get() == name
 }
 
 /// The kind of process that owns a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Whose {
+pub(crate) enum DiskOwner {
     Node,
     Worker,
 }
 
 /// Returns the disk for a process, wrapped to skip syncs if the active mutant requires that.
-pub(crate) fn disk(disk: Arc<SimDisk>, whose: Whose) -> Arc<dyn Disk> {
+pub(crate) fn disk(disk: Arc<SimDisk>, owner: DiskOwner) -> Arc<dyn Disk> {
     // A log frame is recognized by its first bytes: its kind and codec version.
-    let about = match (whose, ASKED.get()) {
-        (Whose::Node, "append_before_sync") => About::Frames([17, 1, 0]),
-        (Whose::Node, "vote_before_sync") => About::Frames([16, 1, 0]),
-        (Whose::Worker, "warm_log_lies") => About::Folder("warm-global/log"),
-        (Whose::Worker, "queue_before_sync") => About::Folder("queue"),
+    let skipped = match (owner, ASKED.get()) {
+        (DiskOwner::Node, "append_before_sync") => SkippedSyncs::Frames([17, 1, 0]),
+        (DiskOwner::Node, "vote_before_sync") => SkippedSyncs::Frames([16, 1, 0]),
+        (DiskOwner::Worker, "warm_log_lies") => SkippedSyncs::Folder("warm-global/log"),
+        (DiskOwner::Worker, "queue_before_sync") => SkippedSyncs::Folder("queue"),
         _ => return disk,
     };
-    Arc::new(LyingDisk { disk, about })
+    Arc::new(LyingDisk { disk, skipped })
 }
 
 /// Erases the end of a crashed node's log if the `log_tail_lost` mutant is active.
 pub(crate) fn after_crash(disk: &SimDisk) {
-    if !is("log_tail_lost") {
+    if !is_active("log_tail_lost") {
         return;
     }
     let (disk, dir) = (disk.restarted(), Path::new("n/log"));
@@ -207,14 +207,14 @@ pub(crate) fn after_crash(disk: &SimDisk) {
 
 /// Returns the state store for a node, wrapped to lose a record if the active mutant requires that.
 pub(crate) fn store(store: MemoryStore) -> Arc<dyn StateStore> {
-    if is("store_loses_a_record") { Arc::new(Forgetful(store)) } else { Arc::new(store) }
+    if is_active("store_loses_a_record") { Arc::new(LossyStore(store)) } else { Arc::new(store) }
 }
 
 /// A state store that omits its last record when it is read.
-struct Forgetful(MemoryStore);
+struct LossyStore(MemoryStore);
 
-impl StateStore for Forgetful {
-    fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError> {
+impl StateStore for LossyStore {
+    fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StateStoreError> {
         let mut content = self.0.read()?;
         if content.len() > 1 {
             content.pop_last();
@@ -222,18 +222,18 @@ impl StateStore for Forgetful {
         Ok(content)
     }
 
-    fn write(&self, changes: WriteBatch) -> Result<(), StoreError> {
+    fn write(&self, changes: WriteBatch) -> Result<(), StateStoreError> {
         self.0.write(changes)
     }
 
-    fn reset(&self, content: WriteBatch) -> Result<(), StoreError> {
+    fn reset(&self, content: WriteBatch) -> Result<(), StateStoreError> {
         self.0.reset(content)
     }
 }
 
 /// Selects the writes whose syncs are skipped.
 #[derive(Clone, Copy)]
-enum About {
+enum SkippedSyncs {
     Frames([u8; 3]),
     Folder(&'static str),
 }
@@ -241,13 +241,13 @@ enum About {
 /// A disk that reports success for selected syncs without performing them.
 struct LyingDisk {
     disk: Arc<SimDisk>,
-    about: About,
+    skipped: SkippedSyncs,
 }
 
 struct LyingFile {
     file: Box<dyn DiskFile>,
-    about: About,
-    lies: bool,
+    skipped: SkippedSyncs,
+    skips_sync: bool,
 }
 
 impl DiskFile for LyingFile {
@@ -255,13 +255,13 @@ impl DiskFile for LyingFile {
         self.file.read_at(buf, offset)
     }
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if let About::Frames(about) = self.about {
-            self.lies = bytes.windows(3).any(|window| window == about);
+        if let SkippedSyncs::Frames(skipped) = self.skipped {
+            self.skips_sync = bytes.windows(3).any(|window| window == skipped);
         }
         self.file.write_at(bytes, offset)
     }
     fn sync_data(&mut self) -> io::Result<()> {
-        if self.lies { Ok(()) } else { self.file.sync_data() }
+        if self.skips_sync { Ok(()) } else { self.file.sync_data() }
     }
     fn len(&self) -> io::Result<u64> {
         self.file.len()
@@ -293,12 +293,12 @@ impl Disk for LyingDisk {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.disk.read(path)
     }
-    fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let file = self.disk.open(path, open)?;
-        let lies = matches!(self.about, About::Folder(dir) if path.starts_with(dir));
+        let skips_sync = matches!(self.skipped, SkippedSyncs::Folder(dir) if path.starts_with(dir));
         // Newly created files are synced properly: a missing header would prevent startup altogether.
-        let lies = lies && open != Open::Create;
-        Ok(Box::new(LyingFile { file, about: self.about, lies }))
+        let skips_sync = skips_sync && open != OpenMode::Create;
+        Ok(Box::new(LyingFile { file, skipped: self.skipped, skips_sync }))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.disk.rename(from, to)
@@ -315,10 +315,10 @@ impl Disk for LyingDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         self.disk.lock(path)
     }
-    fn free(&self, path: &Path) -> io::Result<u64> {
-        self.disk.free(path)
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.disk.free_bytes(path)
     }
-    fn show(&self, path: &Path) -> PathBuf {
-        self.disk.show(path)
+    fn display_path(&self, path: &Path) -> PathBuf {
+        self.disk.display_path(path)
     }
 }

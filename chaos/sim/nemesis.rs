@@ -8,11 +8,11 @@ mod data;
 mod restore;
 
 use crate::api_client;
-use crate::clock::RATE_WITHIN_PPM;
+use crate::clock::MAX_DRIFT_PPM;
 use crate::cluster::{Cluster, NODES};
 use crate::invariants::Event;
 use crate::net::spawn;
-use crate::network::{PERSON, WORKER, ends_of};
+use crate::network::{PERSON, WORKER, addresses_of};
 use crate::world::{Theme, World};
 use cryptorun_control::log::Proposal;
 use cryptorun_core::model::command::{Command, Grant};
@@ -22,15 +22,15 @@ use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, TransferRequest};
-use cryptorun_platform::disk::{Fault, Keep, SimDisk};
+use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
 use cryptorun_worker::storage::fenced_log::fence::SinkError;
-use cryptorun_worker::storage::fenced_log::record::{Header, Kind, Record};
+use cryptorun_worker::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The delay before a process that failed to start is started again, as by a supervisor.
-const AGAIN: Duration = Duration::from_secs(1);
+const RESTART_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A scheduled action that ends a fault.
 #[derive(Clone, Copy, Debug)]
@@ -38,17 +38,17 @@ enum Undo {
     StartNode(u64),
     StartWorker(u64),
     Thaw(u64),
-    Mend(&'static str),
+    Reconnect(&'static str),
     Network,
     /// Repairs the disk at this address. For a full disk, also holds the change count from which its writes fail.
     Disk(u64, Option<u64>),
-    Hear(u64),
+    ReconnectVenue(u64),
     History,
     Streams,
     /// Restarts a worker with all symbols.
     Symbols(u64),
-    Wall(u64),
-    Rate(u64),
+    WallClock(u64),
+    ClockRate(u64),
     FlapOn(u64, u64, u64),
     FlapOff(u64, u64, u64),
 }
@@ -56,35 +56,35 @@ enum Undo {
 pub(crate) struct Nemesis {
     world: Arc<World>,
     timeline: BTreeMap<(Duration, u64), Undo>,
-    drawn: u64,
+    next_seq: u64,
     images: restore::Images,
 }
 
 impl Nemesis {
     pub fn new(world: Arc<World>) -> Self {
-        Self { world, timeline: BTreeMap::new(), drawn: 0, images: restore::Images::default() }
+        Self { world, timeline: BTreeMap::new(), next_seq: 0, images: restore::Images::default() }
     }
 
-    fn later(&mut self, after: Duration, undo: Undo) {
-        self.drawn += 1;
-        self.timeline.insert((self.world.now() + after, self.drawn), undo);
+    fn schedule(&mut self, after: Duration, undo: Undo) {
+        self.next_seq += 1;
+        self.timeline.insert((self.world.now() + after, self.next_seq), undo);
     }
 
     /// Waits for a random time while running the recoveries that fall due, then injects the next fault.
-    pub async fn next(&mut self, cluster: &mut Cluster) {
-        let until = self.world.now() + self.world.span_ms(150, 1900);
+    pub async fn step(&mut self, cluster: &mut Cluster) {
+        let until = self.world.now() + self.world.random_ms(150, 1900);
         loop {
             let due = self.timeline.first_key_value().map(|((at, _), _)| *at);
             let wake = due.map_or(until, |at| at.min(until));
             tokio::time::sleep(wake.saturating_sub(self.world.now())).await;
-            for end in cluster.reap() {
-                let undo = if end < WORKER {
-                    Undo::StartNode(end)
+            for address in cluster.reap() {
+                let undo = if address < WORKER {
+                    Undo::StartNode(address)
                 } else {
-                    Undo::StartWorker(end - WORKER)
+                    Undo::StartWorker(address - WORKER)
                 };
-                let after = self.world.span_ms(100, 3000);
-                self.later(after, undo);
+                let after = self.world.random_ms(100, 3000);
+                self.schedule(after, undo);
             }
             match self.timeline.first_entry() {
                 Some(first) if first.key().0 <= self.world.now() => {
@@ -98,7 +98,7 @@ impl Nemesis {
         if matches!(self.world.theme, Theme::All | Theme::Wild) {
             self.restore_disks(cluster);
         }
-        self.disturb(cluster).await;
+        self.inject_fault(cluster).await;
     }
 
     async fn undo(&mut self, cluster: &mut Cluster, undo: Undo) {
@@ -106,64 +106,66 @@ impl Nemesis {
         match undo {
             Undo::StartNode(id) => {
                 if !cluster.start_node(id).await {
-                    self.later(AGAIN, Undo::StartNode(id));
+                    self.schedule(RESTART_RETRY_DELAY, Undo::StartNode(id));
                 }
             }
-            Undo::StartWorker(place) => {
-                if !cluster.start_worker(place) {
-                    self.later(AGAIN, Undo::StartWorker(place));
+            Undo::StartWorker(region_id) => {
+                if !cluster.start_worker(region_id) {
+                    self.schedule(RESTART_RETRY_DELAY, Undo::StartWorker(region_id));
                 }
             }
-            Undo::Thaw(end) => thaw(&world, end),
-            Undo::Mend(why) => {
-                world.event(format_args!("mend {why}"));
-                world.state().network.mend(why);
+            Undo::Thaw(address) => thaw(&world, address),
+            Undo::Reconnect(label) => {
+                world.trace(format_args!("mend {label}"));
+                world.state().network.reconnect(label);
             }
             Undo::Network => {
-                world.event(format_args!("the network is quiet"));
+                world.trace(format_args!("the network is quiet"));
                 let mut state = world.state();
                 let cut = std::mem::take(&mut state.network.cut);
                 state.network.heal();
                 state.network.cut = cut;
             }
-            Undo::Disk(end, full) => {
-                let failed = disk_of(cluster, end).zip(full);
+            Undo::Disk(address, full) => {
+                let failed = disk_of(cluster, address).zip(full);
                 if failed.is_some_and(|(disk, from)| disk.changes() > from) {
                     world.tally("disk_full");
                 }
-                heal_disk(cluster, end);
+                heal_disk(cluster, address);
             }
-            Undo::Hear(place) => drop(world.state().venue.deaf.remove(&place)),
+            Undo::ReconnectVenue(region_id) => {
+                drop(world.state().venue.disconnected_regions.remove(&region_id))
+            }
             Undo::Streams => world.state().venue.are_streams_silent = false,
             Undo::History => world.state().venue.is_history_down = false,
-            Undo::Symbols(place) => {
-                world.event(format_args!("w{place} is configured with all symbols"));
-                if let Some(remains) = cluster.workers.get_mut(&place) {
-                    remains.omitted.clear();
+            Undo::Symbols(region_id) => {
+                world.trace(format_args!("w{region_id} is configured with all symbols"));
+                if let Some(host) = cluster.workers.get_mut(&region_id) {
+                    host.omitted.clear();
                 }
-                cluster.crash_worker(place, Keep::Everything);
-                self.later(Duration::ZERO, Undo::StartWorker(place));
+                cluster.crash_worker(region_id, Keep::Everything);
+                self.schedule(Duration::ZERO, Undo::StartWorker(region_id));
             }
-            Undo::Wall(end) => {
-                if let Some(clock) = clock_of(cluster, end) {
+            Undo::WallClock(address) => {
+                if let Some(clock) = clock_of(cluster, address) {
                     clock.set_wall(0);
                 }
             }
-            Undo::Rate(end) => {
-                if let Some(clock) = clock_of(cluster, end) {
+            Undo::ClockRate(address) => {
+                if let Some(clock) = clock_of(cluster, address) {
                     clock.set_rate(0);
                 }
             }
             Undo::FlapOn(a, b, left) => {
-                world.state().network.cut_both(&ends_of(a), &ends_of(b), "flapping_link");
-                let after = world.span_ms(100, 900);
-                self.later(after, Undo::FlapOff(a, b, left));
+                world.state().network.cut_both(&addresses_of(a), &addresses_of(b), "flapping_link");
+                let after = world.random_ms(100, 900);
+                self.schedule(after, Undo::FlapOff(a, b, left));
             }
             Undo::FlapOff(a, b, left) => {
-                world.state().network.mend("flapping_link");
+                world.state().network.reconnect("flapping_link");
                 if left > 0 {
-                    let after = world.span_ms(100, 900);
-                    self.later(after, Undo::FlapOn(a, b, left - 1));
+                    let after = world.random_ms(100, 900);
+                    self.schedule(after, Undo::FlapOn(a, b, left - 1));
                 } else {
                     world.tally("flapping");
                 }
@@ -183,13 +185,13 @@ impl Nemesis {
             let mut state = world.state();
             state.network.heal();
             state.slow_disks.clear();
-            state.venue.deaf.clear();
+            state.venue.disconnected_regions.clear();
             state.venue.is_history_down = false;
         }
-        for place in NODES {
-            for end in [place, WORKER + place] {
-                heal_disk(cluster, end);
-                if let Some(clock) = clock_of(cluster, end) {
+        for region_id in NODES {
+            for address in [region_id, WORKER + region_id] {
+                heal_disk(cluster, address);
+                if let Some(clock) = clock_of(cluster, address) {
                     clock.set_rate(0);
                     clock.set_wall(0);
                 }
@@ -198,64 +200,64 @@ impl Nemesis {
         cluster.reap();
         if world.theme == Theme::Wild {
             // A process that has detected clock drift holds no lease for minutes, so restart it as an operator would.
-            for place in NODES {
-                cluster.crash_node(place, Keep::Everything);
-                cluster.crash_worker(place, Keep::Everything);
+            for region_id in NODES {
+                cluster.crash_node(region_id, Keep::Everything);
+                cluster.crash_worker(region_id, Keep::Everything);
             }
         }
-        for place in NODES {
-            cluster.start_node(place).await;
-            cluster.start_worker(place);
+        for region_id in NODES {
+            cluster.start_node(region_id).await;
+            cluster.start_worker(region_id);
         }
     }
 
-    fn keep(&self) -> Keep {
-        match self.world.below(4) {
+    fn random_keep(&self) -> Keep {
+        match self.world.random_below(4) {
             0 => Keep::Nothing,
             1 => Keep::Everything,
-            2 => Keep::Torn { bytes: usize::try_from(self.world.below(5000)).unwrap_or(0) },
-            _ => Keep::Sectors { seed: self.world.draw() },
+            2 => Keep::Torn { bytes: usize::try_from(self.world.random_below(5000)).unwrap_or(0) },
+            _ => Keep::Sectors { seed: self.world.random_u64() },
         }
     }
 
     /// Injects one random fault that the run's theme allows.
-    async fn disturb(&mut self, cluster: &mut Cluster) {
+    async fn inject_fault(&mut self, cluster: &mut Cluster) {
         match self.world.theme {
             Theme::OneLink => self.cut_link(true),
-            Theme::ControlOnly => self.disturb_control(cluster).await,
-            Theme::HalfSeen if !self.timeline.is_empty() => {}
-            Theme::HalfSeen => match self.world.below(2) {
+            Theme::ControlOnly => self.inject_control_fault(cluster).await,
+            Theme::PartialPartition if !self.timeline.is_empty() => {}
+            Theme::PartialPartition => match self.world.random_below(2) {
                 0 => self.hide_holder(),
-                _ => self.leave_behind(),
+                _ => self.isolate_holder(),
             },
             Theme::Label(_) | Theme::Boundary(_) | Theme::Story(_) => {}
-            Theme::All | Theme::Wild => match self.world.below(114) {
+            Theme::All | Theme::Wild => match self.world.random_below(114) {
                 0..16 => self.crash_node(cluster).await,
                 16..26 => self.crash_worker(cluster).await,
                 26..31 => self.lose_region(cluster).await,
-                31..49 => self.cut_something(),
+                31..49 => self.random_partition(),
                 49..58 => self.degrade_network(),
-                58..70 => self.hurt_disk(cluster),
+                58..70 => self.inject_disk_fault(cluster),
                 70..79 => self.freeze(cluster),
                 79..86 => self.shift_clock(cluster),
-                86..91 => self.transfer(cluster),
+                86..91 => self.transfer_leadership(cluster),
                 91..94 => snapshot(cluster),
-                94..97 => self.deafen(),
-                97 => self.hurry(cluster),
-                98 | 99 => self.show_old_token(cluster),
-                _ => self.disturb_data(cluster),
+                94..97 => self.disconnect_venue(),
+                97 => self.propose_early_grants(cluster),
+                98 | 99 => self.resume_stale_writer(cluster),
+                _ => self.inject_data_fault(cluster),
             },
         }
     }
 
     /// Disturbs one node at a time and nothing else, which must not affect the holders.
-    async fn disturb_control(&mut self, cluster: &mut Cluster) {
+    async fn inject_control_fault(&mut self, cluster: &mut Cluster) {
         // Let each election finish before the next fault, so that the run tests the effect of a single election.
         if self.timeline.is_empty() && cluster.leader().is_some() {
             tokio::time::sleep(Duration::from_secs(6)).await;
-            match self.world.below(4) {
+            match self.world.random_below(4) {
                 0 | 1 => self.crash_node(cluster).await,
-                2 => self.transfer(cluster),
+                2 => self.transfer_leadership(cluster),
                 _ => snapshot(cluster),
             }
         }
@@ -268,27 +270,27 @@ impl Nemesis {
             return;
         }
         let quiet = world.theme == Theme::ControlOnly;
-        if !quiet && world.below(12) == 0 {
+        if !quiet && world.random_below(12) == 0 {
             for id in &up {
-                let keep = self.keep();
+                let keep = self.random_keep();
                 cluster.crash_node(*id, keep);
                 // The nodes restart in random order.
-                let after = world.span_ms(100, 4000);
-                self.later(after, Undo::StartNode(*id));
+                let after = world.random_ms(100, 4000);
+                self.schedule(after, Undo::StartNode(*id));
             }
             world.tally("crash_all");
             return;
         }
         // Usually avoid a second node crash: a cluster without a quorum exercises little code.
-        if up.len() < NODES.len() && (quiet || world.below(3) > 0) {
+        if up.len() < NODES.len() && (quiet || world.random_below(3) > 0) {
             return;
         }
         let leader = cluster.leader().map(|handle| handle.id);
         let id = match leader {
-            Some(leader) if world.below(2) == 0 => leader,
+            Some(leader) if world.random_below(2) == 0 => leader,
             _ => *world.pick(&up),
         };
-        if world.below(8) == 0 {
+        if world.random_below(8) == 0 {
             return self.stop_node(cluster, id).await;
         }
         // Wait for unsynced writes, because a crash that loses nothing tests little.
@@ -299,20 +301,20 @@ impl Nemesis {
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let keep = self.keep();
+        let keep = self.random_keep();
         cluster.crash_node(id, keep);
-        if world.below(6) == 0 {
-            let again = world.span_ms(20, 300);
-            tokio::time::sleep(world.span_ms(20, 200)).await;
+        if world.random_below(6) == 0 {
+            let again = world.random_ms(20, 300);
+            tokio::time::sleep(world.random_ms(20, 200)).await;
             if cluster.start_node(id).await {
                 tokio::time::sleep(again).await;
-                let keep = self.keep();
+                let keep = self.random_keep();
                 cluster.crash_node(id, keep);
                 world.tally("crash_again");
             }
         }
-        let after = if quiet { world.span_ms(200, 2500) } else { world.span_ms(200, 9000) };
-        self.later(after, Undo::StartNode(id));
+        let after = if quiet { world.random_ms(200, 2500) } else { world.random_ms(200, 9000) };
+        self.schedule(after, Undo::StartNode(id));
     }
 
     /// Stops a node gracefully, as on SIGTERM: it transfers leadership first.
@@ -320,7 +322,7 @@ impl Nemesis {
         let world = self.world.clone();
         let Some(handle) = world.state().nodes.get(&id).cloned() else { return };
         let led = handle.node.leadership().borrow().leading;
-        world.event(format_args!("n{id} is stopped in order"));
+        world.trace(format_args!("n{id} is stopped in order"));
         let stopping = handle.node.clone();
         let done = tokio::time::timeout(Duration::from_secs(5), async move {
             stopping.shutdown().await;
@@ -329,23 +331,26 @@ impl Nemesis {
             world.tally("node_stopped");
         }
         cluster.crash_node(id, Keep::Everything);
-        let after = world.span_ms(100, 3000);
-        self.later(after, Undo::StartNode(id));
+        let after = world.random_ms(100, 3000);
+        self.schedule(after, Undo::StartNode(id));
     }
 
     async fn crash_worker(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let up = cluster.workers_up();
-        if up.is_empty() || (up.len() < NODES.len() && world.below(2) == 0) {
+        if up.is_empty() || (up.len() < NODES.len() && world.random_below(2) == 0) {
             return;
         }
-        let place = self.holder().filter(|_| world.below(2) == 0).unwrap_or(*world.pick(&up));
-        let Some(worker) = world.state().workers.get(&(WORKER + place)).cloned() else { return };
-        if world.below(4) == 0 {
-            world.event(format_args!("w{place} is stopped in order"));
+        let region_id =
+            self.holder().filter(|_| world.random_below(2) == 0).unwrap_or(*world.pick(&up));
+        let Some(worker) = world.state().workers.get(&(WORKER + region_id)).cloned() else {
+            return;
+        };
+        if world.random_below(4) == 0 {
+            world.trace(format_args!("w{region_id} is stopped in order"));
             worker.stop().await;
             world.tally("worker_stopped");
-            cluster.crash_worker(place, Keep::Everything);
+            cluster.crash_worker(region_id, Keep::Everything);
         } else {
             for _ in 0..200 {
                 if worker.disk.pending() > 0 {
@@ -353,42 +358,47 @@ impl Nemesis {
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            let keep = self.keep();
-            cluster.crash_worker(place, keep);
+            let keep = self.random_keep();
+            cluster.crash_worker(region_id, keep);
         }
-        let after =
-            if world.below(2) == 0 { world.span_ms(50, 1500) } else { world.span_ms(2000, 15_000) };
-        self.later(after, Undo::StartWorker(place));
+        let after = if world.random_below(2) == 0 {
+            world.random_ms(50, 1500)
+        } else {
+            world.random_ms(2000, 15_000)
+        };
+        self.schedule(after, Undo::StartWorker(region_id));
     }
 
     /// Partitions a worker from the other workers but not from the nodes, so that it falls behind and no lease moves.
-    fn cut_data(&mut self, place: u64) {
+    fn cut_data(&mut self, region_id: u64) {
         let world = self.world.clone();
-        world.event(format_args!("cut data_cut at {place}"));
+        world.trace(format_args!("cut data_cut at {region_id}"));
         let others: Vec<u64> =
-            NODES.into_iter().filter(|n| *n != place).map(|n| WORKER + n).collect();
+            NODES.into_iter().filter(|n| *n != region_id).map(|n| WORKER + n).collect();
         let mut state = world.state();
-        state.network.cut_both(&[WORKER + place], &others, "data_cut");
+        state.network.cut_both(&[WORKER + region_id], &others, "data_cut");
         drop(state);
-        let after = world.span_ms(2000, 18_000);
-        self.later(after, Undo::Mend("data_cut"));
+        let after = world.random_ms(2000, 18_000);
+        self.schedule(after, Undo::Reconnect("data_cut"));
     }
 
     /// Makes the holder's region appear lost to all others, while its worker keeps renewing through the other nodes.
     fn hide_holder(&mut self) {
         let world = self.world.clone();
-        let place = self.holder().unwrap_or(1 + world.below(3));
-        world.event(format_args!("cut hidden at {place}"));
-        let others = || NODES.into_iter().filter(move |n| *n != place);
-        let everyone: Vec<u64> =
-            others().flat_map(ends_of).chain([WORKER + place, PERSON + place]).collect();
+        let region_id = self.holder().unwrap_or(1 + world.random_below(3));
+        world.trace(format_args!("cut hidden at {region_id}"));
+        let others = || NODES.into_iter().filter(move |n| *n != region_id);
+        let everyone: Vec<u64> = others()
+            .flat_map(addresses_of)
+            .chain([WORKER + region_id, PERSON + region_id])
+            .collect();
         let workers: Vec<u64> = others().map(|n| WORKER + n).collect();
         let mut state = world.state();
-        state.network.cut_both(&[place], &everyone, "hidden_region");
-        state.network.cut_both(&[WORKER + place], &workers, "hidden_region");
+        state.network.cut_both(&[region_id], &everyone, "hidden_region");
+        state.network.cut_both(&[WORKER + region_id], &workers, "hidden_region");
         drop(state);
-        let after = world.span_ms(8000, 20_000);
-        self.later(after, Undo::Mend("hidden_region"));
+        let after = world.random_ms(8000, 20_000);
+        self.schedule(after, Undo::Reconnect("hidden_region"));
     }
 
     /// Partitions the holder from all nodes and workers, so that it writes alone until its deadline, then reconnects it
@@ -396,21 +406,21 @@ impl Nemesis {
     ///
     /// The other two workers are partitioned from each other, so one of them fetches records from the old holder. The
     /// records that only the old holder has must not be replicated.
-    fn leave_behind(&mut self) {
+    fn isolate_holder(&mut self) {
         let world = self.world.clone();
-        let Some(place) = self.holder() else { return };
-        world.event(format_args!("cut left_behind at {place}"));
-        let others: Vec<u64> = NODES.into_iter().filter(|n| *n != place).collect();
+        let Some(region_id) = self.holder() else { return };
+        world.trace(format_args!("cut left_behind at {region_id}"));
+        let others: Vec<u64> = NODES.into_iter().filter(|n| *n != region_id).collect();
         let workers: Vec<u64> = others.iter().map(|n| WORKER + n).collect();
         let mut state = world.state();
-        state.network.cut_both(&[WORKER + place], &NODES, "left_behind");
+        state.network.cut_both(&[WORKER + region_id], &NODES, "left_behind");
         state.network.cut_both(&workers[..1], &workers[1..], "left_behind");
-        state.network.cut_both(&[WORKER + place], &workers, "left_alone");
+        state.network.cut_both(&[WORKER + region_id], &workers, "left_alone");
         drop(state);
-        let found = world.span_ms(12_000, 20_000);
-        self.later(found, Undo::Mend("left_alone"));
-        let back = found + world.span_ms(3000, 12_000);
-        self.later(back, Undo::Mend("left_behind"));
+        let found = world.random_ms(12_000, 20_000);
+        self.schedule(found, Undo::Reconnect("left_alone"));
+        let back = found + world.random_ms(3000, 12_000);
+        self.schedule(back, Undo::Reconnect("left_behind"));
     }
 
     async fn lose_region(&mut self, cluster: &mut Cluster) {
@@ -418,21 +428,24 @@ impl Nemesis {
         if cluster.nodes_up().len() < NODES.len() {
             return;
         }
-        let place = self.holder().filter(|_| world.below(3) > 0).unwrap_or(1 + world.below(3));
-        if world.below(2) == 0 {
+        let region_id = self
+            .holder()
+            .filter(|_| world.random_below(3) > 0)
+            .unwrap_or(1 + world.random_below(3));
+        if world.random_below(2) == 0 {
             // Let a possible successor fall behind the third region.
-            self.cut_data(1 + (place + world.below(2)) % 3);
-            tokio::time::sleep(world.span_ms(1500, 4000)).await;
+            self.cut_data(1 + (region_id + world.random_below(2)) % 3);
+            tokio::time::sleep(world.random_ms(1500, 4000)).await;
         }
-        let (keep, other) = (self.keep(), self.keep());
-        world.event(format_args!("region {place} is lost"));
+        let (keep, other) = (self.random_keep(), self.random_keep());
+        world.trace(format_args!("region {region_id} is lost"));
         world.tally("region_lost");
-        cluster.crash_node(place, keep);
-        cluster.crash_worker(place, other);
-        let after = world.span_ms(8000, 25_000);
-        self.later(after, Undo::StartNode(place));
-        let after = world.span_ms(8000, 25_000);
-        self.later(after, Undo::StartWorker(place));
+        cluster.crash_node(region_id, keep);
+        cluster.crash_worker(region_id, other);
+        let after = world.random_ms(8000, 25_000);
+        self.schedule(after, Undo::StartNode(region_id));
+        let after = world.random_ms(8000, 25_000);
+        self.schedule(after, Undo::StartWorker(region_id));
     }
 
     /// Returns the region whose worker believes that it holds the warm scope.
@@ -443,67 +456,75 @@ impl Nemesis {
     fn holder_of(&self, scope: &ScopeId) -> Option<u64> {
         let state = self.world.state();
         let holds = |w: &&crate::worker::WorkerHandle| w.state.holds(scope).is_some();
-        state.workers.values().find(holds).map(|worker| worker.end - WORKER)
+        state.workers.values().find(holds).map(|worker| worker.address - WORKER)
     }
 
     fn cut_link(&mut self, only: bool) {
         let world = self.world.clone();
-        let a = if only { 1 + (world.state().outcome.seed / 16) % 3 } else { 1 + world.below(3) };
+        let a = if only {
+            1 + (world.state().outcome.seed / 16) % 3
+        } else {
+            1 + world.random_below(3)
+        };
         let b = 1 + a % 3;
-        let both = world.below(3) > 0;
-        let why = if both { "link_cut" } else { "one_way_cut" };
-        world.event(format_args!("cut {a}>{b} both={both}"));
-        let (from, to) = if world.below(2) == 0 { (a, b) } else { (b, a) };
+        let both = world.random_below(3) > 0;
+        let label = if both { "link_cut" } else { "one_way_cut" };
+        world.trace(format_args!("cut {a}>{b} both={both}"));
+        let (from, to) = if world.random_below(2) == 0 { (a, b) } else { (b, a) };
         let mut state = world.state();
-        state.network.cut(&ends_of(from), &ends_of(to), why);
+        state.network.cut(&addresses_of(from), &addresses_of(to), label);
         if both {
-            state.network.cut(&ends_of(to), &ends_of(from), why);
+            state.network.cut(&addresses_of(to), &addresses_of(from), label);
         }
         drop(state);
-        let after = world.span_ms(1000, 15_000);
-        self.later(after, Undo::Mend(why));
+        let after = world.random_ms(1000, 15_000);
+        self.schedule(after, Undo::Reconnect(label));
     }
 
-    fn cut_something(&mut self) {
+    fn random_partition(&mut self) {
         let world = self.world.clone();
-        let a = self.holder().filter(|_| world.below(2) == 0).unwrap_or(1 + world.below(3));
+        let a = self
+            .holder()
+            .filter(|_| world.random_below(2) == 0)
+            .unwrap_or(1 + world.random_below(3));
         let others: Vec<u64> = NODES.into_iter().filter(|n| *n != a).collect();
-        let far: Vec<u64> = others.iter().flat_map(|place| ends_of(*place)).collect();
-        let (why, from, to): (_, Vec<u64>, Vec<u64>) = match world.below(10) {
+        let far: Vec<u64> = others.iter().flat_map(|region_id| addresses_of(*region_id)).collect();
+        let (label, from, to): (_, Vec<u64>, Vec<u64>) = match world.random_below(10) {
             0..4 => return self.cut_link(false),
-            4..6 => ("region_cut", ends_of(a).to_vec(), far),
+            4..6 => ("region_cut", addresses_of(a).to_vec(), far),
             6 => return self.cut_data(a),
             7 => ("node_cut", vec![a], [far, vec![WORKER + a, PERSON + a]].concat()),
             8 => ("control_cut", vec![WORKER + a], NODES.to_vec()),
             _ => {
                 let b = *world.pick(&others);
-                return self.later(Duration::ZERO, Undo::FlapOn(a, b, 3 + world.below(4)));
+                return self
+                    .schedule(Duration::ZERO, Undo::FlapOn(a, b, 3 + world.random_below(4)));
             }
         };
-        world.event(format_args!("cut {why} at {a}"));
+        world.trace(format_args!("cut {label} at {a}"));
         let mut state = world.state();
-        state.network.cut_both(&from, &to, why);
+        state.network.cut_both(&from, &to, label);
         drop(state);
-        let after = if world.below(3) == 0 {
-            world.span_ms(8000, 25_000)
+        let after = if world.random_below(3) == 0 {
+            world.random_ms(8000, 25_000)
         } else {
-            world.span_ms(300, 8000)
+            world.random_ms(300, 8000)
         };
-        self.later(after, Undo::Mend(why));
+        self.schedule(after, Undo::Reconnect(label));
     }
 
     fn degrade_network(&mut self) {
         let world = self.world.clone();
-        let (a, b) = (1 + world.below(3), 1 + world.below(3));
+        let (a, b) = (1 + world.random_below(3), 1 + world.random_below(3));
         {
             let mut state = world.state();
-            match state.below(5) {
-                0 => state.network.loss_percent = 1 + state.below(25),
-                1 => state.network.lost_answers_percent = 5 + state.below(30),
-                2 => state.network.double_percent = 10 + state.below(40),
-                3 => state.network.shuffle_ms = 20 + state.below(200),
+            match state.random_below(5) {
+                0 => state.network.loss_percent = 1 + state.random_below(25),
+                1 => state.network.response_loss_percent = 5 + state.random_below(30),
+                2 => state.network.duplicate_percent = 10 + state.random_below(40),
+                3 => state.network.reorder_ms = 20 + state.random_below(200),
                 _ if a != b => {
-                    let more = 300 + state.below(700);
+                    let more = 300 + state.random_below(700);
                     state.network.slow.insert((a.min(b), a.max(b)), more);
                 }
                 _ => {}
@@ -511,143 +532,143 @@ impl Nemesis {
             let text = format!("{:?}", state.network.slow);
             let now = world.now().as_micros();
             let n = &state.network;
-            let (loss, lost) = (n.loss_percent, n.lost_answers_percent);
-            let (double, shuffle) = (n.double_percent, n.shuffle_ms);
-            state.note(
+            let (loss, lost) = (n.loss_percent, n.response_loss_percent);
+            let (double, shuffle) = (n.duplicate_percent, n.reorder_ms);
+            state.append_trace(
                 now,
                 format_args!(
                     "network: loss {loss} % answers {lost} % doubled {double} % shuffle {shuffle} ms slow {text}"
                 ),
             );
         }
-        let after = world.span_ms(1000, 9000);
-        self.later(after, Undo::Network);
+        let after = world.random_ms(1000, 9000);
+        self.schedule(after, Undo::Network);
     }
 
-    fn hurt_disk(&mut self, cluster: &mut Cluster) {
+    fn inject_disk_fault(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
-        let place = 1 + world.below(3);
-        let end = if world.below(2) == 0 { place } else { WORKER + place };
-        let what = world.below(10);
-        world.event(format_args!("disk of {end}: {what}"));
+        let region_id = 1 + world.random_below(3);
+        let address = if world.random_below(2) == 0 { region_id } else { WORKER + region_id };
+        let what = world.random_below(10);
+        world.trace(format_args!("disk of {address}: {what}"));
         match what {
             0..3 => {
                 let (more, until) =
-                    (world.span_ms(20, 200), world.now() + world.span_ms(500, 6000));
-                world.state().slow_disks.insert(end, (more, until));
+                    (world.random_ms(20, 200), world.now() + world.random_ms(500, 6000));
+                world.state().slow_disks.insert(address, (more, until));
             }
             3..6 => {
                 // Any sync that starts in this short window hangs for seconds. For a holder, the window covers its next
                 // batch.
-                let holder = self.holder().filter(|_| world.below(2) == 0);
-                let end = holder.map_or(end, |place| WORKER + place);
+                let holder = self.holder().filter(|_| world.random_below(2) == 0);
+                let address = holder.map_or(address, |region_id| WORKER + region_id);
                 let span = if holder.is_some() { (1500, 1700) } else { (5, 60) };
                 let (more, until) =
-                    (world.span_ms(1000, 9000), world.now() + world.span_ms(span.0, span.1));
-                world.event(format_args!("syncs of {end} hang for {more:?}"));
-                world.state().slow_disks.insert(end, (more, until));
+                    (world.random_ms(1000, 9000), world.now() + world.random_ms(span.0, span.1));
+                world.trace(format_args!("syncs of {address} hang for {more:?}"));
+                world.state().slow_disks.insert(address, (more, until));
             }
-            6 | 7 => self.fail_disk(cluster, end, Fault::Full),
-            8 => self.fail_disk(cluster, end, Fault::Broken),
-            _ => self.fail_disk(cluster, end, Fault::BrokenSync),
+            6 | 7 => self.fail_disk(cluster, address, DiskFault::Full),
+            8 => self.fail_disk(cluster, address, DiskFault::Io),
+            _ => self.fail_disk(cluster, address, DiskFault::LossySync),
         }
     }
 
-    fn fail_disk(&mut self, cluster: &mut Cluster, end: u64, fault: Fault) {
-        let Some(disk) = disk_of(cluster, end) else { return };
-        let after = self.world.below(6);
+    fn fail_disk(&mut self, cluster: &mut Cluster, address: u64, fault: DiskFault) {
+        let Some(disk) = disk_of(cluster, address) else { return };
+        let after = self.world.random_below(6);
         disk.fail_after(after, fault);
-        self.world.event(format_args!("disk of {end} fails: {fault:?} after {after} changes"));
-        let full = (fault == Fault::Full).then_some(disk.changes() + after);
-        let span = self.world.span_ms(300, 4000);
-        self.world.show(&Event::DiskFails { end });
-        cluster.hurt.insert(end);
-        self.later(span, Undo::Disk(end, full));
+        self.world.trace(format_args!("disk of {address} fails: {fault:?} after {after} changes"));
+        let full = (fault == DiskFault::Full).then_some(disk.changes() + after);
+        let span = self.world.random_ms(300, 4000);
+        self.world.emit(&Event::DiskFails { address: address });
+        cluster.faulty_disks.insert(address);
+        self.schedule(span, Undo::Disk(address, full));
     }
 
     /// Freezes a process, often for about the duration of a lease.
     fn freeze(&mut self, _cluster: &mut Cluster) {
         let world = self.world.clone();
-        let holder = self.holder().filter(|_| world.below(3) > 0);
-        let end = match (holder, world.below(3)) {
-            (Some(place), 0 | 1) => WORKER + place,
-            _ => 1 + world.below(3) + WORKER * world.below(2),
+        let holder = self.holder().filter(|_| world.random_below(3) > 0);
+        let address = match (holder, world.random_below(3)) {
+            (Some(region_id), 0 | 1) => WORKER + region_id,
+            _ => 1 + world.random_below(3) + WORKER * world.random_below(2),
         };
-        let span = match world.below(3) {
-            0 => world.span_ms(100, 1500),
-            1 => world.span_ms(3500, 6500),
-            _ => world.span_ms(1000, 12_000),
+        let span = match world.random_below(3) {
+            0 => world.random_ms(100, 1500),
+            1 => world.random_ms(3500, 6500),
+            _ => world.random_ms(1000, 12_000),
         };
-        if world.state().frozen.contains_key(&end) || !freeze(&world, end, span) {
+        if world.state().frozen.contains_key(&address) || !freeze(&world, address, span) {
             return;
         }
-        world.event(format_args!("{end} stands still for {span:?}"));
-        self.later(span, Undo::Thaw(end));
+        world.trace(format_args!("{address} stands still for {span:?}"));
+        self.schedule(span, Undo::Thaw(address));
     }
 
     fn shift_clock(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
-        let end = 1 + world.below(3) + WORKER * world.below(2);
-        let Some(clock) = clock_of(cluster, end) else { return };
+        let address = 1 + world.random_below(3) + WORKER * world.random_below(2);
+        let Some(clock) = clock_of(cluster, address) else { return };
         let wild = world.theme == Theme::Wild;
-        match world.below(if wild { 5 } else { 3 }) {
+        match world.random_below(if wild { 5 } else { 3 }) {
             0 => {
                 let by: i64 = *world.pick(&[150, 3_000, 12_000, 3_600_000]);
-                let by = if world.below(2) == 0 { by } else { -by };
-                world.event(format_args!("wall clock of {end} by {by} ms"));
+                let by = if world.random_below(2) == 0 { by } else { -by };
+                world.trace(format_args!("wall clock of {address} by {by} ms"));
                 world.tally("wall_step");
                 clock.step_wall(by);
-                let after = world.span_ms(500, 8000);
-                self.later(after, Undo::Wall(end));
+                let after = world.random_ms(500, 8000);
+                self.schedule(after, Undo::WallClock(address));
             }
             1 | 2 => {
-                let rate = i64::try_from(world.below(2 * RATE_WITHIN_PPM)).unwrap_or(0);
-                let rate = rate - i64::try_from(RATE_WITHIN_PPM).unwrap_or(0);
-                world.event(format_args!("clock of {end} at {rate} ppm"));
+                let rate = i64::try_from(world.random_below(2 * MAX_DRIFT_PPM)).unwrap_or(0);
+                let rate = rate - i64::try_from(MAX_DRIFT_PPM).unwrap_or(0);
+                world.trace(format_args!("clock of {address} at {rate} ppm"));
                 world.tally("clock_rate");
                 clock.set_rate(rate);
             }
             _ => {
                 let rate = *world.pick(&[-500_000, -100_000, -20_000, 20_000, 200_000, 1_000_000]);
-                world.event(format_args!("clock of {end} WILD at {rate} ppm"));
+                world.trace(format_args!("clock of {address} WILD at {rate} ppm"));
                 world.tally("clock_wild");
                 clock.set_rate(rate);
-                let after = world.span_ms(2000, 30_000);
-                self.later(after, Undo::Rate(end));
+                let after = world.random_ms(2000, 30_000);
+                self.schedule(after, Undo::ClockRate(address));
             }
         }
     }
 
-    fn transfer(&mut self, cluster: &mut Cluster) {
+    fn transfer_leadership(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let Some(leader) = cluster.leader() else { return };
-        let to = crate::cluster::region(1 + world.below(3)).to_owned();
-        world.event(format_args!("transfer to {to}"));
-        let asked = world.clone();
+        let to = crate::cluster::region(1 + world.random_below(3)).to_owned();
+        world.trace(format_args!("transfer to {to}"));
+        let task_world = world.clone();
         spawn(&world, async move {
             let Some(root) = api_client::caller(PERSON + 1, "root") else { return };
             let moved = leader.api.transfer_leader(&root, TransferRequest { to }).await;
             if moved.is_ok() {
-                asked.tally("transfer");
+                task_world.tally("transfer");
             }
         });
     }
 
-    fn deafen(&mut self) {
-        let place = 1 + self.world.below(3);
-        self.world.event(format_args!("region {place} hears nothing from the venue"));
-        self.world.state().venue.deaf.insert(place);
-        let after = self.world.span_ms(2000, 12_000);
-        self.later(after, Undo::Hear(place));
+    fn disconnect_venue(&mut self) {
+        let region_id = 1 + self.world.random_below(3);
+        self.world.trace(format_args!("region {region_id} hears nothing from the venue"));
+        self.world.state().venue.disconnected_regions.insert(region_id);
+        let after = self.world.random_ms(2000, 12_000);
+        self.schedule(after, Undo::ReconnectVenue(region_id));
     }
 
     /// Proposes grants prematurely, as a faulty controller would. The state machine must reject them in `apply`.
-    fn hurry(&mut self, cluster: &mut Cluster) {
+    fn propose_early_grants(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let Some(leader) = cluster.leader() else { return };
         spawn(&world.clone(), async move {
             for _ in 0..40 {
-                tokio::time::sleep(world.span_ms(20, 200)).await;
+                tokio::time::sleep(world.random_ms(20, 200)).await;
                 let token = leader.node.with_machine(|machine| {
                     let scope = machine.scopes().get(&crate::cluster::warm())?;
                     scope.reservation.as_ref().map(|reservation| reservation.token)
@@ -667,24 +688,26 @@ impl Nemesis {
     }
 
     /// Simulates a former holder that resumes and writes with its stale token, without checking its lease.
-    fn show_old_token(&mut self, cluster: &mut Cluster) {
+    fn resume_stale_writer(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         let up = cluster.workers_up();
         if up.is_empty() {
             return;
         }
-        let place = *world.pick(&up);
-        let Some(worker) = world.state().workers.get(&(WORKER + place)).cloned() else { return };
+        let region_id = *world.pick(&up);
+        let Some(worker) = world.state().workers.get(&(WORKER + region_id)).cloned() else {
+            return;
+        };
         // No process survives a restore of its disk, so no former holder continues a restored log.
-        let is_restored = cluster.workers.get(&place).is_some_and(|it| it.disks_lost > 0);
+        let is_restored = cluster.workers.get(&region_id).is_some_and(|it| it.disks_lost > 0);
         let may_write = world.theme == Theme::Wild && !is_restored;
         spawn(&world.clone(), async move {
-            show_token_below(&world, &worker).await;
+            check_stale_token_rejected(&world, &worker).await;
             for _ in 0..60 {
-                if !may_write || !world.is_alive(worker.end, worker.life) {
+                if !may_write || !world.is_alive(worker.address, worker.lifetime_id) {
                     return;
                 }
-                write_on(&worker).await;
+                write_after_deadline(&worker).await;
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         });
@@ -693,25 +716,33 @@ impl Nemesis {
 
 /// Writes as a former holder whose clock still shows its lease as valid. The sink accepts such writes until it is
 /// sealed, and they end up in a fork.
-async fn write_on(worker: &crate::worker::WorkerHandle) {
+async fn write_after_deadline(worker: &crate::worker::WorkerHandle) {
     let view = worker.sink.view();
     let journal = worker.sink.journal();
     let own = journal.iter().rev().find(|range| range.fate == Fate::Visible);
     let held = worker.state.holds(&crate::cluster::warm()).is_some();
-    if held || view.last.is_none_or(|last| last.token != view.highest) {
+    if held || view.last.is_none_or(|last| last.token != view.highest_token) {
         return;
     }
-    if let Some(own) = own.filter(|own| own.token == view.highest) {
+    if let Some(own) = own.filter(|own| own.token == view.highest_token) {
         let wall = cryptorun_platform::clock::Clock::wall(&*worker.clock);
-        drop(worker.sink.write(own.token, empty(own.token, wall), Arc::new(|| true)).await);
+        drop(
+            worker
+                .sink
+                .write(own.token, heartbeat_record(own.token, wall), Arc::new(|| true))
+                .await,
+        );
     }
 }
 
-fn empty(token: Token, wall: WallTime) -> impl FnOnce(Position) -> Record + Send + 'static {
-    let kind = Kind::Heartbeat;
-    move |prev| Record {
+fn heartbeat_record(
+    token: Token,
+    wall: WallTime,
+) -> impl FnOnce(Position) -> BatchRecord + Send + 'static {
+    let kind = BatchKind::Heartbeat;
+    move |prev| BatchRecord {
         proofs: Vec::new(),
-        header: Header {
+        header: BatchHeader {
             token,
             prev,
             kind,
@@ -724,19 +755,19 @@ fn empty(token: Token, wall: WallTime) -> impl FnOnce(Position) -> Record + Send
     }
 }
 
-async fn show_token_below(world: &World, worker: &crate::worker::WorkerHandle) {
-    let highest = worker.sink.view().highest;
+async fn check_stale_token_rejected(world: &World, worker: &crate::worker::WorkerHandle) {
+    let highest = worker.sink.view().highest_token;
     if highest.epoch < 2 {
         return;
     }
-    let token = Token { epoch: 1 + world.below(highest.epoch - 1), ..highest };
+    let token = Token { epoch: 1 + world.random_below(highest.epoch - 1), ..highest };
     let wall = cryptorun_platform::clock::Clock::wall(&*worker.clock);
-    match worker.sink.write(token, empty(token, wall), Arc::new(|| true)).await {
+    match worker.sink.write(token, heartbeat_record(token, wall), Arc::new(|| true)).await {
         Ok(entry) => {
             let at = entry.position;
             world.violation(format!(
                 "fence_holds: {} took {at} under {token} below {highest}",
-                worker.end
+                worker.address
             ));
         }
         Err(SinkError::Fenced { .. }) => {
@@ -748,55 +779,55 @@ async fn show_token_below(world: &World, worker: &crate::worker::WorkerHandle) {
 }
 
 /// Freezes a process for `span`, or until it is thawed. Returns `false` if it is not running.
-pub(crate) fn freeze(world: &World, end: u64, span: Duration) -> bool {
+pub(crate) fn freeze(world: &World, address: u64, span: Duration) -> bool {
     let until = world.now() + span;
     let mut state = world.state();
-    if !state.alive.contains_key(&end) {
+    if !state.alive.contains_key(&address) {
         return false;
     }
-    state.frozen.insert(end, until);
-    if let Some(node) = state.nodes.get(&end) {
+    state.frozen.insert(address, until);
+    if let Some(node) = state.nodes.get(&address) {
         node.tasks.freeze();
     }
-    if let Some(worker) = state.workers.get(&end) {
+    if let Some(worker) = state.workers.get(&address) {
         worker.tasks.freeze();
     }
     true
 }
 
-pub(crate) fn thaw(world: &World, end: u64) {
+pub(crate) fn thaw(world: &World, address: u64) {
     let mut state = world.state();
-    state.frozen.remove(&end);
-    let held = state.nodes.get(&end).map_or(0, |node| node.tasks.thaw());
-    let held = held + state.workers.get(&end).map_or(0, |worker| worker.tasks.thaw());
-    if held > 0 && end > WORKER {
+    state.frozen.remove(&address);
+    let held = state.nodes.get(&address).map_or(0, |node| node.tasks.thaw());
+    let held = held + state.workers.get(&address).map_or(0, |worker| worker.tasks.thaw());
+    if held > 0 && address > WORKER {
         state.outcome.tally.add("worker_frozen", 1);
     }
     let now = world.now().as_micros();
-    state.note(now, format_args!("{end} goes on, {held} polls were held up"));
+    state.append_trace(now, format_args!("{address} goes on, {held} polls were held up"));
 }
 
-fn disk_of(cluster: &Cluster, end: u64) -> Option<&SimDisk> {
-    if end < WORKER {
-        cluster.nodes.get(&end).map(|remains| &remains.disk)
+fn disk_of(cluster: &Cluster, address: u64) -> Option<&SimDisk> {
+    if address < WORKER {
+        cluster.nodes.get(&address).map(|host| &host.disk)
     } else {
-        cluster.workers.get(&(end - WORKER)).map(|remains| &remains.disk)
+        cluster.workers.get(&(address - WORKER)).map(|host| &host.disk)
     }
 }
 
-fn heal_disk(cluster: &mut Cluster, end: u64) {
-    cluster.hurt.remove(&end);
-    cluster.world.show(&Event::DiskWorks { end });
-    if let Some(disk) = disk_of(cluster, end) {
+fn heal_disk(cluster: &mut Cluster, address: u64) {
+    cluster.faulty_disks.remove(&address);
+    cluster.world.emit(&Event::DiskWorks { address: address });
+    if let Some(disk) = disk_of(cluster, address) {
         disk.heal();
     }
 }
 
-fn clock_of(cluster: &Cluster, end: u64) -> Option<Arc<crate::clock::SimClock>> {
-    if end < WORKER {
-        cluster.nodes.get(&end).map(|remains| remains.clock.clone())
+fn clock_of(cluster: &Cluster, address: u64) -> Option<Arc<crate::clock::SimClock>> {
+    if address < WORKER {
+        cluster.nodes.get(&address).map(|host| host.clock.clone())
     } else {
-        cluster.workers.get(&(end - WORKER)).map(|remains| remains.clock.clone())
+        cluster.workers.get(&(address - WORKER)).map(|host| host.clock.clone())
     }
 }
 
@@ -808,11 +839,11 @@ fn snapshot(cluster: &mut Cluster) {
     }
     let id = *world.pick(&up);
     let Some(handle) = world.state().nodes.get(&id).cloned() else { return };
-    world.event(format_args!("n{id} snapshots"));
-    let shown = world.clone();
+    world.trace(format_args!("n{id} snapshots"));
+    let task_world = world.clone();
     spawn(&world, async move {
         if handle.node.snapshot().await.is_ok() {
-            shown.tally("snapshot");
+            task_world.tally("snapshot");
         }
     });
 }

@@ -14,12 +14,12 @@ pub(crate) const PERSON: u64 = 200;
 pub(crate) const APPLICATION: u64 = 300;
 
 /// Returns the id of the region that an address belongs to.
-pub(crate) fn place(end: u64) -> u64 {
-    end % 100
+pub(crate) fn region_id_of(address: u64) -> u64 {
+    address % 100
 }
 
 /// Returns every address in a region.
-pub(crate) fn ends_of(place: u64) -> [u64; 4] {
+pub(crate) fn addresses_of(place: u64) -> [u64; 4] {
     [place, WORKER + place, PERSON + place, APPLICATION + place]
 }
 
@@ -30,28 +30,28 @@ pub(crate) struct Network {
     pub cut: BTreeMap<(u64, u64), &'static str>,
     pub loss_percent: u64,
     /// An additional loss rate that applies only to responses.
-    pub lost_answers_percent: u64,
-    pub double_percent: u64,
+    pub response_loss_percent: u64,
+    pub duplicate_percent: u64,
     /// Additional jitter, which reorders messages.
-    pub shuffle_ms: u64,
+    pub reorder_ms: u64,
     /// The additional delay in milliseconds between two regions, in both directions.
     pub slow: BTreeMap<(u64, u64), u64>,
     base_ms: BTreeMap<(u64, u64), u64>,
     jitter_ms: u64,
     /// The latest arrival time on each link, used to detect reordering.
-    last: BTreeMap<(u64, u64), Duration>,
+    last_arrival: BTreeMap<(u64, u64), Duration>,
 }
 
 /// The simulated delivery of one message.
-pub(crate) struct Way {
+pub(crate) struct MessageDelivery {
     /// `None` if the message is lost.
     pub delay: Option<Duration>,
     /// The kinds of faults that affected the message.
     pub effects: BTreeSet<&'static str>,
 }
 
-fn pair(a: u64, b: u64) -> (u64, u64) {
-    let (a, b) = (place(a), place(b));
+fn region_pair(a: u64, b: u64) -> (u64, u64) {
+    let (a, b) = (region_id_of(a), region_id_of(b));
     (a.min(b), a.max(b))
 }
 
@@ -67,28 +67,28 @@ impl Network {
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow.clear();
-        (self.loss_percent, self.lost_answers_percent) = (0, 0);
-        (self.double_percent, self.shuffle_ms) = (0, 0);
+        (self.loss_percent, self.response_loss_percent) = (0, 0);
+        (self.duplicate_percent, self.reorder_ms) = (0, 0);
     }
 
     /// Cuts the link from each address in `from` to each address in `to`, in that direction only.
-    pub fn cut(&mut self, from: &[u64], to: &[u64], why: &'static str) {
+    pub fn cut(&mut self, from: &[u64], to: &[u64], label: &'static str) {
         for a in from {
             for b in to.iter().filter(|b| *b != a) {
-                self.cut.insert((*a, *b), why);
+                self.cut.insert((*a, *b), label);
             }
         }
     }
 
     /// Cuts the links between two groups of addresses in both directions.
-    pub fn cut_both(&mut self, these: &[u64], those: &[u64], why: &'static str) {
-        self.cut(these, those, why);
-        self.cut(those, these, why);
+    pub fn cut_both(&mut self, these: &[u64], those: &[u64], label: &'static str) {
+        self.cut(these, those, label);
+        self.cut(those, these, label);
     }
 
     /// Restores the links that were cut with this label.
-    pub fn mend(&mut self, why: &'static str) {
-        self.cut.retain(|_, by| *by != why);
+    pub fn reconnect(&mut self, label: &'static str) {
+        self.cut.retain(|_, by| *by != label);
     }
 
     /// Returns the label of the fault that has cut this link, if any.
@@ -97,38 +97,39 @@ impl Network {
     }
 
     /// Randomly decides the loss and delay of a message. A small offset per link avoids ties between links.
-    pub fn way(
+    pub fn plan_delivery(
         &mut self,
         (from, to): (u64, u64),
-        answer: bool,
+        is_response: bool,
         now: Duration,
         mut below: impl FnMut(u64) -> u64,
-    ) -> Way {
+    ) -> MessageDelivery {
         let mut effects = BTreeSet::new();
-        let near = place(from) == place(to);
+        let near = region_id_of(from) == region_id_of(to);
         if !near && below(100) < self.loss_percent {
             effects.insert("loss");
-            return Way { delay: None, effects };
+            return MessageDelivery { delay: None, effects };
         }
-        if answer && below(100) < self.lost_answers_percent {
+        if is_response && below(100) < self.response_loss_percent {
             effects.insert("lost_answers");
-            return Way { delay: None, effects };
+            return MessageDelivery { delay: None, effects };
         }
-        let base = if near { 0 } else { self.base_ms.get(&pair(from, to)).copied().unwrap_or(0) };
+        let base =
+            if near { 0 } else { self.base_ms.get(&region_pair(from, to)).copied().unwrap_or(0) };
         let jitter = below(if near { 1 } else { self.jitter_ms });
-        let slow = self.slow.get(&pair(from, to)).copied().unwrap_or(0);
+        let slow = self.slow.get(&region_pair(from, to)).copied().unwrap_or(0);
         if slow > 0 {
             effects.insert("slow_link");
         }
-        let shuffle = if self.shuffle_ms > 0 && !near { below(self.shuffle_ms) } else { 0 };
+        let shuffle = if self.reorder_ms > 0 && !near { below(self.reorder_ms) } else { 0 };
         let delay = Duration::from_millis(base + jitter + slow + shuffle)
             + Duration::from_micros(40 + 7 * from + to);
         let arrives = now + delay;
-        let last = self.last.entry((from, to)).or_default();
-        if arrives < *last && self.shuffle_ms > 0 {
+        let last = self.last_arrival.entry((from, to)).or_default();
+        if arrives < *last && self.reorder_ms > 0 {
             effects.insert("reorder");
         }
         *last = (*last).max(arrives);
-        Way { delay: Some(delay), effects }
+        MessageDelivery { delay: Some(delay), effects }
     }
 }

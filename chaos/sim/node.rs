@@ -7,12 +7,12 @@ use crate::invariants::Event;
 use crate::log::SimLog;
 use crate::net::{SimPeers, spawn};
 use crate::pager::Pager;
-use crate::spawn::{Life, SimSpawn};
+use crate::spawn::{SimSpawn, TaskGroup};
 use crate::stories::Story;
 use crate::world::{Theme, World};
-use cryptorun_control::api::{Api, ApiParts, PeerAddress};
-use cryptorun_control::history::History;
-use cryptorun_control::log::Log;
+use cryptorun_control::api::{Api, ApiDeps, PeerAddress};
+use cryptorun_control::history::ReportHistory;
+use cryptorun_control::log::ReplicatedLog;
 use cryptorun_control::peer_rpc::PeerHandler;
 use cryptorun_control::watch::LeaseWatch;
 use cryptorun_control::{access_denials, controller, detector, notifier, upkeep};
@@ -22,10 +22,10 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::Driver;
+use cryptorun_platform::segments::WriterMode;
 use cryptorun_platform::spawn::Spawn;
-use cryptorun_raft::probe::{self, AppliedEntry, Probe};
-use cryptorun_raft::{Io, Member, MemoryStore, Node, NodeSettings};
+use cryptorun_raft::probe::{self, AppliedEntry, RaftProbe};
+use cryptorun_raft::{IoMode, Member, MemoryStore, Node, RaftSettings};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -44,18 +44,18 @@ impl Drop for CollectorGuard {
 #[derive(Clone)]
 pub(crate) struct NodeHandle {
     pub id: u64,
-    pub life: u64,
+    pub lifetime_id: u64,
     pub node: Arc<Node>,
     pub api: Api,
     pub disk: SimDisk,
     /// The metrics that the node's HTTP server would update.
     pub metrics: Metrics,
-    pub tasks: Arc<Life>,
+    pub tasks: Arc<TaskGroup>,
     _collectors: Arc<CollectorGuard>,
 }
 
 /// The state of a node that survives a restart.
-pub(crate) struct Remains {
+pub(crate) struct NodeHost {
     pub disk: SimDisk,
     /// The disk for the history of reports and decisions, which no guarantee depends on. It is separate, because its
     /// unsynced writes would otherwise trigger every timed crash.
@@ -74,17 +74,17 @@ pub(crate) fn member(id: u64) -> Member {
     }
 }
 
-pub(crate) fn settings(id: u64) -> NodeSettings {
+pub(crate) fn settings(id: u64) -> RaftSettings {
     let known = NODES.iter().map(|id| (*id, member(*id))).collect();
-    NodeSettings::new(id, NAME, PathBuf::from("n"), timing(), known)
+    RaftSettings::new(id, NAME, PathBuf::from("n"), timing(), known)
 }
 
 /// Returns the number of batches that a node would remember of a peer's log after a power cut.
-pub(crate) fn remembered(id: u64, remains: &Remains, peer: u64) -> u64 {
-    let disk = remains.disk.copy();
+pub(crate) fn remembered(id: u64, host: &NodeHost, peer: u64) -> u64 {
+    let disk = host.disk.copy();
     disk.crash(Keep::Nothing);
     let settings = settings(id);
-    let driver = Driver::Task {
+    let driver = WriterMode::Task {
         spawn: Arc::new(SimSpawn(Arc::default())),
         sync_delay: Arc::new(std::time::Duration::default),
     };
@@ -94,60 +94,57 @@ pub(crate) fn remembered(id: u64, remains: &Remains, peer: u64) -> u64 {
 }
 
 /// Passes a node's applied entries and installed snapshots to the invariants.
-struct Window {
+struct InvariantProbe {
     world: Arc<World>,
     node: u64,
-    life: u64,
+    lifetime_id: u64,
 }
 
-impl Probe for Window {
+impl RaftProbe for InvariantProbe {
     fn applied(&self, seen: AppliedEntry<'_>) {
-        if !self.world.is_alive(self.node, self.life) {
+        if !self.world.is_alive(self.node, self.lifetime_id) {
             return; // A crashed node's tasks keep running, but must have no effect.
         }
         let AppliedEntry { log_id, hash, .. } = seen;
-        self.world.event(format_args!(
+        self.world.trace(format_args!(
             "n{} applies {log_id} {} {}",
             self.node,
             hash.short(),
             crate::explain::entry(seen)
         ));
-        self.world.show(&Event::Applied { node: self.node, seen });
+        self.world.emit(&Event::Applied { node: self.node, seen });
     }
 
     fn installed(&self, index: u64, hash: Hash) {
-        self.world.event(format_args!("n{} installs {index} {}", self.node, hash.short()));
+        self.world.trace(format_args!("n{} installs {index} {}", self.node, hash.short()));
         self.world.tally("snapshot_installed");
-        self.world.show(&Event::Installed { node: self.node, index, hash });
+        self.world.emit(&Event::Installed { node: self.node, index, hash });
     }
 }
 
 /// Starts a node from its surviving state, or returns the reason that it cannot start.
-pub(crate) async fn start(
-    world: &Arc<World>,
-    id: u64,
-    remains: &mut Remains,
-) -> Result<(), String> {
-    let life = world.next_life();
-    remains.disk = remains.disk.restarted();
-    remains.history = remains.history.restarted();
+pub(crate) async fn start(world: &Arc<World>, id: u64, host: &mut NodeHost) -> Result<(), String> {
+    let lifetime_id = world.next_lifetime_id();
+    host.disk = host.disk.restarted();
+    host.history = host.history.restarted();
     let mut settings = settings(id);
     let sync = world.clone();
-    settings.io = Io::Tasks(Arc::new(move || sync.sync_takes(id)));
+    settings.io = IoMode::Tasks(Arc::new(move || sync.sync_latency(id)));
     settings.segment_bytes = Some(256 << 10);
     (settings.snapshot_every, settings.keep_entries) = (120, 40);
-    settings.probe = Some(Arc::new(Window { world: world.clone(), node: id, life }));
-    let tasks = Arc::new(Life::default());
+    settings.probe = Some(Arc::new(InvariantProbe { world: world.clone(), node: id, lifetime_id }));
+    let tasks = Arc::new(TaskGroup::default());
     let platform = Platform {
-        clock: remains.clock.clone(),
-        random: Arc::new(SeededRandom::new(world.draw())),
+        clock: host.clock.clone(),
+        random: Arc::new(SeededRandom::new(world.random_u64())),
         spawn: Arc::new(SimSpawn(tasks.clone())),
-        disk: crate::mutants::disk(Arc::new(remains.disk.clone()), crate::mutants::Whose::Node),
+        disk: crate::mutants::disk(Arc::new(host.disk.clone()), crate::mutants::DiskOwner::Node),
     };
-    world.event(format_args!("n{id} starts, life {life}"));
-    world.state().alive.insert(id, life);
-    let peers = Arc::new(SimPeers { me: id, life, world: world.clone(), ends: None });
-    let store = crate::mutants::store(remains.store.clone());
+    world.trace(format_args!("n{id} starts, life {lifetime_id}"));
+    world.state().alive.insert(id, lifetime_id);
+    let peers =
+        Arc::new(SimPeers { address: id, lifetime_id, world: world.clone(), peer_addresses: None });
+    let store = crate::mutants::store(host.store.clone());
     let node = match Node::start(settings, platform.clone(), peers, store).await {
         Ok(node) => Arc::new(node),
         Err(error) => {
@@ -161,10 +158,10 @@ pub(crate) async fn start(
             return Err(text);
         }
     };
-    let log = SimLog::wrap(node.clone(), world.clone(), life);
+    let log = SimLog::wrap(node.clone(), world.clone(), lifetime_id);
     let metrics = Metrics::new();
-    let pager = Pager { world: world.clone(), node: id, life };
-    let api = api(pager, &log, &platform, &remains.history, &metrics).ok_or("no history")?;
+    let pager = Pager { world: world.clone(), node: id, lifetime_id };
+    let api = api(pager, &log, &platform, &host.history, &metrics).ok_or("no history")?;
     log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
     let spawner = SimSpawn(tasks.clone());
     spawner.spawn("detector", Box::pin(detector::detect(api.clone())));
@@ -175,16 +172,16 @@ pub(crate) async fn start(
         spawner.spawn("upkeep", Box::pin(upkeep::run(api.clone())));
     }
     spawner.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone())));
-    let disk = remains.disk.clone();
+    let disk = host.disk.clone();
     let _collectors = Arc::new(CollectorGuard(metrics.clone()));
     let handle =
-        NodeHandle { id, life, node: node.clone(), api, disk, metrics, tasks, _collectors };
+        NodeHandle { id, lifetime_id, node: node.clone(), api, disk, metrics, tasks, _collectors };
     {
         let mut state = world.state();
         state.services.insert(id, node.service());
         state.nodes.insert(id, handle);
     }
-    spawn(world, watch_leader(world.clone(), node, life));
+    spawn(world, watch_leader(world.clone(), node, lifetime_id));
     Ok(())
 }
 
@@ -195,10 +192,10 @@ fn api(
     history: &SimDisk,
     metrics: &Metrics,
 ) -> Option<Api> {
-    let history = History::open(Arc::new(history.clone()), 1 << 20).ok()?;
+    let history = ReportHistory::open(Arc::new(history.clone()), 1 << 20).ok()?;
     let id = pager.node;
     let others = NODES.into_iter().filter(|other| *other != id);
-    Some(Api::new(ApiParts {
+    Some(Api::new(ApiDeps {
         log: log.clone(),
         platform: platform.clone(),
         region: region(id).into(),
@@ -217,14 +214,14 @@ fn api(
 }
 
 /// Emits an event whenever this node becomes leader.
-async fn watch_leader(world: Arc<World>, node: Arc<Node>, life: u64) {
+async fn watch_leader(world: Arc<World>, node: Arc<Node>, lifetime_id: u64) {
     let mut leadership = node.leadership();
-    while world.is_alive(node.id(), life) {
+    while world.is_alive(node.id(), lifetime_id) {
         let now = *leadership.borrow_and_update();
         if now.may_propose {
-            world.event(format_args!("n{} leads term {}", node.id(), now.term));
+            world.trace(format_args!("n{} leads term {}", node.id(), now.term));
             world.tally("leaderships");
-            world.show(&Event::Leads { node: node.id(), term: now.term });
+            world.emit(&Event::BecameLeader { node: node.id(), term: now.term });
         }
         if leadership.changed().await.is_err() {
             return;

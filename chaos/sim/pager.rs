@@ -24,7 +24,7 @@ pub(crate) const MAX_LOSS_ROWS: u64 = 1;
 
 /// A notification that was delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct DeliveredNotice {
     pub at: Duration,
     pub driver: String,
     pub id: String,
@@ -67,7 +67,7 @@ pub(crate) fn on_silence(world: &World) -> Option<OnSilence> {
 pub(crate) struct Pager {
     pub world: Arc<World>,
     pub node: u64,
-    pub life: u64,
+    pub lifetime_id: u64,
 }
 
 #[async_trait]
@@ -78,22 +78,22 @@ impl NotificationSender for Pager {
             return Err("no such way".to_owned().into());
         };
         let name = argv.concat().trim_start_matches('/').to_owned();
-        tokio::time::sleep(world.span_ms(5, 400)).await;
-        if !world.is_alive(self.node, self.life) {
+        tokio::time::sleep(world.random_ms(5, 400)).await;
+        if !world.is_alive(self.node, self.lifetime_id) {
             std::future::pending::<()>().await; // The node has crashed, so it never sees a result.
         }
         let flaky = world.theme == Theme::All;
-        if world.state().silent_drivers.contains(&name) || (flaky && world.below(4) == 0) {
+        if world.state().failing_drivers.contains(&name) || (flaky && world.random_below(4) == 0) {
             world.tally("pager_failed");
             return Err("nobody answers there".to_owned().into());
         }
-        self.once(&name, notice);
+        self.check_not_resent(&name, notice);
         let (at, id) = (world.now(), notice.id.clone());
-        world.event(format_args!("n{} notifies {name}: {id}", self.node));
+        world.trace(format_args!("n{} notifies {name}: {id}", self.node));
         world.tally("notified");
         let (text, command) = (notice.text.clone(), notice.command.clone());
-        world.state().taken.push(Taken { at, driver: name, id, text, command });
-        if flaky && world.below(8) == 0 {
+        world.state().delivered.push(DeliveredNotice { at, driver: name, id, text, command });
+        if flaky && world.random_below(8) == 0 {
             world.tally("pager_answer_lost");
             return Err("its answer was lost".to_owned().into());
         }
@@ -113,9 +113,11 @@ impl NotificationSender for Pager {
 
 impl Pager {
     /// Records a violation if the node resends a notification that its state machine has recorded as delivered.
-    fn once(&self, driver: &str, notice: &NoticeSent) {
+    fn check_not_resent(&self, driver: &str, notice: &NoticeSent) {
         let node = self.world.state().nodes.get(&self.node).cloned();
-        let Some(handle) = node.filter(|handle| handle.life == self.life) else { return };
+        let Some(handle) = node.filter(|handle| handle.lifetime_id == self.lifetime_id) else {
+            return;
+        };
         let known = handle.node.with_machine(|machine| {
             machine.receipts().values().any(|receipt| {
                 let call = &receipt.call;

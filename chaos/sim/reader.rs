@@ -19,7 +19,7 @@ use cryptorun_worker::ingest::feed::FeedEvent;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::{Source, Symbol, Trade, VenueId};
 use cryptorun_worker::storage::removed_scopes;
-use cryptorun_worker::tiers::handle::{Rows, ScopeHandle};
+use cryptorun_worker::tiers::handle::{ScopeData, ScopeHandle};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -94,14 +94,16 @@ impl Reader {
             for row in &rows {
                 let holes: IdSet = row.holes.iter().copied().collect();
                 let ids = IdSet::span(row.first_trade_id, row.last_trade_id).without(&holes);
-                let stored = Sums {
+                let stored = CandleAggregates {
                     prices: [row.open, row.high, row.low, row.close].map(i128::from),
                     volume: row.volume,
                     quote_volume: row.quote_volume,
                     trades: row.trades,
                 };
                 let in_minute = ids.within(&minute(&source, row.open_us));
-                if in_minute != ids || stored != Sums::of(&market::trades(&source, &ids)) {
+                if in_minute != ids
+                    || stored != CandleAggregates::of(&market::trades(&source, &ids))
+                {
                     return Err(format!("{row:?} is not the sum of the trades that it names"));
                 }
                 counted.entry(source.clone()).or_default().insert_all(&ids);
@@ -114,7 +116,7 @@ impl Reader {
     /// holds. Such versions are stored, but are not published before they are replicated.
     pub async fn unreplicated_trades(&self) -> Result<SourceIds, String> {
         let mut found = Tables::default();
-        let Some(ScopeHandle { sink, rows: Rows::Tables(replica), .. }) =
+        let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) =
             self.worker.shared.handles.get(&cold())
         else {
             return Ok(found.trades);
@@ -122,7 +124,8 @@ impl Reader {
         if sink.view().replicated >= sink.view().end.seq {
             return Ok(found.trades);
         }
-        let files = replica.copier.versions.ask(|store| store.live_files(trades::TABLE)).await;
+        let files =
+            replica.copier.versions.run_query(|store| store.live_files(trades::TABLE)).await;
         let root = removed_scopes::folder(&cold()).join(trades::TABLE);
         for file in files.map_err(|error| error.to_string())?.into_iter().map(|it| it.file) {
             let bytes = self.worker.disk.read(&root.join(file.path())).ok();
@@ -141,7 +144,12 @@ impl Reader {
             for (path, file) in files.unwrap_or_default() {
                 let bytes = self.worker.disk.read(&path).ok();
                 let Some(bytes) = bytes.filter(|bytes| Hash::of(bytes) == file.hash) else {
-                    if !self.world.state().flipped.contains(&(self.worker.end, path.clone())) {
+                    if !self
+                        .world
+                        .state()
+                        .damaged_files
+                        .contains(&(self.worker.address, path.clone()))
+                    {
                         return Err(format!(
                             "{} is in the table, but is missing or damaged",
                             path.display()
@@ -227,7 +235,7 @@ impl Tables {
 
 /// The aggregates of a candle.
 #[derive(Debug, PartialEq, Eq)]
-struct Sums {
+struct CandleAggregates {
     /// Open, high, low and close.
     prices: [i128; 4],
     volume: i128,
@@ -235,7 +243,7 @@ struct Sums {
     trades: u64,
 }
 
-impl Sums {
+impl CandleAggregates {
     fn of(trades: &[Trade]) -> Self {
         let prices = || trades.iter().map(|trade| i128::from(trade.price));
         let prices = [prices().next(), prices().max(), prices().min(), prices().next_back()];
@@ -258,7 +266,7 @@ impl Sums {
 }
 
 fn verified_trades(file: Bytes, hash: Hash) -> Result<FileRows, String> {
-    let verify = |row: trades::Trade| {
+    let verify = |row: trades::TableTrade| {
         let issued = market::trade(&source_of(&row.symbol), row.id);
         let is_same = row.at_us == issued.at_us
             && row.price == table_units(issued.price.into(), PRICE_SCALE)
@@ -279,8 +287,8 @@ fn verified_candles(world: &World, file: Bytes) -> Result<FileRows, String> {
     for row in rows.iter().filter(|row| row.complete) {
         world.tally("complete_table_candles");
         let source = source_of(&row.symbol);
-        let issued = Sums::of(&market::trades(&source, &minute(&source, row.open_us)));
-        let stored = Sums {
+        let issued = CandleAggregates::of(&market::trades(&source, &minute(&source, row.open_us)));
+        let stored = CandleAggregates {
             prices: [row.open, row.high, row.low, row.close],
             volume: row.volume,
             quote_volume: row.quote_volume,

@@ -1,6 +1,6 @@
 //! Observes the session of a worker or an application, and delivers its directives.
 
-use crate::api_client::{Line, caller};
+use crate::api_client::{SimControl, caller};
 use crate::clock::SimClock;
 use crate::invariants::Event;
 use crate::worker::name;
@@ -14,8 +14,8 @@ use std::time::Duration;
 /// The session of one process lifetime.
 #[derive(Clone)]
 pub(crate) struct SimSession {
-    pub end: u64,
-    pub life: u64,
+    pub address: u64,
+    pub lifetime_id: u64,
     pub state: Arc<SessionState>,
     pub client: Arc<SessionClient>,
     pub clock: Arc<SimClock>,
@@ -28,21 +28,21 @@ pub(crate) async fn watch_leases(world: Arc<World>, worker: SimSession, scope: S
     let mut barred = false;
     loop {
         changes.borrow_and_update();
-        if !world.is_alive(worker.end, worker.life) {
+        if !world.is_alive(worker.address, worker.lifetime_id) {
             return;
         }
         match worker.state.holds(&scope) {
             Some(lease) => {
                 held = true;
                 let until = worker.clock.true_time(lease.deadline);
-                world.show_in(
+                world.emit_in_scope(
                     &scope,
-                    &Event::Holds { worker: worker.end, token: lease.token, until },
+                    &Event::Holds { worker: worker.address, token: lease.token, until },
                 );
             }
             None if held => {
                 held = false;
-                world.show_in(&scope, &Event::Stopped { worker: worker.end });
+                world.emit_in_scope(&scope, &Event::Stopped { worker: worker.address });
             }
             None => {}
         }
@@ -58,32 +58,32 @@ pub(crate) async fn watch_leases(world: Arc<World>, worker: SimSession, scope: S
 }
 
 /// Delivers directives as the event stream would, usually from the node in the worker's own region.
-pub(crate) async fn push(world: Arc<World>, worker: SimSession) {
+pub(crate) async fn push_directives(world: Arc<World>, worker: SimSession) {
     let mut turn = 0;
-    while world.is_alive(worker.end, worker.life) {
+    while world.is_alive(worker.address, worker.lifetime_id) {
         tokio::time::sleep(Duration::from_millis(300)).await;
         turn += 1;
         let Some(session) = worker.client.session() else { continue };
-        let node = Line::node(worker.end, if turn % 4 == 0 { 1 } else { 0 });
+        let node = SimControl::node_for_endpoint(worker.address, if turn % 4 == 0 { 1 } else { 0 });
         let Some(handle) = world.state().nodes.get(&node).cloned() else { continue };
-        let Some(caller) = caller(worker.end, &name(worker.end)) else { return };
-        if !world.hop(worker.end, node, false).await {
+        let Some(caller) = caller(worker.address, &name(worker.address)) else { return };
+        if !world.transmit(worker.address, node, false).await {
             continue;
         }
         let Ok(mut sets) = handle.api.directives(&caller, session.clone()) else { continue };
         loop {
             let set = tokio::time::timeout(Duration::from_secs(5), sets.recv()).await;
             if worker.client.session().as_ref() != Some(&session)
-                || !world.is_alive(node, handle.life)
+                || !world.is_alive(node, handle.lifetime_id)
             {
                 break;
             }
             match set {
                 Ok(Some(set)) => {
-                    if !world.hop(node, worker.end, true).await {
+                    if !world.transmit(node, worker.address, true).await {
                         break;
                     }
-                    if world.is_alive(worker.end, worker.life) {
+                    if world.is_alive(worker.address, worker.lifetime_id) {
                         worker.state.direct(set);
                     }
                 }

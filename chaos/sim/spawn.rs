@@ -14,37 +14,37 @@ const POLLS_MAX: u32 = 1_000_000;
 
 /// The tasks of one process lifetime.
 #[derive(Default)]
-pub(crate) struct Life {
+pub(crate) struct TaskGroup {
     frozen: AtomicBool,
     /// The number of polls that the current freeze has blocked.
-    held: AtomicU64,
+    blocked_polls: AtomicU64,
     /// The name of a task that is frozen on its own.
-    stuck: Mutex<Option<&'static str>>,
+    frozen_task: Mutex<Option<&'static str>>,
     waiting: Mutex<Vec<Waker>>,
     tasks: Mutex<Vec<AbortHandle>>,
 }
 
-impl Life {
+impl TaskGroup {
     pub fn freeze(&self) {
         self.frozen.store(true, Ordering::Relaxed);
     }
 
     /// Freezes the task with this name, while the others keep running.
     pub fn freeze_one(&self, task: &'static str) {
-        *lock(&self.stuck) = Some(task);
+        *lock(&self.frozen_task) = Some(task);
     }
 
     /// Resumes all tasks, and returns the number of polls that were blocked.
     pub fn thaw(&self) -> u64 {
         self.frozen.store(false, Ordering::Relaxed);
-        *lock(&self.stuck) = None;
+        *lock(&self.frozen_task) = None;
         let waiting = std::mem::take(&mut *lock(&self.waiting));
         waiting.into_iter().for_each(Waker::wake);
-        self.held.swap(0, Ordering::Relaxed)
+        self.blocked_polls.swap(0, Ordering::Relaxed)
     }
 
     /// Aborts all tasks, like `kill -9`.
-    pub fn end(&self) {
+    pub fn abort_all(&self) {
         for task in std::mem::take(&mut *lock(&self.tasks)) {
             task.abort();
         }
@@ -52,11 +52,12 @@ impl Life {
 }
 
 /// Spawns tasks into a [`TaskGroup`], with randomness that derives from the run's seed.
-pub(crate) struct SimSpawn(pub Arc<Life>);
+pub(crate) struct SimSpawn(pub Arc<TaskGroup>);
 
 impl Spawn for SimSpawn {
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Task {
-        let gated = Gated { name, task, life: self.0.clone(), polled: (Instant::now(), 0) };
+        let gated =
+            FreezableTask { name, task, group: self.0.clone(), polled: (Instant::now(), 0) };
         let handle = cryptorun_raft::runtime::spawn(gated);
         let mut tasks = lock(&self.0.tasks);
         if tasks.len() > 256 {
@@ -73,22 +74,22 @@ impl Spawn for SimSpawn {
     }
 }
 
-struct Gated {
+struct FreezableTask {
     name: &'static str,
     task: BoxFuture<'static, ()>,
-    life: Arc<Life>,
+    group: Arc<TaskGroup>,
     /// The instant of the last poll, and the number of repeated polls at that instant.
     polled: (Instant, u32),
 }
 
-impl Future for Gated {
+impl Future for FreezableTask {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let stuck = || *lock(&self.life.stuck) == Some(self.name);
-        if self.life.frozen.load(Ordering::Relaxed) || stuck() {
-            self.life.held.fetch_add(1, Ordering::Relaxed);
-            lock(&self.life.waiting).push(context.waker().clone());
+        let stuck = || *lock(&self.group.frozen_task) == Some(self.name);
+        if self.group.frozen.load(Ordering::Relaxed) || stuck() {
+            self.group.blocked_polls.fetch_add(1, Ordering::Relaxed);
+            lock(&self.group.waiting).push(context.waker().clone());
             return Poll::Pending;
         }
         let (at, polls) = self.polled;
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_task_that_spins_is_ended() {
+    async fn spinning_task_is_terminated() {
         let spins = Box::pin(async {
             loop {
                 tokio::task::yield_now().await;

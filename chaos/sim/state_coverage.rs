@@ -1,7 +1,7 @@
 //! Counts the rare states that a run reaches, by observing log entries and sinks. Never reports a violation.
 
 use crate::cluster::warm;
-use crate::invariants::{Event, Invariant, Once, entry_of};
+use crate::invariants::{Event, FirstApply, Invariant, entry_of};
 use crate::tally::Tally;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Done, Entry};
@@ -21,20 +21,20 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct RareStates {
-    once: Once,
+    first_apply: FirstApply,
     seen: Vec<&'static str>,
     lease: Option<Lease>,
-    ran_out: bool,
+    lease_expired: bool,
     granted: Token,
     paused: bool,
     regrants_under_way: bool,
     ended: BTreeSet<PromotionId>,
     known: BTreeSet<PromotionId>,
-    drivers: BTreeMap<PromotionId, BTreeSet<(u64, u64)>>,
+    leaders_by_promotion: BTreeMap<PromotionId, BTreeSet<(u64, u64)>>,
     keys: BTreeSet<RequestKey>,
     leader: (u64, u64),
     forks: BTreeMap<u64, usize>,
-    settled: u64,
+    last_merge_id: u64,
 }
 
 impl Invariant for RareStates {
@@ -47,15 +47,15 @@ impl Invariant for RareStates {
         Some(&WARM)
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 let id = seen.log_id.leader_id;
-                self.led_by((id.term, id.node_id));
+                self.observe_leader((id.term, id.node_id));
                 if let Some(entry) = entry_of(seen) {
-                    self.command(entry, seen.machine, (id.term, id.node_id));
-                    self.scope(entry, seen.machine);
-                    self.promotions(seen.machine);
+                    self.observe_command(entry, seen.machine, (id.term, id.node_id));
+                    self.observe_scope(entry, seen.machine);
+                    self.observe_promotions(seen.machine);
                 }
             }
             Event::Sink { worker, view, .. } => {
@@ -72,7 +72,7 @@ impl Invariant for RareStates {
         Ok(())
     }
 
-    fn reached(&mut self, tally: &mut Tally) {
+    fn flush_tally(&mut self, tally: &mut Tally) {
         for what in self.seen.drain(..) {
             tally.add(what, 1);
         }
@@ -80,7 +80,7 @@ impl Invariant for RareStates {
 }
 
 impl RareStates {
-    fn led_by(&mut self, by: (u64, u64)) {
+    fn observe_leader(&mut self, by: (u64, u64)) {
         if self.leader != by {
             if self.leader.0 > 0 {
                 self.seen.push("leader_change");
@@ -92,7 +92,7 @@ impl RareStates {
         }
     }
 
-    fn command(&mut self, entry: &Entry, machine: &Machine, by: (u64, u64)) {
+    fn observe_command(&mut self, entry: &Entry, machine: &Machine, by: (u64, u64)) {
         if let Some(key) = &entry.request
             && !self.keys.insert(key.clone())
         {
@@ -114,9 +114,9 @@ impl RareStates {
             {
                 self.seen.push("glass_broken");
             }
-            Command::StepStarted(it) => self.driven(it.promotion, by),
+            Command::StepStarted(it) => self.observe_step(it.promotion, by),
             Command::StepDone(it) => {
-                self.driven(it.promotion, by);
+                self.observe_step(it.promotion, by);
                 if let (Step::FetchTail, Done::Note(note)) = (it.step, &it.done)
                     && !note.starts_with("0 ")
                 {
@@ -132,14 +132,14 @@ impl RareStates {
         }
     }
 
-    fn driven(&mut self, promotion: PromotionId, by: (u64, u64)) {
-        let drivers = self.drivers.entry(promotion).or_default();
+    fn observe_step(&mut self, promotion: PromotionId, by: (u64, u64)) {
+        let drivers = self.leaders_by_promotion.entry(promotion).or_default();
         if drivers.insert(by) && drivers.len() == 2 {
             self.seen.push("promotion_across_leaders");
         }
     }
 
-    fn scope(&mut self, entry: &Entry, machine: &Machine) {
+    fn observe_scope(&mut self, entry: &Entry, machine: &Machine) {
         let Some(scope) = machine.scopes().get(&warm()) else { return };
         let before = self.lease.take();
         let gone = before.as_ref().is_some_and(|before| {
@@ -150,16 +150,17 @@ impl RareStates {
             Command::Release(_) | Command::EndSession(_) | Command::Handover(_)
         );
         if gone && !given {
-            self.ran_out = true;
+            self.lease_expired = true;
         }
         match entry.command {
             Command::Release(_) if gone => self.seen.push("released"),
             Command::Handover(_) if gone => self.seen.push("handover"),
             _ => {}
         }
-        let why = |lease: &Option<Lease>| lease.as_ref().and_then(|lease| lease.withheld_why);
-        if why(&scope.lease) != why(&before) {
-            match why(&scope.lease) {
+        let withheld_reason =
+            |lease: &Option<Lease>| lease.as_ref().and_then(|lease| lease.withheld_why);
+        if withheld_reason(&scope.lease) != withheld_reason(&before) {
+            match withheld_reason(&scope.lease) {
                 Some(Withheld::Reserved) => self.seen.push("withheld_reserved"),
                 Some(Withheld::NoProgress) => self.seen.push("withheld_stalled"),
                 Some(Withheld::Expired) | None => {}
@@ -169,7 +170,7 @@ impl RareStates {
         if let Some(epoch) = scope.epoch().filter(|epoch| epoch.token > self.granted) {
             self.granted = epoch.token;
             self.seen.push("grants");
-            if std::mem::take(&mut self.ran_out) {
+            if std::mem::take(&mut self.lease_expired) {
                 self.seen.push("grant_after_run_out");
             }
             self.seen.push(match (epoch.promotion, scope.history.len()) {
@@ -187,7 +188,7 @@ impl RareStates {
         }
         let last = machine.reconciliations().get(&warm());
         if let Some(Reconciliation { order, ended: Some((End::Settled { .. }, _)), .. }) = last
-            && std::mem::replace(&mut self.settled, order.id) != order.id
+            && std::mem::replace(&mut self.last_merge_id, order.id) != order.id
         {
             self.seen.push("reconciled");
         }
@@ -197,7 +198,7 @@ impl RareStates {
         }
     }
 
-    fn promotions(&mut self, machine: &Machine) {
+    fn observe_promotions(&mut self, machine: &Machine) {
         for (id, promotion) in machine.promotions().iter().rev() {
             if self.known.insert(*id) {
                 self.seen.push("promotions");
@@ -211,12 +212,12 @@ impl RareStates {
                 if *outcome == Outcome::Done && fewer && promotion.people_needed > 0 {
                     self.seen.push("went_in_silence");
                 }
-                self.ended_as(promotion, outcome);
+                self.observe_outcome(promotion, outcome);
             }
         }
     }
 
-    fn ended_as(&mut self, promotion: &Promotion, outcome: &Outcome) {
+    fn observe_outcome(&mut self, promotion: &Promotion, outcome: &Outcome) {
         if !promotion.unsealed.is_empty() {
             self.seen.push("unsealed_sink");
         }

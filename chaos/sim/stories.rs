@@ -19,14 +19,14 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
-pub use table::Table;
+pub use table::StorySummary;
 
 use crate::api_client;
 use crate::cluster::{Cluster, region, warm};
-use crate::directed::{holder, lead_from_anywhere, rest};
+use crate::directed::{holder, randomize_leader, wait_until_stable};
 use crate::network::{PERSON, WORKER};
 use crate::worker::WorkerHandle;
-use crate::workload::{self, Said, until_said};
+use crate::workload::{self, CallOutcome, call_with_retries};
 use crate::world::World;
 use cryptorun_control::api::Api;
 use cryptorun_control::caller::Caller;
@@ -55,7 +55,7 @@ pub enum Story {
     /// One link, or every link of the holder's region, flaps for ten minutes.
     Flapping,
     /// The holder's region is lost permanently, and only one of two approvers responds.
-    OneAwake,
+    AbsentApprover,
     /// As `AbsentApprover`, but the policy accepts a single approval after ten minutes.
     OnSilence,
     /// A sink is sealed while it is still receiving records.
@@ -67,9 +67,9 @@ pub enum Story {
     /// Users approve a scheduled switchover, which may be blocked when its time comes.
     Scheduled,
     /// Users change the configuration while a promotion is waiting for approval.
-    NewRules,
+    RuleChange,
     /// Writes that only the old holder had are merged after the scope has moved.
-    TakenBack,
+    ForkMerge,
 }
 
 impl Story {
@@ -77,14 +77,14 @@ impl Story {
         Self::Cut,
         Self::CutForced,
         Self::Flapping,
-        Self::OneAwake,
+        Self::AbsentApprover,
         Self::OnSilence,
         Self::SealedWhileBehind,
         Self::IdleHolder,
         Self::Drained,
         Self::Scheduled,
-        Self::NewRules,
-        Self::TakenBack,
+        Self::RuleChange,
+        Self::ForkMerge,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -92,14 +92,14 @@ impl Story {
             Self::Cut => "cut_43s",
             Self::CutForced => "cut_43s_forced",
             Self::Flapping => "flapping",
-            Self::OneAwake => "one_awake",
+            Self::AbsentApprover => "one_awake",
             Self::OnSilence => "on_silence",
             Self::SealedWhileBehind => "sealed_while_behind",
             Self::IdleHolder => "idle_holder",
             Self::Drained => "drained",
             Self::Scheduled => "scheduled",
-            Self::NewRules => "new_rules",
-            Self::TakenBack => "taken_back",
+            Self::RuleChange => "new_rules",
+            Self::ForkMerge => "taken_back",
         }
     }
 }
@@ -122,21 +122,21 @@ impl FromStr for Story {
 
 /// The result of one story run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct StoryResult {
     pub story: Story,
     /// Whether the situation that the story tests actually occurred.
-    pub came_about: bool,
+    pub occurred: bool,
     /// The story's own counters, by name.
-    pub figures: BTreeMap<&'static str, u64>,
+    pub counters: BTreeMap<&'static str, u64>,
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time after a fault within which the scope must be held again, obsolete requests must end, and sinks must catch
 /// up.
-const SETTLED_MAX: Duration = Duration::from_secs(90);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time within which the controller must request a promotion. Covers the default detection time, the minimum age
 /// for an emergency, and reaction time.
-const ASKED_WITHIN: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The state of one story run.
 struct Run<'a> {
@@ -144,18 +144,18 @@ struct Run<'a> {
     cluster: &'a mut Cluster,
     /// The region that held the scope when the story began.
     holder: u64,
-    before: Assigned,
-    told: Told,
+    initial_assignment: ScopeAssignment,
+    result: StoryResult,
 }
 
 /// A scope's assigned region and assignment version, which only a promotion changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Assigned {
+struct ScopeAssignment {
     region: RegionName,
     version: u64,
 }
 
-impl Assigned {
+impl ScopeAssignment {
     fn of(machine: &Machine) -> Option<Self> {
         let scope = machine.scopes().get(&warm())?;
         Some(Self { region: scope.assigned.clone(), version: scope.assignment_version })
@@ -164,75 +164,82 @@ impl Assigned {
 
 /// Plays a story on a stable cluster, and records the result.
 pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, story: Story) {
-    if !rest(world, cluster).await {
+    if !wait_until_stable(world, cluster).await {
         return;
     }
-    lead_from_anywhere(world, cluster).await;
-    let before = cluster.leader().and_then(|leader| leader.node.with_machine(Assigned::of));
-    let Some((holder, before)) = holder(cluster).zip(before) else {
+    randomize_leader(world, cluster).await;
+    let initial_assignment =
+        cluster.leader().and_then(|leader| leader.node.with_machine(ScopeAssignment::of));
+    let Some((holder, initial_assignment)) = holder(cluster).zip(initial_assignment) else {
         return world.violation(format!("{story}: the scope has no holder before the first fault"));
     };
-    world.event(format_args!("story {story}: {holder} holds"));
-    let told = Told { story, came_about: false, figures: BTreeMap::new() };
-    let mut run = Run { world, cluster, holder, before, told };
+    world.trace(format_args!("story {story}: {holder} holds"));
+    let result = StoryResult { story, occurred: false, counters: BTreeMap::new() };
+    let mut run = Run { world, cluster, holder, initial_assignment, result };
     match story {
-        Story::Cut => link_cut::nobody_agrees(&mut run).await,
-        Story::CutForced => link_cut::two_agree(&mut run).await,
+        Story::Cut => link_cut::run_without_approval(&mut run).await,
+        Story::CutForced => link_cut::run_with_approval(&mut run).await,
         Story::Flapping => flapping::run(&mut run).await,
-        Story::OneAwake => absent_approver::run(&mut run).await,
+        Story::AbsentApprover => absent_approver::run(&mut run).await,
         Story::OnSilence => silence::run(&mut run).await,
         Story::SealedWhileBehind => seal_race::run(&mut run).await,
         Story::IdleHolder => idle_holder::run(&mut run).await,
         Story::Drained => drained::run(&mut run).await,
         Story::Scheduled => scheduled::run(&mut run).await,
-        Story::NewRules => rule_change::run(&mut run).await,
-        Story::TakenBack => fork_merge::run(&mut run).await,
+        Story::RuleChange => rule_change::run(&mut run).await,
+        Story::ForkMerge => fork_merge::run(&mut run).await,
     }
-    let told = run.told;
-    world.event(format_args!("told {told:?}"));
-    world.state().outcome.told = Some(told);
+    let result = run.result;
+    world.trace(format_args!("told {result:?}"));
+    world.state().outcome.story = Some(result);
 }
 
 impl Run<'_> {
     /// Records a violation under the story's name.
-    fn broken(&self, why: impl fmt::Display) {
-        self.world.violation(format!("{}: {why}", self.told.story));
+    fn fail(&self, reason: impl fmt::Display) {
+        self.world.violation(format!("{}: {reason}", self.result.story));
     }
 
     fn count(&mut self, what: &'static str, n: u64) {
-        *self.told.figures.entry(what).or_default() += n;
+        *self.result.counters.entry(what).or_default() += n;
     }
 
     /// Queries the leader's state machine. Returns `None` while there is no leader.
-    fn ask<T>(&self, what: impl FnOnce(&Machine) -> T) -> Option<T> {
+    fn query_leader<T>(&self, what: impl FnOnce(&Machine) -> T) -> Option<T> {
         self.cluster.leader().map(|leader| leader.node.with_machine(what))
     }
 
     fn promotions(&self) -> Vec<Promotion> {
-        self.ask(|machine| machine.promotions().values().cloned().collect()).unwrap_or_default()
+        self.query_leader(|machine| machine.promotions().values().cloned().collect())
+            .unwrap_or_default()
     }
 
-    fn worker(&self, place: u64) -> Option<WorkerHandle> {
-        self.world.state().workers.get(&(WORKER + place)).cloned()
+    fn worker(&self, region_id: u64) -> Option<WorkerHandle> {
+        self.world.state().workers.get(&(WORKER + region_id)).cloned()
     }
 
     /// Waits until `condition` holds on the leader. Records a violation and returns `false` if that takes longer than
     /// `max`.
-    async fn until(&self, what: &str, max: Duration, so: impl Fn(&Machine) -> bool) -> bool {
+    async fn wait_until(
+        &self,
+        what: &str,
+        max: Duration,
+        condition: impl Fn(&Machine) -> bool,
+    ) -> bool {
         let end = self.world.now() + max;
-        while !self.world.is_bad() {
-            if self.ask(&so) == Some(true) {
+        while !self.world.has_violation() {
+            if self.query_leader(&condition) == Some(true) {
                 return true;
             }
             if self.world.now() >= end {
-                let standing = self.ask(|machine| {
+                let standing = self.query_leader(|machine| {
                     let scope = machine.scopes().get(&warm());
                     let state =
                         scope.map(|s| (s.phase.clone(), s.assigned.clone(), s.lease.clone()));
                     let open = machine.promotions().values().filter(|p| p.is_open());
                     format!("{state:?} {:?}", open.map(|p| (p.id, &p.state)).collect::<Vec<_>>())
                 });
-                self.broken(format_args!("not within {max:?}: {what}: {standing:?}"));
+                self.fail(format_args!("not within {max:?}: {what}: {standing:?}"));
                 return false;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -241,55 +248,57 @@ impl Run<'_> {
     }
 
     /// Waits for `span`, and checks once a second that the scope has not moved.
-    async fn nothing_moves_for(&mut self, span: Duration) {
+    async fn check_unmoved_for(&mut self, span: Duration) {
         let end = self.world.now() + span;
-        while self.world.now() < end && !self.world.is_bad() {
+        while self.world.now() < end && !self.world.has_violation() {
             let left = end - self.world.now();
             tokio::time::sleep(left.min(Duration::from_secs(1))).await;
-            self.nothing_moved();
+            self.check_unmoved();
         }
     }
 
     /// Checks that the scope's assignment is unchanged and that no promotion has reserved a token.
-    fn nothing_moved(&self) {
-        let Some(now) = self.ask(Assigned::of) else { return };
-        if now.as_ref() != Some(&self.before) {
-            self.broken(format_args!("{:?} became {now:?}", self.before));
+    fn check_unmoved(&self) {
+        let Some(now) = self.query_leader(ScopeAssignment::of) else { return };
+        if now.as_ref() != Some(&self.initial_assignment) {
+            self.fail(format_args!("{:?} became {now:?}", self.initial_assignment));
         }
         let moved = self.promotions().into_iter().find(|p| p.token.is_some());
         if let Some(moved) = moved {
-            self.broken(format_args!("{} reserved a token: {:?}", moved.id, moved.state));
+            self.fail(format_args!("{} reserved a token: {:?}", moved.id, moved.state));
         }
     }
 
     /// Waits until the scope is held, no promotion is running, and no request of the controller is open. A user's
     /// request may still be waiting: it becomes void only when it is answered.
-    async fn held_again(&self) -> bool {
+    async fn wait_until_held(&self) -> bool {
         let over = |p: &Promotion| {
             !p.is_open() || p.state == State::Waiting && p.requester != Actor::Controller
         };
         let settled = |machine: &Machine| {
             machine.live_lease(&warm()).is_some() && machine.promotions().values().all(over)
         };
-        self.until("it is held and nothing is asked for", SETTLED_MAX, settled).await
+        self.wait_until("it is held and nothing is asked for", SETTLE_TIMEOUT, settled).await
     }
 
     /// Waits for a failover or emergency, other than `before`, that needs approval. Records a violation and returns
     /// `None` on timeout.
-    async fn asked(&self, before: Option<PromotionId>) -> Option<Promotion> {
-        let end = self.world.now() + ASKED_WITHIN;
-        while self.world.now() < end && !self.world.is_bad() {
+    async fn wait_for_request(&self, before: Option<PromotionId>) -> Option<Promotion> {
+        let end = self.world.now() + REQUEST_TIMEOUT;
+        while self.world.now() < end && !self.world.has_violation() {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Some(found) = waiting(&self.promotions()).find(|p| Some(p.id) != before) {
+            if let Some(found) =
+                awaiting_approval(&self.promotions()).find(|p| Some(p.id) != before)
+            {
                 return Some(found.clone());
             }
         }
-        self.broken(format_args!("nothing is asked for within {ASKED_WITHIN:?}"));
+        self.fail(format_args!("nothing is asked for within {REQUEST_TIMEOUT:?}"));
         None
     }
 
     /// Returns when `driver` first delivered this event's notification for a promotion.
-    fn notified(
+    fn notified_at(
         &self,
         driver: &str,
         promotion: &Promotion,
@@ -297,72 +306,73 @@ impl Run<'_> {
     ) -> Option<Duration> {
         let about = format!("{}/{event}/", promotion.id);
         let state = self.world.state();
-        let mut taken = state.taken.iter();
+        let mut taken = state.delivered.iter();
         taken.find(|call| call.driver == driver && call.id.starts_with(&about)).map(|call| call.at)
     }
 
     /// Approves a promotion as `user`, from the given region.
-    async fn agrees(&self, place: u64, who: &str, promotion: &Promotion) {
-        workload::approve_as(self.world, PERSON + place, promotion.id, who, "story").await;
+    async fn approve_as(&self, region_id: u64, user: &str, promotion: &Promotion) {
+        workload::approve_as(self.world, PERSON + region_id, promotion.id, user, "story").await;
     }
 
     /// Approves a promotion as ana and as ben, unless they have already done so.
-    async fn both_agree(&self, place: u64, promotion: &Promotion) {
-        for who in ["ana", "ben"] {
-            if !promotion.approvals.contains_key(&OperatorId::from(who)) {
-                self.agrees(place, who, promotion).await;
+    async fn approve_as_both(&self, region_id: u64, promotion: &Promotion) {
+        for user in ["ana", "ben"] {
+            if !promotion.approvals.contains_key(&OperatorId::from(user)) {
+                self.approve_as(region_id, user, promotion).await;
             }
         }
     }
 
     /// Requests a promotion to region `to` as `user`, from the given region.
-    async fn asks(&self, place: u64, who: &str, kind: Kind, to: u64) {
-        let me = PERSON + place;
-        let Some(caller) = api_client::caller(me, who) else { return };
+    async fn request_promotion(&self, region_id: u64, user: &str, kind: Kind, to: u64) {
+        let me = PERSON + region_id;
+        let Some(caller) = api_client::caller(me, user) else { return };
         let request = workload::request_for(Some(kind), region(to));
-        let key = format!("story-{}", self.world.draw());
-        workload::ask_for(self.world, me, &caller, key, request).await;
+        let key = format!("story-{}", self.world.random_u64());
+        workload::request_promotion(self.world, me, &caller, key, request).await;
     }
 
     /// Requests a rule change as `user`, and approves it as ben. Records a violation and returns `None` if either call
     /// fails.
-    async fn ruled<A, F>(&self, place: u64, who: &str, what: A) -> Option<RuleId>
+    async fn change_rule<A, F>(&self, region_id: u64, user: &str, what: A) -> Option<RuleId>
     where
         A: Fn(Api, Caller, String) -> F + Clone + Send + 'static,
         F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
     {
-        let Outcome::Rule { id, .. } = self.said(place, who, what).await?.outcome else {
-            self.broken("what was asked for is no rule change");
+        let Outcome::Rule { id, .. } = self.call_as(region_id, user, what).await?.outcome else {
+            self.fail("what was asked for is no rule change");
             return None;
         };
         let agree = move |api: Api, ben: Caller, key: String| async move {
             api.approve_rule(&ben, Some(&key), id, ReasonRequest { reason: None }).await
         };
-        self.said(place, "ben", agree).await.map(|_| id)
+        self.call_as(region_id, "ben", agree).await.map(|_| id)
     }
 
     /// Calls the API as `user`, with retries. Records a violation and returns `None` if the call is rejected or its
     /// outcome is unknown.
-    async fn said<A, F>(&self, place: u64, who: &str, what: A) -> Option<Accepted>
+    async fn call_as<A, F>(&self, region_id: u64, user: &str, what: A) -> Option<Accepted>
     where
         A: Fn(Api, Caller, String) -> F + Clone + Send + 'static,
         F: Future<Output = Result<Accepted, ApiError>> + Send + 'static,
     {
-        let (desk, key) = (PERSON + place, format!("story-{}", self.world.draw()));
-        let caller = api_client::caller(desk, who)?;
-        let said =
-            until_said(self.world, desk, 6, move |api| what(api, caller.clone(), key.clone()));
-        match said.await {
-            Said::Done(accepted) => return Some(accepted),
-            Said::No(error) => self.broken(format_args!("{who} is refused: {error}")),
-            Said::Unknown => self.broken(format_args!("{who} gets no answer")),
+        let (address, key) = (PERSON + region_id, format!("story-{}", self.world.random_u64()));
+        let caller = api_client::caller(address, user)?;
+        let response = call_with_retries(self.world, address, 6, move |api| {
+            what(api, caller.clone(), key.clone())
+        });
+        match response.await {
+            CallOutcome::Done(accepted) => return Some(accepted),
+            CallOutcome::Rejected(error) => self.fail(format_args!("{user} is refused: {error}")),
+            CallOutcome::Unknown => self.fail(format_args!("{user} gets no answer")),
         }
         None
     }
 }
 
 /// Returns the failovers and emergencies that are waiting for approval, newest first.
-fn waiting(promotions: &[Promotion]) -> impl Iterator<Item = &Promotion> {
+fn awaiting_approval(promotions: &[Promotion]) -> impl Iterator<Item = &Promotion> {
     let moves = |p: &&Promotion| p.state == State::Waiting && p.kind != Kind::Switchover;
     promotions.iter().rev().filter(moves)
 }

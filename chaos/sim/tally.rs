@@ -124,7 +124,7 @@ pub const RARE: &[(&str, &str)] = &[
 ];
 
 /// The general counters that a batch prints in its summary.
-pub const FIGURES: &[&str] = &[
+pub const SUMMARY_COUNTERS: &[&str] = &[
     "crashes",
     "calls_of_the_dead",
     "leaderships",
@@ -144,37 +144,37 @@ pub const FIGURES: &[&str] = &[
 pub struct Tally(pub BTreeMap<&'static str, u64>, pub BTreeMap<&'static str, u64>);
 
 impl Tally {
-    pub fn add(&mut self, what: &'static str, n: u64) {
-        *self.0.entry(what).or_default() += n;
+    pub fn add(&mut self, name: &'static str, n: u64) {
+        *self.0.entry(name).or_default() += n;
     }
 
     /// Records `value` if it is the lowest so far for this name.
-    pub fn least(&mut self, what: &'static str, value: u64) {
-        let known = self.1.entry(what).or_insert(value);
+    pub fn record_min(&mut self, name: &'static str, value: u64) {
+        let known = self.1.entry(name).or_insert(value);
         *known = (*known).min(value);
     }
 
-    pub fn get(&self, what: &str) -> u64 {
-        self.0.get(what).copied().unwrap_or(0)
+    pub fn get(&self, name: &str) -> u64 {
+        self.0.get(name).copied().unwrap_or(0)
     }
 
-    pub fn absorb(&mut self, other: &Self) {
-        for (what, n) in &other.0 {
-            self.add(what, *n);
+    pub fn merge(&mut self, other: &Self) {
+        for (name, n) in &other.0 {
+            self.add(name, *n);
         }
-        for (what, n) in &other.1 {
-            self.least(what, *n);
+        for (name, n) in &other.1 {
+            self.record_min(name, *n);
         }
     }
 
     /// Returns the kinds of faults and the rare states that were never reached.
     pub fn missing(&self) -> Vec<&'static str> {
-        let all = FAULTS.iter().chain(RARE).map(|(what, _)| *what);
-        all.filter(|what| self.get(what) == 0).collect()
+        let all = FAULTS.iter().chain(RARE).map(|(name, _)| *name);
+        all.filter(|name| self.get(name) == 0).collect()
     }
 }
 
 /// Returns the name of the counter for a sync that is delayed by `extra_delay`.
-pub(crate) fn slow_disk_word(more: Duration) -> &'static str {
-    if more >= Duration::from_secs(1) { "disk_stalled" } else { "disk_slow" }
+pub(crate) fn slow_disk_counter(extra_delay: Duration) -> &'static str {
+    if extra_delay >= Duration::from_secs(1) { "disk_stalled" } else { "disk_slow" }
 }

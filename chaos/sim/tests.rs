@@ -9,43 +9,47 @@ fn options() -> Options {
     Options { seconds: SECONDS, ..Options::default() }
 }
 
-fn hold(seeds: std::ops::Range<u64>, options: Options) {
-    let batch = run_seeds(seeds, Pace { jobs: 1, twice: false, within: None }, options, |_| {});
-    let wrong: Vec<String> =
-        batch.bad.iter().map(|(seed, why)| format!("seed {seed}: {}", why.join("\n  "))).collect();
+fn assert_seeds_pass(seeds: std::ops::Range<u64>, options: Options) {
+    let batch =
+        run_seeds(seeds, BatchOptions { jobs: 1, twice: false, time_limit: None }, options, |_| {});
+    let wrong: Vec<String> = batch
+        .failed
+        .iter()
+        .map(|(seed, why)| format!("seed {seed}: {}", why.join("\n  ")))
+        .collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 /// Runs the first few of the seeds that `.ci/full simulation` runs by the thousand.
 #[test]
 fn invariants_hold_in_the_first_seeds() {
-    hold(1..6, options());
+    assert_seeds_pass(1..6, options());
 }
 
 /// Runs seeds that once exposed a bug. Each comment describes that bug.
 #[test]
-fn invariants_hold_in_seeds_that_broke_one() {
+fn invariants_hold_in_regression_seeds() {
     // After a fork failed to be stored, the sink stayed degraded even when a retry succeeded.
-    hold(200_062..200_063, Options::default());
+    assert_seeds_pass(200_062..200_063, Options::default());
     // A leader that restarted quickly also stood for election. Two nodes won, and a lease expired meanwhile.
-    hold(200_363..200_364, Options::default());
+    assert_seeds_pass(200_363..200_364, Options::default());
     // The failover of a holder with a full disk was flagged as a false failover.
-    hold(1770..1771, Options::default());
+    assert_seeds_pass(1770..1771, Options::default());
     // The same false alarm, when a graceful stop kept the disk full for longer than planned.
-    hold(2372..2373, Options::default());
+    assert_seeds_pass(2372..2373, Options::default());
     // A table file whose directory sync had failed was treated as durable, and lost in a crash.
-    hold(2428..2429, Options::default());
+    assert_seeds_pass(2428..2429, Options::default());
     // The time of a scope's first record counted as proof for the older trades that followed it.
-    hold(298..299, Options::default());
+    assert_seeds_pass(298..299, Options::default());
     // Below cluster version 5, a watermark made factors complete; after the upgrade it became a proof.
-    hold(517..518, Options::default());
-    hold(581..582, Options::default());
+    assert_seeds_pass(517..518, Options::default());
+    assert_seeds_pass(581..582, Options::default());
     // A feed was reported as silent at its start, and the time without a further report counted as silence.
-    hold(871..872, Options::default());
+    assert_seeds_pass(871..872, Options::default());
     // A wiped region knew only later trades as live, and treated a watermark as the proof of older candles.
-    hold(3061..3062, Options::default());
+    assert_seeds_pass(3061..3062, Options::default());
     // A heartbeat was moved to an entry that a restored follower no longer had.
-    hold(49..50, Options::default());
+    assert_seeds_pass(49..50, Options::default());
 }
 
 #[test]
@@ -53,8 +57,8 @@ fn a_seed_repeats_bit_for_bit() {
     assert_eq!(run(1000, options()), run(1000, options()));
 }
 
-fn found(name: &str, by: &str) {
-    let mutant = mutants::named(name).expect("is listed");
+fn assert_mutant_caught(name: &str, by: &str) {
+    let mutant = mutants::find_by_name(name).expect("is listed");
     let options = Options { mutant: Some(mutant), ..options() };
     let wrong: Vec<String> =
         (1..=12).flat_map(|seed| run(seed, options).violations).take(3).collect();
@@ -64,15 +68,15 @@ fn found(name: &str, by: &str) {
 
 #[test]
 fn an_entry_acknowledged_before_its_sync_is_found() {
-    found("append_before_sync", "durable_at_send");
+    assert_mutant_caught("append_before_sync", "durable_at_send");
 }
 
 #[test]
 fn a_vote_granted_before_its_sync_is_found() {
-    found("vote_before_sync", "durable_at_send");
+    assert_mutant_caught("vote_before_sync", "durable_at_send");
 }
 
 #[test]
 fn a_stale_read_is_found() {
-    found("stale_read", "reads_fresh");
+    assert_mutant_caught("stale_read", "reads_fresh");
 }

@@ -9,18 +9,18 @@ use async_trait::async_trait;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_worker::ingest::book::Book;
 use cryptorun_worker::ingest::feed::{
-    FeedEvent, FeedReport, Phase, SymbolReport, SymbolState, Via,
+    ConnectionPhase, FeedEvent, FeedReport, SymbolReport, SymbolState, Via,
 };
-use cryptorun_worker::ingest::history::{History, ListedTrades};
+use cryptorun_worker::ingest::history::{ListedTrades, TradeHistory};
 use cryptorun_worker::ingest::ids::IdSet;
-use cryptorun_worker::ingest::intake::{Action, FetchKind};
+use cryptorun_worker::ingest::intake::{FetchKind, IntakeAction};
 use cryptorun_worker::ingest::model::{IdRange, Instrument, PairStatus, Source, Symbol, Trade};
 use cryptorun_worker::ingest::region_updates::{RegionUpdate, UPDATES_MAX, Update};
 use cryptorun_worker::ingest::sequence::ResumePoints;
 use cryptorun_worker::ingest::session::Feed;
 use cryptorun_worker::ingest::settings::VenueSettings;
 use cryptorun_worker::ingest::stream::{SnapshotSource, Stream};
-use cryptorun_worker::ingest::venue::{Channel, TradePage, Venue};
+use cryptorun_worker::ingest::venue::{Channel, TradePage, VenueAdapter};
 use cryptorun_worker::tiers::venues::{OpenedVenue, Venues};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -39,7 +39,7 @@ const HISTORY_DELAY: Duration = Duration::from_millis(80);
 #[derive(Clone)]
 pub(crate) struct SimVenue {
     pub world: Arc<World>,
-    pub place: u64,
+    pub region_id: u64,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -80,7 +80,7 @@ impl Venues for SimVenue {
 }
 
 #[async_trait]
-impl History for SimVenue {
+impl TradeHistory for SimVenue {
     async fn trades(&self, source: &Source, from: u64, to: u64) -> Result<Vec<Trade>, String> {
         sleep(HISTORY_DELAY).await;
         let to = to.min(market::now_us(&self.world) + 1);
@@ -99,8 +99,8 @@ impl History for SimVenue {
         let mut trades = market::trades(source, &listed.within(&IdSet::span(ids.first, ids.last)));
         // A venue that lists by time is searched from the start of this range.
         trades.retain(|trade| trade.at_us >= *times_us.start());
-        let answered = IdSet::span(ids.first, ids.last.min(listed.last().unwrap_or(0)));
-        Ok(ListedTrades { trades, answered, skipped: IdSet::new() })
+        let covered = IdSet::span(ids.first, ids.last.min(listed.last().unwrap_or(0)));
+        Ok(ListedTrades { trades, covered, skipped: IdSet::new() })
     }
 }
 
@@ -112,7 +112,7 @@ impl SimVenue {
             state.outcome.tally.add("history_down", 1);
             return Err("the venue's history is down".to_owned());
         }
-        if state.venue.deaf.contains(&self.place) {
+        if state.venue.disconnected_regions.contains(&self.region_id) {
             return Err("the venue is unreachable".to_owned());
         }
         Ok(state.venue.listed(source, now_us))
@@ -128,7 +128,7 @@ impl SimVenue {
 
 struct Connection {
     venue: SimVenue,
-    adapter: Box<dyn Venue>,
+    adapter: Box<dyn VenueAdapter>,
     streams: BTreeMap<Symbol, Stream>,
     /// The time of the last burst; `None` while disconnected. A new connection does not replay older trades.
     streamed_to_us: Option<u64>,
@@ -155,7 +155,7 @@ impl Connection {
                 Some(update) = updates.recv() => self.apply(update, &mut actions),
             }
             for action in actions {
-                if let Action::Emit(event) = action
+                if let IntakeAction::Emit(event) = action
                     && events.send(event).await.is_err()
                 {
                     return;
@@ -164,10 +164,10 @@ impl Connection {
         }
     }
 
-    fn burst(&mut self, out: &mut Vec<Action>) {
-        let SimVenue { world, place, clock } = self.venue.clone();
+    fn burst(&mut self, out: &mut Vec<IntakeAction>) {
+        let SimVenue { world, region_id, clock } = self.venue.clone();
         let (now, now_us) = (clock.boot(), market::now_us(&world));
-        if world.state().venue.deaf.contains(&place) {
+        if world.state().venue.disconnected_regions.contains(&region_id) {
             world.tally("venue_silent");
             if self.streamed_to_us.take().is_some() {
                 self.streams.values_mut().for_each(|stream| stream.disconnected(now));
@@ -179,13 +179,13 @@ impl Connection {
             return self.streams.values_mut().for_each(|stream| subscribe(stream, now));
         };
         let is_silent = world.state().venue.are_streams_silent;
-        let is_heard =
-            !is_silent && world.state().venue.heard_only_in.is_none_or(|only| only == place);
+        let receives_trades =
+            !is_silent && world.state().venue.streams_only_to.is_none_or(|only| only == region_id);
         for stream in self.streams.values_mut() {
-            if is_heard {
+            if receives_trades {
                 let ids = market::ids_within(&stream.source, from_us + 1..now_us + 1);
                 for trade in market::trades(&stream.source, &ids) {
-                    stream.take_trade(now, trade, out);
+                    stream.on_trade(now, trade, out);
                 }
             }
             if stream.due_request(now, Channel::Trade).is_some() {
@@ -199,7 +199,7 @@ impl Connection {
             // A page that fills part of a gap leads to the next request.
             while !requests.is_empty() {
                 let fetch = match requests.remove(0) {
-                    Action::Fetch(fetch) => fetch,
+                    IntakeAction::Fetch(fetch) => fetch,
                     other => {
                         out.push(other);
                         continue;
@@ -212,21 +212,25 @@ impl Connection {
                 };
                 match (fetch.kind, self.venue.listed_for_repair(&stream.source)) {
                     (FetchKind::Trades, Ok(ids)) => {
-                        stream.take_page(now, page(&ids), self.adapter.as_ref(), &mut requests);
+                        stream.on_gap_page(now, page(&ids), self.adapter.as_ref(), &mut requests);
                     }
                     (FetchKind::Trades, Err(_)) => stream.page_failed(now),
                     (_, Ok(ids)) => {
                         let latest = ids.last().map(|id| IdSet::span(id, id)).unwrap_or_default();
-                        stream.take_latest(now, page(&latest), now_us, true, out);
+                        stream.on_latest_trades(now, page(&latest), now_us, true, out);
                     }
                     (_, Err(_)) => stream.confirmation_failed(now),
                 }
             }
-            stream.advance(now, now_us, 0, out);
+            stream.advance_watermark(now, now_us, 0, out);
         }
     }
 
-    fn apply(&mut self, RegionUpdate { region, update }: RegionUpdate, out: &mut Vec<Action>) {
+    fn apply(
+        &mut self,
+        RegionUpdate { region, update }: RegionUpdate,
+        out: &mut Vec<IntakeAction>,
+    ) {
         let now = self.venue.clock.boot();
         let is_repair = matches!(update, Update::Repaired(_));
         match update {
@@ -234,19 +238,19 @@ impl Connection {
                 for trade in trades {
                     let Some(stream) = self.streams.get_mut(&trade.source.symbol) else { continue };
                     match is_repair {
-                        true => stream.take_repaired(now, trade, &region, out),
+                        true => stream.on_repaired_trade(now, trade, &region, out),
                         false => stream.backfill(now, trade, Via::Region(region.clone()), out),
                     }
                 }
             }
             Update::Complete { source, at_us } => {
                 if let Some(stream) = self.streams.get_mut(&source.symbol) {
-                    stream.complete_from_region(now, at_us, out);
+                    stream.on_region_watermark(now, at_us, out);
                 }
             }
             Update::Evidence { source, fact } => {
                 if let Some(stream) = self.streams.get_mut(&source.symbol) {
-                    stream.take_fact(now, fact, out);
+                    stream.on_fact(now, fact, out);
                 }
             }
         }
@@ -261,7 +265,7 @@ impl Connection {
         };
         self.report.send_replace(Arc::new(FeedReport {
             venue: self.streams.values().next().map(|stream| stream.source.venue),
-            phase: if live { Phase::Live } else { Phase::Disconnected },
+            phase: if live { ConnectionPhase::Live } else { ConnectionPhase::Disconnected },
             live,
             last_data: self.last_data,
             symbols: self.streams.iter().map(symbol).collect(),
@@ -273,7 +277,7 @@ impl Connection {
 fn subscribe(stream: &mut Stream, now: BootTime) {
     let (symbol, status) = (stream.source.symbol.clone(), PairStatus::Trading);
     stream.connected(now);
-    stream.listed(
+    stream.update_listing(
         now,
         Some(Instrument { symbol, price_scale: PRICE_SCALE, qty_scale: QTY_SCALE, status }),
     );

@@ -1,16 +1,16 @@
 //! A simulated worker process: the production `cryptorun worker` on a simulated disk, network and venue.
 
-use crate::api_client::Line;
+use crate::api_client::SimControl;
 use crate::clock::SimClock;
 use crate::cluster::{NAME, REGIONS, region, warm};
 use crate::invariants::{Event, data_complete};
 use crate::market;
 use crate::net::{SimPeers, spawn};
-use crate::network::{APPLICATION, WORKER, place};
+use crate::network::{APPLICATION, WORKER, region_id_of};
 use crate::node::CollectorGuard;
 use crate::reader::{Reader, SourceIds};
-use crate::session::{SimSession, push, watch_leases};
-use crate::spawn::{Life, SimSpawn};
+use crate::session::{SimSession, push_directives, watch_leases};
+use crate::spawn::{SimSpawn, TaskGroup};
 use crate::venue::SimVenue;
 use crate::world::World;
 use cryptorun_client::session::client::SessionClient;
@@ -21,20 +21,20 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::Fate;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::framed::Target;
+use cryptorun_platform::framed::PeerTarget;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::tls::error_chain;
-use cryptorun_worker::app::assembly::{Environment, Running, Worker};
+use cryptorun_worker::app::assembly::{Environment, RunningWorker, Worker};
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker_text};
 use cryptorun_worker::ingest::model::Source;
-use cryptorun_worker::query::worker_state::Shared;
-use cryptorun_worker::scope::Status;
+use cryptorun_worker::query::worker_state::WorkerState;
+use cryptorun_worker::scope::ScopeWorkerStatus;
 use cryptorun_worker::storage::fenced_log::fence::Sink;
-use cryptorun_worker::tiers::handle::{Rows, ScopeHandle};
+use cryptorun_worker::tiers::handle::{ScopeData, ScopeHandle};
 use cryptorun_worker::tiers::store::StoreOptions;
-use cryptorun_worker::tiers::warm::candles::Candles;
+use cryptorun_worker::tiers::warm::candles::CandleStoreHandle;
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -57,23 +57,23 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 /// A running worker. `sink`, `candles` and `status` are those of the warm scope.
 #[derive(Clone)]
 pub(crate) struct WorkerHandle {
-    pub end: u64,
-    pub life: u64,
-    pub tasks: Arc<Life>,
+    pub address: u64,
+    pub lifetime_id: u64,
+    pub tasks: Arc<TaskGroup>,
     pub disk: SimDisk,
-    pub shared: Shared,
+    pub shared: WorkerState,
     pub sink: Sink,
-    pub candles: Candles,
+    pub candles: CandleStoreHandle,
     pub state: Arc<SessionState>,
     pub client: Arc<SessionClient>,
-    pub status: watch::Receiver<Status>,
+    pub status: watch::Receiver<ScopeWorkerStatus>,
     pub clock: Arc<SimClock>,
-    running: Arc<Mutex<Option<Running>>>,
+    running: Arc<Mutex<Option<RunningWorker>>>,
     _collectors: Arc<CollectorGuard>,
 }
 
 /// The state of a worker that survives a restart.
-pub(crate) struct Remains {
+pub(crate) struct WorkerHost {
     pub disk: SimDisk,
     pub clock: Arc<SimClock>,
     /// The trades that the event log on this disk has acknowledged.
@@ -85,72 +85,72 @@ pub(crate) struct Remains {
 }
 
 /// Returns the id in the certificate of a worker or an application.
-pub(crate) fn name(end: u64) -> String {
-    match end {
+pub(crate) fn name(address: u64) -> String {
+    match address {
         APPLICATION.. => crate::application::SERVICE.to_owned(),
-        _ => format!("w-{}", region(place(end))),
+        _ => format!("w-{}", region(region_id_of(address))),
     }
 }
 
-fn owner(end: u64) -> Owner {
-    let hash = Hash::of(format!("worker {NAME}/{end}").as_bytes()).0;
+fn owner(address: u64) -> Owner {
+    let hash = Hash::of(format!("worker {NAME}/{address}").as_bytes()).0;
     let mut tag = [0; 16];
     tag.copy_from_slice(&hash[..16]);
     Owner(tag)
 }
 
 /// Starts a worker from its surviving state, or returns the reason that it cannot start.
-pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Result<(), String> {
-    let (end, life) = (WORKER + place, world.next_life());
-    remains.disk = remains.disk.restarted();
-    remains.disk.set_clock(remains.clock.clone());
-    let tasks = Arc::new(Life::default());
+pub(crate) fn start(world: &Arc<World>, place: u64, host: &mut WorkerHost) -> Result<(), String> {
+    let (address, lifetime_id) = (WORKER + place, world.next_lifetime_id());
+    host.disk = host.disk.restarted();
+    host.disk.set_clock(host.clock.clone());
+    let tasks = Arc::new(TaskGroup::default());
     let platform = Platform {
-        clock: remains.clock.clone(),
-        random: Arc::new(SeededRandom::new(world.draw())),
+        clock: host.clock.clone(),
+        random: Arc::new(SeededRandom::new(world.random_u64())),
         spawn: Arc::new(SimSpawn(tasks.clone())),
-        disk: crate::mutants::disk(Arc::new(remains.disk.clone()), crate::mutants::Whose::Worker),
+        disk: crate::mutants::disk(Arc::new(host.disk.clone()), crate::mutants::DiskOwner::Worker),
     };
-    world.event(format_args!("w{place} starts, life {life}"));
-    let environment = environment(world, &platform, (end, life), remains.disks_lost);
-    let opened = Worker::open(&settings(world, place, remains)?, &platform, environment);
+    world.trace(format_args!("w{place} starts, life {lifetime_id}"));
+    let environment = environment(world, &platform, (address, lifetime_id), host.disks_lost);
+    let opened = Worker::open(&settings(world, place, host)?, &platform, environment);
     let mut worker = opened.map_err(|error| {
-        tasks.end();
+        tasks.abort_all();
         error_chain(&error)
     })?;
     let shared = worker.shared.clone();
-    let Some(ScopeHandle { sink, rows: Rows::Candles(candles), status, .. }) =
+    let Some(ScopeHandle { sink, rows: ScopeData::Candles(candles), status, .. }) =
         shared.handles.get(&warm()).cloned()
     else {
         return Err("the warm scope has no candles".to_owned());
     };
     let handle = WorkerHandle {
-        end,
-        life,
+        address,
+        lifetime_id,
         tasks,
-        disk: remains.disk.clone(),
+        disk: host.disk.clone(),
         sink,
         candles,
         state: shared.session.clone(),
         client: shared.client.clone(),
         status,
-        clock: remains.clock.clone(),
+        clock: host.clock.clone(),
         _collectors: Arc::new(CollectorGuard(shared.metrics.clone())),
         shared,
         running: Arc::new(Mutex::new(Some(worker.start()))),
     };
-    if let Err(why) = has_kept(world, &handle, &remains.acknowledged) {
-        world.violation(format!("queue_kept: worker {end}: {why}"));
+    if let Err(reason) = check_acknowledged_kept(world, &handle, &host.acknowledged) {
+        world.violation(format!("queue_kept: worker {address}: {reason}"));
     }
     {
         let mut state = world.state();
-        state.alive.insert(end, life);
-        state.services.insert(end, Arc::new(worker.data_service()));
-        state.workers.insert(end, handle.clone());
+        state.alive.insert(address, lifetime_id);
+        state.services.insert(address, Arc::new(worker.data_service()));
+        state.workers.insert(address, handle.clone());
     }
     let (state, client, clock) =
         (handle.state.clone(), handle.client.clone(), handle.clock.clone());
-    let session = SimSession { end, life, state, client, clock };
+    let session = SimSession { address, lifetime_id, state, client, clock };
     for (id, scope) in handle.shared.handles.iter() {
         spawn(world, watch_sink(world.clone(), handle.clone(), scope.sink.clone()));
         spawn(world, watch_leases(world.clone(), session.clone(), id.clone()));
@@ -160,14 +160,14 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
             .spawn
             .spawn("reader", Box::pin(data_complete::watch(world.clone(), handle.clone())));
     }
-    spawn(world, push(world.clone(), session));
+    spawn(world, push_directives(world.clone(), session));
     Ok(())
 }
 
-fn settings(world: &World, place: u64, remains: &Remains) -> Result<WorkerSettings, String> {
+fn settings(world: &World, place: u64, host: &WorkerHost) -> Result<WorkerSettings, String> {
     let scope = |id: &ScopeId| {
         let mut sources = market::sources();
-        sources.retain(|source| !remains.omitted.contains(&(id.clone(), source.clone())));
+        sources.retain(|source| !host.omitted.contains(&(id.clone(), source.clone())));
         let symbols: Vec<&str> = sources.iter().map(|source| source.symbol.as_str()).collect();
         match id.tier {
             Tier::Hot | Tier::App => format!("{id}: {{}}"),
@@ -182,20 +182,21 @@ fn settings(world: &World, place: u64, remains: &Remains) -> Result<WorkerSettin
 fn environment(
     world: &Arc<World>,
     platform: &Platform,
-    (end, life): (u64, u64),
+    (address, lifetime_id): (u64, u64),
     instance: u32,
 ) -> Environment {
     let driver = {
         let (spawn, world) = (platform.spawn.clone(), world.clone());
         move || {
             let world = world.clone();
-            let sync_delay = Arc::new(move || world.sync_takes(end));
-            Driver::Task { spawn: spawn.clone(), sync_delay }
+            let sync_delay = Arc::new(move || world.sync_latency(address));
+            WriterMode::Task { spawn: spawn.clone(), sync_delay }
         }
     };
     let ends: Arc<Mutex<BTreeMap<u64, u64>>> = Arc::default();
-    let peers = SimPeers { me: end, life, world: world.clone(), ends: Some(ends.clone()) };
-    let locate = move |number: u64, target: Option<Target>| {
+    let peers =
+        SimPeers { address, lifetime_id, world: world.clone(), peer_addresses: Some(ends.clone()) };
+    let locate = move |number: u64, target: Option<PeerTarget>| {
         let region = target.and_then(|target| target.region);
         let found = (1..).zip(REGIONS).find(|(_, name)| region.as_deref() == Some(name));
         let mut ends = ends.lock().unwrap_or_else(PoisonError::into_inner);
@@ -205,10 +206,10 @@ fn environment(
         };
     };
     Environment {
-        id: name(end),
+        id: name(address),
         instance,
         stores: StoreOptions {
-            owner: owner(end),
+            owner: owner(address),
             driver: Arc::new(driver),
             segment_bytes: Some(SEGMENT_BYTES),
             data: None,
@@ -217,10 +218,10 @@ fn environment(
         },
         peers: Arc::new(peers),
         locate: Box::new(locate),
-        control: Caller::new(Arc::new(Line { world: world.clone(), end, life })),
+        control: Caller::new(Arc::new(SimControl { world: world.clone(), address, lifetime_id })),
         venues: Arc::new(SimVenue {
             world: world.clone(),
-            place: place(end),
+            region_id: region_id_of(address),
             clock: platform.clock.clone(),
         }),
         metrics: Metrics::new(),
@@ -228,7 +229,7 @@ fn environment(
 }
 
 /// Checks that the event log still has every trade that it acknowledged.
-fn has_kept(
+fn check_acknowledged_kept(
     world: &Arc<World>,
     worker: &WorkerHandle,
     acknowledged: &SourceIds,
@@ -271,31 +272,34 @@ impl WorkerHandle {
 /// Emits an event for each change of a sink's state, and for each write that becomes visible.
 async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
     let (scope, mut views) = (sink.scope(), sink.watch());
-    let mut seen = visible(&sink);
-    let mut fenced = views.borrow().fenced;
+    let mut seen = last_visible_write(&sink);
+    let mut fenced = views.borrow().rejected_writes;
     loop {
         let view = views.borrow_and_update().clone();
-        if !world.is_alive(worker.end, worker.life) {
+        if !world.is_alive(worker.address, worker.lifetime_id) {
             return;
         }
-        world.show_in(scope, &Event::Sink { worker: worker.end, life: worker.life, view: &view });
-        if view.fenced > fenced {
-            fenced = view.fenced;
+        world.emit_in_scope(
+            scope,
+            &Event::Sink { worker: worker.address, lifetime_id: worker.lifetime_id, view: &view },
+        );
+        if view.rejected_writes > fenced {
+            fenced = view.rejected_writes;
             world.tally("late_write");
         }
-        let now = visible(&sink);
+        let now = last_visible_write(&sink);
         if now != seen
             && let Some((token, seq)) = now
         {
             seen = now;
             if view.end.seq == seq {
                 let at = view.end;
-                world.event(format_args!(
+                world.trace(format_args!(
                     "w{} wrote {at} of {scope} under {token}",
-                    place(worker.end)
+                    region_id_of(worker.address)
                 ));
                 world.tally("visible_writes");
-                world.show_in(scope, &Event::Visible { worker: worker.end, token, at });
+                world.emit_in_scope(scope, &Event::Visible { worker: worker.address, token, at });
             }
         }
         if views.changed().await.is_err() {
@@ -305,7 +309,7 @@ async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
 }
 
 /// Returns the token and sequence number of the sink's newest own write that became visible.
-fn visible(sink: &Sink) -> Option<(cryptorun_core::types::token::Token, u64)> {
+fn last_visible_write(sink: &Sink) -> Option<(cryptorun_core::types::token::Token, u64)> {
     let journal = sink.journal();
     let newest = journal.iter().rev().find(|range| range.fate == Fate::Visible)?;
     Some((newest.token, newest.to_seq))

@@ -1,16 +1,16 @@
 //! The shared state of one simulated run: the random generator, the trace, the running processes, the network and the
 //! invariants.
 
-use crate::boundaries::{Boundary, Reached, Trap};
+use crate::boundaries::{Boundary, BoundaryResult, Trap};
 use crate::cluster;
-use crate::diagnosis::{Called, Label};
+use crate::diagnosis::{DiagnosisResult, Label};
 use crate::invariants::{Event, Invariant};
 use crate::market::VenueState;
 use crate::mutants::Mutant;
 use crate::network::Network;
 use crate::node::NodeHandle;
-use crate::pager::Taken;
-use crate::stories::{Story, Told};
+use crate::pager::DeliveredNotice;
+use crate::stories::{Story, StoryResult};
 use crate::tally::Tally;
 use crate::worker::WorkerHandle;
 use cryptorun_core::model::scope::ScopeId;
@@ -52,11 +52,11 @@ pub struct Outcome {
     /// The run's coverage counters.
     pub tally: Tally,
     /// Set by runs with [`Theme::Label`].
-    pub called: Option<Called>,
+    pub diagnosis: Option<DiagnosisResult>,
     /// Set by runs with [`Theme::Boundary`].
-    pub reached: Option<Reached>,
+    pub boundary: Option<BoundaryResult>,
     /// Set by runs with [`Theme::Story`].
-    pub told: Option<Told>,
+    pub story: Option<StoryResult>,
     /// The trace's text, if [`Options::keep_trace`] is set.
     pub trace: String,
 }
@@ -73,7 +73,7 @@ pub enum Theme {
     /// Only nodes are disturbed, one at a time. No healthy holder may lose its lease.
     ControlOnly,
     /// Repeated partial partitions, in which only some processes can reach the holder.
-    HalfSeen,
+    PartialPartition,
     /// One fault with a known diagnosis.
     Label(Label),
     /// The leader crashes at one boundary of a promotion.
@@ -104,7 +104,7 @@ impl Theme {
             5 | 13 => Self::Wild,
             7 => Self::OneLink,
             11 => Self::ControlOnly,
-            3 => Self::HalfSeen,
+            3 => Self::PartialPartition,
             _ => Self::All,
         }
     }
@@ -124,7 +124,7 @@ pub(crate) struct World {
 
 pub(crate) struct State {
     random: u64,
-    keep: bool,
+    keep_trace: bool,
     pub outcome: Outcome,
     /// The lifetime id of each running process, by address. Every start of a process gets a new id.
     pub alive: BTreeMap<u64, u64>,
@@ -139,13 +139,13 @@ pub(crate) struct State {
     pub frozen: BTreeMap<u64, Duration>,
     pub venue: VenueState,
     /// Table files that a fault has damaged, each with its worker's address.
-    pub flipped: BTreeSet<(u64, PathBuf)>,
+    pub damaged_files: BTreeSet<(u64, PathBuf)>,
     /// The notifications that were delivered.
-    pub taken: Vec<Taken>,
+    pub delivered: Vec<DeliveredNotice>,
     /// The notification drivers that currently fail every delivery.
-    pub silent_drivers: BTreeSet<String>,
+    pub failing_drivers: BTreeSet<String>,
     pub stopping: bool,
-    lives: u64,
+    last_lifetime_id: u64,
     invariants: Vec<Box<dyn Invariant>>,
 }
 
@@ -156,13 +156,13 @@ thread_local! {
     static QUIET: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-fn note_panics(quiet: bool) {
+fn record_panics(quiet: bool) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             let text = info.to_string();
-            let quiet = QUIET.get() || is_of_the_dead(&text);
+            let quiet = QUIET.get() || is_shutdown_panic(&text);
             PANICS.with_borrow_mut(|panics| panics.push(text));
             if !quiet {
                 before(info);
@@ -175,7 +175,7 @@ fn note_panics(quiet: bool) {
 
 /// Returns whether a panic is openraft's assertion that a node is not called during shutdown. Callers of a crashed node
 /// trigger it here, and in production only an exiting process does.
-fn is_of_the_dead(panic: &str) -> bool {
+fn is_shutdown_panic(panic: &str) -> bool {
     panic.contains("raft/raft_inner.rs")
 }
 
@@ -184,7 +184,7 @@ const EVENTS_MAX: u64 = 400_000;
 
 /// Runs one seed from cluster initialization to convergence.
 pub fn run(seed: u64, options: Options) -> Outcome {
-    note_panics(options.mutant.is_some());
+    record_panics(options.mutant.is_some());
     crate::mutants::arm(options.mutant);
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true);
@@ -198,7 +198,8 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     };
     let inside = runtime.enter();
     let world = Arc::new(World::new(seed, options));
-    let story = cryptorun_raft::runtime::seeded(world.draw(), cluster::story(world.clone()));
+    let story =
+        cryptorun_raft::runtime::seeded(world.random_u64(), cluster::simulate(world.clone()));
     // The panic hook records a panic of the main task like any other.
     drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(story))));
     drop(inside);
@@ -216,7 +217,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     crate::mutants::arm(None);
     PANICS.with_borrow_mut(|panics| {
         for text in panics.drain(..) {
-            if is_of_the_dead(&text) {
+            if is_shutdown_panic(&text) {
                 outcome.tally.add("calls_of_the_dead", 1);
             } else {
                 outcome.violations.push(format!("no_panic: {text}"));
@@ -232,7 +233,7 @@ impl World {
         let scopes = cluster::scopes(theme, seed);
         let mut state = State {
             random: seed,
-            keep: options.keep_trace,
+            keep_trace: options.keep_trace,
             outcome: Outcome { seed, hash: 0xCBF2_9CE4_8422_2325, ..Outcome::default() },
             alive: BTreeMap::new(),
             nodes: BTreeMap::new(),
@@ -242,14 +243,14 @@ impl World {
             slow_disks: BTreeMap::new(),
             frozen: BTreeMap::new(),
             venue: VenueState::default(),
-            flipped: BTreeSet::new(),
-            taken: Vec::new(),
-            silent_drivers: Default::default(),
+            damaged_files: BTreeSet::new(),
+            delivered: Vec::new(),
+            failing_drivers: Default::default(),
             stopping: false,
-            lives: 0,
+            last_lifetime_id: 0,
             invariants: crate::invariants::all(theme, &scopes),
         };
-        let (base, jitter) = (2 + state.below(40), 1 + state.below(20));
+        let (base, jitter) = (2 + state.random_below(40), 1 + state.random_below(20));
         state.network = Network::new(base, jitter);
         let trap = match theme {
             Theme::Boundary(boundary) => Some(Trap::new(boundary.kind)),
@@ -273,22 +274,22 @@ impl World {
         self.state().outcome.seed
     }
 
-    pub fn draw(&self) -> u64 {
-        self.state().draw()
+    pub fn random_u64(&self) -> u64 {
+        self.state().random_u64()
     }
 
-    pub fn below(&self, bound: u64) -> u64 {
-        self.state().below(bound)
+    pub fn random_below(&self, bound: u64) -> u64 {
+        self.state().random_below(bound)
     }
 
     /// Returns a random element.
     pub fn pick<'a, T>(&self, from: &'a [T]) -> &'a T {
-        &from[usize::try_from(self.below(from.len() as u64)).unwrap_or(0)]
+        &from[usize::try_from(self.random_below(from.len() as u64)).unwrap_or(0)]
     }
 
     /// Returns a random duration in the range `from..to`, in milliseconds.
-    pub fn span_ms(&self, from: u64, to: u64) -> Duration {
-        Duration::from_millis(from + self.below(to.saturating_sub(from)))
+    pub fn random_ms(&self, from: u64, to: u64) -> Duration {
+        Duration::from_millis(from + self.random_below(to.saturating_sub(from)))
     }
 
     /// Returns the true time since the start of the run, which no simulated process can read.
@@ -297,10 +298,10 @@ impl World {
     }
 
     /// Appends a line to the trace.
-    pub fn event(&self, text: fmt::Arguments<'_>) {
+    pub fn trace(&self, text: fmt::Arguments<'_>) {
         let now = self.now().as_micros();
         tracing::info!(target: "sim", "{now} {text}");
-        self.state().note(now, text);
+        self.state().append_trace(now, text);
     }
 
     /// Increments a coverage counter.
@@ -309,41 +310,41 @@ impl World {
     }
 
     pub fn violation(&self, text: String) {
-        self.event(format_args!("VIOLATION {text}"));
+        self.trace(format_args!("VIOLATION {text}"));
         self.state().outcome.violations.push(text);
     }
 
     /// Passes an event to every invariant.
-    pub fn show(&self, event: &Event<'_>) {
-        self.show_to(event, |_| true);
+    pub fn emit(&self, event: &Event<'_>) {
+        self.emit_to(event, |_| true);
     }
 
     /// Passes an event of one scope to the invariants of that scope and of the whole cluster.
-    pub fn show_in(&self, scope: &ScopeId, event: &Event<'_>) {
-        self.show_to(event, |invariant| invariant.scope().is_none_or(|own| own == scope));
+    pub fn emit_in_scope(&self, scope: &ScopeId, event: &Event<'_>) {
+        self.emit_to(event, |invariant| invariant.scope().is_none_or(|own| own == scope));
     }
 
-    fn show_to(&self, event: &Event<'_>, is_concerned: impl Fn(&dyn Invariant) -> bool) {
+    fn emit_to(&self, event: &Event<'_>, is_concerned: impl Fn(&dyn Invariant) -> bool) {
         let now = self.now();
         let mut state = self.state();
         let mut invariants = std::mem::take(&mut state.invariants);
         let mut wrong = Vec::new();
         for invariant in invariants.iter_mut().filter(|it| is_concerned(it.as_ref())) {
-            if let Err(why) = invariant.see(now, event) {
+            if let Err(reason) = invariant.observe(now, event) {
                 let scope = invariant.scope().map(|scope| format!("{scope}: ")).unwrap_or_default();
-                wrong.push(format!("{}: {scope}{why}", invariant.name()));
+                wrong.push(format!("{}: {scope}{reason}", invariant.name()));
             }
-            invariant.reached(&mut state.outcome.tally);
+            invariant.flush_tally(&mut state.outcome.tally);
         }
         state.invariants = invariants;
         for text in wrong {
-            state.note(now.as_micros(), format_args!("VIOLATION {text}"));
+            state.append_trace(now.as_micros(), format_args!("VIOLATION {text}"));
             state.outcome.violations.push(text);
         }
     }
 
-    pub fn is_alive(&self, end: u64, life: u64) -> bool {
-        self.state().alive.get(&end) == Some(&life)
+    pub fn is_alive(&self, address: u64, lifetime_id: u64) -> bool {
+        self.state().alive.get(&address) == Some(&lifetime_id)
     }
 
     pub fn stopping(&self) -> bool {
@@ -351,25 +352,25 @@ impl World {
     }
 
     /// Allocates the id of a new process lifetime.
-    pub fn next_life(&self) -> u64 {
+    pub fn next_lifetime_id(&self) -> u64 {
         let mut state = self.state();
-        state.lives += 1;
-        state.lives
+        state.last_lifetime_id += 1;
+        state.last_lifetime_id
     }
 
     /// Returns whether a violation has been recorded, in which case the run can stop early.
-    pub fn is_bad(&self) -> bool {
+    pub fn has_violation(&self) -> bool {
         !self.state().outcome.violations.is_empty()
     }
 
     /// Returns the random duration of a sync that starts at this moment on the disk at `address`.
-    pub fn sync_takes(&self, end: u64) -> Duration {
+    pub fn sync_latency(&self, address: u64) -> Duration {
         let now = self.now();
         let mut state = self.state();
-        let usual = Duration::from_micros(300 + state.below(5_000));
-        match state.slow_disks.get(&end).copied() {
+        let usual = Duration::from_micros(300 + state.random_below(5_000));
+        match state.slow_disks.get(&address).copied() {
             Some((more, until)) if now < until => {
-                state.outcome.tally.add(crate::tally::slow_disk_word(more), 1);
+                state.outcome.tally.add(crate::tally::slow_disk_counter(more), 1);
                 usual + more
             }
             _ => usual,
@@ -378,7 +379,7 @@ impl World {
 }
 
 impl State {
-    pub fn draw(&mut self) -> u64 {
+    pub fn random_u64(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.random;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -386,11 +387,11 @@ impl State {
         z ^ (z >> 31)
     }
 
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound.max(1)
+    pub fn random_below(&mut self, bound: u64) -> u64 {
+        self.random_u64() % bound.max(1)
     }
 
-    pub fn note(&mut self, micros: u128, text: fmt::Arguments<'_>) {
+    pub fn append_trace(&mut self, micros: u128, text: fmt::Arguments<'_>) {
         let mut line = String::with_capacity(80);
         // Writing to a string does not fail.
         let _ = writeln!(line, "{micros} {text}");
@@ -399,7 +400,7 @@ impl State {
         }
         self.outcome.events += 1;
         assert!(self.outcome.events < EVENTS_MAX, "more than {EVENTS_MAX} events: something spins");
-        if self.keep {
+        if self.keep_trace {
             self.outcome.trace.push_str(&line);
         }
     }

@@ -3,7 +3,7 @@
 //! The body of a `Command` frame is `tag u16 | length u32 | head | payload`. The head (stamp, actor, via, request) and
 //! the payload struct use bincode. The tags are defined in [`cryptorun_core::model::command::codec`].
 
-use super::frame::{self, CodecError, Fields, Kind, put_block};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_block};
 use super::{ENTRY_MAX, get, put};
 use cryptorun_core::model::command::Entry;
 pub use cryptorun_core::model::command::codec::{TAGS, tag};
@@ -25,14 +25,14 @@ struct Head {
 
 /// # Errors
 /// The encoded entry would exceed [`ENTRY_MAX`].
-pub fn encode(entry: &Entry) -> Result<Vec<u8>, CodecError> {
+pub fn encode(entry: &Entry) -> Result<Vec<u8>, RaftCodecError> {
     let head = Head {
         stamp: entry.stamp,
         actor: entry.actor.clone(),
         via: entry.via,
         request: entry.request.clone(),
     };
-    let bytes = frame::frame(Kind::Command, VERSION, |out| {
+    let bytes = frame::frame(FrameKind::Command, VERSION, |out| {
         out.extend_from_slice(&tag(&entry.command).to_le_bytes());
         let mut head_bytes = Vec::with_capacity(64);
         put(&mut head_bytes, &head)?;
@@ -40,18 +40,18 @@ pub fn encode(entry: &Entry) -> Result<Vec<u8>, CodecError> {
         Ok(put_payload(out, &entry.command)?)
     })?;
     if bytes.len() > ENTRY_MAX {
-        return Err(CodecError::TooLarge { bytes: bytes.len(), limit: ENTRY_MAX });
+        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: ENTRY_MAX });
     }
     Ok(bytes)
 }
 
 /// # Errors
 /// The bytes are not an entry that this version can decode.
-pub fn decode(bytes: &[u8]) -> Result<Entry, CodecError> {
+pub fn decode(bytes: &[u8]) -> Result<Entry, RaftCodecError> {
     if bytes.len() > ENTRY_MAX {
-        return Err(CodecError::TooLarge { bytes: bytes.len(), limit: ENTRY_MAX });
+        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: ENTRY_MAX });
     }
-    let mut fields = Fields(frame::open(bytes, Kind::Command, VERSION)?);
+    let mut fields = FieldReader(frame::open(bytes, FrameKind::Command, VERSION)?);
     let tag = fields.u16()?;
     let Head { stamp, actor, via, request } = get(fields.block()?)?;
     Ok(Entry { stamp, actor, via, request, command: get_payload(tag, fields.rest())? })

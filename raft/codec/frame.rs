@@ -5,7 +5,7 @@ use cryptorun_core::types::codec;
 /// The type of a frame's body. The numbers are part of the format: never reuse or change them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Kind {
+pub enum FrameKind {
     /// A log entry's command, with its timestamp and sender.
     Command = 1,
     /// A state machine record.
@@ -28,38 +28,38 @@ pub enum Kind {
     LogDisk = 21,
     /// Log record: the number of batches that a node's log is known to have synced.
     LogPeer = 22,
-    Append = 32,
-    Appended = 33,
+    AppendRequest = 32,
+    AppendResponse = 33,
     /// A request for a vote or pre-vote.
-    AskVote = 34,
-    Voted = 35,
+    VoteRequest = 34,
+    VoteResponse = 35,
     SnapshotChunk = 36,
-    SnapshotTaken = 37,
+    SnapshotChunkResponse = 37,
     TransferLeader = 38,
-    TransferAnswer = 39,
+    TransferLeaderResponse = 39,
     /// A request for the index that a follower must apply before it serves a linearizable read.
     ReadIndex = 40,
-    ReadIndexAnswer = 41,
+    ReadIndexResponse = 41,
     /// A request for audit entries by sequence number.
     AuditFetch = 42,
-    AuditBodies = 43,
+    AuditFetchResponse = 43,
     /// An opaque request forwarded to the leader's control layer.
     Forward = 44,
-    Forwarded = 45,
+    ForwardResponse = 45,
     /// A node's disk progress, used as both request and response.
     Progress = 46,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CodecError {
+pub enum RaftCodecError {
     #[error("frame is truncated: {have} of {need} bytes")]
     Short { need: usize, have: usize },
     #[error("{bytes} bytes after the end")]
     Trailing { bytes: usize },
     #[error("frame of kind {got} where {want:?} was expected")]
-    WrongKind { want: Kind, got: u8 },
+    WrongKind { want: FrameKind, got: u8 },
     #[error("{kind:?} has version {version}, newer than this program knows")]
-    Version { kind: Kind, version: u16 },
+    Version { kind: FrameKind, version: u16 },
     #[error("checksum does not match")]
     Checksum,
     #[error("{what}: tag {tag} is unknown")]
@@ -75,18 +75,18 @@ pub enum CodecError {
     Encode { why: String },
 }
 
-impl From<codec::CodecError> for CodecError {
-    fn from(error: codec::CodecError) -> Self {
+impl From<codec::ValueCodecError> for RaftCodecError {
+    fn from(error: codec::ValueCodecError) -> Self {
         match error {
-            codec::CodecError::Body { why } => Self::Body { why },
-            codec::CodecError::Trailing { bytes } => Self::Trailing { bytes },
-            codec::CodecError::Newer { what, tag } => Self::Newer { what, tag },
-            codec::CodecError::Encode { why } => Self::Encode { why },
+            codec::ValueCodecError::Body { why } => Self::Body { why },
+            codec::ValueCodecError::Trailing { bytes } => Self::Trailing { bytes },
+            codec::ValueCodecError::Newer { what, tag } => Self::Newer { what, tag },
+            codec::ValueCodecError::Encode { why } => Self::Encode { why },
         }
     }
 }
 
-impl CodecError {
+impl RaftCodecError {
     /// Returns whether the bytes are intact but were written by a newer program.
     pub fn is_newer(&self) -> bool {
         matches!(self, Self::Newer { .. } | Self::Version { .. })
@@ -94,62 +94,62 @@ impl CodecError {
 }
 
 /// Size of the frame header: kind, version, length and checksum.
-pub const HEADER: usize = 1 + 2 + 4 + 4;
+pub const HEADER_BYTES: usize = 1 + 2 + 4 + 4;
 
 /// Appends one frame to `out`. `write` appends the body.
 pub(crate) fn put_frame(
     out: &mut Vec<u8>,
-    kind: Kind,
+    kind: FrameKind,
     version: u16,
-    write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
-) -> Result<(), CodecError> {
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), RaftCodecError>,
+) -> Result<(), RaftCodecError> {
     let start = out.len();
     out.push(kind as u8);
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&[0; 8]);
     write(out)?;
-    let length = out.len() - start - HEADER;
+    let length = out.len() - start - HEADER_BYTES;
     let length = u32::try_from(length)
-        .map_err(|_| CodecError::TooLarge { bytes: length, limit: u32::MAX as usize })?;
+        .map_err(|_| RaftCodecError::TooLarge { bytes: length, limit: u32::MAX as usize })?;
     out[start + 3..start + 7].copy_from_slice(&length.to_le_bytes());
-    let sum = checksum(&out[start..start + 7], &out[start + HEADER..]);
-    out[start + 7..start + HEADER].copy_from_slice(&sum.to_le_bytes());
+    let sum = checksum(&out[start..start + 7], &out[start + HEADER_BYTES..]);
+    out[start + 7..start + HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
     Ok(())
 }
 
 /// Encodes one frame into a new buffer.
 pub(crate) fn frame(
-    kind: Kind,
+    kind: FrameKind,
     version: u16,
-    write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
-) -> Result<Vec<u8>, CodecError> {
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), RaftCodecError>,
+) -> Result<Vec<u8>, RaftCodecError> {
     let mut out = Vec::with_capacity(256); // Enough for a renewal's entry or record.
     put_frame(&mut out, kind, version, write)?;
     Ok(out)
 }
 
 /// Returns the body of a frame that must span all of `bytes` and have this kind and version.
-pub(crate) fn open(bytes: &[u8], kind: Kind, version: u16) -> Result<&[u8], CodecError> {
+pub(crate) fn open(bytes: &[u8], kind: FrameKind, version: u16) -> Result<&[u8], RaftCodecError> {
     let (got, body, rest) = split(bytes, kind)?;
     if !rest.is_empty() {
-        return Err(CodecError::Trailing { bytes: rest.len() });
+        return Err(RaftCodecError::Trailing { bytes: rest.len() });
     }
-    if got == version { Ok(body) } else { Err(CodecError::Version { kind, version: got }) }
+    if got == version { Ok(body) } else { Err(RaftCodecError::Version { kind, version: got }) }
 }
 
 /// Validates the first frame, and returns its version, its body and the remaining bytes.
-pub(crate) fn split(bytes: &[u8], kind: Kind) -> Result<(u16, &[u8], &[u8]), CodecError> {
-    let mut fields = Fields(bytes);
+pub(crate) fn split(bytes: &[u8], kind: FrameKind) -> Result<(u16, &[u8], &[u8]), RaftCodecError> {
+    let mut fields = FieldReader(bytes);
     let got = fields.u8()?;
     let version = fields.u16()?;
     let length = fields.u32()? as usize;
     let sum = fields.u32()?;
     if got != kind as u8 {
-        return Err(CodecError::WrongKind { want: kind, got });
+        return Err(RaftCodecError::WrongKind { want: kind, got });
     }
     let body = fields.bytes(length)?;
     if sum != checksum(&bytes[..7], body) {
-        return Err(CodecError::Checksum);
+        return Err(RaftCodecError::Checksum);
     }
     Ok((version, body, fields.rest()))
 }
@@ -159,61 +159,61 @@ fn checksum(head: &[u8], body: &[u8]) -> u32 {
 }
 
 /// A cursor that reads fixed-width little-endian fields.
-pub(crate) struct Fields<'a>(pub &'a [u8]);
+pub(crate) struct FieldReader<'a>(pub &'a [u8]);
 
-impl<'a> Fields<'a> {
-    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], CodecError> {
+impl<'a> FieldReader<'a> {
+    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], RaftCodecError> {
         let (front, rest) = self
             .0
             .split_at_checked(count)
-            .ok_or(CodecError::Short { need: count, have: self.0.len() })?;
+            .ok_or(RaftCodecError::Short { need: count, have: self.0.len() })?;
         self.0 = rest;
         Ok(front)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], RaftCodecError> {
         let mut out = [0; N];
         out.copy_from_slice(self.bytes(N)?);
         Ok(out)
     }
 
-    pub fn u8(&mut self) -> Result<u8, CodecError> {
+    pub fn u8(&mut self) -> Result<u8, RaftCodecError> {
         Ok(self.array::<1>()?[0])
     }
 
-    pub fn u16(&mut self) -> Result<u16, CodecError> {
+    pub fn u16(&mut self) -> Result<u16, RaftCodecError> {
         Ok(u16::from_le_bytes(self.array()?))
     }
 
-    pub fn u32(&mut self) -> Result<u32, CodecError> {
+    pub fn u32(&mut self) -> Result<u32, RaftCodecError> {
         Ok(u32::from_le_bytes(self.array()?))
     }
 
-    pub fn u64(&mut self) -> Result<u64, CodecError> {
+    pub fn u64(&mut self) -> Result<u64, RaftCodecError> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    pub fn flag(&mut self, what: &'static str) -> Result<bool, CodecError> {
+    pub fn flag(&mut self, what: &'static str) -> Result<bool, RaftCodecError> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            tag => Err(CodecError::Tag { what, tag: tag.into() }),
+            tag => Err(RaftCodecError::Tag { what, tag: tag.into() }),
         }
     }
 
-    pub fn hash(&mut self) -> Result<[u8; 32], CodecError> {
+    pub fn hash(&mut self) -> Result<[u8; 32], RaftCodecError> {
         self.array()
     }
 
     /// Reads a byte string prefixed with its `u32` length.
-    pub fn block(&mut self) -> Result<&'a [u8], CodecError> {
+    pub fn block(&mut self) -> Result<&'a [u8], RaftCodecError> {
         let length = self.u32()? as usize;
         self.bytes(length)
     }
 
-    pub fn text(&mut self) -> Result<String, CodecError> {
+    pub fn text(&mut self) -> Result<String, RaftCodecError> {
         String::from_utf8(self.block()?.to_vec())
-            .map_err(|_| CodecError::Body { why: "text is not UTF-8".to_owned() })
+            .map_err(|_| RaftCodecError::Body { why: "text is not UTF-8".to_owned() })
     }
 
     pub fn rest(self) -> &'a [u8] {
@@ -221,15 +221,19 @@ impl<'a> Fields<'a> {
     }
 
     /// Fails if any bytes remain unread.
-    pub fn end(self) -> Result<(), CodecError> {
-        if self.0.is_empty() { Ok(()) } else { Err(CodecError::Trailing { bytes: self.0.len() }) }
+    pub fn end(self) -> Result<(), RaftCodecError> {
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(RaftCodecError::Trailing { bytes: self.0.len() })
+        }
     }
 }
 
 /// Writes a byte string prefixed with its `u32` length.
-pub(crate) fn put_block(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), CodecError> {
+pub(crate) fn put_block(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), RaftCodecError> {
     let length = u32::try_from(bytes.len())
-        .map_err(|_| CodecError::TooLarge { bytes: bytes.len(), limit: u32::MAX as usize })?;
+        .map_err(|_| RaftCodecError::TooLarge { bytes: bytes.len(), limit: u32::MAX as usize })?;
     out.extend_from_slice(&length.to_le_bytes());
     out.extend_from_slice(bytes);
     Ok(())
@@ -240,23 +244,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cut_and_every_flipped_bit_is_noticed() {
-        let bytes = frame(Kind::Forward, 3, |out| {
+    fn every_truncation_and_bit_flip_is_detected() {
+        let bytes = frame(FrameKind::Forward, 3, |out| {
             out.extend_from_slice(b"a body");
             Ok(())
         })
         .expect("encodes");
-        assert_eq!(open(&bytes, Kind::Forward, 3), Ok(&b"a body"[..]));
+        assert_eq!(open(&bytes, FrameKind::Forward, 3), Ok(&b"a body"[..]));
         for cut in 0..bytes.len() {
-            assert!(open(&bytes[..cut], Kind::Forward, 3).is_err(), "cut at {cut}");
+            assert!(open(&bytes[..cut], FrameKind::Forward, 3).is_err(), "cut at {cut}");
         }
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(&bad, Kind::Forward, 3).is_err(), "bit {bit}");
+            assert!(open(&bad, FrameKind::Forward, 3).is_err(), "bit {bit}");
         }
         let longer = [&bytes[..], b"x"].concat();
-        assert_eq!(open(&longer, Kind::Forward, 3), Err(CodecError::Trailing { bytes: 1 }));
-        assert!(matches!(open(&bytes, Kind::Forward, 2), Err(CodecError::Version { .. })));
+        assert_eq!(
+            open(&longer, FrameKind::Forward, 3),
+            Err(RaftCodecError::Trailing { bytes: 1 })
+        );
+        assert!(matches!(open(&bytes, FrameKind::Forward, 2), Err(RaftCodecError::Version { .. })));
     }
 }

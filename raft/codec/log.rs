@@ -1,6 +1,6 @@
 //! Encoding of log ids, votes, memberships, entries and log records, shared by the disk log and the peer protocol.
 
-use super::frame::{self, CodecError, Fields, Kind, put_block};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_block};
 use crate::disk_id::DiskId;
 use crate::types::{EntryPayload, LeaderId, LogEntry, LogId, Member, Membership, Payload, Vote};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,20 +28,20 @@ pub enum LogRecord {
 }
 
 impl LogRecord {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> FrameKind {
         match self {
-            Self::Vote(_) => Kind::LogVote,
-            Self::Append(_) => Kind::LogAppend,
-            Self::Truncate(_) => Kind::LogTruncate,
-            Self::Purge(_) => Kind::LogPurge,
-            Self::Committed(_) => Kind::LogCommitted,
-            Self::Disk(_) => Kind::LogDisk,
-            Self::Peer { .. } => Kind::LogPeer,
+            Self::Vote(_) => FrameKind::LogVote,
+            Self::Append(_) => FrameKind::LogAppend,
+            Self::Truncate(_) => FrameKind::LogTruncate,
+            Self::Purge(_) => FrameKind::LogPurge,
+            Self::Committed(_) => FrameKind::LogCommitted,
+            Self::Disk(_) => FrameKind::LogDisk,
+            Self::Peer { .. } => FrameKind::LogPeer,
         }
     }
 }
 
-pub(crate) fn put_record(out: &mut Vec<u8>, record: &LogRecord) -> Result<(), CodecError> {
+pub(crate) fn put_record(out: &mut Vec<u8>, record: &LogRecord) -> Result<(), RaftCodecError> {
     frame::put_frame(out, record.kind(), VERSION, |out| match record {
         LogRecord::Vote(vote) => {
             put_vote(out, vote);
@@ -68,48 +68,48 @@ pub(crate) fn put_record(out: &mut Vec<u8>, record: &LogRecord) -> Result<(), Co
     })
 }
 
-pub fn decode_record(bytes: &[u8]) -> Result<LogRecord, CodecError> {
-    let kind = Fields(bytes).u8()?;
-    let body = |kind| frame::open(bytes, kind, VERSION).map(Fields);
-    let (record, rest) = if kind == Kind::LogVote as u8 {
-        let mut fields = body(Kind::LogVote)?;
+pub fn decode_record(bytes: &[u8]) -> Result<LogRecord, RaftCodecError> {
+    let kind = FieldReader(bytes).u8()?;
+    let body = |kind| frame::open(bytes, kind, VERSION).map(FieldReader);
+    let (record, rest) = if kind == FrameKind::LogVote as u8 {
+        let mut fields = body(FrameKind::LogVote)?;
         (LogRecord::Vote(get_vote(&mut fields)?), fields)
-    } else if kind == Kind::LogAppend as u8 {
-        let mut fields = body(Kind::LogAppend)?;
+    } else if kind == FrameKind::LogAppend as u8 {
+        let mut fields = body(FrameKind::LogAppend)?;
         (LogRecord::Append(get_entries(&mut fields)?), fields)
-    } else if kind == Kind::LogTruncate as u8 {
-        let mut fields = body(Kind::LogTruncate)?;
+    } else if kind == FrameKind::LogTruncate as u8 {
+        let mut fields = body(FrameKind::LogTruncate)?;
         (LogRecord::Truncate(get_log_id_opt(&mut fields)?), fields)
-    } else if kind == Kind::LogPurge as u8 {
-        let mut fields = body(Kind::LogPurge)?;
+    } else if kind == FrameKind::LogPurge as u8 {
+        let mut fields = body(FrameKind::LogPurge)?;
         (LogRecord::Purge(get_log_id(&mut fields)?), fields)
-    } else if kind == Kind::LogCommitted as u8 {
-        let mut fields = body(Kind::LogCommitted)?;
+    } else if kind == FrameKind::LogCommitted as u8 {
+        let mut fields = body(FrameKind::LogCommitted)?;
         (LogRecord::Committed(get_log_id_opt(&mut fields)?), fields)
-    } else if kind == Kind::LogDisk as u8 {
-        let mut fields = body(Kind::LogDisk)?;
-        let missing = || CodecError::Body { why: "a disk without an id".to_owned() };
+    } else if kind == FrameKind::LogDisk as u8 {
+        let mut fields = body(FrameKind::LogDisk)?;
+        let missing = || RaftCodecError::Body { why: "a disk without an id".to_owned() };
         (LogRecord::Disk(get_disk(&mut fields)?.ok_or_else(missing)?), fields)
-    } else if kind == Kind::LogPeer as u8 {
-        let mut fields = body(Kind::LogPeer)?;
+    } else if kind == FrameKind::LogPeer as u8 {
+        let mut fields = body(FrameKind::LogPeer)?;
         (LogRecord::Peer { node: fields.u64()?, batches: fields.u64()? }, fields)
     } else {
-        return Err(CodecError::Tag { what: "log record", tag: kind.into() });
+        return Err(RaftCodecError::Tag { what: "log record", tag: kind.into() });
     };
     rest.end()?;
     Ok(record)
 }
 
 /// Returns the last index in an append record without decoding its entries, or `None` for any other record.
-pub(crate) fn last_appended(bytes: &[u8]) -> Option<u64> {
-    let mut fields = Fields(frame::open(bytes, Kind::LogAppend, VERSION).ok()?);
+pub(crate) fn last_appended_index(bytes: &[u8]) -> Option<u64> {
+    let mut fields = FieldReader(frame::open(bytes, FrameKind::LogAppend, VERSION).ok()?);
     let (count, first) = (fields.u32().ok()?, get_log_id(&mut fields).ok()?);
     first.index.checked_add(u64::from(count))?.checked_sub(1)
 }
 
 /// Returns the log id in a purge record, or `None` for any other record.
-pub(crate) fn purged(bytes: &[u8]) -> Option<LogId> {
-    get_log_id(&mut Fields(frame::open(bytes, Kind::LogPurge, VERSION).ok()?)).ok()
+pub(crate) fn purged_log_id(bytes: &[u8]) -> Option<LogId> {
+    get_log_id(&mut FieldReader(frame::open(bytes, FrameKind::LogPurge, VERSION).ok()?)).ok()
 }
 
 pub(crate) fn put_log_id(out: &mut Vec<u8>, id: &LogId) {
@@ -118,7 +118,7 @@ pub(crate) fn put_log_id(out: &mut Vec<u8>, id: &LogId) {
     }
 }
 
-pub(crate) fn get_log_id(fields: &mut Fields<'_>) -> Result<LogId, CodecError> {
+pub(crate) fn get_log_id(fields: &mut FieldReader<'_>) -> Result<LogId, RaftCodecError> {
     let leader = LeaderId { term: fields.u64()?, node_id: fields.u64()? };
     Ok(LogId::new(leader, fields.u64()?))
 }
@@ -130,7 +130,9 @@ pub(crate) fn put_log_id_opt(out: &mut Vec<u8>, id: Option<&LogId>) {
     }
 }
 
-pub(crate) fn get_log_id_opt(fields: &mut Fields<'_>) -> Result<Option<LogId>, CodecError> {
+pub(crate) fn get_log_id_opt(
+    fields: &mut FieldReader<'_>,
+) -> Result<Option<LogId>, RaftCodecError> {
     if fields.flag("log id")? { get_log_id(fields).map(Some) } else { Ok(None) }
 }
 
@@ -140,7 +142,7 @@ pub(crate) fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
     out.push(u8::from(vote.committed));
 }
 
-pub(crate) fn get_vote(fields: &mut Fields<'_>) -> Result<Vote, CodecError> {
+pub(crate) fn get_vote(fields: &mut FieldReader<'_>) -> Result<Vote, RaftCodecError> {
     let (term, node) = (fields.u64()?, fields.u64()?);
     Ok(if fields.flag("vote")? { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
@@ -148,7 +150,10 @@ pub(crate) fn get_vote(fields: &mut Fields<'_>) -> Result<Vote, CodecError> {
 /// Flag in a membership's node count: each node is followed by its disk id.
 const WITH_DISKS: u32 = 1 << 31;
 
-pub(crate) fn put_membership(out: &mut Vec<u8>, members: &Membership) -> Result<(), CodecError> {
+pub(crate) fn put_membership(
+    out: &mut Vec<u8>,
+    members: &Membership,
+) -> Result<(), RaftCodecError> {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX).to_le_bytes();
     let configs = members.get_joint_config();
     out.extend_from_slice(&count(configs.len()));
@@ -172,7 +177,7 @@ pub(crate) fn put_membership(out: &mut Vec<u8>, members: &Membership) -> Result<
     Ok(())
 }
 
-pub(crate) fn get_membership(fields: &mut Fields<'_>) -> Result<Membership, CodecError> {
+pub(crate) fn get_membership(fields: &mut FieldReader<'_>) -> Result<Membership, RaftCodecError> {
     let mut configs = Vec::new();
     for _ in 0..fields.u32()? {
         let mut config = BTreeSet::new();
@@ -197,7 +202,7 @@ pub(crate) fn get_membership(fields: &mut Fields<'_>) -> Result<Membership, Code
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(configs, nodes).map_err(|error| CodecError::Body { why: error.to_string() })
+    Membership::new(configs, nodes).map_err(|error| RaftCodecError::Body { why: error.to_string() })
 }
 
 /// Writes a disk id, or zero if it is unknown.
@@ -205,7 +210,7 @@ fn put_disk(out: &mut Vec<u8>, disk: Option<DiskId>) {
     out.extend_from_slice(&disk.map_or(0, DiskId::number).to_le_bytes());
 }
 
-fn get_disk(fields: &mut Fields<'_>) -> Result<Option<DiskId>, CodecError> {
+fn get_disk(fields: &mut FieldReader<'_>) -> Result<Option<DiskId>, RaftCodecError> {
     fields.u64().map(DiskId::new)
 }
 
@@ -213,7 +218,7 @@ const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-fn put_entry(out: &mut Vec<u8>, entry: &LogEntry) -> Result<(), CodecError> {
+fn put_entry(out: &mut Vec<u8>, entry: &LogEntry) -> Result<(), RaftCodecError> {
     put_log_id(out, &entry.log_id);
     match &entry.payload {
         EntryPayload::Blank => out.push(BLANK),
@@ -229,24 +234,24 @@ fn put_entry(out: &mut Vec<u8>, entry: &LogEntry) -> Result<(), CodecError> {
     Ok(())
 }
 
-fn get_entry(fields: &mut Fields<'_>) -> Result<LogEntry, CodecError> {
+fn get_entry(fields: &mut FieldReader<'_>) -> Result<LogEntry, RaftCodecError> {
     let log_id = get_log_id(fields)?;
     let payload = match fields.u8()? {
         BLANK => EntryPayload::Blank,
         NORMAL => EntryPayload::Normal(Payload::decode(fields.block()?)?),
         MEMBERSHIP => EntryPayload::Membership(get_membership(fields)?),
-        tag => return Err(CodecError::Tag { what: "entry", tag: tag.into() }),
+        tag => return Err(RaftCodecError::Tag { what: "entry", tag: tag.into() }),
     };
     Ok(LogEntry { log_id, payload })
 }
 
-pub(crate) fn put_entries(out: &mut Vec<u8>, entries: &[LogEntry]) -> Result<(), CodecError> {
+pub(crate) fn put_entries(out: &mut Vec<u8>, entries: &[LogEntry]) -> Result<(), RaftCodecError> {
     let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&count.to_le_bytes());
     entries.iter().try_for_each(|entry| put_entry(out, entry))
 }
 
-pub(crate) fn get_entries(fields: &mut Fields<'_>) -> Result<Vec<LogEntry>, CodecError> {
+pub(crate) fn get_entries(fields: &mut FieldReader<'_>) -> Result<Vec<LogEntry>, RaftCodecError> {
     // Do not preallocate from the untrusted count: a wrong count fails at the first missing entry.
     let mut entries = Vec::new();
     for _ in 0..fields.u32()? {

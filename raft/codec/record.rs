@@ -1,6 +1,6 @@
 //! Encoding of state machine records: ordered keys, and values with stable tags.
 
-use super::frame::{self, CodecError, Fields, Kind};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError};
 use super::{get, put};
 use cryptorun_core::model::record::{Record, RecordKey, RecordRef};
 
@@ -12,14 +12,14 @@ macro_rules! tags {
             match record { $(RecordRef::$name(_) => $tag,)* }
         }
 
-        fn put_body(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), CodecError> {
+        fn put_body(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), RaftCodecError> {
             match record { $(RecordRef::$name(body) => put(out, &body),)* }
         }
 
-        fn get_body(tag: u8, bytes: &[u8]) -> Result<Record, CodecError> {
+        fn get_body(tag: u8, bytes: &[u8]) -> Result<Record, RaftCodecError> {
             match tag {
                 $($tag => Ok(Record::$name(get(bytes)?)),)*
-                tag => Err(CodecError::Newer { what: "record", tag: tag.into() }),
+                tag => Err(RaftCodecError::Newer { what: "record", tag: tag.into() }),
             }
         }
 
@@ -34,15 +34,15 @@ tags! {
     16 Glass, 17 Scheduled, 18 Reconciliation, 19 AuditMarks, 20 Retired, 21 Incident,
 }
 
-pub fn encode<'a>(record: impl Into<RecordRef<'a>>) -> Result<Vec<u8>, CodecError> {
+pub fn encode<'a>(record: impl Into<RecordRef<'a>>) -> Result<Vec<u8>, RaftCodecError> {
     let mut out = Vec::with_capacity(256); // Enough for a session record.
     put_record(&mut out, record.into())?;
     Ok(out)
 }
 
 /// Appends the result of [`encode`] to `out`.
-pub fn put_record(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), CodecError> {
-    frame::put_frame(out, Kind::Record, VERSION, |out| {
+pub fn put_record(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), RaftCodecError> {
+    frame::put_frame(out, FrameKind::Record, VERSION, |out| {
         out.push(tag(record));
         put_body(out, record)
     })
@@ -50,53 +50,57 @@ pub fn put_record(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), CodecE
 
 /// # Errors
 /// The bytes are not a record that this version can decode.
-pub fn decode(bytes: &[u8]) -> Result<Record, CodecError> {
-    let mut fields = Fields(frame::open(bytes, Kind::Record, VERSION)?);
+pub fn decode(bytes: &[u8]) -> Result<Record, RaftCodecError> {
+    let mut fields = FieldReader(frame::open(bytes, FrameKind::Record, VERSION)?);
     let tag = fields.u8()?;
     get_body(tag, fields.rest())
 }
 
 /// Encodes a record key. Distinct keys have distinct encodings, and numeric keys sort in numeric order.
-pub fn key(key: &RecordKey) -> Result<Vec<u8>, CodecError> {
+pub fn encode_key(key: &RecordKey) -> Result<Vec<u8>, RaftCodecError> {
     let mut out = Vec::with_capacity(24);
     put_key(&mut out, key)?;
     Ok(out)
 }
 
 /// Appends the result of [`encode_key`] to `out`.
-pub fn put_key(out: &mut Vec<u8>, key: &RecordKey) -> Result<(), CodecError> {
+pub fn put_key(out: &mut Vec<u8>, key: &RecordKey) -> Result<(), RaftCodecError> {
     match key {
         RecordKey::Clock => out.push(1),
         RecordKey::Cluster => out.push(2),
-        RecordKey::Region(name) => named(out, 3, name)?,
-        RecordKey::Session(session) => named(out, 4, session)?,
-        RecordKey::Scope(id) => named(out, 5, id)?,
-        RecordKey::Promotion(id) => named(out, 6, id)?,
-        RecordKey::Request(request) => named(out, 7, request)?,
-        RecordKey::Review(id) => numbered(out, 8, *id),
+        RecordKey::Region(name) => put_named_key(out, 3, name)?,
+        RecordKey::Session(session) => put_named_key(out, 4, session)?,
+        RecordKey::Scope(id) => put_named_key(out, 5, id)?,
+        RecordKey::Promotion(id) => put_named_key(out, 6, id)?,
+        RecordKey::Request(request) => put_named_key(out, 7, request)?,
+        RecordKey::Review(id) => put_numbered_key(out, 8, *id),
         RecordKey::AuditHead => out.push(9),
-        RecordKey::Audit(seq) => numbered(out, 10, *seq),
-        RecordKey::Rule(id) => numbered(out, 11, id.0),
+        RecordKey::Audit(seq) => put_numbered_key(out, 10, *seq),
+        RecordKey::Rule(id) => put_numbered_key(out, 11, id.0),
         RecordKey::Restored => out.push(12),
         RecordKey::Preference => out.push(13),
-        RecordKey::Receipt(call) => named(out, 14, call)?,
-        RecordKey::Drain(region) => named(out, 15, region)?,
-        RecordKey::Glass(id) => numbered(out, 16, id.0),
-        RecordKey::Scheduled(id) => named(out, 17, id)?,
-        RecordKey::Reconciliation(id) => named(out, 18, id)?,
+        RecordKey::Receipt(call) => put_named_key(out, 14, call)?,
+        RecordKey::Drain(region) => put_named_key(out, 15, region)?,
+        RecordKey::Glass(id) => put_numbered_key(out, 16, id.0),
+        RecordKey::Scheduled(id) => put_named_key(out, 17, id)?,
+        RecordKey::Reconciliation(id) => put_named_key(out, 18, id)?,
         RecordKey::AuditMarks => out.push(19),
-        RecordKey::Retired(id) => named(out, 20, id)?,
-        RecordKey::Incident(subject) => named(out, 21, subject)?,
+        RecordKey::Retired(id) => put_named_key(out, 20, id)?,
+        RecordKey::Incident(subject) => put_named_key(out, 21, subject)?,
     }
     Ok(())
 }
 
-fn named<T: serde::Serialize>(out: &mut Vec<u8>, tag: u8, name: &T) -> Result<(), CodecError> {
+fn put_named_key<T: serde::Serialize>(
+    out: &mut Vec<u8>,
+    tag: u8,
+    name: &T,
+) -> Result<(), RaftCodecError> {
     out.push(tag);
     put(out, name)
 }
 
-fn numbered(out: &mut Vec<u8>, tag: u8, number: u64) {
+fn put_numbered_key(out: &mut Vec<u8>, tag: u8, number: u64) {
     out.push(tag);
     out.extend_from_slice(&number.to_be_bytes());
 }

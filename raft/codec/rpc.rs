@@ -1,6 +1,6 @@
 //! Encoding of messages between nodes. Each message is one frame, and the transport identifies the sender.
 
-use super::frame::{self, CodecError, Fields, Kind, put_block};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_block};
 use super::log::{
     get_entries, get_log_id, get_log_id_opt, get_membership, get_vote, put_entries, put_log_id,
     put_log_id_opt, put_membership, put_vote,
@@ -16,11 +16,11 @@ use openraft::raft::{
 
 const VERSION: u16 = 1;
 
-pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
+pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
 pub(crate) type AppendReply = StreamAppendResult<TypeConfig>;
-pub(crate) type AskVote = VoteRequest<TypeConfig>;
+pub(crate) type RequestVote = VoteRequest<TypeConfig>;
 pub(crate) type VoteReply = VoteResponse<TypeConfig>;
-pub(crate) type Transfer = TransferLeaderRequest<TypeConfig>;
+pub(crate) type LeaderTransfer = TransferLeaderRequest<TypeConfig>;
 pub(crate) type TransferReply = TransferLeaderResponse<TypeConfig>;
 
 /// One chunk of a snapshot. Every chunk carries the vote and metadata that identify its snapshot.
@@ -70,22 +70,22 @@ pub(crate) struct Floor {
     pub last: Option<LogId>,
 }
 
-pub(crate) fn append(request: &Append) -> Result<Vec<u8>, CodecError> {
-    let bytes = frame::frame(Kind::Append, VERSION, |out| {
+pub(crate) fn encode_append(request: &AppendRequest) -> Result<Vec<u8>, RaftCodecError> {
+    let bytes = frame::frame(FrameKind::AppendRequest, VERSION, |out| {
         put_vote(out, &request.vote);
         put_log_id_opt(out, request.prev_log_id.as_ref());
         put_log_id_opt(out, request.leader_commit.as_ref());
         put_entries(out, &request.entries)
     })?;
     if bytes.len() > MESSAGE_MAX {
-        return Err(CodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX });
+        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX });
     }
     Ok(bytes)
 }
 
-pub(crate) fn read_append(bytes: &[u8]) -> Result<Append, CodecError> {
-    read(bytes, Kind::Append, |fields| {
-        Ok(Append {
+pub(crate) fn decode_append(bytes: &[u8]) -> Result<AppendRequest, RaftCodecError> {
+    decode_message(bytes, FrameKind::AppendRequest, |fields| {
+        Ok(AppendRequest {
             vote: get_vote(fields)?,
             prev_log_id: get_log_id_opt(fields)?,
             leader_commit: get_log_id_opt(fields)?,
@@ -94,9 +94,9 @@ pub(crate) fn read_append(bytes: &[u8]) -> Result<Append, CodecError> {
     })
 }
 
-pub(crate) fn appended(answer: &AppendReply) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::Appended, VERSION, |out| {
-        match answer {
+pub(crate) fn encode_append_reply(reply: &AppendReply) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::AppendResponse, VERSION, |out| {
+        match reply {
             Ok(id) => {
                 out.push(0);
                 put_log_id_opt(out, id.as_ref());
@@ -114,19 +114,19 @@ pub(crate) fn appended(answer: &AppendReply) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_appended(bytes: &[u8]) -> Result<AppendReply, CodecError> {
-    read(bytes, Kind::Appended, |fields| {
+pub(crate) fn decode_append_reply(bytes: &[u8]) -> Result<AppendReply, RaftCodecError> {
+    decode_message(bytes, FrameKind::AppendResponse, |fields| {
         Ok(match fields.u8()? {
             0 => Ok(get_log_id_opt(fields)?),
             1 => Err(StreamAppendError::Conflict(get_log_id(fields)?)),
             2 => Err(StreamAppendError::HigherVote(get_vote(fields)?)),
-            tag => return Err(CodecError::Tag { what: "append answer", tag: tag.into() }),
+            tag => return Err(RaftCodecError::Tag { what: "append answer", tag: tag.into() }),
         })
     })
 }
 
-pub(crate) fn ask_vote(request: &AskVote) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::AskVote, VERSION, |out| {
+pub(crate) fn encode_vote_request(request: &RequestVote) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::VoteRequest, VERSION, |out| {
         put_vote(out, &request.vote);
         put_log_id_opt(out, request.last_log_id.as_ref());
         out.push(u8::from(request.leadership_transfer));
@@ -134,25 +134,25 @@ pub(crate) fn ask_vote(request: &AskVote) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_ask_vote(bytes: &[u8]) -> Result<AskVote, CodecError> {
-    read(bytes, Kind::AskVote, |fields| {
-        let mut request = AskVote::new(get_vote(fields)?, get_log_id_opt(fields)?);
+pub(crate) fn decode_vote_request(bytes: &[u8]) -> Result<RequestVote, RaftCodecError> {
+    decode_message(bytes, FrameKind::VoteRequest, |fields| {
+        let mut request = RequestVote::new(get_vote(fields)?, get_log_id_opt(fields)?);
         request.leadership_transfer = fields.flag("transfer")?;
         Ok(request)
     })
 }
 
-pub(crate) fn voted(answer: &VoteReply) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::Voted, VERSION, |out| {
-        put_vote(out, &answer.vote);
-        out.push(u8::from(answer.vote_granted));
-        put_log_id_opt(out, answer.last_log_id.as_ref());
+pub(crate) fn encode_vote_reply(reply: &VoteReply) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::VoteResponse, VERSION, |out| {
+        put_vote(out, &reply.vote);
+        out.push(u8::from(reply.vote_granted));
+        put_log_id_opt(out, reply.last_log_id.as_ref());
         Ok(())
     })
 }
 
-pub(crate) fn read_voted(bytes: &[u8]) -> Result<VoteReply, CodecError> {
-    read(bytes, Kind::Voted, |fields| {
+pub(crate) fn decode_vote_reply(bytes: &[u8]) -> Result<VoteReply, RaftCodecError> {
+    decode_message(bytes, FrameKind::VoteResponse, |fields| {
         Ok(VoteReply {
             vote: get_vote(fields)?,
             vote_granted: fields.flag("granted")?,
@@ -161,8 +161,8 @@ pub(crate) fn read_voted(bytes: &[u8]) -> Result<VoteReply, CodecError> {
     })
 }
 
-pub(crate) fn chunk(chunk: &Chunk) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::SnapshotChunk, VERSION, |out| {
+pub(crate) fn encode_chunk(chunk: &Chunk) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::SnapshotChunk, VERSION, |out| {
         put_vote(out, &chunk.vote);
         put_meta(out, &chunk.meta)?;
         out.extend_from_slice(&chunk.total.to_le_bytes());
@@ -171,8 +171,8 @@ pub(crate) fn chunk(chunk: &Chunk) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_chunk(bytes: &[u8]) -> Result<Chunk, CodecError> {
-    read(bytes, Kind::SnapshotChunk, |fields| {
+pub(crate) fn decode_chunk(bytes: &[u8]) -> Result<Chunk, RaftCodecError> {
+    decode_message(bytes, FrameKind::SnapshotChunk, |fields| {
         Ok(Chunk {
             vote: get_vote(fields)?,
             meta: get_meta(fields)?,
@@ -183,9 +183,9 @@ pub(crate) fn read_chunk(bytes: &[u8]) -> Result<Chunk, CodecError> {
     })
 }
 
-pub(crate) fn taken(answer: &ChunkReply) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::SnapshotTaken, VERSION, |out| {
-        match answer {
+pub(crate) fn encode_chunk_reply(reply: &ChunkReply) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::SnapshotChunkResponse, VERSION, |out| {
+        match reply {
             ChunkReply::Next(offset) => {
                 out.push(0);
                 out.extend_from_slice(&offset.to_le_bytes());
@@ -199,18 +199,18 @@ pub(crate) fn taken(answer: &ChunkReply) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_taken(bytes: &[u8]) -> Result<ChunkReply, CodecError> {
-    read(bytes, Kind::SnapshotTaken, |fields| {
+pub(crate) fn decode_chunk_reply(bytes: &[u8]) -> Result<ChunkReply, RaftCodecError> {
+    decode_message(bytes, FrameKind::SnapshotChunkResponse, |fields| {
         Ok(match fields.u8()? {
             0 => ChunkReply::Next(fields.u64()?),
             1 => ChunkReply::Done(get_vote(fields)?),
-            tag => return Err(CodecError::Tag { what: "snapshot answer", tag: tag.into() }),
+            tag => return Err(RaftCodecError::Tag { what: "snapshot answer", tag: tag.into() }),
         })
     })
 }
 
-pub(crate) fn transfer(request: &Transfer) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::TransferLeader, VERSION, |out| {
+pub(crate) fn encode_transfer(request: &LeaderTransfer) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::TransferLeader, VERSION, |out| {
         put_vote(out, request.from_leader());
         out.extend_from_slice(&request.to_node_id().to_le_bytes());
         put_log_id_opt(out, request.last_log_id());
@@ -218,15 +218,15 @@ pub(crate) fn transfer(request: &Transfer) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_transfer(bytes: &[u8]) -> Result<Transfer, CodecError> {
-    read(bytes, Kind::TransferLeader, |fields| {
-        Ok(Transfer::new(get_vote(fields)?, fields.u64()?, get_log_id_opt(fields)?))
+pub(crate) fn decode_transfer(bytes: &[u8]) -> Result<LeaderTransfer, RaftCodecError> {
+    decode_message(bytes, FrameKind::TransferLeader, |fields| {
+        Ok(LeaderTransfer::new(get_vote(fields)?, fields.u64()?, get_log_id_opt(fields)?))
     })
 }
 
-pub(crate) fn transferred(answer: &TransferReply) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::TransferAnswer, VERSION, |out| {
-        match answer {
+pub(crate) fn encode_transfer_reply(reply: &TransferReply) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::TransferLeaderResponse, VERSION, |out| {
+        match reply {
             Ok(()) => out.push(0),
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
                 out.push(1);
@@ -243,8 +243,8 @@ pub(crate) fn transferred(answer: &TransferReply) -> Result<Vec<u8>, CodecError>
     })
 }
 
-pub(crate) fn read_transferred(bytes: &[u8]) -> Result<TransferReply, CodecError> {
-    read(bytes, Kind::TransferAnswer, |fields| {
+pub(crate) fn decode_transfer_reply(bytes: &[u8]) -> Result<TransferReply, RaftCodecError> {
+    decode_message(bytes, FrameKind::TransferLeaderResponse, |fields| {
         Ok(match fields.u8()? {
             0 => Ok(()),
             1 => Err(TransferLeaderError::VoteChanged {
@@ -255,40 +255,40 @@ pub(crate) fn read_transferred(bytes: &[u8]) -> Result<TransferReply, CodecError
                 expected: get_log_id_opt(fields)?,
                 actual: get_log_id_opt(fields)?,
             }),
-            tag => return Err(CodecError::Tag { what: "transfer answer", tag: tag.into() }),
+            tag => return Err(RaftCodecError::Tag { what: "transfer answer", tag: tag.into() }),
         })
     })
 }
 
 /// Encodes a read index request. If `lease` is set, the leader may rely on its leader lease.
-pub(crate) fn read_index(lease: bool) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::ReadIndex, VERSION, |out| {
+pub(crate) fn encode_read_index(lease: bool) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::ReadIndex, VERSION, |out| {
         out.push(u8::from(lease));
         Ok(())
     })
 }
 
-pub(crate) fn read_read_index(bytes: &[u8]) -> Result<bool, CodecError> {
-    read(bytes, Kind::ReadIndex, |fields| fields.flag("lease"))
+pub(crate) fn decode_read_index(bytes: &[u8]) -> Result<bool, RaftCodecError> {
+    decode_message(bytes, FrameKind::ReadIndex, |fields| fields.flag("lease"))
 }
 
-pub(crate) fn read_from(answer: ReadFrom) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::ReadIndexAnswer, VERSION, |out| {
-        out.extend_from_slice(&answer.index.to_le_bytes());
-        out.extend_from_slice(&answer.term.to_le_bytes());
+pub(crate) fn encode_read_index_reply(reply: ReadFrom) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::ReadIndexResponse, VERSION, |out| {
+        out.extend_from_slice(&reply.index.to_le_bytes());
+        out.extend_from_slice(&reply.term.to_le_bytes());
         Ok(())
     })
 }
 
-pub(crate) fn read_read_from(bytes: &[u8]) -> Result<ReadFrom, CodecError> {
-    read(bytes, Kind::ReadIndexAnswer, |fields| {
+pub(crate) fn decode_read_index_reply(bytes: &[u8]) -> Result<ReadFrom, RaftCodecError> {
+    decode_message(bytes, FrameKind::ReadIndexResponse, |fields| {
         Ok(ReadFrom { index: fields.u64()?, term: fields.u64()? })
     })
 }
 
-pub(crate) fn progress(message: &Progress) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn encode_progress(message: &Progress) -> Result<Vec<u8>, RaftCodecError> {
     let Progress { own_batches, peer_batches, applied, condition, wants_floor, floor } = message;
-    frame::frame(Kind::Progress, VERSION, |out| {
+    frame::frame(FrameKind::Progress, VERSION, |out| {
         let mut fixed = Vec::new();
         put(&mut fixed, &(own_batches, peer_batches, applied, condition, wants_floor))?;
         put_block(out, &fixed)?;
@@ -301,8 +301,8 @@ pub(crate) fn progress(message: &Progress) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_progress(bytes: &[u8]) -> Result<Progress, CodecError> {
-    read(bytes, Kind::Progress, |fields| {
+pub(crate) fn decode_progress(bytes: &[u8]) -> Result<Progress, RaftCodecError> {
+    decode_message(bytes, FrameKind::Progress, |fields| {
         let (own_batches, peer_batches, applied, condition, wants_floor) = get(fields.block()?)?;
         let floor = match fields.flag("floor")? {
             true => Some(Floor { vote: get_vote(fields)?, last: get_log_id_opt(fields)? }),
@@ -312,21 +312,21 @@ pub(crate) fn read_progress(bytes: &[u8]) -> Result<Progress, CodecError> {
     })
 }
 
-pub(crate) fn audit_fetch(from: u64, max: u32) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::AuditFetch, VERSION, |out| {
+pub(crate) fn encode_audit_fetch(from: u64, max: u32) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::AuditFetch, VERSION, |out| {
         out.extend_from_slice(&from.to_le_bytes());
         out.extend_from_slice(&max.to_le_bytes());
         Ok(())
     })
 }
 
-pub(crate) fn read_audit_fetch(bytes: &[u8]) -> Result<(u64, u32), CodecError> {
-    read(bytes, Kind::AuditFetch, |fields| Ok((fields.u64()?, fields.u32()?)))
+pub(crate) fn decode_audit_fetch(bytes: &[u8]) -> Result<(u64, u32), RaftCodecError> {
+    decode_message(bytes, FrameKind::AuditFetch, |fields| Ok((fields.u64()?, fields.u32()?)))
 }
 
 /// Encodes as many of the entries as fit in one message.
-pub(crate) fn audit_bodies(entries: &[AuditEntry]) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::AuditBodies, VERSION, |out| {
+pub(crate) fn encode_audit_entries(entries: &[AuditEntry]) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::AuditFetchResponse, VERSION, |out| {
         for entry in entries {
             let mut body = Vec::with_capacity(256);
             put(&mut body, entry)?;
@@ -339,8 +339,8 @@ pub(crate) fn audit_bodies(entries: &[AuditEntry]) -> Result<Vec<u8>, CodecError
     })
 }
 
-pub(crate) fn read_audit_bodies(bytes: &[u8]) -> Result<Vec<AuditEntry>, CodecError> {
-    read(bytes, Kind::AuditBodies, |fields| {
+pub(crate) fn decode_audit_entries(bytes: &[u8]) -> Result<Vec<AuditEntry>, RaftCodecError> {
+    decode_message(bytes, FrameKind::AuditFetchResponse, |fields| {
         let mut entries = Vec::new();
         while !fields.0.is_empty() {
             entries.push(get(fields.block()?)?);
@@ -350,9 +350,9 @@ pub(crate) fn read_audit_bodies(bytes: &[u8]) -> Result<Vec<AuditEntry>, CodecEr
 }
 
 /// Frames a forwarded request or response, whose content this crate does not interpret.
-pub fn opaque(kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
+pub fn encode_opaque(kind: FrameKind, bytes: &[u8]) -> Result<Vec<u8>, RaftCodecError> {
     if bytes.len() > MESSAGE_MAX - 64 {
-        return Err(CodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX - 64 });
+        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX - 64 });
     }
     frame::frame(kind, VERSION, |out| {
         out.extend_from_slice(bytes);
@@ -360,39 +360,47 @@ pub fn opaque(kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub fn read_opaque(bytes: &[u8], kind: Kind) -> Result<&[u8], CodecError> {
+pub fn decode_opaque(bytes: &[u8], kind: FrameKind) -> Result<&[u8], RaftCodecError> {
     frame::open(bytes, kind, VERSION)
 }
 
-pub(crate) fn put_meta(out: &mut Vec<u8>, meta: &SnapshotMeta) -> Result<(), CodecError> {
+pub(crate) fn put_meta(out: &mut Vec<u8>, meta: &SnapshotMeta) -> Result<(), RaftCodecError> {
     put_log_id_opt(out, meta.last_log_id.as_ref());
-    put_stored(out, &meta.last_membership)
+    put_stored_membership(out, &meta.last_membership)
 }
 
-pub(crate) fn get_meta(fields: &mut Fields<'_>) -> Result<SnapshotMeta, CodecError> {
-    Ok(SnapshotMeta { last_log_id: get_log_id_opt(fields)?, last_membership: get_stored(fields)? })
+pub(crate) fn get_meta(fields: &mut FieldReader<'_>) -> Result<SnapshotMeta, RaftCodecError> {
+    Ok(SnapshotMeta {
+        last_log_id: get_log_id_opt(fields)?,
+        last_membership: get_stored_membership(fields)?,
+    })
 }
 
-pub(crate) fn put_stored(out: &mut Vec<u8>, stored: &StoredMembership) -> Result<(), CodecError> {
+pub(crate) fn put_stored_membership(
+    out: &mut Vec<u8>,
+    stored: &StoredMembership,
+) -> Result<(), RaftCodecError> {
     let id: &Option<LogId> = stored.log_id();
     put_log_id_opt(out, id.as_ref());
     put_membership(out, stored.membership())
 }
 
-pub(crate) fn get_stored(fields: &mut Fields<'_>) -> Result<StoredMembership, CodecError> {
+pub(crate) fn get_stored_membership(
+    fields: &mut FieldReader<'_>,
+) -> Result<StoredMembership, RaftCodecError> {
     let id = get_log_id_opt(fields)?;
     Ok(StoredMembership::new(id, get_membership(fields)?))
 }
 
-fn read<T>(
+fn decode_message<T>(
     bytes: &[u8],
-    kind: Kind,
-    body: impl FnOnce(&mut Fields<'_>) -> Result<T, CodecError>,
-) -> Result<T, CodecError> {
+    kind: FrameKind,
+    body: impl FnOnce(&mut FieldReader<'_>) -> Result<T, RaftCodecError>,
+) -> Result<T, RaftCodecError> {
     if bytes.len() > MESSAGE_MAX {
-        return Err(CodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX });
+        return Err(RaftCodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX });
     }
-    let mut fields = Fields(frame::open(bytes, kind, VERSION)?);
+    let mut fields = FieldReader(frame::open(bytes, kind, VERSION)?);
     let value = body(&mut fields)?;
     fields.end()?;
     Ok(value)

@@ -2,7 +2,7 @@
 //!
 //! A snapshot is one frame: the applied state, then every state machine record in order.
 
-use super::frame::{self, CodecError, Fields, Kind, put_block};
+use super::frame::{self, FieldReader, FrameKind, RaftCodecError, put_block};
 use super::record;
 use super::rpc::{get_meta, put_meta};
 use crate::types::SnapshotMeta;
@@ -20,29 +20,34 @@ pub(crate) struct AppliedState {
     pub hash: Hash,
 }
 
-fn put_applied_state(out: &mut Vec<u8>, applied_state: &AppliedState) -> Result<(), CodecError> {
+fn put_applied_state(
+    out: &mut Vec<u8>,
+    applied_state: &AppliedState,
+) -> Result<(), RaftCodecError> {
     put_meta(out, &applied_state.meta)?;
     out.extend_from_slice(&applied_state.hash.0);
     Ok(())
 }
 
-fn get_applied_state(fields: &mut Fields<'_>) -> Result<AppliedState, CodecError> {
+fn get_applied_state(fields: &mut FieldReader<'_>) -> Result<AppliedState, RaftCodecError> {
     Ok(AppliedState { meta: get_meta(fields)?, hash: Hash(fields.hash()?) })
 }
 
-pub(crate) fn applied_state(applied_state: &AppliedState) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::StoreMeta, VERSION, |out| put_applied_state(out, applied_state))
+pub(crate) fn encode_applied_state(
+    applied_state: &AppliedState,
+) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::StoreMeta, VERSION, |out| put_applied_state(out, applied_state))
 }
 
-pub(crate) fn read_applied_state(bytes: &[u8]) -> Result<AppliedState, CodecError> {
-    let mut fields = Fields(frame::open(bytes, Kind::StoreMeta, VERSION)?);
+pub(crate) fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, RaftCodecError> {
+    let mut fields = FieldReader(frame::open(bytes, FrameKind::StoreMeta, VERSION)?);
     let applied_state = get_applied_state(&mut fields)?;
     fields.end()?;
     Ok(applied_state)
 }
 
-pub(crate) fn encode(machine: &Machine, at: &AppliedState) -> Result<Vec<u8>, CodecError> {
-    frame::frame(Kind::Snapshot, VERSION, |out| {
+pub(crate) fn encode(machine: &Machine, at: &AppliedState) -> Result<Vec<u8>, RaftCodecError> {
+    frame::frame(FrameKind::Snapshot, VERSION, |out| {
         put_applied_state(out, at)?;
         for key in machine.keys() {
             if let Some(body) = machine.record(&key) {
@@ -54,12 +59,12 @@ pub(crate) fn encode(machine: &Machine, at: &AppliedState) -> Result<Vec<u8>, Co
 }
 
 /// Returns a snapshot's applied state. Verifies the checksum of the whole snapshot, but decodes no records.
-pub(crate) fn read_where(bytes: &[u8]) -> Result<AppliedState, CodecError> {
-    get_applied_state(&mut Fields(frame::open(bytes, Kind::Snapshot, VERSION)?))
+pub(crate) fn decode_snapshot_header(bytes: &[u8]) -> Result<AppliedState, RaftCodecError> {
+    get_applied_state(&mut FieldReader(frame::open(bytes, FrameKind::Snapshot, VERSION)?))
 }
 
-pub(crate) fn decode(bytes: &[u8]) -> Result<(AppliedState, Machine), CodecError> {
-    let mut fields = Fields(frame::open(bytes, Kind::Snapshot, VERSION)?);
+pub(crate) fn decode(bytes: &[u8]) -> Result<(AppliedState, Machine), RaftCodecError> {
+    let mut fields = FieldReader(frame::open(bytes, FrameKind::Snapshot, VERSION)?);
     let applied_state = get_applied_state(&mut fields)?;
     let mut machine = Machine::default();
     while !fields.0.is_empty() {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// The changes since a subscriber last called [`ChangeFeed::take`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changed {
+pub struct ChangedRecords {
     /// The state machine was replaced, so any record may have changed.
     pub all: bool,
     /// Keys of the records that were written or removed.
@@ -19,11 +19,11 @@ pub struct Changed {
 /// One subscriber's pending changes. If taken inside [`Node::with_machine`], they are exactly the changes since the
 /// previous such call.
 #[derive(Debug)]
-pub struct Changes(Arc<Mutex<Changed>>);
+pub struct ChangeFeed(Arc<Mutex<ChangedRecords>>);
 
-impl Changes {
+impl ChangeFeed {
     /// Returns and clears the changes since the last call, or since the subscription started.
-    pub fn take(&self) -> Changed {
+    pub fn take(&self) -> ChangedRecords {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -35,49 +35,56 @@ pub struct Subscribers(Mutex<Vec<Subscriber>>);
 #[derive(Debug)]
 struct Subscriber {
     /// Selects the keys that the subscriber is interested in.
-    of: fn(&RecordKey) -> bool,
-    list: Weak<Mutex<Changed>>,
+    filter: fn(&RecordKey) -> bool,
+    list: Weak<Mutex<ChangedRecords>>,
 }
 
 impl Subscribers {
     /// Subscribes to future changes of the records that `filter` selects.
-    pub fn add(&self, of: fn(&RecordKey) -> bool) -> Changes {
+    pub fn add(&self, filter: fn(&RecordKey) -> bool) -> ChangeFeed {
         let list = Arc::new(Mutex::default());
-        self.each(|followers| followers.push(Subscriber { of, list: Arc::downgrade(&list) }));
-        Changes(list)
+        self.with_locked(|subscribers| {
+            subscribers.push(Subscriber { filter, list: Arc::downgrade(&list) })
+        });
+        ChangeFeed(list)
     }
 
     /// Records that an entry changed these keys.
     pub fn record(&self, keys: &BTreeSet<RecordKey>) {
-        self.change(|of, changed| changed.keys.extend(keys.iter().filter(|key| of(key)).cloned()));
+        self.update_all(|filter, changed| {
+            changed.keys.extend(keys.iter().filter(|key| filter(key)).cloned())
+        });
     }
 
     /// Records that the whole state machine was replaced.
     pub fn record_all(&self) {
-        self.change(|_, changed| changed.all = true);
+        self.update_all(|_, changed| changed.all = true);
     }
 
-    fn change(&self, change: impl Fn(fn(&RecordKey) -> bool, &mut Changed)) {
-        self.each(|followers| {
-            followers.retain(|follower| {
-                let list = follower.list.upgrade();
+    fn update_all(&self, change: impl Fn(fn(&RecordKey) -> bool, &mut ChangedRecords)) {
+        self.with_locked(|subscribers| {
+            subscribers.retain(|subscriber| {
+                let list = subscriber.list.upgrade();
                 if let Some(list) = &list {
-                    change(follower.of, &mut list.lock().unwrap_or_else(PoisonError::into_inner));
+                    change(
+                        subscriber.filter,
+                        &mut list.lock().unwrap_or_else(PoisonError::into_inner),
+                    );
                 }
                 list.is_some()
             });
         });
     }
 
-    fn each(&self, with: impl FnOnce(&mut Vec<Subscriber>)) {
+    fn with_locked(&self, with: impl FnOnce(&mut Vec<Subscriber>)) {
         with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
 impl Node {
     /// Subscribes to future changes, on this node, of the records that `filter` selects.
-    pub fn changes(&self, of: fn(&RecordKey) -> bool) -> Changes {
-        self.0.machine.inner().followers().add(of)
+    pub fn changes(&self, filter: fn(&RecordKey) -> bool) -> ChangeFeed {
+        self.0.machine.inner().subscribers().add(filter)
     }
 }
 
@@ -86,17 +93,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_hears_of_what_it_asked_for_once_and_of_another_machine() {
-        let followers = Subscribers::default();
-        let changes = followers.add(|key| matches!(key, RecordKey::Region(_)));
+    fn subscriber_receives_matching_changes_once_and_full_replacements() {
+        let subscribers = Subscribers::default();
+        let changes = subscribers.add(|key| matches!(key, RecordKey::Region(_)));
         let region = RecordKey::Region("us-east-1".into());
-        followers.record(&BTreeSet::from([RecordKey::Clock, region.clone()]));
-        assert_eq!(changes.take(), Changed { all: false, keys: BTreeSet::from([region]) });
-        assert_eq!(changes.take(), Changed::default());
-        followers.record_all();
+        subscribers.record(&BTreeSet::from([RecordKey::Clock, region.clone()]));
+        assert_eq!(changes.take(), ChangedRecords { all: false, keys: BTreeSet::from([region]) });
+        assert_eq!(changes.take(), ChangedRecords::default());
+        subscribers.record_all();
         assert!(changes.take().all);
         drop(changes);
-        followers.record_all();
-        followers.each(|followers| assert!(followers.is_empty()));
+        subscribers.record_all();
+        subscribers.with_locked(|subscribers| assert!(subscribers.is_empty()));
     }
 }

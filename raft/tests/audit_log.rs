@@ -6,7 +6,7 @@ use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::Stamp;
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::time::Duration;
 fn open(disk: &SimDisk) -> AuditLog {
     let (disk, dir) = (Arc::new(disk.clone()), Path::new("audit"));
     let sync_delay = Arc::new(|| Duration::from_millis(1));
-    let driver = Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay };
+    let driver = WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay };
     AuditLog::open(disk, dir, Owner::new(1, 1), Some(64 << 10), driver).unwrap()
 }
 
@@ -36,47 +36,47 @@ fn entries(count: u64) -> Vec<AuditEntry> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_given_up_goes_by_whole_segments_and_the_rest_is_read_after_a_restart() {
+async fn pruning_removes_whole_segments_and_later_entries_survive_a_restart() {
     let (disk, all) = (SimDisk::new(), entries(3000));
     let log = open(&disk);
     log.put(all.clone());
-    log.settle().await.unwrap();
+    log.sync().await.unwrap();
     let (before, first) = (log.segments().disk_bytes(), log.segments().first_segment());
-    assert_eq!(log.remove_given_up().unwrap(), 0, "nothing was pruned");
-    log.begin_after(2000);
-    let removed = log.remove_given_up().unwrap();
+    assert_eq!(log.remove_pruned_segments().unwrap(), 0, "nothing was pruned");
+    log.mark_pruned_through(2000);
+    let removed = log.remove_pruned_segments().unwrap();
     assert!(removed > 2 && log.segments().disk_bytes() < before / 2, "{removed} segments");
     assert_eq!(log.segments().first_segment(), first + removed);
-    assert_eq!(log.remove_given_up().unwrap(), 0);
+    assert_eq!(log.remove_pruned_segments().unwrap(), 0);
     assert_eq!(log.read(2001, 5000).unwrap(), all[2000..]);
     log.segments().close().await.unwrap();
     drop(log);
     let log = open(&disk);
-    log.begin_after(2000);
+    log.mark_pruned_through(2000);
     assert_eq!(log.missing(3000), None);
     assert_eq!(log.read(2001, 5000).unwrap(), all[2000..]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_node_asks_for_nothing_that_was_given_up() {
+async fn pruned_entries_are_not_reported_as_missing() {
     let all = entries(300);
     let log = open(&SimDisk::new());
     log.put(all[250..].to_vec()); // As if they came with a snapshot.
     assert_eq!(log.missing(300), Some(1..251));
-    log.begin_after(100);
+    log.mark_pruned_through(100);
     assert_eq!(log.missing(300), Some(101..251));
     log.put(all[100..250].to_vec());
     assert_eq!(log.missing(300), None);
-    log.settle().await.unwrap();
+    log.sync().await.unwrap();
     assert_eq!(log.read(1, 1000).unwrap(), all[100..]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_was_opened_again_reads_any_page_of_its_old_segments() {
+async fn reopened_log_reads_any_page_of_old_segments() {
     let (disk, all) = (SimDisk::new(), entries(3000));
     let log = open(&disk);
     log.put(all.clone());
-    log.settle().await.unwrap();
+    log.sync().await.unwrap();
     assert!(log.segments().current_segment() > 5);
     log.segments().close().await.unwrap();
     drop(log);

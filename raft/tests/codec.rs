@@ -7,7 +7,7 @@
 #[path = "samples.rs"]
 mod samples;
 
-use super::frame::Kind;
+use super::frame::FrameKind;
 use super::log::LogRecord;
 use super::rpc::{self, Chunk, ChunkReply, ReadFrom};
 use super::snapshot::AppliedState;
@@ -31,12 +31,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// Decodes bytes, and returns the value as text together with its re-encoded bytes.
-type Check = fn(&[u8]) -> Result<(String, Vec<u8>), CodecError>;
+type Check = fn(&[u8]) -> Result<(String, Vec<u8>), RaftCodecError>;
 
-fn golden(file: &str, samples: Vec<(String, Vec<u8>)>, check: Check) -> BTreeSet<String> {
+fn check_golden_file(
+    file: &str,
+    samples: Vec<(String, Vec<u8>)>,
+    check: Check,
+) -> BTreeSet<String> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(file);
     if std::env::var("CRYPTORUN_GOLDEN").as_deref() == Ok("write") {
-        std::fs::write(&path, added(&path, &samples, check)).expect("writes");
+        std::fs::write(&path, updated_golden_text(&path, &samples, check)).expect("writes");
     }
     let text = std::fs::read_to_string(&path).expect("the golden file is committed");
     let mut names = BTreeSet::new();
@@ -56,7 +60,11 @@ fn golden(file: &str, samples: Vec<(String, Vec<u8>)>, check: Check) -> BTreeSet
 }
 
 /// Returns the golden file's lines with their values reformatted, followed by the samples that it lacks.
-fn added(path: &std::path::Path, samples: &[(String, Vec<u8>)], check: Check) -> String {
+fn updated_golden_text(
+    path: &std::path::Path,
+    samples: &[(String, Vec<u8>)],
+    check: Check,
+) -> String {
     let old = std::fs::read_to_string(path).unwrap_or_default();
     let mut lines: Vec<(String, Vec<u8>)> = old
         .lines()
@@ -100,7 +108,7 @@ fn commands_keep_their_bytes() {
             (name.to_owned(), command::encode(&samples::entry(command)).expect("encodes"))
         }))
         .collect();
-    let names = golden("commands.v1.txt", samples, |bytes| {
+    let names = check_golden_file("commands.v1.txt", samples, |bytes| {
         let entry = command::decode(bytes)?;
         Ok((format!("{entry:?}"), command::encode(&entry)?))
     });
@@ -184,7 +192,7 @@ fn records_keep_their_bytes() {
     let mut counts = BTreeMap::new();
     for record in samples::records() {
         let bytes = record::encode(&record).expect("encodes");
-        let tag = bytes[frame::HEADER];
+        let tag = bytes[frame::HEADER_BYTES];
         let name = record::TAGS.iter().find(|(known, _)| *known == tag).expect("has a tag").1;
         let count = counts.entry(name).or_insert(0);
         *count += 1;
@@ -192,7 +200,7 @@ fn records_keep_their_bytes() {
             samples.push((name.to_owned(), bytes));
         }
     }
-    let names = golden("records.v1.txt", samples, |bytes| {
+    let names = check_golden_file("records.v1.txt", samples, |bytes| {
         let record = record::decode(bytes)?;
         Ok((format!("{record:?}"), record::encode(&record)?))
     });
@@ -266,7 +274,7 @@ fn log_records_keep_their_bytes() {
     };
     let samples =
         records.map(|(name, record)| (name.to_owned(), encode(&record).expect("encodes")));
-    golden("log.v1.txt", samples.into(), |bytes| {
+    check_golden_file("log.v1.txt", samples.into(), |bytes| {
         let record = log::decode_record(bytes)?;
         let mut out = Vec::new();
         log::put_record(&mut out, &record)?;
@@ -275,49 +283,49 @@ fn log_records_keep_their_bytes() {
 }
 
 /// Decodes and re-encodes a message according to its frame kind.
-fn any_message(bytes: &[u8]) -> Result<(String, Vec<u8>), CodecError> {
+fn round_trip_message(bytes: &[u8]) -> Result<(String, Vec<u8>), RaftCodecError> {
     fn both<T: std::fmt::Debug>(
         value: T,
-        again: impl FnOnce(&T) -> Result<Vec<u8>, CodecError>,
-    ) -> Result<(String, Vec<u8>), CodecError> {
+        again: impl FnOnce(&T) -> Result<Vec<u8>, RaftCodecError>,
+    ) -> Result<(String, Vec<u8>), RaftCodecError> {
         let bytes = again(&value)?;
         Ok((format!("{value:?}"), bytes))
     }
     let kind = bytes.first().copied().unwrap_or(0);
-    let is = |one: Kind| kind == one as u8;
-    if is(Kind::Append) {
-        both(rpc::read_append(bytes)?, rpc::append)
-    } else if is(Kind::Appended) {
-        both(rpc::read_appended(bytes)?, rpc::appended)
-    } else if is(Kind::AskVote) {
-        both(rpc::read_ask_vote(bytes)?, rpc::ask_vote)
-    } else if is(Kind::Voted) {
-        both(rpc::read_voted(bytes)?, rpc::voted)
-    } else if is(Kind::SnapshotChunk) {
-        both(rpc::read_chunk(bytes)?, rpc::chunk)
-    } else if is(Kind::SnapshotTaken) {
-        both(rpc::read_taken(bytes)?, rpc::taken)
-    } else if is(Kind::TransferLeader) {
-        both(rpc::read_transfer(bytes)?, rpc::transfer)
-    } else if is(Kind::TransferAnswer) {
-        both(rpc::read_transferred(bytes)?, rpc::transferred)
-    } else if is(Kind::ReadIndex) {
-        both(rpc::read_read_index(bytes)?, |lease| rpc::read_index(*lease))
-    } else if is(Kind::ReadIndexAnswer) {
-        both(rpc::read_read_from(bytes)?, |from| rpc::read_from(*from))
-    } else if is(Kind::AuditFetch) {
-        both(rpc::read_audit_fetch(bytes)?, |(from, max)| rpc::audit_fetch(*from, *max))
-    } else if is(Kind::AuditBodies) {
-        both(rpc::read_audit_bodies(bytes)?, |bodies| rpc::audit_bodies(bodies))
-    } else if is(Kind::Progress) {
-        both(rpc::read_progress(bytes)?, rpc::progress)
-    } else if is(Kind::StoreMeta) {
-        both(snapshot::read_applied_state(bytes)?, snapshot::applied_state)
-    } else if is(Kind::Snapshot) {
+    let is = |one: FrameKind| kind == one as u8;
+    if is(FrameKind::AppendRequest) {
+        both(rpc::decode_append(bytes)?, rpc::encode_append)
+    } else if is(FrameKind::AppendResponse) {
+        both(rpc::decode_append_reply(bytes)?, rpc::encode_append_reply)
+    } else if is(FrameKind::VoteRequest) {
+        both(rpc::decode_vote_request(bytes)?, rpc::encode_vote_request)
+    } else if is(FrameKind::VoteResponse) {
+        both(rpc::decode_vote_reply(bytes)?, rpc::encode_vote_reply)
+    } else if is(FrameKind::SnapshotChunk) {
+        both(rpc::decode_chunk(bytes)?, rpc::encode_chunk)
+    } else if is(FrameKind::SnapshotChunkResponse) {
+        both(rpc::decode_chunk_reply(bytes)?, rpc::encode_chunk_reply)
+    } else if is(FrameKind::TransferLeader) {
+        both(rpc::decode_transfer(bytes)?, rpc::encode_transfer)
+    } else if is(FrameKind::TransferLeaderResponse) {
+        both(rpc::decode_transfer_reply(bytes)?, rpc::encode_transfer_reply)
+    } else if is(FrameKind::ReadIndex) {
+        both(rpc::decode_read_index(bytes)?, |lease| rpc::encode_read_index(*lease))
+    } else if is(FrameKind::ReadIndexResponse) {
+        both(rpc::decode_read_index_reply(bytes)?, |from| rpc::encode_read_index_reply(*from))
+    } else if is(FrameKind::AuditFetch) {
+        both(rpc::decode_audit_fetch(bytes)?, |(from, max)| rpc::encode_audit_fetch(*from, *max))
+    } else if is(FrameKind::AuditFetchResponse) {
+        both(rpc::decode_audit_entries(bytes)?, |bodies| rpc::encode_audit_entries(bodies))
+    } else if is(FrameKind::Progress) {
+        both(rpc::decode_progress(bytes)?, rpc::encode_progress)
+    } else if is(FrameKind::StoreMeta) {
+        both(snapshot::decode_applied_state(bytes)?, snapshot::encode_applied_state)
+    } else if is(FrameKind::Snapshot) {
         both(snapshot::decode(bytes)?, |(at, machine)| snapshot::encode(machine, at))
     } else {
-        both(rpc::read_opaque(bytes, Kind::Forward)?.to_vec(), |body| {
-            rpc::opaque(Kind::Forward, body)
+        both(rpc::decode_opaque(bytes, FrameKind::Forward)?.to_vec(), |body| {
+            rpc::encode_opaque(FrameKind::Forward, body)
         })
     }
 }
@@ -328,9 +336,13 @@ fn messages_and_snapshots_keep_their_bytes() {
     let applied_state = AppliedState { meta: meta(), hash: Hash([9; 32]) };
     let mut machine = Machine::default();
     samples::records().into_iter().for_each(|record| machine.load(record));
-    let append =
-        rpc::Append { vote, prev_log_id: Some(id(2, 6)), leader_commit: None, entries: entries() };
-    let mut ask = rpc::AskVote::new(Vote::new(5, 2), Some(id(3, 9)));
+    let append = rpc::AppendRequest {
+        vote,
+        prev_log_id: Some(id(2, 6)),
+        leader_commit: None,
+        entries: entries(),
+    };
+    let mut ask = rpc::RequestVote::new(Vote::new(5, 2), Some(id(3, 9)));
     ask.leadership_transfer = true;
     let voted = rpc::VoteReply { vote, vote_granted: true, last_log_id: Some(id(3, 9)) };
     let progress = rpc::Progress {
@@ -346,30 +358,33 @@ fn messages_and_snapshots_keep_their_bytes() {
     let unflushed = TransferLeaderError::LogNotFlushed { expected: Some(id(3, 9)), actual: None };
     let audited: Vec<_> = machine.audit().values().take(2).cloned().collect();
     let samples = [
-        ("append", rpc::append(&append)),
-        ("appended", rpc::appended(&Ok(Some(id(3, 9))))),
-        ("appended conflict", rpc::appended(&Err(StreamAppendError::Conflict(id(3, 9))))),
-        ("appended higher", rpc::appended(&Err(StreamAppendError::HigherVote(vote)))),
-        ("ask vote", rpc::ask_vote(&ask)),
-        ("voted", rpc::voted(&voted)),
-        ("progress", rpc::progress(&progress)),
-        ("chunk", rpc::chunk(&chunk)),
-        ("taken next", rpc::taken(&ChunkReply::Next(9))),
-        ("taken done", rpc::taken(&ChunkReply::Done(vote))),
-        ("transfer", rpc::transfer(&rpc::Transfer::new(vote, 3, Some(id(3, 9))))),
-        ("transferred", rpc::transferred(&Ok(()))),
-        ("transferred changed", rpc::transferred(&Err(changed))),
-        ("transferred unflushed", rpc::transferred(&Err(unflushed))),
-        ("read index", rpc::read_index(true)),
-        ("read from", rpc::read_from(ReadFrom { index: 9, term: 4 })),
-        ("audit fetch", rpc::audit_fetch(5, 100)),
-        ("audit bodies", rpc::audit_bodies(&audited)),
-        ("forward", rpc::opaque(Kind::Forward, b"opaque")),
-        ("standing", snapshot::applied_state(&applied_state)),
+        ("append", rpc::encode_append(&append)),
+        ("appended", rpc::encode_append_reply(&Ok(Some(id(3, 9))))),
+        (
+            "appended conflict",
+            rpc::encode_append_reply(&Err(StreamAppendError::Conflict(id(3, 9)))),
+        ),
+        ("appended higher", rpc::encode_append_reply(&Err(StreamAppendError::HigherVote(vote)))),
+        ("ask vote", rpc::encode_vote_request(&ask)),
+        ("voted", rpc::encode_vote_reply(&voted)),
+        ("progress", rpc::encode_progress(&progress)),
+        ("chunk", rpc::encode_chunk(&chunk)),
+        ("taken next", rpc::encode_chunk_reply(&ChunkReply::Next(9))),
+        ("taken done", rpc::encode_chunk_reply(&ChunkReply::Done(vote))),
+        ("transfer", rpc::encode_transfer(&rpc::LeaderTransfer::new(vote, 3, Some(id(3, 9))))),
+        ("transferred", rpc::encode_transfer_reply(&Ok(()))),
+        ("transferred changed", rpc::encode_transfer_reply(&Err(changed))),
+        ("transferred unflushed", rpc::encode_transfer_reply(&Err(unflushed))),
+        ("read index", rpc::encode_read_index(true)),
+        ("read from", rpc::encode_read_index_reply(ReadFrom { index: 9, term: 4 })),
+        ("audit fetch", rpc::encode_audit_fetch(5, 100)),
+        ("audit bodies", rpc::encode_audit_entries(&audited)),
+        ("forward", rpc::encode_opaque(FrameKind::Forward, b"opaque")),
+        ("standing", snapshot::encode_applied_state(&applied_state)),
         ("snapshot", snapshot::encode(&machine, &applied_state)),
     ];
     let samples = samples.map(|(name, bytes)| (name.to_owned(), bytes.expect("encodes")));
-    golden("messages.v1.txt", samples.into(), any_message);
+    check_golden_file("messages.v1.txt", samples.into(), round_trip_message);
 }
 
 /// Runs every decoder on the bytes.
@@ -377,33 +392,33 @@ fn decode_everything(bytes: &[u8]) {
     drop(command::decode(bytes));
     drop(record::decode(bytes));
     drop(log::decode_record(bytes));
-    drop(any_message(bytes));
+    drop(round_trip_message(bytes));
     drop(snapshot::decode(bytes));
-    drop(snapshot::read_applied_state(bytes));
+    drop(snapshot::decode_applied_state(bytes));
 }
 
-const KINDS: [Kind; 21] = [
-    Kind::Command,
-    Kind::Record,
-    Kind::Snapshot,
-    Kind::StoreMeta,
-    Kind::LogVote,
-    Kind::LogAppend,
-    Kind::LogTruncate,
-    Kind::LogPurge,
-    Kind::LogCommitted,
-    Kind::LogDisk,
-    Kind::Append,
-    Kind::Appended,
-    Kind::AskVote,
-    Kind::Voted,
-    Kind::SnapshotChunk,
-    Kind::SnapshotTaken,
-    Kind::TransferLeader,
-    Kind::TransferAnswer,
-    Kind::ReadIndex,
-    Kind::AuditFetch,
-    Kind::AuditBodies,
+const KINDS: [FrameKind; 21] = [
+    FrameKind::Command,
+    FrameKind::Record,
+    FrameKind::Snapshot,
+    FrameKind::StoreMeta,
+    FrameKind::LogVote,
+    FrameKind::LogAppend,
+    FrameKind::LogTruncate,
+    FrameKind::LogPurge,
+    FrameKind::LogCommitted,
+    FrameKind::LogDisk,
+    FrameKind::AppendRequest,
+    FrameKind::AppendResponse,
+    FrameKind::VoteRequest,
+    FrameKind::VoteResponse,
+    FrameKind::SnapshotChunk,
+    FrameKind::SnapshotChunkResponse,
+    FrameKind::TransferLeader,
+    FrameKind::TransferLeaderResponse,
+    FrameKind::ReadIndex,
+    FrameKind::AuditFetch,
+    FrameKind::AuditFetchResponse,
 ];
 
 proptest! {
@@ -425,13 +440,13 @@ proptest! {
 
     /// Corrupts one byte of a command, and wraps the result in a frame with a valid checksum.
     #[test]
-    fn bent_commands_never_panic(which in 0usize..24, at in any::<prop::sample::Index>(), byte: u8) {
+    fn corrupted_commands_never_panic(which in 0usize..24, at in any::<prop::sample::Index>(), byte: u8) {
         let entry = samples::entry(samples::commands().swap_remove(which));
         let good = command::encode(&entry).expect("encodes");
-        let mut body = good[frame::HEADER..].to_vec();
+        let mut body = good[frame::HEADER_BYTES..].to_vec();
         let at = at.index(body.len());
         body[at] = byte;
-        let bytes = frame::frame(Kind::Command, 1, |out| {
+        let bytes = frame::frame(FrameKind::Command, 1, |out| {
             out.extend_from_slice(&body);
             Ok(())
         }).expect("encodes");
@@ -444,20 +459,20 @@ fn a_command_too_large_for_the_log_is_refused() {
     use cryptorun_core::model::command::{Command, Deny};
     let reason = "x".repeat(ENTRY_MAX);
     let deny = Deny { promotion: cryptorun_core::model::promotion::PromotionId(1), reason };
-    let said = Payload::new(samples::entry(Command::Deny(deny)));
-    assert!(matches!(said, Err(CodecError::TooLarge { .. })));
+    let result = Payload::new(samples::entry(Command::Deny(deny)));
+    assert!(matches!(result, Err(RaftCodecError::TooLarge { .. })));
 }
 
 #[test]
 fn record_keys_are_unique_and_numbers_sort_as_numbers() {
     use cryptorun_core::model::record::RecordKey;
-    let key = |number| record::key(&RecordKey::Audit(number)).expect("encodes");
+    let key = |number| record::encode_key(&RecordKey::Audit(number)).expect("encodes");
     assert!(key(9) < key(10) && key(255) < key(256));
-    assert_ne!(key(9), record::key(&RecordKey::Review(9)).expect("encodes"));
+    assert_ne!(key(9), record::encode_key(&RecordKey::Review(9)).expect("encodes"));
 }
 
 #[test]
-fn a_program_that_the_cluster_has_left_behind_says_what_to_install() {
+fn outdated_program_reports_what_to_install() {
     let at = |version| {
         let mut machine = Machine::default();
         for record in samples::records() {
@@ -478,7 +493,7 @@ fn a_program_that_the_cluster_has_left_behind_says_what_to_install() {
 }
 
 #[test]
-fn an_entry_that_raises_the_version_beyond_this_program_is_foreseen() {
+fn unsupported_version_upgrade_is_detected_before_it_is_applied() {
     let change = |to| Change::ClusterVersion { from: to - 1, to };
     let ask = |to| {
         let command = Command::ProposeRules(ProposeRules { change: change(to), reason: None });

@@ -4,7 +4,7 @@ use super::*;
 use crate::audit_log::AuditLog;
 use crate::disk_id::MemberDisks;
 use crate::snapshot::Snapshots;
-use crate::state_machine::{Blocking, StateMachine, StateMachineParts};
+use crate::state_machine::{Blocking, StateMachine, StateMachineConfig};
 use crate::state_store::MemoryStore;
 use crate::types::{EntryPayload, LeaderId};
 use cryptorun_core::types::time::WallTime;
@@ -17,11 +17,14 @@ use openraft::storage::RaftLogStorageExt;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::time::Duration;
 
-fn driver() -> Driver {
-    Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(|| Duration::from_millis(1)) }
+fn driver() -> WriterMode {
+    WriterMode::Task {
+        spawn: Arc::new(TokioSpawn),
+        sync_delay: Arc::new(|| Duration::from_millis(1)),
+    }
 }
 
-pub(crate) fn open(disk: &SimDisk) -> Result<LogStore, StartError> {
+pub(crate) fn open(disk: &SimDisk) -> Result<LogStore, RaftStartError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     LogStore::open(
         disk,
@@ -30,12 +33,12 @@ pub(crate) fn open(disk: &SimDisk) -> Result<LogStore, StartError> {
         Some(64 << 10),
         driver(),
         Arc::new(NoGate),
-        drawn(),
+        new_disk_id(),
     )
 }
 
-fn drawn() -> DiskId {
-    DiskId::draw(&SeededRandom::new(7))
+fn new_disk_id() -> DiskId {
+    DiskId::generate(&SeededRandom::new(7))
 }
 
 struct Builder;
@@ -47,7 +50,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let owner = Owner::new(1, 1);
         let audit =
             AuditLog::open(disk.clone(), Path::new("audit"), owner, Some(64 << 10), driver());
-        let parts = StateMachineParts {
+        let parts = StateMachineConfig {
             id: 1,
             clock: Arc::new(ManualClock::new(WallTime(0))),
             store: Arc::new(MemoryStore::default()),
@@ -55,7 +58,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             snapshots: Snapshots::open(disk, Path::new("snapshots")).expect("opens"),
             audit: audit.expect("opens"),
             blocking: Blocking::Inline,
-            disks: Arc::new(MemberDisks::new(drawn())),
+            disks: Arc::new(MemberDisks::new(new_disk_id())),
             probe: None,
         };
         let log = open(&sim).expect("opens");
@@ -65,7 +68,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
 }
 
 #[tokio::test(start_paused = true)]
-async fn openraft_s_own_suite_passes() {
+async fn openraft_storage_suite_passes() {
     if let Err(error) = Suite::test_all(Builder).await {
         panic!("{error}");
     }
@@ -84,13 +87,13 @@ async fn fill(log: &mut LogStore, term: u64, range: std::ops::Range<u64>) {
     log.blocking_append(entries).await.expect("appends");
 }
 
-async fn held(log: &mut LogStore) -> Vec<LogId> {
+async fn log_ids(log: &mut LogStore) -> Vec<LogId> {
     let entries = log.try_get_log_entries(..).await.expect("reads");
     entries.into_iter().map(|entry| entry.log_id).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_acknowledged_is_there_after_a_power_cut() {
+async fn acknowledged_writes_survive_power_loss() {
     let disk = SimDisk::new();
     let mut log = open(&disk).expect("opens");
     log.save_vote(&Vote::new(3, 2)).await.expect("saves");
@@ -103,18 +106,18 @@ async fn what_was_acknowledged_is_there_after_a_power_cut() {
 
     let mut log = open(&disk.restarted()).expect("opens");
     assert_eq!(log.read_vote().await.expect("reads"), Some(Vote::new_committed(4, 2)));
-    assert_eq!(log.ends(), (Some(id(4, 7)), Some(id(3, 1))));
+    assert_eq!(log.last_and_purged(), (Some(id(4, 7)), Some(id(3, 1))));
     let kept = [id(3, 2), id(3, 3), id(4, 4), id(4, 5), id(4, 6), id(4, 7)];
-    assert_eq!(held(&mut log).await, kept);
+    assert_eq!(log_ids(&mut log).await, kept);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_keeps_its_id_as_long_as_its_log_and_a_wiped_one_has_another() {
+async fn disk_id_survives_purges_but_not_a_wipe() {
     let on = |disk: &SimDisk, seed| {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         let (gate, size) = (Arc::new(NoGate), Some(64 << 10));
         let (dir, owner) = (Path::new("log"), Owner::new(1, 1));
-        let drawn = DiskId::draw(&SeededRandom::new(seed));
+        let drawn = DiskId::generate(&SeededRandom::new(seed));
         LogStore::open(disk, dir, owner, size, driver(), gate, drawn).expect("opens")
     };
     let disk = SimDisk::new();
@@ -133,7 +136,7 @@ async fn a_disk_keeps_its_id_as_long_as_its_log_and_a_wiped_one_has_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_segments_go_and_the_small_state_stays() {
+async fn removing_old_segments_keeps_the_vote_and_purge_mark() {
     let disk = SimDisk::new();
     let mut log = open(&disk).expect("opens");
     log.save_vote(&Vote::new_committed(9, 1)).await.expect("saves");
@@ -149,12 +152,12 @@ async fn old_segments_go_and_the_small_state_stays() {
 
     let mut log = open(&disk.restarted()).expect("opens");
     assert_eq!(log.read_vote().await.expect("reads"), Some(Vote::new_committed(9, 1)));
-    assert_eq!(log.ends(), (Some(id(9, 19_999)), Some(id(9, 18_900))));
-    assert_eq!(held(&mut log).await.len(), 1099);
+    assert_eq!(log.last_and_purged(), (Some(id(9, 19_999)), Some(id(9, 18_900))));
+    assert_eq!(log_ids(&mut log).await.len(), 1099);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_mark_ahead_of_the_entries_is_cut_back() {
+async fn commit_mark_is_clamped_to_the_last_entry() {
     let disk = SimDisk::new();
     let mut log = open(&disk).expect("opens");
     fill(&mut log, 1, 0..3).await;
@@ -174,6 +177,6 @@ async fn another_nodes_disk_is_refused() {
     let disk: Arc<dyn Disk> = Arc::new(disk.restarted());
     let other = Owner::new(1, 2);
     let (gate, size) = (Arc::new(NoGate), Some(64 << 10));
-    let opened = LogStore::open(disk, Path::new("log"), other, size, driver(), gate, drawn());
-    assert!(matches!(opened.err(), Some(StartError::Log(_))));
+    let opened = LogStore::open(disk, Path::new("log"), other, size, driver(), gate, new_disk_id());
+    assert!(matches!(opened.err(), Some(RaftStartError::Log(_))));
 }

@@ -26,49 +26,49 @@ fn at(index: u64) -> LogId {
 }
 
 /// Returns an append request with the entries after `prev` up to `last`, and this commit index.
-fn append(prev: u64, last: u64, committed: u64) -> Append {
+fn append(prev: u64, last: u64, committed: u64) -> AppendRequest {
     let vote = Vote::new_committed(1, 1);
     let entry = |index| LogEntry { log_id: at(index), payload: EntryPayload::Blank };
     let entries = (prev + 1..=last).map(entry).collect();
-    Append { vote, prev_log_id: Some(at(prev)), entries, leader_commit: Some(at(committed)) }
+    AppendRequest { vote, prev_log_id: Some(at(prev)), entries, leader_commit: Some(at(committed)) }
 }
 
 /// An append pipeline driven by the test: its input, the peer's end of the stream, and its responses.
-struct Fed {
-    input: mpsc::UnboundedSender<Append>,
+struct TestPipeline {
+    input: mpsc::UnboundedSender<AppendRequest>,
     peer: Duplex,
-    answers: BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>,
+    responses: BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>,
 }
 
-async fn fed() -> Fed {
+async fn start_pipeline() -> TestPipeline {
     let (ours, peer) = Duplex::pair(8);
     let peers = Arc::new(OnePeer(Arc::new(Mutex::new(Some(ours)))));
-    let next = crate::next_index::tests::empty();
+    let next_index = crate::next_index::tests::empty();
     let (applied, timing) = (tokio::sync::watch::channel(0).1, Timing::of(Profile::Local));
-    let recovery = Arc::new(Recovery::new(1, next.log(), peers.clone(), applied, &timing));
-    let connection = Box::leak(Box::new(Connection { peers, next, recovery, to: 2 }));
+    let recovery = Arc::new(Recovery::new(1, next_index.log(), peers.clone(), applied, &timing));
+    let connection = Box::leak(Box::new(Connection { peers, next_index, recovery, to: 2 }));
     let (input, requests) = mpsc::unbounded_channel();
     let requests = Box::pin(futures_util::stream::unfold(requests, |mut requests| async move {
         requests.recv().await.map(|request| (request, requests))
     }));
     let option = RPCOption::new(Duration::from_secs(1));
-    let answers =
+    let responses =
         connection.stream_append(requests, option).await.expect("the stream is opened lazily");
-    Fed { input, peer, answers }
+    TestPipeline { input, peer, responses }
 }
 
-impl Fed {
+impl TestPipeline {
     /// Runs the pipeline for `within`, and returns the requests that it sent as (entry count, commit index).
-    async fn left(&mut self, within: Duration) -> Vec<(usize, u64)> {
+    async fn sent_requests(&mut self, within: Duration) -> Vec<(usize, u64)> {
         let mut left = Vec::new();
         let read = async {
             loop {
                 tokio::select! {
                     biased;
-                    answer = self.answers.next() => panic!("answered {answer:?}"),
+                    answer = self.responses.next() => panic!("answered {answer:?}"),
                     message = self.peer.rx.recv() => {
                         let message = message.expect("the pipeline is open");
-                        let request = rpc::read_append(&message).expect("an append");
+                        let request = rpc::decode_append(&message).expect("an append");
                         let committed = request.leader_commit.expect("always given");
                         left.push((request.entries.len(), committed.index));
                     }
@@ -82,40 +82,40 @@ impl Fed {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_leaves_with_the_entries_that_follow_it() {
-    let mut fed = fed().await;
+async fn commit_index_is_sent_with_the_next_entries() {
+    let mut fed = start_pipeline().await;
     fed.input.send(append(4, 5, 4)).expect("taken");
     fed.input.send(append(5, 5, 5)).expect("taken");
-    assert_eq!(fed.left(Duration::ZERO).await, [(1, 4)]);
+    assert_eq!(fed.sent_requests(Duration::ZERO).await, [(1, 4)]);
     fed.input.send(append(5, 7, 5)).expect("taken");
-    assert_eq!(fed.left(COMMIT_WAITS * 3).await, [(2, 5)]);
+    assert_eq!(fed.sent_requests(COMMIT_INDEX_DELAY * 3).await, [(2, 5)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_nothing_follows_leaves_in_time() {
-    let mut fed = fed().await;
+async fn lone_commit_index_is_sent_after_the_delay() {
+    let mut fed = start_pipeline().await;
     fed.input.send(append(5, 5, 5)).expect("taken");
-    assert_eq!(fed.left(Duration::ZERO).await, []);
-    tokio::time::advance(COMMIT_WAITS / 2).await;
+    assert_eq!(fed.sent_requests(Duration::ZERO).await, []);
+    tokio::time::advance(COMMIT_INDEX_DELAY / 2).await;
     // A later request does not extend the deadline.
     fed.input.send(append(5, 5, 6)).expect("taken");
-    assert_eq!(fed.left(COMMIT_WAITS).await, [(0, 6)]);
+    assert_eq!(fed.sent_requests(COMMIT_INDEX_DELAY).await, [(0, 6)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_request_of_a_stream_waits_for_nothing() {
-    let Fed { input, mut peer, mut answers } = fed().await;
+async fn last_request_of_a_stream_is_not_deferred() {
+    let TestPipeline { input, mut peer, mut responses } = start_pipeline().await;
     input.send(append(5, 5, 5)).expect("taken");
     drop(input);
     let begun = Instant::now();
     let answer = async {
         peer.rx.recv().await.expect("the request was sent");
         let matched: StreamAppendResult<TypeConfig> = Ok(Some(at(5)));
-        let bytes = rpc::appended(&matched).expect("it encodes");
+        let bytes = rpc::encode_append_reply(&matched).expect("it encodes");
         peer.tx.send(bytes.into()).await.expect("taken");
     };
-    let (answered, ()) = tokio::join!(answers.next(), answer);
+    let (answered, ()) = tokio::join!(responses.next(), answer);
     assert!(matches!(answered, Some(Ok(Ok(Some(id)))) if id == at(5)));
     assert_eq!(begun.elapsed(), Duration::ZERO);
-    assert!(answers.next().await.is_none());
+    assert!(responses.next().await.is_none());
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::log_store::PAYLOAD_MAX;
+use crate::log_store::APPEND_ENTRIES_MAX;
 use crate::log_store::tests::open;
 use crate::types::{EntryPayload, LogEntry, Vote};
 use cryptorun_platform::disk::SimDisk;
@@ -34,65 +34,65 @@ async fn leading(own: u64) -> NextIndex {
 }
 
 /// Records a vote response, granted or not, in which the follower reports `end` as its last log id.
-fn voted(next: &NextIndex, term: u64, granted: bool, end: LogId) {
-    let asked = AskVote::new(Vote::new(term, 1), Some(id(1, 99)));
-    let answer = VoteReply::new(Vote::new(term, 1), Some(end), granted);
-    next.voted(FOLLOWER, &asked, &answer);
+fn record_vote(next: &NextIndex, term: u64, granted: bool, end: LogId) {
+    let request = RequestVote::new(Vote::new(term, 1), Some(id(1, 99)));
+    let response = VoteReply::new(Vote::new(term, 1), Some(end), granted);
+    next.record_vote(FOLLOWER, &request, &response);
 }
 
 /// Returns the append with which openraft's binary search would probe at index `middle`.
-fn search(middle: u64) -> Append {
+fn probe_at(middle: u64) -> AppendRequest {
     let entries = vec![entry(id(1, middle + 1))];
     let prev_log_id = Some(id(1, middle));
-    Append { vote: Vote::new_committed(9, 1), prev_log_id, entries, leader_commit: None }
+    AppendRequest { vote: Vote::new_committed(9, 1), prev_log_id, entries, leader_commit: None }
 }
 
 /// Returns the previous log id and the entry ids of the append that replaces a probe at `middle`.
-fn aimed(next: &NextIndex, middle: u64) -> Option<(Option<LogId>, Vec<LogId>)> {
-    let append = next.aim(FOLLOWER, &search(middle))?;
+fn rewritten_probe(next: &NextIndex, middle: u64) -> Option<(Option<LogId>, Vec<LogId>)> {
+    let append = next.skip_ahead(FOLLOWER, &probe_at(middle))?;
     Some((append.prev_log_id, append.entries.iter().map(|entry| entry.log_id).collect()))
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_append_begins_where_the_voter_said_that_its_log_ends() {
+async fn first_append_starts_at_the_voters_reported_log_end() {
     let next = leading(100).await;
-    voted(&next, 9, true, id(1, 97));
+    record_vote(&next, 9, true, id(1, 97));
     let missing = vec![id(1, 98), id(1, 99), id(9, 100)];
     for _ in 0..2 {
         // The result is repeatable, so that a lost append can be retried.
-        assert_eq!(aimed(&next, 50), Some((Some(id(1, 97)), missing.clone())));
+        assert_eq!(rewritten_probe(&next, 50), Some((Some(id(1, 97)), missing.clone())));
     }
-    assert_eq!(aimed(&next, 98), None);
+    assert_eq!(rewritten_probe(&next, 98), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_far_behind_is_searched_for_and_gets_no_more_at_once_than_any() {
+async fn lagging_follower_is_probed_and_gets_a_bounded_batch() {
     let next = leading(1000).await;
     let end = id(1, 10);
-    voted(&next, 9, true, end);
+    record_vote(&next, 9, true, end);
     // Not replaced: the response would be below the index that openraft probed.
-    assert_eq!(aimed(&next, 500), None);
-    next.conflicted(FOLLOWER, id(1, 500));
-    let (prev, entries) = aimed(&next, 8).expect("is below its end");
-    assert_eq!((prev, entries.len() as u64), (Some(end), PAYLOAD_MAX));
+    assert_eq!(rewritten_probe(&next, 500), None);
+    next.record_conflict(FOLLOWER, id(1, 500));
+    let (prev, entries) = rewritten_probe(&next, 8).expect("is below its end");
+    assert_eq!((prev, entries.len() as u64), (Some(end), APPEND_ENTRIES_MAX));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_certain_is_left_to_the_search() {
+async fn uncertain_log_end_falls_back_to_binary_search() {
     let next = leading(100).await;
-    assert_eq!(aimed(&next, 50), None, "the follower has not voted");
+    assert_eq!(rewritten_probe(&next, 50), None, "the follower has not voted");
     for (why, term, granted, end) in [
         ("another leader's", 8, true, id(1, 97)),
         ("no vote", 9, false, id(1, 97)),
         ("an entry that the leader does not hold", 9, true, id(2, 97)),
         ("one beyond its log", 9, true, id(1, 200)),
     ] {
-        voted(&next, term, granted, end);
-        assert_eq!(aimed(&next, 50), None, "{why}");
+        record_vote(&next, term, granted, end);
+        assert_eq!(rewritten_probe(&next, 50), None, "{why}");
     }
-    voted(&next, 9, true, id(1, 97));
-    next.conflicted(FOLLOWER, id(1, 97));
-    assert_eq!(aimed(&next, 50), None, "the follower reported a conflict");
+    record_vote(&next, 9, true, id(1, 97));
+    next.record_conflict(FOLLOWER, id(1, 97));
+    assert_eq!(rewritten_probe(&next, 50), None, "the follower reported a conflict");
 }
 
 impl NextIndex {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Proposal;
-use crate::settings::Io;
+use crate::settings::IoMode;
 use crate::state_store::MemoryStore;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{
@@ -42,12 +42,12 @@ impl Clock for SimClock {
 type Services = Arc<Mutex<BTreeMap<u64, Arc<dyn Service>>>>;
 
 /// A transport that reaches every node in `services` without delay.
-struct Direct {
+struct DirectPeers {
     me: u64,
     services: Services,
 }
 
-impl Direct {
+impl DirectPeers {
     fn target(&self, to: u64) -> Result<(Arc<dyn Service>, Peer), CallError> {
         let services = lock(&self.services);
         // A stopped node can neither receive nor send.
@@ -63,7 +63,7 @@ impl Direct {
 }
 
 #[async_trait]
-impl Peers for Direct {
+impl Peers for DirectPeers {
     async fn call(
         &self,
         to: u64,
@@ -106,7 +106,7 @@ impl Cluster {
         for id in 1..=3 {
             cluster.start(id, SimDisk::new(), MemoryStore::default()).await;
         }
-        let members = (1..=3).map(|id| (id, cluster.joining(id))).collect();
+        let members = (1..=3).map(|id| (id, cluster.member_with_disk(id))).collect();
         cluster.node(1).initialize(members).await.expect("initializes");
         cluster.leader().await;
         cluster
@@ -116,8 +116,8 @@ impl Cluster {
         self.starts += 1;
         let known = (1..=4).map(|id| (id, member(id))).collect();
         let timing = Timing::of(Profile::Local);
-        let mut settings = NodeSettings::new(id, "test", PathBuf::from("n"), timing, known);
-        settings.io = Io::Tasks(Arc::new(|| Duration::from_millis(1)));
+        let mut settings = RaftSettings::new(id, "test", PathBuf::from("n"), timing, known);
+        settings.io = IoMode::Tasks(Arc::new(|| Duration::from_millis(1)));
         settings.segment_bytes = Some(256 << 10);
         (settings.snapshot_every, settings.keep_entries) = (50, 10);
         let on: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -127,14 +127,14 @@ impl Cluster {
             spawn: Arc::new(TokioSpawn),
             disk: on,
         };
-        let peers = Arc::new(Direct { me: id, services: self.services.clone() });
+        let peers = Arc::new(DirectPeers { me: id, services: self.services.clone() });
         let node = Node::start(settings, platform, peers, Arc::new(store)).await.expect("starts");
         lock(&self.services).insert(id, node.service());
         self.nodes.insert(id, (node, disk));
     }
 
     /// Returns the member entry with which node `id` joins, including its disk id.
-    fn joining(&self, id: u64) -> Member {
+    fn member_with_disk(&self, id: u64) -> Member {
         Member { disk: Some(self.node(id).disk()), ..member(id) }
     }
 
@@ -175,7 +175,7 @@ impl Cluster {
         panic!("no leader accepted the proposal");
     }
 
-    async fn found(&self) -> Committed {
+    async fn initialize(&self) -> Committed {
         let admin = Grant { role: Role::Admin, tier: None, region: None };
         let config = ClusterConfig {
             version: 1,
@@ -196,7 +196,7 @@ impl Cluster {
         self.propose(Actor::Node(1), found).await
     }
 
-    async fn level(&self) {
+    async fn wait_until_caught_up(&self) {
         let last = self.leader().await;
         let index = self.node(last).read(Consistency::Linearizable).await.expect("reads").index;
         for (node, _) in self.nodes.values() {
@@ -207,13 +207,13 @@ impl Cluster {
 
 use crate::propose::Committed;
 
-fn session(number: u64) -> Command {
+fn open_session(number: u64) -> Command {
     let session = SessionKey { worker: "w".into(), boot: number };
     let addresses = WorkerAddresses::default();
     Command::OpenSession(OpenSession { session, region: "region-1".into(), addresses })
 }
 
-fn asked(number: u64) -> RequestKey {
+fn request_key(number: u64) -> RequestKey {
     RequestKey { identity: "w".to_owned(), key: number.to_string() }
 }
 
@@ -222,9 +222,9 @@ fn worker() -> Actor {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_is_answered_and_read_on_every_node() {
+async fn committed_command_is_readable_on_every_node() {
     let cluster = Cluster::of_three().await;
-    let done = cluster.found().await;
+    let done = cluster.initialize().await;
     assert_eq!(done.answer, Ok(Outcome::Done));
     for (node, _) in cluster.nodes.values() {
         let read = node.read(Consistency::Linearizable).await.expect("reads");
@@ -232,20 +232,20 @@ async fn a_command_is_answered_and_read_on_every_node() {
         let id = node.with_machine(|machine| machine.cluster().map(|cluster| cluster.id));
         assert_eq!(id, Some(ClusterId(7)));
     }
-    cluster.level().await;
+    cluster.wait_until_caught_up().await;
     let hashes: BTreeSet<_> = cluster.nodes.values().map(|(node, _)| node.state_hash()).collect();
     assert_eq!(hashes.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_raised_version_is_in_the_state_store_before_the_answer() {
+async fn raised_version_is_stored_before_the_response() {
     let mut cluster = Cluster::of_three().await;
     let stores: BTreeMap<_, _> = (1..=3).map(|id| (id, MemoryStore::default())).collect();
     for (id, store) in &stores {
         let disk = cluster.crash(*id);
         cluster.start(*id, disk, store.clone()).await;
     }
-    cluster.found().await;
+    cluster.initialize().await;
     let leader = cluster.leader().await;
     let version = SetClusterVersion { version: 2 };
     let raise = Proposal::new(Actor::Person("root".into()), Command::SetClusterVersion(version));
@@ -256,14 +256,14 @@ async fn a_raised_version_is_in_the_state_store_before_the_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_appended_is_in_flight_until_it_is_applied_or_nobody_asks_any_more() {
+async fn proposal_is_in_flight_until_applied_or_cancelled() {
     let cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let leader = cluster.node(cluster.leader().await);
     let mut appended = leader.appended();
     let shown = || leader.in_flight().into_values().map(|entry| entry.command.clone());
     for awaited in [true, false] {
-        let command = session(u64::from(awaited));
+        let command = open_session(u64::from(awaited));
         let mut answer = Box::pin(leader.propose(Proposal::new(worker(), command.clone())));
         tokio::select! {
             biased;
@@ -281,27 +281,27 @@ async fn what_was_appended_is_in_flight_until_it_is_applied_or_nobody_asks_any_m
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_say_who_leads_and_append_nothing() {
+async fn followers_reject_proposals_and_name_the_leader() {
     let cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     for (id, (node, _)) in cluster.nodes.iter().filter(|(id, _)| **id != leader) {
-        let said = node.propose(Proposal::new(worker(), Command::Tick)).await;
+        let response = node.propose(Proposal::new(worker(), Command::Tick)).await;
         let expected = crate::ProposeError::NotLeader { leader };
-        assert_eq!(said, Err(expected), "node {id}");
+        assert_eq!(response, Err(expected), "node {id}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn log_time_counts_the_shortest_election_and_no_longer_outage() {
+async fn log_time_counts_an_election_but_not_a_long_outage() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let begun = tokio::time::Instant::now();
-    let before = cluster.propose(worker(), session(1)).await.stamp.log;
+    let before = cluster.propose(worker(), open_session(1)).await.stamp.log;
     assert!(before >= LogTime(5_000), "{before}");
     let dead = cluster.leader().await;
     let disk = cluster.crash(dead);
-    let after = cluster.propose(worker(), session(2)).await.stamp.log;
+    let after = cluster.propose(worker(), open_session(2)).await.stamp.log;
     let (counted, passed) = (after.since(before), Millis::from(begun.elapsed()));
     assert!((450..=passed.0).contains(&counted.0), "{counted} of {passed}");
 
@@ -310,16 +310,16 @@ async fn log_time_counts_the_shortest_election_and_no_longer_outage() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     // The restarted node's log is older, so the node that stayed up is elected.
     cluster.start(dead, disk, MemoryStore::default()).await;
-    let later = cluster.propose(worker(), session(3)).await.stamp.log;
+    let later = cluster.propose(worker(), open_session(3)).await.stamp.log;
     assert!(later.since(after).0 < 300, "{after} {later}");
     cluster.start(second, second_disk, MemoryStore::default()).await;
-    cluster.level().await;
+    cluster.wait_until_caught_up().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_a_wrong_clock_stamps_the_agreed_time_and_resigns() {
     let cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let first = cluster.leader().await;
     let peers: Vec<u64> = cluster.nodes.keys().copied().filter(|id| *id != first).collect();
     let clock = cluster.node(first).clock();
@@ -330,7 +330,7 @@ async fn a_leader_with_a_wrong_clock_stamps_the_agreed_time_and_resigns() {
     assert_eq!(cluster.leader().await, first, "one peer is no majority");
 
     clock.record(peers[1], agreed + Millis::secs(5), Duration::ZERO);
-    cluster.propose(worker(), session(1)).await;
+    cluster.propose(worker(), open_session(1)).await;
     let stamped = cluster.node(first).with_machine(|machine| machine.now().wall);
     assert!(stamped.since(agreed) < Millis::secs(6), "{stamped} after {agreed}");
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -340,12 +340,12 @@ async fn a_leader_with_a_wrong_clock_stamps_the_agreed_time_and_resigns() {
 #[tokio::test(start_paused = true)]
 async fn leadership_moves_on_request_and_before_a_shutdown() {
     let cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let first = cluster.leader().await;
     let second = cluster.nodes.keys().copied().find(|id| *id != first).expect("three nodes");
     cluster.node(first).transfer_leader(second).await.expect("hands over");
     assert_eq!(cluster.leader().await, second);
-    cluster.propose(worker(), session(1)).await;
+    cluster.propose(worker(), open_session(1)).await;
     lock(&cluster.services).contains_key(&second);
     cluster.node(second).shutdown().await;
     lock(&cluster.services).remove(&second);
@@ -354,20 +354,20 @@ async fn leadership_moves_on_request_and_before_a_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_away_gets_a_snapshot_and_its_audit_bodies() {
+async fn lagging_node_receives_a_snapshot_and_missing_audit_entries() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let away = cluster.nodes.keys().copied().find(|id| *id != 1).expect("three nodes");
     let away = if cluster.leader().await == away { 1 } else { away };
     let disk = cluster.crash(away);
     for number in 1..200 {
-        cluster.propose(worker(), session(number)).await;
+        cluster.propose(worker(), open_session(number)).await;
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     let leader = cluster.leader().await;
     assert!(cluster.node(leader).metrics().purged > Some(100), "the log was not purged");
     cluster.start(away, disk, MemoryStore::default()).await;
-    cluster.level().await;
+    cluster.wait_until_caught_up().await;
     assert_eq!(cluster.node(away).state_hash(), cluster.node(leader).state_hash());
     tokio::time::sleep(Duration::from_secs(30)).await;
     let theirs = cluster.node(leader).audit(1, 1000).await.expect("reads");
@@ -377,18 +377,18 @@ async fn a_node_that_was_away_gets_a_snapshot_and_its_audit_bodies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_three_come_back_from_a_power_cut_with_everything_acknowledged() {
+async fn acknowledged_entries_survive_power_loss_on_all_nodes() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let mut last = 0;
     for number in 1..90 {
-        last = cluster.propose(worker(), session(number)).await.index;
+        last = cluster.propose(worker(), open_session(number)).await.index;
     }
     let disks: Vec<(u64, SimDisk)> = (1..=3).map(|id| (id, cluster.crash(id))).collect();
     for (id, disk) in disks {
         cluster.start(id, disk, MemoryStore::default()).await;
     }
-    cluster.level().await;
+    cluster.wait_until_caught_up().await;
     for (node, _) in cluster.nodes.values() {
         assert!(node.applied_index() >= last);
         let open = node.with_machine(|machine| machine.sessions().len());
@@ -398,9 +398,9 @@ async fn all_three_come_back_from_a_power_cut_with_everything_acknowledged() {
 
 /// The last leader's followers campaign first. If all nodes restarted, one of them campaigns after the delay.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_just_started_lets_others_stand_for_election_first() {
+async fn restarted_node_lets_other_nodes_campaign_first() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let old = cluster.leader().await;
     let disk = cluster.crash(old);
     cluster.start(old, disk, MemoryStore::default()).await;
@@ -418,15 +418,15 @@ async fn a_node_that_has_just_started_lets_others_stand_for_election_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_refuses_gives_the_lead_away_and_comes_back_alone() {
+async fn leader_with_full_disk_rejects_commands_resigns_and_recovers() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
-    cluster.level().await;
+    cluster.initialize().await;
+    cluster.wait_until_caught_up().await;
     let full = cluster.leader().await;
     let disk = cluster.nodes[&full].1.clone();
     disk.set_capacity(Some(0));
     // Reuse 16 sessions to grow the log but not the state, because opening a session scans all the others.
-    let filler = |number: u64| session(number % 16);
+    let filler = |number: u64| open_session(number % 16);
     let mut refused = None;
     let mut last = 0;
     for number in 1..20_000 {
@@ -463,12 +463,12 @@ async fn a_full_disk_refuses_gives_the_lead_away_and_comes_back_alone() {
     assert_eq!(cluster.node(full).no_space(), None);
     let disk = cluster.crash(full);
     cluster.start(full, disk, MemoryStore::default()).await;
-    cluster.level().await;
+    cluster.wait_until_caught_up().await;
     assert!(cluster.node(full).applied_index() >= last);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stranger_and_an_impostor_are_refused() {
+async fn votes_from_non_members_and_impersonators_are_rejected() {
     let cluster = Cluster::of_three().await;
     let service = cluster.node(1).service();
     let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
@@ -477,33 +477,33 @@ async fn a_stranger_and_an_impostor_are_refused() {
         Peer::named(addr, id.expect("is an id"))
     };
     let vote = crate::types::Vote::new(99, 2);
-    let ask = crate::codec::rpc::AskVote::new(vote, None);
-    let ask = crate::codec::rpc::ask_vote(&ask).expect("encodes");
-    let body = cluster.node(2).0.disks.seal(1, &ask);
+    let ask = crate::codec::rpc::RequestVote::new(vote, None);
+    let ask = crate::codec::rpc::encode_vote_request(&ask).expect("encodes");
+    let body = cluster.node(2).0.disks.add_envelope(1, &ask);
     for stranger in [
         peer(Class::Worker, "region-2", "n2"),
         peer(Class::Node, "region-9", "n9"),
         peer(Class::Node, "region-3", "n3"),
     ] {
-        let said = service.call(&stranger, lane::VOTE, body.clone()).await;
-        assert!(said.is_err(), "{stranger:?}");
+        let response = service.call(&stranger, lane::VOTE, body.clone()).await;
+        assert!(response.is_err(), "{stranger:?}");
     }
     let itself = peer(Class::Node, "region-2", "n2");
     assert!(service.call(&itself, lane::VOTE, body).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wiped_node_has_no_voice_until_it_joins_under_another_number() {
+async fn wiped_node_cannot_vote_until_it_rejoins_with_a_new_id() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
-    cluster.level().await;
+    cluster.initialize().await;
+    cluster.wait_until_caught_up().await;
     let leader = cluster.leader().await;
     let wiped = (1..=3).find(|id| *id != leader).expect("a follower");
     let other = (1..=3).find(|id| *id != leader && *id != wiped).expect("another");
 
     cluster.crash(wiped);
     cluster.start(wiped, SimDisk::new(), MemoryStore::default()).await;
-    let done = cluster.propose(worker(), session(1)).await;
+    let done = cluster.propose(worker(), open_session(1)).await;
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!(
         cluster.node(wiped).applied_index(),
@@ -517,16 +517,16 @@ async fn a_wiped_node_has_no_voice_until_it_joins_under_another_number() {
     let read = cluster.node(leader).read(Consistency::Linearizable).await;
     assert!(read.is_err(), "{read:?}");
     cluster.start(other, disk, MemoryStore::default()).await;
-    cluster.propose(worker(), session(2)).await;
+    cluster.propose(worker(), open_session(2)).await;
 
     lock(&cluster.services).remove(&wiped);
     cluster.nodes.remove(&wiped);
     cluster.start(4, SimDisk::new(), MemoryStore::default()).await;
-    let joining = cluster.joining(4);
+    let joining = cluster.member_with_disk(4);
     let leader = cluster.leader().await;
     cluster.node(leader).add_learner(4, joining).await.expect("follows");
     cluster.node(leader).replace(wiped, 4).await.expect("votes in its place");
-    cluster.level().await;
+    cluster.wait_until_caught_up().await;
     assert!(cluster.node(4).applied_index() >= done.index);
     let members = cluster.node(leader).members();
     assert_eq!(members.voters, BTreeSet::from([leader, other, 4]));
@@ -535,18 +535,24 @@ async fn a_wiped_node_has_no_voice_until_it_joins_under_another_number() {
 
 /// Helpers that send raw peer messages and replace members.
 impl Cluster {
-    async fn says(&self, from: u64, to: u64, kind: u8, body: &[u8]) -> Result<Bytes, String> {
+    async fn call_service(
+        &self,
+        from: u64,
+        to: u64,
+        kind: u8,
+        body: &[u8],
+    ) -> Result<Bytes, String> {
         let Member { region, name, .. } = member(from);
         let id = SpiffeId::new("t", "test", Class::Node, region.as_str(), &name).expect("is an id");
         let peer = Peer::named(std::net::SocketAddr::from(([127, 0, 0, 1], 1)), id);
-        let message = self.node(from).0.disks.seal(to, body);
+        let message = self.node(from).0.disks.add_envelope(to, body);
         self.node(to).service().call(&peer, kind, message).await.map_err(|no| no.0)
     }
 
     /// Starts node `new` and makes it a voter in place of `old`.
     async fn replace(&mut self, old: u64, new: u64) {
         self.start(new, SimDisk::new(), MemoryStore::default()).await;
-        let joining = self.joining(new);
+        let joining = self.member_with_disk(new);
         let leader = self.leader().await;
         self.node(leader).add_learner(new, joining).await.expect("follows");
         self.node(leader).replace(old, new).await.expect("votes in its place");
@@ -554,47 +560,48 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_replaced_is_not_heard_though_the_hosts_file_still_names_it() {
+async fn replaced_node_is_rejected_even_if_still_configured() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let leader = cluster.leader().await;
     let old = (1..=3).find(|id| *id != leader).expect("a follower");
-    let ask = crate::codec::rpc::read_index(false).expect("encodes");
-    assert!(cluster.says(old, leader, lane::READ_INDEX, &ask).await.is_ok());
+    let ask = crate::codec::rpc::encode_read_index(false).expect("encodes");
+    assert!(cluster.call_service(old, leader, lane::READ_INDEX, &ask).await.is_ok());
     cluster.replace(old, 4).await;
-    let vote = crate::codec::rpc::AskVote::new(crate::types::Vote::new(99, old), None);
-    let vote = crate::codec::rpc::ask_vote(&vote).expect("encodes");
+    let vote = crate::codec::rpc::RequestVote::new(crate::types::Vote::new(99, old), None);
+    let vote = crate::codec::rpc::encode_vote_request(&vote).expect("encodes");
     for (kind, body) in [(lane::READ_INDEX, &ask), (lane::FORWARD, &ask), (lane::VOTE, &vote)] {
-        let said = cluster.says(old, leader, kind, body).await.expect_err("is rejected");
-        assert!(said.ends_with("is not a member"), "{said}");
+        let response =
+            cluster.call_service(old, leader, kind, body).await.expect_err("is rejected");
+        assert!(response.ends_with("is not a member"), "{response}");
     }
-    assert!(cluster.says(4, leader, lane::READ_INDEX, &ask).await.is_ok());
+    assert!(cluster.call_service(4, leader, lane::READ_INDEX, &ask).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_was_away_follows_one_that_joined_meanwhile() {
+async fn returning_member_follows_a_leader_that_joined_meanwhile() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let first = cluster.leader().await;
     let [away, old] = [1, 2].map(|step| (first + step - 1) % 3 + 1);
     let disk = cluster.crash(away);
     cluster.replace(old, 4).await;
     cluster.crash(old);
     cluster.node(first).transfer_leader(4).await.expect("hands over");
-    let last = cluster.propose(worker(), session(1)).await.index;
+    let last = cluster.propose(worker(), open_session(1)).await.index;
     cluster.start(away, disk, MemoryStore::default()).await;
     let caught_up = cluster.node(away).wait_applied(last, Duration::from_secs(30)).await;
     caught_up.expect("catches up with the new leader");
     // The returned node counts as a voter: the two remaining nodes form a quorum.
     cluster.crash(first);
-    cluster.propose(worker(), session(2)).await;
+    cluster.propose(worker(), open_session(2)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_is_started_again_elects_nobody_while_its_leader_reads_by_lease() {
+async fn restarted_follower_does_not_vote_during_the_leader_lease() {
     let mut cluster = Cluster::of_three().await;
-    cluster.found().await;
-    cluster.level().await;
+    cluster.initialize().await;
+    cluster.wait_until_caught_up().await;
     let leader = cluster.leader().await;
     let [follower, third] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
     let disk = cluster.crash(follower);
@@ -610,40 +617,41 @@ async fn a_follower_that_is_started_again_elects_nobody_while_its_leader_reads_b
         wants_floor: false,
         floor: None,
     };
-    let progress = crate::codec::rpc::progress(&progress).expect("encodes");
-    cluster.says(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
-    let last = cluster.node(third).0.log.ends().0;
-    let ask = crate::codec::rpc::AskVote::new(crate::types::Vote::new(99, third), last);
-    let ask = crate::codec::rpc::ask_vote(&ask).expect("encodes");
+    let progress = crate::codec::rpc::encode_progress(&progress).expect("encodes");
+    cluster.call_service(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
+    let last = cluster.node(third).0.log.last_and_purged().0;
+    let ask = crate::codec::rpc::RequestVote::new(crate::types::Vote::new(99, third), last);
+    let ask = crate::codec::rpc::encode_vote_request(&ask).expect("encodes");
     let read = cluster.node(leader).read(Consistency::Lease).await;
     assert!(read.is_ok(), "{read:?}");
     for kind in [lane::PRE_VOTE, lane::VOTE] {
-        let said = cluster.says(third, follower, kind, &ask).await;
-        assert!(said.is_err(), "another may lead while {leader} still serves lease reads");
+        let response = cluster.call_service(third, follower, kind, &ask).await;
+        assert!(response.is_err(), "another may lead while {leader} still serves lease reads");
     }
     tokio::time::sleep(Timing::of(Profile::Local).election_max.to_duration()).await;
     let read = cluster.node(leader).read(Consistency::Lease).await;
     assert!(read.is_err(), "{read:?}");
-    let said = cluster.says(third, follower, lane::VOTE, &ask).await.expect("is answered");
-    assert!(crate::codec::rpc::read_voted(&said).expect("decodes").vote_granted);
+    let response =
+        cluster.call_service(third, follower, lane::VOTE, &ask).await.expect("is answered");
+    assert!(crate::codec::rpc::decode_vote_reply(&response).expect("decodes").vote_granted);
 }
 
 /// Restarts a cluster that uses real files, threads, sled and real time. The test never waits by sleeping.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn real_disks_threads_and_sled_come_back_with_everything() {
+async fn state_survives_a_restart_on_real_disks_and_sled() {
     let root = tempfile::tempdir().expect("a directory");
     let services = Services::default();
     let start = async |id: u64| {
         let known = (1..=3).map(|id| (id, member(id))).collect();
         let timing = Timing::of(Profile::Near);
-        let mut settings = NodeSettings::new(id, "test", PathBuf::from("n"), timing, known);
+        let mut settings = RaftSettings::new(id, "test", PathBuf::from("n"), timing, known);
         settings.segment_bytes = Some(1 << 20);
         (settings.snapshot_every, settings.keep_entries) = (100, 10);
         let platform = Platform::real(root.path().join(id.to_string()));
         platform.disk.create_dir_all(std::path::Path::new("n")).expect("makes");
-        let at = platform.disk.show(std::path::Path::new("n/state"));
+        let at = platform.disk.display_path(std::path::Path::new("n/state"));
         let store = Arc::new(crate::SledStore::open(&at).expect("opens"));
-        let peers = Arc::new(Direct { me: id, services: services.clone() });
+        let peers = Arc::new(DirectPeers { me: id, services: services.clone() });
         let node = Node::start(settings, platform, peers, store).await.expect("starts");
         lock(&services).insert(id, node.service());
         node
@@ -677,8 +685,8 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
     let mut last = done.index;
     for number in 1..=300 {
         let done = {
-            let request = Some(asked(number));
-            let keyed = Proposal { request, ..Proposal::new(worker(), session(number)) };
+            let request = Some(request_key(number));
+            let keyed = Proposal { request, ..Proposal::new(worker(), open_session(number)) };
             nodes[0].propose(keyed).await
         };
         last = done.expect("commits").index;
@@ -688,7 +696,7 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
     }
     // Sessions expire meanwhile, on a slow host all of them. Compare request records, which are kept for a day.
     let known = |machine: &Machine| {
-        (1..=300).map(|number| machine.request(&asked(number)).cloned()).collect::<Vec<_>>()
+        (1..=300).map(|number| machine.request(&request_key(number)).cloned()).collect::<Vec<_>>()
     };
     let before = nodes[0].with_machine(known);
     assert!(before.iter().all(Option::is_some));
@@ -709,24 +717,24 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
 }
 
 /// Returns a cluster, its leader, a follower with an earlier image of its disk, and the other follower.
-async fn with_old_image() -> (Cluster, u64, (u64, SimDisk), u64) {
+async fn cluster_with_old_disk_image() -> (Cluster, u64, (u64, SimDisk), u64) {
     let cluster = Cluster::of_three().await;
-    cluster.found().await;
+    cluster.initialize().await;
     let version = Command::SetClusterVersion(SetClusterVersion { version: CLUSTER_VERSION });
     cluster.propose(Actor::Person("root".into()), version).await.answer.expect("is raised");
-    cluster.level().await;
+    cluster.wait_until_caught_up().await;
     let leader = cluster.leader().await;
     let (old, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let image = cluster.nodes[&old].1.copy();
     image.crash(Keep::Nothing);
     for number in 0..4 {
-        cluster.propose(worker(), session(number)).await;
+        cluster.propose(worker(), open_session(number)).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     (cluster, leader, (old, image.restarted()), other)
 }
 
-async fn nobody_leads_for_a_minute(cluster: &Cluster) {
+async fn assert_no_leader_for_a_minute(cluster: &Cluster) {
     for _ in 0..600 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(cluster.nodes.values().all(|(node, _)| !node.leadership().borrow().leading));
@@ -735,26 +743,26 @@ async fn nobody_leads_for_a_minute(cluster: &Cluster) {
 
 #[tokio::test(start_paused = true)]
 async fn restored_node_catches_up_and_counts_again() {
-    let (mut cluster, _, (old, image), other) = with_old_image().await;
+    let (mut cluster, _, (old, image), other) = cluster_with_old_disk_image().await;
     cluster.crash(old);
     cluster.start(old, image, MemoryStore::default()).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.node(other).conditions(), BTreeMap::new());
     cluster.crash(other);
-    cluster.propose(worker(), session(9)).await;
-    cluster.level().await;
+    cluster.propose(worker(), open_session(9)).await;
+    cluster.wait_until_caught_up().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn restored_node_does_not_elect_a_leader_that_lacks_what_it_acknowledged() {
-    let (mut cluster, leader, (old, image), other) = with_old_image().await;
+    let (mut cluster, leader, (old, image), other) = cluster_with_old_disk_image().await;
     let lagging = cluster.crash(other);
-    let acknowledged = cluster.propose(worker(), session(9)).await;
+    let acknowledged = cluster.propose(worker(), open_session(9)).await;
     let complete = cluster.crash(leader);
     cluster.crash(old);
     cluster.start(old, image, MemoryStore::default()).await;
     cluster.start(other, lagging, MemoryStore::default()).await;
-    nobody_leads_for_a_minute(&cluster).await;
+    assert_no_leader_for_a_minute(&cluster).await;
     assert_eq!(cluster.node(other).conditions(), [(old, NodeCondition::Restored)].into());
 
     cluster.start(leader, complete, MemoryStore::default()).await;
@@ -770,10 +778,10 @@ async fn restored_node_does_not_elect_a_leader_that_lacks_what_it_acknowledged()
 
 #[tokio::test(start_paused = true)]
 async fn two_restored_nodes_stop_the_cluster() {
-    let (mut cluster, leader, (old, image), other) = with_old_image().await;
+    let (mut cluster, leader, (old, image), other) = cluster_with_old_disk_image().await;
     let second = cluster.nodes[&other].1.copy();
     second.crash(Keep::Nothing);
-    cluster.propose(worker(), session(9)).await;
+    cluster.propose(worker(), open_session(9)).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     for (id, disk) in [(old, image), (other, second.restarted())] {
         cluster.crash(id);
@@ -788,8 +796,8 @@ async fn two_restored_nodes_stop_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wiped_node_is_named_by_its_peers() {
-    let (mut cluster, leader, (old, _), _) = with_old_image().await;
+async fn wiped_node_is_reported_by_its_peers() {
+    let (mut cluster, leader, (old, _), _) = cluster_with_old_disk_image().await;
     cluster.crash(old);
     cluster.start(old, SimDisk::new(), MemoryStore::default()).await;
     tokio::time::sleep(Duration::from_secs(5)).await;

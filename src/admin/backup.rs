@@ -7,7 +7,7 @@ use cryptorun_cli::output::screen::Screen;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::Platform;
 use cryptorun_platform::tls::{TlsStore, error_chain};
-use cryptorun_view::args::{ClientArgs, quoted};
+use cryptorun_view::args::{ClientArgs, shell_quote};
 use cryptorun_view::failure::Failure;
 use cryptorun_worker::app::backup::{Backups, CLUSTER_STATE, Destination, Manifest};
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-const PROGRESS_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The options of `backup`.
 #[derive(Clone, Debug, Args)]
@@ -71,7 +71,7 @@ struct Summary {
     has_cluster_state: bool,
 }
 
-struct Job<'a> {
+struct BackupCommand<'a> {
     args: &'a BackupArgs,
     settings: WorkerSettings,
     backups: Backups,
@@ -80,17 +80,17 @@ struct Job<'a> {
 }
 
 pub fn run(args: &BackupArgs) -> ExitCode {
-    let ended = Job::open(args).and_then(|mut job| match &args.verb {
+    let result = BackupCommand::open(args).and_then(|mut job| match &args.verb {
         Verb::Create { data_only } => job.create(*data_only),
         Verb::List => job.list(),
         Verb::Restore { name, replace } => job.restore(name.as_deref(), *replace),
     });
-    let Err(failure) = ended else { return ExitCode::SUCCESS };
+    let Err(failure) = result else { return ExitCode::SUCCESS };
     cryptorun_platform::telemetry::write_error(&failure.text());
     failure.exit().into()
 }
 
-impl<'a> Job<'a> {
+impl<'a> BackupCommand<'a> {
     fn open(args: &'a BackupArgs) -> Result<Self, Failure> {
         let settings = read_worker(&args.config).map_err(|it| Failure::usage(error_chain(&it)))?;
         let destination =
@@ -114,7 +114,7 @@ impl<'a> Job<'a> {
         }
         let tls =
             TlsStore::load(settings.tls.clone()).map_err(|it| Failure::usage(error_chain(&it)))?;
-        let backups = Backups::open(&settings.data, &destination, &tls.id()).map_err(failed)?;
+        let backups = Backups::open(&settings.data, &destination, &tls.id()).map_err(io_failure)?;
         let now = Platform::real(settings.data.clone()).clock.wall();
         Ok(Self { args, settings, backups, now, screen: Screen::of_process() })
     }
@@ -124,27 +124,29 @@ impl<'a> Job<'a> {
     /// The cluster state is saved first, because a restored cluster grants no lease to a copy that is older than it
     /// expects. If that fails, the data is still saved, but the backup is not marked complete.
     fn create(&mut self, data_only: bool) -> Result<(), Failure> {
-        let file = self.backups.cluster_state_file().map_err(failed)?;
+        let file = self.backups.cluster_state_file().map_err(io_failure)?;
         let state = match data_only {
             true => Ok(()),
             false => runtime()
-                .map_err(failed)?
+                .map_err(io_failure)?
                 .block_on(cryptorun_cli::save_cluster_state(&self.args.client, &file)),
         };
-        let (manifest, new_bytes) =
-            self.backups.create(self.now, &mut progress(&mut self.screen)).map_err(failed)?;
+        let (manifest, new_bytes) = self
+            .backups
+            .create(self.now, &mut progress_reporter(&mut self.screen))
+            .map_err(io_failure)?;
         let address = self.backups.address();
         show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
             format!("{}, {} new\nin {address}\n", it.line(), megabytes(new_bytes))
         })?;
         state?;
-        self.backups.complete(&manifest, self.settings.backup.keep).map_err(failed)
+        self.backups.complete(&manifest, self.settings.backup.keep).map_err(io_failure)
     }
 
     fn list(&mut self) -> Result<(), Failure> {
         let read = |name: &String| self.backups.manifest(name).map(|it| Summary::of(&it));
         let all: Vec<Summary> =
-            self.names()?.iter().map(read).collect::<Result<_, _>>().map_err(failed)?;
+            self.names()?.iter().map(read).collect::<Result<_, _>>().map_err(io_failure)?;
         show(self.args.client.output, &mut self.screen, &all, |all, _| {
             all.iter().map(|it| it.line() + "\n").collect()
         })
@@ -158,29 +160,36 @@ impl<'a> Job<'a> {
                 format!("choose from {}", names.join(", ")),
             ));
         };
-        let manifest = self.backups.manifest(name).map_err(failed)?;
-        let aside =
-            self.backups.restore(&manifest, replace, self.now, &mut progress(&mut self.screen));
-        let (aside, state) = (aside.map_err(failed)?, self.settings.data.join(CLUSTER_STATE));
+        let manifest = self.backups.manifest(name).map_err(io_failure)?;
+        let aside = self.backups.restore(
+            &manifest,
+            replace,
+            self.now,
+            &mut progress_reporter(&mut self.screen),
+        );
+        let (aside, state) = (aside.map_err(io_failure)?, self.settings.data.join(CLUSTER_STATE));
         show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
             let mut text = format!("restored {}\n", it.line());
             text.extend(
                 aside.map(|folder| format!("the earlier contents are in {}\n", folder.display())),
             );
             if it.has_cluster_state {
-                text +=
-                    &format!("the cluster's state is in {}\n", quoted(&state.to_string_lossy()));
+                text += &format!(
+                    "the cluster's state is in {}\n",
+                    shell_quote(&state.to_string_lossy())
+                );
             }
             text
         })
     }
 
     fn names(&self) -> Result<Vec<String>, Failure> {
-        let names = self.backups.names().map_err(failed)?;
+        let names = self.backups.names().map_err(io_failure)?;
         match names.is_empty() {
-            true => {
-                Err(failed(io::Error::other(format!("{} has no backup", self.backups.address()))))
-            }
+            true => Err(io_failure(io::Error::other(format!(
+                "{} has no backup",
+                self.backups.address()
+            )))),
             false => Ok(names),
         }
     }
@@ -208,13 +217,13 @@ impl Summary {
     }
 }
 
-fn progress(screen: &mut Screen) -> impl FnMut(&str) {
+fn progress_reporter(screen: &mut Screen) -> impl FnMut(&str) {
     let (mut shown, mut files) = (Instant::now(), 0_u64);
     move |path| {
         files += 1;
-        if shown.elapsed() >= PROGRESS_EVERY {
+        if shown.elapsed() >= PROGRESS_INTERVAL {
             shown = Instant::now();
-            screen.say(format_args!("file {files}: {path}"));
+            screen.print_stderr(format_args!("file {files}: {path}"));
         }
     }
 }
@@ -223,6 +232,6 @@ fn megabytes(bytes: u64) -> String {
     format!("{} MB", bytes.div_ceil(1_000_000))
 }
 
-fn failed(error: io::Error) -> Failure {
+fn io_failure(error: io::Error) -> Failure {
     Failure::Check { message: error.to_string(), hint: None }
 }

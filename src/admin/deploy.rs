@@ -11,20 +11,20 @@ mod state;
 
 use crate::process::{CANNOT_START, USAGE, fail};
 use bundles::Bundles;
-use certificates::Issuance;
+use certificates::IssueOptions;
 use clap::{Args, Subcommand};
 use cryptorun_platform::disk::private;
 use cryptorun_platform::pki::{self, PkiError};
-use cryptorun_platform::settings::{Problems, Reader, SettingsError};
+use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
 use cryptorun_view::contexts;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use file::Deployment;
-use state::State;
+use state::RenderState;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-pub const FILE: &str = "deploy.yaml";
+pub const DEFAULT_FILE_NAME: &str = "deploy.yaml";
 const TEMPLATE: &str = include_str!("../../config/deploy.yaml");
 
 #[derive(Clone, Debug, Args)]
@@ -38,7 +38,7 @@ enum DeployVerb {
     /// Write a deployment file to edit
     Init {
         /// File to create
-        #[arg(default_value = FILE)]
+        #[arg(default_value = DEFAULT_FILE_NAME)]
         file: PathBuf,
     },
     /// Write or update the bundles of all hosts and users, and the Prometheus settings
@@ -58,7 +58,7 @@ enum DeployVerb {
 #[derive(Clone, Debug, Args)]
 pub struct Location {
     /// Deployment file
-    #[arg(default_value = FILE)]
+    #[arg(default_value = DEFAULT_FILE_NAME)]
     pub file: PathBuf,
     /// Output folder [default: the file's path without its extension]
     #[arg(long, value_name = "DIR")]
@@ -84,20 +84,20 @@ pub fn run(args: &DeployArgs) -> ExitCode {
     exit_code(match &args.verb {
         DeployVerb::Init { file } => init(file),
         DeployVerb::Render { deployment, user, prune } => {
-            render(deployment, Issuance { renew: false, prune: *prune }, user.as_deref())
+            render(deployment, IssueOptions { renew: false, prune: *prune }, user.as_deref())
         }
     })
 }
 
 /// Runs `cryptorun pki renew` for a deployment.
 pub fn renew(location: &Location) -> ExitCode {
-    exit_code(render(location, Issuance { renew: true, prune: false }, None))
+    exit_code(render(location, IssueOptions { renew: true, prune: false }, None))
 }
 
 /// Checks a deployment file and the settings that it would render, and writes nothing.
 pub fn check(file: Reader, path: &Path) -> Result<(), SettingsError> {
     let deployment = Deployment::read(file, path)?;
-    settings::render(&deployment, &State::default().updated(&deployment)).map(drop)
+    settings::render(&deployment, &RenderState::default().updated(&deployment)).map(drop)
 }
 
 impl Location {
@@ -110,8 +110,8 @@ impl Location {
     }
 }
 
-impl From<Problems> for DeployError {
-    fn from(problems: Problems) -> Self {
+impl From<SettingsProblems> for DeployError {
+    fn from(problems: SettingsProblems) -> Self {
         Self::Settings(problems.into())
     }
 }
@@ -133,8 +133,11 @@ fn init(file: &Path) -> Result<Exit, DeployError> {
         )));
     }
     pki::write_new(Path::new(""), &[(file, TEMPLATE, 0o644)])?;
-    let argument =
-        if file == Path::new(FILE) { String::new() } else { format!(" {}", file.display()) };
+    let argument = if file == Path::new(DEFAULT_FILE_NAME) {
+        String::new()
+    } else {
+        format!(" {}", file.display())
+    };
     say!(
         "wrote {}; edit it, then run: cryptorun deploy render{argument} --as USER",
         file.display()
@@ -144,7 +147,7 @@ fn init(file: &Path) -> Result<Exit, DeployError> {
 
 fn render(
     location: &Location,
-    issuance: Issuance,
+    issuance: IssueOptions,
     user: Option<&str>,
 ) -> Result<Exit, DeployError> {
     let (deployment, out) =
@@ -156,11 +159,11 @@ fn render(
         ))
         .into());
     }
-    let earlier = State::load(&out)?;
+    let earlier = RenderState::load(&out)?;
     if issuance.renew && earlier.is_none() {
-        let why =
+        let reason =
             format!("{} has no deployment to renew; run: cryptorun deploy render", out.display());
-        return Err(DeployError::Refused(why));
+        return Err(DeployError::Refused(reason));
     }
     let state = earlier.clone().unwrap_or_default().updated(&deployment);
     let rendered = settings::render(&deployment, &state)?;

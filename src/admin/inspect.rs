@@ -8,9 +8,9 @@ mod tables;
 mod venues;
 
 use crate::deploy::{self, Location};
-use crate::settings_files::{Files, Kind};
+use crate::settings_files::{SettingsChecker, SettingsFileKind};
 use cryptorun_cli::Checker;
-use cryptorun_cli::commands::doctor::{Finding, FindingLevel, Probe};
+use cryptorun_cli::commands::doctor::{Finding, FindingBuilder, FindingLevel};
 use cryptorun_control::settings::{NodeSettings, read_cluster, read_node};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::types::region::RegionName;
@@ -22,8 +22,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// The folder that a bundle is installed into.
-const INSTALLED: &str = "/etc/cryptorun";
-const FILES: [&str; 3] = ["node.yaml", "worker.yaml", "cluster.yaml"];
+const INSTALL_FOLDER: &str = "/etc/cryptorun";
+const SETTINGS_FILE_NAMES: [&str; 3] = ["node.yaml", "worker.yaml", "cluster.yaml"];
 
 /// The settings files that were parsed successfully.
 #[derive(Default)]
@@ -47,11 +47,11 @@ struct Process<'a> {
 }
 
 /// Checks settings files against each other and against their certificates. The files may be for other hosts.
-pub fn files(paths: &[PathBuf]) -> Vec<Finding> {
+pub fn check_files(paths: &[PathBuf]) -> Vec<Finding> {
     let settings = Settings::read(paths);
     let mut findings = consistency::check(&settings);
     for process in settings.processes() {
-        findings.extend(match certificates::unreadable(&process) {
+        findings.extend(match certificates::find_unreadable_file(&process) {
             Some(finding) => vec![Finding { level: FindingLevel::Warning, ..finding }],
             None => certificates::check(&process, &settings).0,
         });
@@ -60,32 +60,34 @@ pub fn files(paths: &[PathBuf]) -> Vec<Finding> {
 }
 
 /// Checks the processes that are configured for this machine, and a deployment's bundles.
-pub async fn host(given: &[PathBuf]) -> Vec<Finding> {
-    let defaults =
-        [INSTALLED, deploy::FILE].map(PathBuf::from).into_iter().filter(|path| path.exists());
+pub async fn check_host(given: &[PathBuf]) -> Vec<Finding> {
+    let defaults = [INSTALL_FOLDER, deploy::DEFAULT_FILE_NAME]
+        .map(PathBuf::from)
+        .into_iter()
+        .filter(|path| path.exists());
     let paths: Vec<PathBuf> = if given.is_empty() { defaults.collect() } else { given.to_vec() };
     let mut findings = Vec::new();
-    for folder in given.iter().filter(|path| expand(path).is_empty()) {
+    for folder in given.iter().filter(|path| settings_files_at(path).is_empty()) {
         findings.push(
-            Probe::new("settings", folder.display())
+            FindingBuilder::new("settings", folder.display())
                 .fail("has no settings file", "name the files to check"),
         );
     }
-    let paths: Vec<PathBuf> = paths.iter().flat_map(|path| expand(path)).collect();
+    let paths: Vec<PathBuf> = paths.iter().flat_map(|path| settings_files_at(path)).collect();
     for path in &paths {
-        let probe = Probe::new("settings", path.display());
-        findings.push(match Files.check(path) {
+        let probe = FindingBuilder::new("settings", path.display());
+        findings.push(match SettingsChecker.check(path) {
             Ok(kind) => probe.ok(format!("is a valid {kind}")),
             Err(error) => probe.fail(error_chain(&error), "correct the file"),
         });
-        if kind(path) == Some(Kind::Deployment) {
+        if detect_kind(path) == Some(SettingsFileKind::Deployment) {
             findings.extend(check_bundles(path));
         }
     }
     let settings = Settings::read(&paths);
     findings.extend(consistency::check(&settings));
     for process in settings.processes() {
-        let (found, tls) = match certificates::unreadable(&process) {
+        let (found, tls) = match certificates::find_unreadable_file(&process) {
             Some(finding) => (vec![finding], None),
             None => certificates::check(&process, &settings),
         };
@@ -109,10 +111,11 @@ fn check_bundles(file: &Path) -> Vec<Finding> {
     let hosts =
         out.join("hosts").read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     let mut paths: Vec<PathBuf> =
-        hosts.chain([out.clone()]).flat_map(|path| expand(&path)).collect();
+        hosts.chain([out.clone()]).flat_map(|path| settings_files_at(&path)).collect();
     paths.retain(|path| path.is_file());
     paths.sort();
-    let (probe, mut findings) = (Probe::new("settings", out.display()), files(&paths));
+    let (probe, mut findings) =
+        (FindingBuilder::new("settings", out.display()), check_files(&paths));
     findings.retain(|finding| finding.level != FindingLevel::Ok);
     match paths.is_empty() {
         true => vec![probe.warn("has no bundles", "run: cryptorun deploy render")],
@@ -123,18 +126,20 @@ fn check_bundles(file: &Path) -> Vec<Finding> {
     }
 }
 
-fn expand(path: &Path) -> Vec<PathBuf> {
+fn settings_files_at(path: &Path) -> Vec<PathBuf> {
     match path.is_dir() {
-        true => {
-            FILES.map(|name| path.join(name)).into_iter().filter(|path| path.exists()).collect()
-        }
+        true => SETTINGS_FILE_NAMES
+            .map(|name| path.join(name))
+            .into_iter()
+            .filter(|path| path.exists())
+            .collect(),
         false => vec![path.to_owned()],
     }
 }
 
 /// Detects the kind of a regular file. Returns `None` for a pipe, which can be read only once.
-fn kind(path: &Path) -> Option<Kind> {
-    path.is_file().then(|| Reader::open(path).ok())?.map(|file| Kind::of(&file, path))
+fn detect_kind(path: &Path) -> Option<SettingsFileKind> {
+    path.is_file().then(|| Reader::open(path).ok())?.map(|file| SettingsFileKind::of(&file, path))
 }
 
 impl Settings {
@@ -142,12 +147,14 @@ impl Settings {
         let mut all = Self::default();
         let mut clusters = Vec::new();
         for path in paths {
-            match kind(path) {
-                Some(Kind::Node) => all.nodes.extend(read_node(path).map(|it| (path.clone(), it))),
-                Some(Kind::Worker) => {
+            match detect_kind(path) {
+                Some(SettingsFileKind::Node) => {
+                    all.nodes.extend(read_node(path).map(|it| (path.clone(), it)))
+                }
+                Some(SettingsFileKind::Worker) => {
                     all.workers.extend(read_worker(path).map(|it| (path.clone(), it)))
                 }
-                Some(Kind::Cluster) => {
+                Some(SettingsFileKind::Cluster) => {
                     clusters.extend(read_cluster(path).map(|it| (path.clone(), it)))
                 }
                 _ => {}

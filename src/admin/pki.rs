@@ -114,7 +114,7 @@ struct Lifetime {
 
 /// Runs a `pki` command. Exits 1 for an invalid certificate, 3 if a file exists, and 8 if a write fails.
 pub fn run(args: &PkiArgs) -> ExitCode {
-    let done = match &args.verb {
+    let result = match &args.verb {
         PkiVerb::Renew { deployment, ca: None, .. } => return deploy::renew(deployment),
         PkiVerb::Renew { ca: Some(folder), days, .. } => renew_ca(folder, *days),
         PkiVerb::Init { folder, trust_domain, cluster, days } => {
@@ -130,7 +130,7 @@ pub fn run(args: &PkiArgs) -> ExitCode {
         PkiVerb::Revoke { authority, cert } => revoke(authority, cert),
         PkiVerb::Check { folder } => return check(folder),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ PkiError::Exists { .. }) => fail(&error, Exit::Refused.code()),
         Err(error) => fail(&error, CANNOT_START),
@@ -143,7 +143,7 @@ pub fn wall_time(unix_s: u64) -> WallTime {
 }
 
 fn init(folder: &Path, trust_domain: &str, cluster: &str, days: u64) -> Result<(), PkiError> {
-    Authority::lasting(trust_domain, cluster, in_days(days))?.write(folder)?;
+    Authority::with_lifetime(trust_domain, cluster, in_days(days))?.write(folder)?;
     say!("CA of {cluster} in {}, valid for {days} days", folder.display());
     Ok(())
 }
@@ -151,7 +151,7 @@ fn init(folder: &Path, trust_domain: &str, cluster: &str, days: u64) -> Result<(
 fn renew_ca(folder: &Path, days: Option<u64>) -> Result<(), PkiError> {
     let mut authority = Authority::load(folder)?;
     if let Some(days) = days {
-        authority.extend(folder, Validity::lasting(in_days(days)))?;
+        authority.extend(folder, Validity::from_now(in_days(days)))?;
         say!("extended {}; copy it to every host and user", folder.join("ca.pem").display());
     }
     authority.update_crl(folder, &[], CRL_LIFETIME)?;
@@ -167,8 +167,8 @@ fn issue(
     lifetime: &Lifetime,
 ) -> Result<(), PkiError> {
     let (authority, validity) =
-        (Authority::load(authority)?, Validity::lasting(in_days(lifetime.days)));
-    authority.issue_for(id, &hosts.list(), validity)?.write(&authority, folder)?;
+        (Authority::load(authority)?, Validity::from_now(in_days(lifetime.days)));
+    authority.issue_with_hosts(id, &hosts.list(), validity)?.write(&authority, folder)?;
     say!("{id} in {}, valid until {}", folder.display(), wall_time(validity.to_unix_s));
     Ok(())
 }
@@ -186,10 +186,10 @@ fn sign(
     cert: &Path,
     lifetime: &Lifetime,
 ) -> Result<(), PkiError> {
-    let asked = std::fs::read(request)
+    let request_pem = std::fs::read(request)
         .map_err(|source| PkiError::File { path: request.to_owned(), source })?;
-    let validity = Validity::lasting(in_days(lifetime.days));
-    let signed = Authority::load(authority)?.sign(&asked, id, validity)?;
+    let validity = Validity::from_now(in_days(lifetime.days));
+    let signed = Authority::load(authority)?.sign(&request_pem, id, validity)?;
     pki::write_new(Path::new(""), &[(cert, &signed, 0o644)])?;
     say!("{id} in {}, valid until {}", cert.display(), wall_time(validity.to_unix_s));
     Ok(())

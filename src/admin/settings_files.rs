@@ -3,7 +3,7 @@
 use crate::{deploy, inspect};
 use cryptorun_cli::Checker;
 use cryptorun_cli::commands::doctor::Finding;
-use cryptorun_control::api::simulate_elsewhere;
+use cryptorun_control::api::simulate_offline;
 use cryptorun_control::settings::{
     DataSources, cluster_of, node_of, read_cluster, read_sources, sources_beside, sources_of,
     write_cluster,
@@ -12,15 +12,15 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::settings::{Reader, SettingsError};
-use cryptorun_worker::app::settings::worker_of;
+use cryptorun_worker::app::settings::read_worker_from;
 use futures_util::future::LocalBoxFuture;
 use std::path::{Path, PathBuf};
 
 /// The [`Checker`] for all kinds of settings files.
-pub struct Files;
+pub struct SettingsChecker;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SettingsFileKind {
     Deployment,
     Node,
     Worker,
@@ -29,31 +29,31 @@ pub enum Kind {
 }
 
 /// Top-level keys that identify the kind of a settings file. The first match wins.
-const SIGNS: [(&str, Kind); 16] = [
-    ("hosts", Kind::Deployment),
-    ("users", Kind::Deployment),
-    ("cluster", Kind::Cluster),
-    ("regions", Kind::Cluster),
-    ("people", Kind::Cluster),
-    ("node", Kind::Node),
-    ("control", Kind::Worker),
-    ("advertise", Kind::Worker),
-    ("seal_every", Kind::Worker),
-    ("queue", Kind::Worker),
-    ("programs", Kind::Node),
-    ("history", Kind::Node),
-    ("cold", Kind::Sources),
-    ("tiers", Kind::Sources),
-    ("datasets", Kind::Sources),
-    ("region", Kind::Node),
+const IDENTIFYING_KEYS: [(&str, SettingsFileKind); 16] = [
+    ("hosts", SettingsFileKind::Deployment),
+    ("users", SettingsFileKind::Deployment),
+    ("cluster", SettingsFileKind::Cluster),
+    ("regions", SettingsFileKind::Cluster),
+    ("people", SettingsFileKind::Cluster),
+    ("node", SettingsFileKind::Node),
+    ("control", SettingsFileKind::Worker),
+    ("advertise", SettingsFileKind::Worker),
+    ("seal_every", SettingsFileKind::Worker),
+    ("queue", SettingsFileKind::Worker),
+    ("programs", SettingsFileKind::Node),
+    ("history", SettingsFileKind::Node),
+    ("cold", SettingsFileKind::Sources),
+    ("tiers", SettingsFileKind::Sources),
+    ("datasets", SettingsFileKind::Sources),
+    ("region", SettingsFileKind::Node),
 ];
 
-impl Kind {
+impl SettingsFileKind {
     /// Detects a file's kind from its keys, or from its name if no key identifies it.
     pub fn of(file: &Reader, path: &Path) -> Self {
         let has = |key: &str| file.raw().is_some_and(|value| value.get(key).is_some());
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        match SIGNS.iter().find(|(key, _)| has(key)) {
+        match IDENTIFYING_KEYS.iter().find(|(key, _)| has(key)) {
             Some((_, kind)) => *kind,
             None if name.contains("deploy") => Self::Deployment,
             None if name.contains("node") => Self::Node,
@@ -65,7 +65,7 @@ impl Kind {
 
     fn name(self) -> &'static str {
         match self {
-            Self::Deployment => deploy::FILE,
+            Self::Deployment => deploy::DEFAULT_FILE_NAME,
             Self::Node => "node.yaml",
             Self::Worker => "worker.yaml",
             Self::Cluster => "cluster.yaml",
@@ -74,16 +74,16 @@ impl Kind {
     }
 }
 
-impl Checker for Files {
+impl Checker for SettingsChecker {
     fn check(&self, path: &Path) -> Result<String, SettingsError> {
         let file = Reader::open(path)?;
-        let kind = Kind::of(&file, path);
+        let kind = SettingsFileKind::of(&file, path);
         match kind {
-            Kind::Deployment => deploy::check(file, path)?,
-            Kind::Node => drop(node_of(file, path)?),
-            Kind::Worker => drop(worker_of(file, path)?),
-            Kind::Sources => drop(sources_of(file)?),
-            Kind::Cluster => {
+            SettingsFileKind::Deployment => deploy::check(file, path)?,
+            SettingsFileKind::Node => drop(node_of(file, path)?),
+            SettingsFileKind::Worker => drop(read_worker_from(file, path)?),
+            SettingsFileKind::Sources => drop(sources_of(file)?),
+            SettingsFileKind::Cluster => {
                 let beside =
                     sources_beside(path).map(|beside| read_sources(&beside)).transpose()?;
                 drop(cluster_of(file, beside.as_ref())?);
@@ -92,13 +92,14 @@ impl Checker for Files {
         Ok(kind.name().to_owned())
     }
 
-    fn compare(&self, paths: &[PathBuf]) -> Vec<(PathBuf, String)> {
-        let of_kind = |path: &&PathBuf, kind: Kind| {
-            path.is_file() && Reader::open(path).is_ok_and(|file| Kind::of(&file, path) == kind)
+    fn find_overrides(&self, paths: &[PathBuf]) -> Vec<(PathBuf, String)> {
+        let of_kind = |path: &&PathBuf, kind: SettingsFileKind| {
+            path.is_file()
+                && Reader::open(path).is_ok_and(|file| SettingsFileKind::of(&file, path) == kind)
         };
-        let given = paths.iter().find(|path| of_kind(path, Kind::Sources));
+        let given = paths.iter().find(|path| of_kind(path, SettingsFileKind::Sources));
         let mut found = Vec::new();
-        for path in paths.iter().filter(|path| of_kind(path, Kind::Cluster)) {
+        for path in paths.iter().filter(|path| of_kind(path, SettingsFileKind::Cluster)) {
             let Some(sources) = given.cloned().or_else(|| sources_beside(path)) else { continue };
             // Errors in either file alone have already been reported by that file's own check.
             let Ok(read) = read_sources(&sources) else { continue };
@@ -119,14 +120,14 @@ impl Checker for Files {
     }
 
     fn cross_check(&self, paths: &[PathBuf]) -> Vec<Finding> {
-        inspect::files(paths)
+        inspect::check_files(paths)
     }
 
     fn inspect_host<'a>(&'a self, paths: &'a [PathBuf]) -> LocalBoxFuture<'a, Vec<Finding>> {
-        Box::pin(inspect::host(paths))
+        Box::pin(inspect::check_host(paths))
     }
 
-    fn sources(
+    fn explain_sources(
         &self,
         path: &Path,
         config: &ClusterConfig,
@@ -134,16 +135,16 @@ impl Checker for Files {
         Ok(read_sources(path)?.effects(config))
     }
 
-    fn cluster(&self, path: &Path) -> Result<ClusterConfig, SettingsError> {
+    fn read_cluster_config(&self, path: &Path) -> Result<ClusterConfig, SettingsError> {
         read_cluster(path)
     }
 
-    fn written(&self, config: &ClusterConfig) -> String {
+    fn format_cluster_config(&self, config: &ClusterConfig) -> String {
         write_cluster(config)
     }
 
     fn simulate(&self, folder: &Path, request: &SimulationRequest) -> Result<Simulation, String> {
-        simulate_elsewhere(folder, request)
+        simulate_offline(folder, request)
     }
 }
 

@@ -2,7 +2,9 @@
 //!
 //! A candle that late trades change is written again with a higher `revision`. Readers use the highest revision.
 
-use crate::file::{self, Columns, FileError, Group, Kind, Layout, decimal, put, text};
+use crate::file::{
+    self, ColumnType, Columns, FileError, Layout, RowGroupWriter, decimal, put_column, text,
+};
 use crate::merge::{self, Column};
 use cryptorun_core::types::symbol::Symbol;
 use parquet::data_type::{BoolType, ByteArrayType, FixedLenByteArrayType, Int32Type, Int64Type};
@@ -12,22 +14,25 @@ use std::borrow::Cow;
 pub const TABLE: &str = "candles";
 
 /// The columns that follow the key columns in both candle tables.
-pub(crate) const NUMBERS: Columns = &[
-    ("open", Kind::Decimal),
-    ("high", Kind::Decimal),
-    ("low", Kind::Decimal),
-    ("close", Kind::Decimal),
-    ("volume", Kind::Decimal),
-    ("quote_volume", Kind::Decimal),
-    ("trades", Kind::Long),
-    ("complete", Kind::Truth),
-    ("revision", Kind::Int),
+pub(crate) const VALUE_COLUMNS: Columns = &[
+    ("open", ColumnType::Decimal),
+    ("high", ColumnType::Decimal),
+    ("low", ColumnType::Decimal),
+    ("close", ColumnType::Decimal),
+    ("volume", ColumnType::Decimal),
+    ("quote_volume", ColumnType::Decimal),
+    ("trades", ColumnType::Long),
+    ("complete", ColumnType::Boolean),
+    ("revision", ColumnType::Int),
 ];
 
 pub(crate) const LAYOUT: Layout = Layout {
-    row: "candle",
-    columns: &[&[("venue", Kind::Text), ("symbol", Kind::Text), ("time", Kind::Time)], NUMBERS],
-    grow: &["time"],
+    row_name: "candle",
+    columns: &[
+        &[("venue", ColumnType::Text), ("symbol", ColumnType::Text), ("time", ColumnType::Time)],
+        VALUE_COLUMNS,
+    ],
+    increasing_columns: &["time"],
     sorted_by: &[0, 1, 2, 11],
 };
 
@@ -57,7 +62,7 @@ impl TableCandle {
         (&self.venue, &self.symbol, self.open_us)
     }
 
-    pub fn has_source_of(&self, other: &Self) -> bool {
+    pub fn has_same_source(&self, other: &Self) -> bool {
         self.symbol == other.symbol && self.venue == other.venue
     }
 
@@ -70,28 +75,28 @@ impl TableCandle {
 /// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[TableCandle]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
-        put::<ByteArrayType, _>(group, rows, |it| text(&it.venue))?;
-        put::<ByteArrayType, _>(group, rows, |it| text(it.symbol.as_str()))?;
-        put::<Int64Type, _>(group, rows, |it| it.open_us.cast_signed())?;
-        put_numbers(group, rows, |it| it)
+        put_column::<ByteArrayType, _>(group, rows, |it| text(&it.venue))?;
+        put_column::<ByteArrayType, _>(group, rows, |it| text(it.symbol.as_str()))?;
+        put_column::<Int64Type, _>(group, rows, |it| it.open_us.cast_signed())?;
+        put_value_columns(group, rows, |it| it)
     })
 }
 
 /// Writes the columns of [`VALUE_COLUMNS`].
-pub(crate) fn put_numbers<R>(
-    group: &mut Group<'_>,
+pub(crate) fn put_value_columns<R>(
+    group: &mut RowGroupWriter<'_>,
     rows: &[R],
     of: impl Fn(&R) -> &TableCandle,
 ) -> Result<(), FileError> {
-    put::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).open))?;
-    put::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).high))?;
-    put::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).low))?;
-    put::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).close))?;
-    put::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).volume))?;
-    put::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).quote_volume))?;
-    put::<Int64Type, _>(group, rows, |it| of(it).trades.cast_signed())?;
-    put::<BoolType, _>(group, rows, |it| of(it).complete)?;
-    put::<Int32Type, _>(group, rows, |it| of(it).revision.cast_signed())
+    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).open))?;
+    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).high))?;
+    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).low))?;
+    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).close))?;
+    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).volume))?;
+    put_column::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).quote_volume))?;
+    put_column::<Int64Type, _>(group, rows, |it| of(it).trades.cast_signed())?;
+    put_column::<BoolType, _>(group, rows, |it| of(it).complete)?;
+    put_column::<Int32Type, _>(group, rows, |it| of(it).revision.cast_signed())
 }
 
 /// Calls `visit` for every row of these files, ordered by source, time and revision.
@@ -100,12 +105,12 @@ pub(crate) fn put_numbers<R>(
 /// bytes. Fails if a file is unreadable or has another table's schema.
 pub fn scan<R: ChunkReader + 'static>(
     files: Vec<R>,
-    mut see: impl FnMut(TableCandle),
+    mut visit: impl FnMut(TableCandle),
 ) -> Result<(), FileError> {
     let files = merge::open(files)?;
-    merge::in_order(&LAYOUT, &merge::schema(&LAYOUT, &files)?, &files, |columns, rows| {
+    merge::visit_sorted(&LAYOUT, &merge::schema(&LAYOUT, &files)?, &files, |columns, rows| {
         for row in rows.clone() {
-            see(candle(columns, row).ok_or(FileError::Malformed { row, column: "value" })?);
+            visit(candle(columns, row).ok_or(FileError::Malformed { row, column: "value" })?);
         }
         Ok(rows.len())
     })
@@ -114,7 +119,7 @@ pub fn scan<R: ChunkReader + 'static>(
 fn candle(columns: &[Column], row: usize) -> Option<TableCandle> {
     Some(TableCandle {
         venue: columns[0].text(row)?.to_owned().into(),
-        symbol: Symbol::exact(columns[1].text(row)?).ok()?,
+        symbol: Symbol::parse_exact(columns[1].text(row)?).ok()?,
         open_us: columns[2].long(row)?.cast_unsigned(),
         open: columns[3].decimal(row)?,
         high: columns[4].decimal(row)?,
@@ -136,7 +141,7 @@ mod tests {
     use parquet::file::reader::{FileReader, SerializedFileReader};
 
     #[test]
-    fn a_file_has_each_column_as_it_was_given() {
+    fn candles_round_trip_and_columns_match_the_delta_schema() {
         let candle = |minute: u64| TableCandle {
             venue: "kraken".into(),
             symbol: "BTC/USD".parse().unwrap(),
@@ -164,7 +169,7 @@ mod tests {
             let columns = file.metadata().file_metadata().schema_descr().columns();
             let columns = columns.iter().map(|column| column.name());
             // `date` is the partition column: it is in the folder name, not in the file.
-            assert!(columns.chain(["date"]).eq(layout.in_log().map(|(name, _)| name)));
+            assert!(columns.chain(["date"]).eq(layout.delta_columns().map(|(name, _)| name)));
         }
     }
 }

@@ -69,7 +69,7 @@ const SCHEMA: &str = "message checkpoint {
 const CREATED_BY: &str = concat!("cryptorun ", env!("CARGO_PKG_VERSION"));
 
 /// The number of rows before the file actions: `protocol` and `metaData`.
-const HEAD: usize = 2;
+const HEADER_ROWS: usize = 2;
 
 /// Encodes a checkpoint. Each file comes with the time of the version that added or removed it.
 ///
@@ -88,12 +88,14 @@ pub fn write(
         (Arc::new(parse_message_type(SCHEMA)?), Arc::new(properties.build()));
     let mut file = SerializedFileWriter::new(Vec::new(), schema_of_file, properties)?;
     let mut group = file.next_row_group()?;
-    let rows = HEAD + files.len() + removed.len();
+    let rows = HEADER_ROWS + files.len() + removed.len();
 
     let protocol = |row: usize| (row == 0).then_some(());
-    put::<Int32Type>(&mut group, rows, |row| protocol(row).map(|()| vec![READER_VERSION]))?;
-    put::<Int32Type>(&mut group, rows, |row| protocol(row).map(|()| vec![WRITER_VERSION]))?;
-    put::<ByteArrayType>(&mut group, rows, |row| protocol(row).map(|()| texts(WRITER_FEATURES)))?;
+    put_column::<Int32Type>(&mut group, rows, |row| protocol(row).map(|()| vec![READER_VERSION]))?;
+    put_column::<Int32Type>(&mut group, rows, |row| protocol(row).map(|()| vec![WRITER_VERSION]))?;
+    put_column::<ByteArrayType>(&mut group, rows, |row| {
+        protocol(row).map(|()| texts(WRITER_FEATURES))
+    })?;
 
     let metadata = |row: usize| (row == 1).then_some(());
     let configuration = settings.configuration();
@@ -111,31 +113,38 @@ pub fn write(
         texts(keys),
         texts(values),
     ] {
-        put::<ByteArrayType>(&mut group, rows, |row| metadata(row).map(|()| one.clone()))?;
+        put_column::<ByteArrayType>(&mut group, rows, |row| metadata(row).map(|()| one.clone()))?;
     }
     let created = settings.created.0.cast_signed();
-    put::<Int64Type>(&mut group, rows, |row| metadata(row).map(|()| vec![created]))?;
+    put_column::<Int64Type>(&mut group, rows, |row| metadata(row).map(|()| vec![created]))?;
 
-    let add = |row: usize| row.checked_sub(HEAD).and_then(|row| files.get(row));
+    let add = |row: usize| row.checked_sub(HEADER_ROWS).and_then(|row| files.get(row));
     let of = |text: &str| texts([text]);
-    put::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.path())))?;
-    put::<ByteArrayType>(&mut group, rows, |row| add(row).map(|_| of(PARTITIONED_BY)))?;
-    put::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.date)))?;
-    put::<Int64Type>(&mut group, rows, |row| add(row).map(|(it, _)| vec![it.bytes.cast_signed()]))?;
-    put::<Int64Type>(&mut group, rows, |row| add(row).map(|(_, at)| vec![at.0.cast_signed()]))?;
-    put::<BoolType>(&mut group, rows, |row| add(row).map(|_| vec![false]))?;
-    put::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.stats())))?;
+    put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.path())))?;
+    put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|_| of(PARTITIONED_BY)))?;
+    put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.date)))?;
+    put_column::<Int64Type>(&mut group, rows, |row| {
+        add(row).map(|(it, _)| vec![it.bytes.cast_signed()])
+    })?;
+    put_column::<Int64Type>(&mut group, rows, |row| {
+        add(row).map(|(_, at)| vec![at.0.cast_signed()])
+    })?;
+    put_column::<BoolType>(&mut group, rows, |row| add(row).map(|_| vec![false]))?;
+    put_column::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.stats())))?;
 
-    let remove = |row: usize| row.checked_sub(HEAD + files.len()).and_then(|row| removed.get(row));
-    put::<ByteArrayType>(&mut group, rows, |row| remove(row).map(|(it, _)| of(&it.path())))?;
-    put::<Int64Type>(&mut group, rows, |row| remove(row).map(|(_, at)| vec![at.0.cast_signed()]))?;
-    put::<BoolType>(&mut group, rows, |row| remove(row).map(|_| vec![false]))?;
+    let remove =
+        |row: usize| row.checked_sub(HEADER_ROWS + files.len()).and_then(|row| removed.get(row));
+    put_column::<ByteArrayType>(&mut group, rows, |row| remove(row).map(|(it, _)| of(&it.path())))?;
+    put_column::<Int64Type>(&mut group, rows, |row| {
+        remove(row).map(|(_, at)| vec![at.0.cast_signed()])
+    })?;
+    put_column::<BoolType>(&mut group, rows, |row| remove(row).map(|_| vec![false]))?;
     group.close()?;
     Ok(file.into_inner()?)
 }
 
 /// Returns whether another release wrote the checkpoint. Its bytes may then differ from ours without being damaged.
-pub fn is_of_other_release(checkpoint: Bytes) -> bool {
+pub fn is_from_other_release(checkpoint: Bytes) -> bool {
     SerializedFileReader::new(checkpoint).is_ok_and(|file| {
         let writer = file.metadata().file_metadata().created_by();
         writer.is_some_and(|it| it.starts_with("cryptorun ") && it != CREATED_BY)
@@ -149,17 +158,17 @@ pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
     let file = SerializedFileReader::new(checkpoint)?;
     let columns = file.metadata().file_metadata().schema_descr().columns();
     let path = columns.iter().position(|column| column.path().string() == "add.path");
-    let path = path.ok_or(FileError::OtherColumns)?;
+    let path = path.ok_or(FileError::SchemaMismatch)?;
     let mut paths = Vec::new();
     for group in 0..file.num_row_groups() {
         let column = file.get_row_group(group)?.get_column_reader(path)?;
         let ColumnReader::ByteArrayColumnReader(mut column) = column else {
-            return Err(FileError::OtherColumns);
+            return Err(FileError::SchemaMismatch);
         };
         column.read_records(usize::MAX, Some(&mut Vec::new()), None, &mut paths)?;
     }
     let named = |(row, path): (usize, &ByteArray)| {
-        let file = std::str::from_utf8(path.data()).ok().and_then(DataFile::named);
+        let file = std::str::from_utf8(path.data()).ok().and_then(DataFile::from_path);
         file.ok_or(FileError::Malformed { row, column: "path" })
     };
     paths.iter().enumerate().map(named).collect()
@@ -167,16 +176,16 @@ pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
 
 /// The version of the checkpoint layout. Checkpoints with another layout are rebuilt: older ones have the columns that
 /// their writer knew instead of the schema in the table's log.
-const LAYOUT: u64 = 2;
+const LAYOUT_VERSION: u64 = 2;
 
 /// Returns the content of `_last_checkpoint`, which lets readers find the checkpoint without listing the log.
 pub fn pointer(version: u64, checkpoint: &[u8], files: usize, removed: usize) -> Vec<u8> {
     let pointer = json!({
         "version": version,
-        "size": HEAD + files + removed,
+        "size": HEADER_ROWS + files + removed,
         "sizeInBytes": checkpoint.len(),
         "numOfAddFiles": files,
-        "tags": { "blake3": Hash::of(checkpoint).to_string(), "layout": LAYOUT.to_string() },
+        "tags": { "blake3": Hash::of(checkpoint).to_string(), "layout": LAYOUT_VERSION.to_string() },
     });
     pointer.to_string().into_bytes()
 }
@@ -185,7 +194,7 @@ pub fn pointer(version: u64, checkpoint: &[u8], files: usize, removed: usize) ->
 pub fn parse_pointer(pointer: &[u8]) -> Option<(u64, Hash)> {
     let pointer: serde_json::Value = serde_json::from_slice(pointer).ok()?;
     let tags = &pointer["tags"];
-    if tags["layout"].as_str()? != LAYOUT.to_string() {
+    if tags["layout"].as_str()? != LAYOUT_VERSION.to_string() {
         return None;
     }
     Some((pointer["version"].as_u64()?, tags["blake3"].as_str()?.parse().ok()?))
@@ -196,18 +205,18 @@ fn texts<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<ByteArray> {
 }
 
 /// Writes the next column. `of` returns a row's values, or `None` if the row holds another kind of action.
-fn put<T: DataType>(
+fn put_column<T: DataType>(
     group: &mut SerializedRowGroupWriter<'_, Vec<u8>>,
     rows: usize,
     of: impl Fn(usize) -> Option<Vec<T::T>>,
 ) -> Result<(), FileError> {
-    let mut column = group.next_column()?.ok_or(FileError::OtherColumns)?;
+    let mut column = group.next_column()?.ok_or(FileError::SchemaMismatch)?;
     let to = column.typed::<T>();
-    let (whole, repeats) =
+    let (max_def_level, repeats) =
         (to.get_descriptor().max_def_level(), to.get_descriptor().max_rep_level());
     // An empty list is defined down to the parent of the repeated group.
     let elements = to.get_descriptor().self_type().is_optional();
-    let empty = whole - 1 - i16::from(elements);
+    let empty = max_def_level - 1 - i16::from(elements);
     let (mut values, mut defined, mut repeated) = (Vec::new(), Vec::new(), Vec::new());
     for row in 0..rows {
         let found = of(row);
@@ -217,7 +226,7 @@ fn put<T: DataType>(
         }
         for (at, value) in found.into_iter().flatten().enumerate() {
             values.push(value);
-            defined.push(whole);
+            defined.push(max_def_level);
             repeated.push(i16::from(at > 0));
         }
     }
@@ -232,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkpoint_has_an_action_a_row_and_its_pointer_names_it() {
+    fn checkpoint_has_one_action_per_row_and_a_valid_pointer() {
         let file = |day: u64| DataFile {
             date: format!("2026-01-{day:02}"),
             hash: Hash::of(&[day as u8]),
@@ -243,7 +252,7 @@ mod tests {
             ..DataFile::default()
         };
         let files: Vec<_> = (1..=28).map(|day| (file(day), WallTime(day))).collect();
-        let settings = TableSettings { created: WallTime(4), keep_s: 60 };
+        let settings = TableSettings { created: WallTime(4), retention_s: 60 };
         let bytes =
             write("trades", settings, "a schema", &files, &[(file(29), WallTime(30))]).unwrap();
         let found = parse_pointer(&pointer(32, &bytes, files.len(), 1));
@@ -255,10 +264,14 @@ mod tests {
         assert!(paths.eq(files.iter().map(|(file, _)| file.path())));
         let read = SerializedFileReader::new(bytes).unwrap();
         let rows: Vec<_> = read.get_row_iter(None).unwrap().map(|row| row.unwrap()).collect();
-        assert_eq!(rows.len(), HEAD + files.len() + 1, "one row is the removed file");
+        assert_eq!(rows.len(), HEADER_ROWS + files.len() + 1, "one row is the removed file");
         let text = |row: usize| rows[row].to_string();
         assert!(text(0).contains("\"cryptorun\"") && text(0).contains("add: null"), "{}", text(0));
-        let says = |part: &str| text(1).contains(part);
-        assert!(says("interval 60 seconds") && says("a schema"), "{}", text(1));
+        let metadata_contains = |part: &str| text(1).contains(part);
+        assert!(
+            metadata_contains("interval 60 seconds") && metadata_contains("a schema"),
+            "{}",
+            text(1)
+        );
     }
 }

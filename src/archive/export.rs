@@ -12,14 +12,14 @@ use std::marker::PhantomData;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub enum ExportFormat {
     #[default]
     Json,
     Csv,
     Parquet,
 }
 
-impl Format {
+impl ExportFormat {
     pub fn media_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -31,7 +31,7 @@ impl Format {
 
 /// One value of an exported row. Times are in microseconds, and decimals in units of 10^-18.
 #[derive(Clone, Copy, Debug)]
-pub enum Cell<'a> {
+pub enum ExportCell<'a> {
     Text(&'a str),
     Time(u64),
     Decimal(i128),
@@ -41,9 +41,9 @@ pub enum Cell<'a> {
 }
 
 /// A column's name and how to get its value from a row.
-pub type Column<R> = (&'static str, for<'a> fn(&'a R) -> Cell<'a>);
+pub type Column<R> = (&'static str, for<'a> fn(&'a R) -> ExportCell<'a>);
 
-pub trait Row: Sized + 'static {
+pub trait ExportRow: Sized + 'static {
     const COLUMNS: &'static [Column<Self>];
 
     /// Returns a placeholder row, from which the column types are derived even if the response has no rows.
@@ -65,18 +65,18 @@ enum Target {
     Parquet(Box<parquet::Writer>),
 }
 
-impl<R: Row> Encoder<R> {
+impl<R: ExportRow> Encoder<R> {
     /// Creates an encoder. `header` is a JSON object with at least one member; Parquet stores it under the metadata key
     /// `cryptorun`.
-    pub fn new(format: Format, header: &str) -> Result<Self, FileError> {
+    pub fn new(format: ExportFormat, header: &str) -> Result<Self, FileError> {
         let (target, pending) = match format {
-            Format::Json => {
+            ExportFormat::Json => {
                 (Target::Json, format!("{},\"rows\":[", header.strip_suffix('}').unwrap_or(header)))
             }
-            Format::Csv => {
+            ExportFormat::Csv => {
                 (Target::Csv, R::COLUMNS.iter().map(|it| it.0).collect::<Vec<_>>().join(",") + "\n")
             }
-            Format::Parquet => {
+            ExportFormat::Parquet => {
                 (Target::Parquet(Box::new(parquet::Writer::new::<R>(header)?)), String::new())
             }
         };
@@ -132,10 +132,10 @@ impl<R: Row> Encoder<R> {
 mod tests {
     use super::*;
     use crate::import::files::Body;
-    use crate::import::{ImportOptions, rows::Rows};
-    use crate::trades::{Trade, tests::trade};
+    use crate::import::{ImportOptions, rows::ImportReader};
+    use crate::trades::{TableTrade, tests::trade};
 
-    fn encoded(format: Format, rows: &[Trade]) -> Vec<u8> {
+    fn encoded(format: ExportFormat, rows: &[TableTrade]) -> Vec<u8> {
         let mut encoder = Encoder::new(format, r#"{"region":"r"}"#).unwrap();
         let mut bytes: Vec<u8> =
             rows.chunks(2).flat_map(|rows| encoder.encode(rows).unwrap()).collect();
@@ -145,31 +145,31 @@ mod tests {
 
     #[test]
     fn exported_trades_read_back_exactly() {
-        let rows: Vec<Trade> = (1..6).map(trade).collect();
-        let read = |body| -> Vec<Trade> {
-            Rows::open(body, "x", &ImportOptions::default())
+        let rows: Vec<TableTrade> = (1..6).map(trade).collect();
+        let read = |body| -> Vec<TableTrade> {
+            ImportReader::open(body, "x", &ImportOptions::default())
                 .unwrap()
                 .map(|row| row.unwrap().trade)
                 .collect()
         };
-        let csv = encoded(Format::Csv, &rows);
+        let csv = encoded(ExportFormat::Csv, &rows);
         assert_eq!(read(Body::Text(Box::new(std::io::Cursor::new(csv)))), rows);
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, encoded(Format::Parquet, &rows)).unwrap();
+        std::fs::write(&file, encoded(ExportFormat::Parquet, &rows)).unwrap();
         assert_eq!(read(Body::Parquet(file.reopen().unwrap())), rows);
         let json: serde_json::Value =
-            serde_json::from_slice(&encoded(Format::Json, &rows)).unwrap();
+            serde_json::from_slice(&encoded(ExportFormat::Json, &rows)).unwrap();
         let expected = serde_json::json!({
             "venue": "kraken", "symbol": "BTC/USD", "id": 5, "time": "2025-12-17T19:33:20.000005Z",
             "price": "45281.100000000000000005", "quantity": "0.0000000000000051", "taker": "sell",
         });
         assert_eq!((&json["rows"][4], &json["region"]), (&expected, &"r".into()));
         serde_json::from_value::<crate::responses::DataTrade>(expected).unwrap();
-        assert_eq!(encoded(Format::Json, &[]), b"{\"region\":\"r\",\"rows\":[]}\n");
+        assert_eq!(encoded(ExportFormat::Json, &[]), b"{\"region\":\"r\",\"rows\":[]}\n");
     }
 
     #[test]
-    fn text_stays_text_in_a_spreadsheet() {
+    fn csv_text_is_escaped_against_formula_injection() {
         for (given, written) in [
             ("=1+1", "'=1+1"),
             ("-x", "'-x"),

@@ -6,7 +6,7 @@
 use crate::export::IntervalCandle;
 use crate::intervals::Interval;
 use crate::responses::FactorRow;
-use cryptorun_core::types::quality::{Doubt, Quality};
+use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +18,7 @@ pub const WINDOW_HOURS: u64 = 200;
 /// The period of RSI and ATR.
 const PERIOD: usize = 14;
 /// The window of VWAP and of the average volume, in hours.
-const DAY: usize = 24;
+const DAY_HOURS: usize = 24;
 
 /// The candles of one source that its factors are computed from.
 pub struct FactorInput<'a> {
@@ -32,7 +32,7 @@ pub struct FactorInput<'a> {
     pub minutes: &'a [IntervalCandle],
     /// Returns why a span without candles may be missing trades, or `None` if it is proven empty. The flag tells
     /// whether an adjacent candle is proven.
-    pub gap_doubt: &'a dyn Fn(Range<u64>, bool) -> Option<Doubt>,
+    pub gap_doubt: &'a dyn Fn(Range<u64>, bool) -> Option<UnprovenReason>,
 }
 
 /// Returns `as_of_us` and the time at which each return begins.
@@ -50,13 +50,13 @@ struct Bar {
     close: f64,
     volume: f64,
     quote_volume: f64,
-    doubt: Option<Doubt>,
+    doubt: Option<UnprovenReason>,
 }
 
 /// Collects why factors are null or not proven.
 #[derive(Default)]
 struct Reasons {
-    doubts: BTreeMap<Doubt, Vec<&'static str>>,
+    doubts: BTreeMap<UnprovenReason, Vec<&'static str>>,
     too_short: Vec<&'static str>,
 }
 
@@ -65,14 +65,14 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let references: Vec<_> =
         reference_times(input.as_of_us).map(|at| input.last_before(at)).collect();
     let (latest, price_doubt) = references[0]?;
-    let price = float(latest.candle.close);
+    let price = to_f64(latest.candle.close);
     let mut reasons = Reasons::default();
-    reasons.keep("price", Some((Some(price), price_doubt)));
+    reasons.record("price", Some((Some(price), price_doubt)));
     let mut change = |name, n: usize| {
         let change = |(earlier, doubt): (&IntervalCandle, _)| {
-            (Some(price / float(earlier.candle.close) - 1.0), price_doubt.max(doubt))
+            (Some(price / to_f64(earlier.candle.close) - 1.0), price_doubt.max(doubt))
         };
-        reasons.keep(name, references[n].map(change))
+        reasons.record(name, references[n].map(change))
     };
     let row = FactorRow {
         venue: latest.candle.venue.to_string(),
@@ -90,23 +90,31 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
     let last = |count: usize| bars.len().checked_sub(count).map(|from| &bars[from..]);
     let worst = |bars: &[Bar]| bars.iter().filter_map(|it| it.doubt).max();
     let sum = |bars: &[Bar], of: fn(&Bar) -> f64| bars.iter().map(of).sum::<f64>();
-    let gain = wilder(&bars, |before, bar| (bar.close - before.close).max(0.0));
-    let loss = wilder(&bars, |before, bar| (before.close - bar.close).max(0.0));
+    let gain = wilder_average(&bars, |before, bar| (bar.close - before.close).max(0.0));
+    let loss = wilder_average(&bars, |before, bar| (before.close - bar.close).max(0.0));
     let rsi = gain.zip(loss).map(|(gain, loss)| ratio(100.0 * gain, gain + loss));
-    let atr = wilder(&bars, |before, bar| bar.high.max(before.close) - bar.low.min(before.close));
+    let atr =
+        wilder_average(&bars, |before, bar| bar.high.max(before.close) - bar.low.min(before.close));
     // Only the close of the first hour is used, so recording may have begun within that hour.
     let all =
         bars.split_first().and_then(|(first, rest)| doubt_of_close(first.doubt).max(worst(rest)));
     let vwap =
         |day: &[Bar]| (ratio(sum(day, |it| it.quote_volume), sum(day, |it| it.volume)), worst(day));
     let relative_volume = |bars: &[Bar]| {
-        (ratio(bars[DAY].volume, sum(&bars[..DAY], |it| it.volume) / DAY as f64), worst(bars))
+        (
+            ratio(
+                bars[DAY_HOURS].volume,
+                sum(&bars[..DAY_HOURS], |it| it.volume) / DAY_HOURS as f64,
+            ),
+            worst(bars),
+        )
     };
     let row = FactorRow {
-        rsi: reasons.keep("rsi", rsi.map(|rsi| (rsi, all))),
-        atr: reasons.keep("atr", atr.map(|atr| (Some(atr), all))),
-        vwap: reasons.keep("vwap", last(DAY).map(vwap)),
-        relative_volume: reasons.keep("relative_volume", last(DAY + 1).map(relative_volume)),
+        rsi: reasons.record("rsi", rsi.map(|rsi| (rsi, all))),
+        atr: reasons.record("atr", atr.map(|atr| (Some(atr), all))),
+        vwap: reasons.record("vwap", last(DAY_HOURS).map(vwap)),
+        relative_volume: reasons
+            .record("relative_volume", last(DAY_HOURS + 1).map(relative_volume)),
         ..row
     };
     let doubt = reasons.doubts.last_key_value().map(|(doubt, _)| *doubt);
@@ -121,22 +129,25 @@ pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
 impl Reasons {
     /// Records a factor's doubt, and returns its value unless that doubt voids it. `factor` is `None` if the history is
     /// too short.
-    fn keep(
+    fn record(
         &mut self,
         name: &'static str,
-        factor: Option<(Option<f64>, Option<Doubt>)>,
+        factor: Option<(Option<f64>, Option<UnprovenReason>)>,
     ) -> Option<f64> {
         let Some((value, doubt)) = factor else {
             self.too_short.push(name);
             return None;
         };
         doubt.inspect(|doubt| self.doubts.entry(*doubt).or_default().push(name));
-        value.filter(|_| !doubt.is_some_and(Doubt::voids_values))
+        value.filter(|_| !doubt.is_some_and(UnprovenReason::voids_values))
     }
 
     fn text(&self) -> String {
-        let doubts =
-            self.doubts.iter().rev().map(|(doubt, names)| (Doubt::reason(Some(*doubt)), names));
+        let doubts = self
+            .doubts
+            .iter()
+            .rev()
+            .map(|(doubt, names)| (UnprovenReason::reason(Some(*doubt)), names));
         let parts = doubts
             .chain([("history too short", &self.too_short)])
             .filter(|(_, names)| !names.is_empty());
@@ -149,7 +160,7 @@ impl Reasons {
 
 impl FactorInput<'_> {
     /// Returns the last candle before the minute `at_us`, and any doubt that its close is the last price before then.
-    fn last_before(&self, at_us: u64) -> Option<(&IntervalCandle, Option<Doubt>)> {
+    fn last_before(&self, at_us: u64) -> Option<(&IntervalCandle, Option<UnprovenReason>)> {
         let hour = Interval::Hour.floor(at_us);
         let minute =
             self.minutes[..self.minutes.partition_point(|it| it.candle.open_us < at_us)].last();
@@ -168,7 +179,7 @@ impl FactorInput<'_> {
         let (mut bars, length) = (Vec::new(), Interval::Hour.micros());
         for (index, IntervalCandle { candle: hour, doubt, .. }) in self.hours.iter().enumerate() {
             let [high, low, close, volume, quote_volume] =
-                [hour.high, hour.low, hour.close, hour.volume, hour.quote_volume].map(float);
+                [hour.high, hour.low, hour.close, hour.volume, hour.quote_volume].map(to_f64);
             bars.push(Bar { high, low, close, volume, quote_volume, doubt: *doubt });
             let next = self.hours.get(index + 1);
             let is_linked = doubt.is_none() || next.is_some_and(|it| it.doubt.is_none());
@@ -184,12 +195,12 @@ impl FactorInput<'_> {
 
 /// Returns an hourly candle's doubt if it affects the close: withheld or lost data may include the last minutes, which
 /// the check of the following span does not detect.
-fn doubt_of_close(hour: Option<Doubt>) -> Option<Doubt> {
-    hour.filter(|doubt| *doubt >= Doubt::Withheld)
+fn doubt_of_close(hour: Option<UnprovenReason>) -> Option<UnprovenReason> {
+    hour.filter(|doubt| *doubt >= UnprovenReason::Withheld)
 }
 
 /// Returns Wilder's moving average of a measure of consecutive bars, seeded with the mean of the first period.
-fn wilder(bars: &[Bar], measure: impl Fn(&Bar, &Bar) -> f64) -> Option<f64> {
+fn wilder_average(bars: &[Bar], measure: impl Fn(&Bar, &Bar) -> f64) -> Option<f64> {
     let (mut values, period) =
         (bars.windows(2).map(|two| measure(&two[0], &two[1])), PERIOD as f64);
     let seed = values.by_ref().take(PERIOD).sum::<f64>() / period;
@@ -201,7 +212,7 @@ fn ratio(part: f64, whole: f64) -> Option<f64> {
     (whole > 0.0).then(|| part / whole)
 }
 
-fn float(value: i128) -> f64 {
+fn to_f64(value: i128) -> f64 {
     // Removing zeros first keeps short decimals exact: 0.1 stays 0.1.
     match value % 1_000_000_000 {
         0 => (value / 1_000_000_000) as f64 / 1e9,
@@ -213,13 +224,13 @@ fn float(value: i128) -> f64 {
 mod tests {
     use super::*;
     use crate::series::MinuteSum;
-    use crate::trades::{Trade, tests::trade};
+    use crate::trades::{TableTrade, tests::trade};
 
     const ONE: i128 = 1_000_000_000_000_000_000;
     const HOUR: u64 = 3_600_000_000;
 
     fn candle(at_us: u64, price: i128, quantity: i128) -> IntervalCandle {
-        let trade = Trade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };
+        let trade = TableTrade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };
         let candle = MinuteSum::new(&trade).finish(|_| true);
         IntervalCandle { interval: Interval::Minute, candle, closed: true, doubt: None }
     }
@@ -229,12 +240,12 @@ mod tests {
     }
 
     #[test]
-    fn a_span_without_candles_is_a_quiet_market_only_if_it_is_known() {
+    fn span_without_candles_is_quiet_only_if_proven_empty() {
         let hours: Vec<_> = (0..200)
             .filter(|n| !(150..190).contains(n))
             .map(|n| hour(n, 100 + i128::from(n), 1))
             .collect();
-        let with = |doubt: Option<Doubt>| {
+        let with = |doubt: Option<UnprovenReason>| {
             let gap_doubt = |times: Range<u64>, _| {
                 doubt.filter(|_| times.start < 190 * HOUR && times.end > 150 * HOUR)
             };
@@ -247,8 +258,11 @@ mod tests {
             })
             .unwrap()
         };
-        let (quiet, imported, unknown) =
-            (with(None), with(Some(Doubt::Imported)), with(Some(Doubt::NotRecorded)));
+        let (quiet, imported, unknown) = (
+            with(None),
+            with(Some(UnprovenReason::Imported)),
+            with(Some(UnprovenReason::NotRecorded)),
+        );
         assert!(
             quiet.complete
                 && quiet.reason.is_empty()
@@ -300,7 +314,7 @@ mod tests {
         assert_eq!((row.rsi, row.relative_volume, row.complete), (Some(100.0), Some(2.0), true));
         assert!((row.atr.unwrap() - (13.0 / 14.0 * 13.0 + 2.0) / 14.0).abs() < 1e-12);
         assert_eq!(row.reason, "history too short: return_7d");
-        hours[3].doubt = Some(Doubt::Unconfirmed);
+        hours[3].doubt = Some(UnprovenReason::Unconfirmed);
         assert!(!of(&hours).complete);
         assert_eq!((of(&hours[20..]).rsi, of(&hours[20..]).vwap), (None, None));
     }

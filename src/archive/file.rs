@@ -32,72 +32,76 @@ pub enum FileError {
     #[error("its content does not match the hash {hash}")]
     Damaged { hash: Hash },
     #[error("its columns have different numbers of rows")]
-    Ragged,
+    UnequalColumnLengths,
     #[error("its columns are not those of the table")]
-    OtherColumns,
+    SchemaMismatch,
     #[error("compaction was cancelled")]
-    CalledOff,
+    Cancelled,
 }
 
-pub(crate) type Group<'a, W = Vec<u8>> = SerializedRowGroupWriter<'a, W>;
+pub(crate) type RowGroupWriter<'a, W = Vec<u8>> = SerializedRowGroupWriter<'a, W>;
 
 #[derive(Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum ColumnType {
     Text,
     Time,
     Decimal,
     Long,
     Int,
-    Truth,
+    Boolean,
 }
 
-impl Kind {
-    fn in_files(self) -> (&'static str, &'static str) {
+impl ColumnType {
+    fn parquet_type(self) -> (&'static str, &'static str) {
         match self {
             Self::Text => ("BYTE_ARRAY", "(STRING)"),
             Self::Time => ("INT64", "(TIMESTAMP(MICROS,true))"),
             Self::Decimal => ("FIXED_LEN_BYTE_ARRAY(16)", "(DECIMAL(38,18))"),
             Self::Long => ("INT64", ""),
             Self::Int => ("INT32", ""),
-            Self::Truth => ("BOOLEAN", ""),
+            Self::Boolean => ("BOOLEAN", ""),
         }
     }
 
     /// Returns the definition of a required column in Parquet's schema language.
     pub fn field(self, name: &str) -> String {
-        let (stored, means) = self.in_files();
-        format!("REQUIRED {stored} {name} {means};")
+        let (stored, annotation) = self.parquet_type();
+        format!("REQUIRED {stored} {name} {annotation};")
     }
 
-    fn in_log(self) -> &'static str {
+    fn delta_type(self) -> &'static str {
         match self {
             Self::Text => "string",
             Self::Time => "timestamp",
             Self::Decimal => "decimal(38,18)",
             Self::Long => "long",
             Self::Int => "integer",
-            Self::Truth => "boolean",
+            Self::Boolean => "boolean",
         }
     }
 }
 
-pub(crate) type Columns = &'static [(&'static str, Kind)];
+pub(crate) type Columns = &'static [(&'static str, ColumnType)];
 
 /// The schema and sort order of a table's files.
 pub(crate) struct Layout {
     /// The name of the Parquet schema's root message.
-    pub row: &'static str,
+    pub row_name: &'static str,
     /// The columns, in groups so that tables can share them.
     pub columns: &'static [Columns],
     /// Columns with increasing values, which are delta-encoded.
-    pub grow: &'static [&'static str],
+    pub increasing_columns: &'static [&'static str],
     /// Indexes of the columns that rows are sorted by, most significant first.
     pub sorted_by: &'static [usize],
 }
 
 impl Layout {
     pub fn schema(&self) -> Result<TypePtr, FileError> {
-        Ok(Arc::new(parse_message_type(&format!("message {} {{ {} }}", self.row, self.fields()))?))
+        Ok(Arc::new(parse_message_type(&format!(
+            "message {} {{ {} }}",
+            self.row_name,
+            self.fields()
+        ))?))
     }
 
     /// Returns the column definitions in Parquet's schema language.
@@ -106,25 +110,25 @@ impl Layout {
     }
 
     /// Returns the column names and Delta Lake types, followed by the partition column `date`.
-    pub fn in_log(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+    pub fn delta_columns(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let columns = self.columns.iter().copied().flatten();
-        columns.map(|(name, kind)| (*name, kind.in_log())).chain([("date", "date")])
+        columns.map(|(name, kind)| (*name, kind.delta_type())).chain([("date", "date")])
     }
 
-    pub fn begin<W: Write + Send>(
+    pub fn new_writer<W: Write + Send>(
         &self,
         to: W,
         schema: TypePtr,
     ) -> Result<SerializedFileWriter<W>, FileError> {
-        begin(to, schema, self.grow)
+        new_writer(to, schema, self.increasing_columns)
     }
 }
 
 /// Creates a Parquet writer. The `increasing` columns are delta-encoded.
-pub(crate) fn begin<W: Write + Send>(
+pub(crate) fn new_writer<W: Write + Send>(
     to: W,
     schema: TypePtr,
-    grow: &[&str],
+    increasing: &[&str],
 ) -> Result<SerializedFileWriter<W>, FileError> {
     let mut properties = WriterProperties::builder()
         .set_created_by(concat!("cryptorun ", env!("CARGO_PKG_VERSION")).to_owned())
@@ -133,7 +137,7 @@ pub(crate) fn begin<W: Write + Send>(
         column.is_primitive() && column.get_physical_type() == Type::FIXED_LEN_BYTE_ARRAY
     });
     let plain = decimals.map(|column| (column.name(), Encoding::PLAIN));
-    let deltas = grow.iter().map(|column| (*column, Encoding::DELTA_BINARY_PACKED));
+    let deltas = increasing.iter().map(|column| (*column, Encoding::DELTA_BINARY_PACKED));
     for (column, encoding) in plain.chain(deltas) {
         let column = ColumnPath::from(column);
         properties = properties
@@ -147,9 +151,9 @@ pub(crate) fn begin<W: Write + Send>(
 /// Encodes a file with one row group. `fill` must write the columns in schema order.
 pub(crate) fn write(
     layout: &Layout,
-    fill: impl FnOnce(&mut Group<'_>) -> Result<(), FileError>,
+    fill: impl FnOnce(&mut RowGroupWriter<'_>) -> Result<(), FileError>,
 ) -> Result<Vec<u8>, FileError> {
-    let mut file = layout.begin(Vec::new(), layout.schema()?)?;
+    let mut file = layout.new_writer(Vec::new(), layout.schema()?)?;
     let mut group = file.next_row_group()?;
     fill(&mut group)?;
     group.close()?;
@@ -157,8 +161,8 @@ pub(crate) fn write(
 }
 
 /// Writes the next column, taking each row's value from `of`.
-pub(crate) fn put<T: DataType, R>(
-    group: &mut Group<'_>,
+pub(crate) fn put_column<T: DataType, R>(
+    group: &mut RowGroupWriter<'_>,
     rows: &[R],
     of: impl Fn(&R) -> T::T,
 ) -> Result<(), FileError> {
@@ -167,7 +171,7 @@ pub(crate) fn put<T: DataType, R>(
 
 /// Writes the next column. For an optional column, `levels` has a 1 for each row with a value.
 pub(crate) fn put_values<T: DataType>(
-    group: &mut Group<'_>,
+    group: &mut RowGroupWriter<'_>,
     values: Vec<T::T>,
     levels: Option<&[i16]>,
 ) -> Result<(), FileError> {
@@ -180,7 +184,7 @@ pub(crate) fn put_values<T: DataType>(
 
 /// Writes a string column with few distinct values, without an allocation per row.
 pub(crate) fn put_texts<'a>(
-    group: &mut Group<'_>,
+    group: &mut RowGroupWriter<'_>,
     texts: impl Iterator<Item = &'a str>,
 ) -> Result<(), FileError> {
     let mut distinct = BTreeMap::new();
@@ -190,7 +194,7 @@ pub(crate) fn put_texts<'a>(
 
 /// Writes a column of decimals, without an allocation per row.
 pub(crate) fn put_decimals(
-    group: &mut Group<'_>,
+    group: &mut RowGroupWriter<'_>,
     values: impl Iterator<Item = i128>,
 ) -> Result<(), FileError> {
     let bytes = Bytes::from(values.map(i128::to_be_bytes).collect::<Vec<_>>().into_flattened());

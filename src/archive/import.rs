@@ -24,24 +24,24 @@ mod tests;
 mod text;
 pub mod times;
 
-use columns::{ColumnOverrides, SideOf};
+use columns::{ColumnOverrides, SidePerspective};
 use cryptorun_core::types::symbol::Symbol;
 use numbers::DecimalSign;
-use source::Venue;
-use times::{DayOrder, Unit, Zone};
+use source::VenueName;
+use times::{DayOrder, TimestampUnit, Zone};
 
 /// The user's options for an import. Options that are not set are detected from the file.
 #[derive(Clone, Debug, Default)]
 pub struct ImportOptions {
-    pub venue: Option<Venue>,
+    pub venue: Option<VenueName>,
     pub symbol: Option<Symbol>,
     pub columns: Option<ColumnOverrides>,
     pub separator: Option<u8>,
     pub decimal: Option<DecimalSign>,
-    pub unit: Option<Unit>,
+    pub unit: Option<TimestampUnit>,
     pub zone: Option<Zone>,
     pub days: Option<DayOrder>,
-    pub side: Option<SideOf>,
+    pub side: Option<SidePerspective>,
     /// Identifies rows by their time, and ignores any id column.
     pub without_ids: bool,
     /// Rows after this time are rejected as being in the future.
@@ -50,11 +50,11 @@ pub struct ImportOptions {
 
 /// The reason why a file or one of its rows is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{why}")]
+#[error("{reason}")]
 pub struct ImportError {
     /// The line number, or the row number in Parquet. `None` if the error concerns the whole file.
     pub line: Option<u64>,
-    pub why: String,
+    pub reason: String,
     /// Advice for the user, such as the option that resolves the error.
     pub hint: Option<String>,
 }
@@ -69,8 +69,8 @@ impl ImportError {
         Self::file("it is empty")
     }
 
-    fn file(why: impl Into<String>) -> Self {
-        Self { line: None, why: why.into(), hint: None }
+    fn file(reason: impl Into<String>) -> Self {
+        Self { line: None, reason: reason.into(), hint: None }
     }
 
     fn hint(self, hint: impl Into<String>) -> Self {
@@ -84,9 +84,9 @@ impl ImportError {
 
 /// Quotes text from a file for an error message, truncated to 40 characters.
 fn quoted(text: &str) -> String {
-    const LONG: usize = 40;
+    const CHARS_MAX: usize = 40;
     match text.chars().count() {
-        0..=LONG => format!("'{text}'"),
-        _ => format!("'{}…'", text.chars().take(LONG).collect::<String>()),
+        0..=CHARS_MAX => format!("'{text}'"),
+        _ => format!("'{}…'", text.chars().take(CHARS_MAX).collect::<String>()),
     }
 }

@@ -4,23 +4,23 @@
 //! interval first, so a reader of one interval can skip the others.
 
 use crate::candles::{self, TableCandle};
-use crate::file::{self, FileError, Kind, Layout, put, text};
+use crate::file::{self, ColumnType, FileError, Layout, put_column, text};
 use parquet::data_type::{ByteArrayType, Int64Type};
 
 pub const TABLE: &str = "candles_by_interval";
 
 pub(crate) const LAYOUT: Layout = Layout {
-    row: "candle",
+    row_name: "candle",
     columns: &[
         &[
-            ("venue", Kind::Text),
-            ("symbol", Kind::Text),
-            ("interval", Kind::Text),
-            ("time", Kind::Time),
+            ("venue", ColumnType::Text),
+            ("symbol", ColumnType::Text),
+            ("interval", ColumnType::Text),
+            ("time", ColumnType::Time),
         ],
-        candles::NUMBERS,
+        candles::VALUE_COLUMNS,
     ],
-    grow: &["time"],
+    increasing_columns: &["time"],
     sorted_by: &[2, 0, 1, 3, 12],
 };
 
@@ -97,10 +97,10 @@ impl std::str::FromStr for Interval {
 /// Encodes the rows as one Parquet file, in the given order.
 pub fn write(rows: &[(Interval, TableCandle)]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
-        put::<ByteArrayType, _>(group, rows, |(_, it)| text(&it.venue))?;
-        put::<ByteArrayType, _>(group, rows, |(_, it)| text(it.symbol.as_str()))?;
-        put::<ByteArrayType, _>(group, rows, |(interval, _)| text(interval.as_str()))?;
-        put::<Int64Type, _>(group, rows, |(_, it)| it.open_us.cast_signed())?;
-        candles::put_numbers(group, rows, |(_, it)| it)
+        put_column::<ByteArrayType, _>(group, rows, |(_, it)| text(&it.venue))?;
+        put_column::<ByteArrayType, _>(group, rows, |(_, it)| text(it.symbol.as_str()))?;
+        put_column::<ByteArrayType, _>(group, rows, |(interval, _)| text(interval.as_str()))?;
+        put_column::<Int64Type, _>(group, rows, |(_, it)| it.open_us.cast_signed())?;
+        candles::put_value_columns(group, rows, |(_, it)| it)
     })
 }

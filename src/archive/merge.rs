@@ -37,20 +37,20 @@ pub fn merge<R: ChunkReader + 'static>(
     table: &str,
     files: Vec<R>,
     to: impl Write + Send,
-    is_off: &dyn Fn() -> bool,
+    is_cancelled: &dyn Fn() -> bool,
 ) -> Result<u64, FileError> {
     let (layout, files) = (crate::layout(table), open(files)?);
     let schema = schema(layout, &files)?;
-    let mut to = layout.begin(to, Arc::clone(&schema))?;
+    let mut to = layout.new_writer(to, Arc::clone(&schema))?;
     let (mut group, mut rows) = (Vec::new(), 0);
-    in_order(layout, &schema, &files, |columns, stretch| {
-        let taken = stretch.len().min(GROUP_ROWS - len(&group));
-        add(&mut group, columns, stretch.start..stretch.start + taken);
+    visit_sorted(layout, &schema, &files, |columns, range| {
+        let taken = range.len().min(GROUP_ROWS - len(&group));
+        add(&mut group, columns, range.start..range.start + taken);
         rows += taken as u64;
         if len(&group) == GROUP_ROWS {
             flush(&mut to, &mut group)?;
-            if is_off() {
-                return Err(FileError::CalledOff);
+            if is_cancelled() {
+                return Err(FileError::Cancelled);
             }
         }
         Ok(taken)
@@ -70,20 +70,20 @@ pub(crate) fn open<R: ChunkReader + 'static>(
 
 /// Passes the rows of all files to `visit` in the table's sort order, as ranges of rows from one file. `visit` returns
 /// how many rows it consumed; the rest are passed again. `schema` must come from [`schema`].
-pub(crate) fn in_order<R: ChunkReader + 'static>(
+pub(crate) fn visit_sorted<R: ChunkReader + 'static>(
     layout: &Layout,
     schema: &TypePtr,
     files: &[SerializedFileReader<R>],
-    mut see: impl FnMut(&[Column], Range<usize>) -> Result<usize, FileError>,
+    mut visit: impl FnMut(&[Column], Range<usize>) -> Result<usize, FileError>,
 ) -> Result<(), FileError> {
     let mut runs = Vec::new();
     for file in files {
-        runs.extend(Run::open(schema, file)?);
+        runs.extend(InputCursor::open(schema, file)?);
     }
-    while let Some((first, end)) = next(layout, &runs) {
+    while let Some((first, end)) = next_range(layout, &runs) {
         let run = &mut runs[first];
-        run.at += see(&run.rows, run.at..end)?;
-        if run.at == len(&run.rows) && !run.read()? {
+        run.at += visit(&run.rows, run.at..end)?;
+        if run.at == len(&run.rows) && !run.read_batch()? {
             runs.swap_remove(first);
         }
     }
@@ -105,22 +105,22 @@ pub(crate) fn schema<R: ChunkReader + 'static>(
                 None if column.is_primitive() && column.is_optional() => {
                     columns.push(column.clone());
                 }
-                _ => return Err(FileError::OtherColumns),
+                _ => return Err(FileError::SchemaMismatch),
             }
         }
         let has = |column: &TypePtr| found.iter().any(|found| found.name() == column.name());
         if !own.get_fields().iter().all(|column| column.is_optional() || has(column)) {
-            return Err(FileError::OtherColumns);
+            return Err(FileError::SchemaMismatch);
         }
     }
     Ok(Arc::new(Type::group_type_builder(own.name()).with_fields(columns).build()?))
 }
 
 /// The read position in one input file.
-struct Run<'a, R: ChunkReader> {
+struct InputCursor<'a, R: ChunkReader> {
     file: &'a SerializedFileReader<R>,
     schema: &'a TypePtr,
-    group: usize,
+    next_group: usize,
     /// A reader for each column of `schema`; `None` if the file lacks the column.
     columns: Vec<Option<ColumnReader>>,
     /// The buffered rows, by column. `at` is the first row that has not been consumed.
@@ -128,19 +128,19 @@ struct Run<'a, R: ChunkReader> {
     at: usize,
 }
 
-impl<'a, R: ChunkReader + 'static> Run<'a, R> {
+impl<'a, R: ChunkReader + 'static> InputCursor<'a, R> {
     /// Reads the first rows of a file. Returns `None` if it is empty.
     fn open(
         schema: &'a TypePtr,
         file: &'a SerializedFileReader<R>,
     ) -> Result<Option<Self>, FileError> {
         let (columns, rows) = (Vec::new(), Vec::new());
-        let mut run = Self { file, schema, group: 0, columns, rows, at: 0 };
-        Ok(run.read()?.then_some(run))
+        let mut run = Self { file, schema, next_group: 0, columns, rows, at: 0 };
+        Ok(run.read_batch()?.then_some(run))
     }
 
     /// Reads the next batch of rows. Returns false at the end of the file.
-    fn read(&mut self) -> Result<bool, FileError> {
+    fn read_batch(&mut self) -> Result<bool, FileError> {
         self.at = 0;
         loop {
             let read = |column: &mut Option<ColumnReader>| column.as_mut().map(Column::read);
@@ -148,35 +148,38 @@ impl<'a, R: ChunkReader + 'static> Run<'a, R> {
                 self.columns.iter_mut().map(|it| read(it).transpose()).collect::<Result<_, _>>()?;
             let count = found.iter().flatten().next().map_or(0, Column::len);
             if found.iter().flatten().any(|column| column.len() != count) {
-                return Err(FileError::Ragged);
+                return Err(FileError::UnequalColumnLengths);
             }
             if count > 0 {
                 let filled = found.into_iter().zip(self.schema.get_fields());
                 let filled = filled.map(|(found, column)| match found {
                     Some(found) => Ok(found),
-                    None => Column::without_values(column.get_physical_type(), count),
+                    None => Column::all_null(column.get_physical_type(), count),
                 });
                 self.rows = filled.collect::<Result<_, _>>()?;
                 return Ok(true);
             }
-            if self.group == self.file.num_row_groups() {
+            if self.next_group == self.file.num_row_groups() {
                 return Ok(false);
             }
-            let group = self.file.get_row_group(self.group)?;
+            let group = self.file.get_row_group(self.next_group)?;
             let there = group.metadata().schema_descr();
             let reader = |column: &TypePtr| {
                 let place = there.columns().iter().position(|it| it.name() == column.name());
                 place.map(|place| group.get_column_reader(place)).transpose()
             };
             self.columns = self.schema.get_fields().iter().map(reader).collect::<Result<_, _>>()?;
-            self.group += 1;
+            self.next_group += 1;
         }
     }
 }
 
 /// Returns the index of the input with the smallest next row, and the end of its rows that precede all other inputs.
-fn next<R: ChunkReader>(layout: &Layout, runs: &[Run<'_, R>]) -> Option<(usize, usize)> {
-    let compare = |(a, at): (&Run<'_, R>, usize), b: &Run<'_, R>| {
+fn next_range<R: ChunkReader>(
+    layout: &Layout,
+    runs: &[InputCursor<'_, R>],
+) -> Option<(usize, usize)> {
+    let compare = |(a, at): (&InputCursor<'_, R>, usize), b: &InputCursor<'_, R>| {
         let mut columns = layout.sorted_by.iter();
         let differs = |column: &usize| {
             Some(a.rows[*column].values.compare(at, &b.rows[*column].values, b.at))
@@ -210,7 +213,7 @@ fn add(group: &mut Vec<Column>, columns: &[Column], rows: Range<usize>) {
     }
     for (to, of) in group.iter_mut().zip(columns) {
         to.values.extend(&of.values, rows.clone());
-        to.filled.extend(of.filled.get(rows.clone()).unwrap_or_default());
+        to.def_levels.extend(of.def_levels.get(rows.clone()).unwrap_or_default());
     }
 }
 
@@ -220,7 +223,7 @@ fn flush<W: Write + Send>(
 ) -> Result<(), FileError> {
     let mut group = to.next_row_group()?;
     for values in columns.drain(..) {
-        let mut column = group.next_column()?.ok_or(FileError::OtherColumns)?;
+        let mut column = group.next_column()?.ok_or(FileError::SchemaMismatch)?;
         values.write(column.untyped())?;
         column.close()?;
     }
@@ -232,7 +235,7 @@ fn flush<W: Write + Send>(
 pub(crate) struct Column {
     values: Values,
     /// Parquet definition levels: 1 for a row with a value, 0 for a null. Empty for a required column.
-    filled: Vec<i16>,
+    def_levels: Vec<i16>,
 }
 
 /// One value per row, with a placeholder for each null.
@@ -270,11 +273,11 @@ impl Column {
             Values::Text(_) => Values::Text(Vec::new()),
             Values::Decimal(_) => Values::Decimal(Vec::new()),
         };
-        Self { values, filled: Vec::new() }
+        Self { values, def_levels: Vec::new() }
     }
 
     /// Returns a column of nulls, for a file that lacks the column.
-    fn without_values(kind: PhysicalType, rows: usize) -> Result<Self, FileError> {
+    fn all_null(kind: PhysicalType, rows: usize) -> Result<Self, FileError> {
         let values = match kind {
             PhysicalType::BOOLEAN => Values::Bool(vec![false; rows]),
             PhysicalType::INT32 => Values::Int32(vec![0; rows]),
@@ -283,18 +286,18 @@ impl Column {
             PhysicalType::FIXED_LEN_BYTE_ARRAY => {
                 Values::Decimal(vec![FixedLenByteArray::default(); rows])
             }
-            _ => return Err(FileError::OtherColumns),
+            _ => return Err(FileError::SchemaMismatch),
         };
-        Ok(Self { values, filled: vec![0; rows] })
+        Ok(Self { values, def_levels: vec![0; rows] })
     }
 
     fn read(column: &mut ColumnReader) -> Result<Self, FileError> {
-        let mut filled = Vec::new();
+        let mut def_levels = Vec::new();
         macro_rules! read {
             ($reader:expr, $kind:ident) => {{
                 let mut values = Vec::new();
-                $reader.read_records(READ_ROWS, Some(&mut filled), None, &mut values)?;
-                Values::$kind(spread(values, &filled))
+                $reader.read_records(READ_ROWS, Some(&mut def_levels), None, &mut values)?;
+                Values::$kind(pad_nulls(values, &def_levels))
             }};
         }
         let values = match column {
@@ -303,16 +306,16 @@ impl Column {
             ColumnReader::Int64ColumnReader(reader) => read!(reader, Int64),
             ColumnReader::ByteArrayColumnReader(reader) => read!(reader, Text),
             ColumnReader::FixedLenByteArrayColumnReader(reader) => read!(reader, Decimal),
-            _ => return Err(FileError::OtherColumns),
+            _ => return Err(FileError::SchemaMismatch),
         };
-        Ok(Self { values, filled })
+        Ok(Self { values, def_levels })
     }
 
     fn write(&self, column: &mut ColumnWriter<'_>) -> Result<(), FileError> {
-        let filled = (!self.filled.is_empty()).then_some(self.filled.as_slice());
+        let filled = (!self.def_levels.is_empty()).then_some(self.def_levels.as_slice());
         macro_rules! write {
             ($values:expr, $to:expr) => {
-                $to.write_batch(&there($values, filled), filled, None)
+                $to.write_batch(&strip_nulls($values, filled), filled, None)
             };
         }
         match (&self.values, column) {
@@ -323,7 +326,7 @@ impl Column {
             (Values::Decimal(of), ColumnWriter::FixedLenByteArrayColumnWriter(to)) => {
                 write!(of, to)
             }
-            _ => return Err(FileError::OtherColumns),
+            _ => return Err(FileError::SchemaMismatch),
         }?;
         Ok(())
     }
@@ -356,7 +359,7 @@ impl Column {
 }
 
 /// Expands Parquet's non-null values to one value per row, with a placeholder for each null.
-fn spread<T: Clone + Default>(values: Vec<T>, filled: &[i16]) -> Vec<T> {
+fn pad_nulls<T: Clone + Default>(values: Vec<T>, filled: &[i16]) -> Vec<T> {
     if values.len() == filled.len() || filled.is_empty() {
         return values;
     }
@@ -366,7 +369,7 @@ fn spread<T: Clone + Default>(values: Vec<T>, filled: &[i16]) -> Vec<T> {
 }
 
 /// Removes the placeholders that [`pad_nulls`] inserted.
-fn there<'a, T: Clone>(values: &'a [T], filled: Option<&[i16]>) -> Cow<'a, [T]> {
+fn strip_nulls<'a, T: Clone>(values: &'a [T], filled: Option<&[i16]>) -> Cow<'a, [T]> {
     let Some(filled) = filled else { return values.into() };
     let there = values.iter().zip(filled).filter(|(_, filled)| **filled > 0);
     there.map(|(value, _)| value.clone()).collect()
@@ -400,14 +403,14 @@ mod tests {
     use super::*;
     use crate::file::decimal;
     use crate::trades::tests::trade;
-    use crate::trades::{self, TABLE, Trade};
+    use crate::trades::{self, TABLE, TableTrade};
     use bytes::Bytes;
     use cryptorun_core::types::position::Hash;
     use parquet::record::RowAccessor as _;
     use parquet::schema::parser::parse_message_type;
     use std::collections::BTreeMap;
 
-    fn merged(files: &[Vec<Trade>]) -> (u64, Vec<Trade>) {
+    fn merged(files: &[Vec<TableTrade>]) -> (u64, Vec<TableTrade>) {
         let files = files.iter().map(|trades| Bytes::from(trades::write(trades).unwrap()));
         let mut to = Vec::new();
         let rows = merge(TABLE, files.collect(), &mut to, &|| false).unwrap();
@@ -416,8 +419,9 @@ mod tests {
     }
 
     #[test]
-    fn all_rows_are_there_once_and_in_order_however_many_groups_they_fill() {
-        let of = |symbol: &str, id: u64| Trade { symbol: symbol.parse().unwrap(), ..trade(id) };
+    fn merge_keeps_every_row_in_order_across_row_groups() {
+        let of =
+            |symbol: &str, id: u64| TableTrade { symbol: symbol.parse().unwrap(), ..trade(id) };
         let mut files = vec![Vec::new(); 5];
         // Spread both long runs and single rows over the files.
         for id in 0..GROUP_ROWS as u64 + 9_000 {
@@ -425,7 +429,7 @@ mod tests {
             files[file as usize].push(of("BTC/USD", id));
         }
         (0..50).for_each(|id| files[id as usize % 3].push(of("ETH/USD", id)));
-        let mut all: Vec<Trade> = files.iter().flatten().cloned().collect();
+        let mut all: Vec<TableTrade> = files.iter().flatten().cloned().collect();
         all.sort_by(|a, b| (&a.symbol, a.id).cmp(&(&b.symbol, b.id)));
         let (rows, found) = merged(&files);
         assert_eq!((rows, found.len()), (all.len() as u64, all.len()));
@@ -433,36 +437,36 @@ mod tests {
     }
 
     #[test]
-    fn other_tables_files_and_merges_that_nobody_wants_end_without_one() {
+    fn merge_fails_on_wrong_schema_or_cancellation() {
         let file = || Bytes::from(trades::write(&[trade(1)]).unwrap());
         let of_others = merge(crate::candles::TABLE, vec![file()], Vec::new(), &|| false);
-        assert!(matches!(of_others, Err(FileError::OtherColumns)));
-        let long: Vec<Trade> = (0..GROUP_ROWS as u64).map(trade).collect();
+        assert!(matches!(of_others, Err(FileError::SchemaMismatch)));
+        let long: Vec<TableTrade> = (0..GROUP_ROWS as u64).map(trade).collect();
         let long = Bytes::from(trades::write(&long).unwrap());
         assert!(matches!(
             merge(TABLE, vec![long], Vec::new(), &|| true),
-            Err(FileError::CalledOff)
+            Err(FileError::Cancelled)
         ));
     }
 
     /// Encodes a file as a newer release might: with a `fee` column that older files lack.
-    fn with_fees(trades: &[Trade], fees: &[Option<i128>]) -> Bytes {
+    fn with_fees(trades: &[TableTrade], fees: &[Option<i128>]) -> Bytes {
         let own = trades::LAYOUT.fields();
         let fee = "OPTIONAL FIXED_LEN_BYTE_ARRAY(16) fee (DECIMAL(38,18));";
         let schema = parse_message_type(&format!("message trade {{ {own} {fee} }}"));
         let schema = Arc::new(schema.unwrap());
         let old = SerializedFileReader::new(Bytes::from(trades::write(trades).unwrap())).unwrap();
-        let mut run = Run::open(&schema, &old).unwrap().unwrap();
-        let filled: Vec<i16> = fees.iter().map(|fee| fee.is_some().into()).collect();
+        let mut run = InputCursor::open(&schema, &old).unwrap().unwrap();
+        let def_levels: Vec<i16> = fees.iter().map(|fee| fee.is_some().into()).collect();
         let fees = fees.iter().map(|fee| decimal(fee.unwrap_or_default())).collect();
-        *run.rows.last_mut().unwrap() = Column { values: Values::Decimal(fees), filled };
-        let mut to = trades::LAYOUT.begin(Vec::new(), schema.clone()).unwrap();
+        *run.rows.last_mut().unwrap() = Column { values: Values::Decimal(fees), def_levels };
+        let mut to = trades::LAYOUT.new_writer(Vec::new(), schema.clone()).unwrap();
         flush(&mut to, &mut run.rows).unwrap();
         to.into_inner().unwrap().into()
     }
 
     #[test]
-    fn files_with_a_new_column_and_old_ones_become_one() {
+    fn merge_preserves_columns_added_by_newer_releases() {
         let of = |ids: Range<u64>| ids.map(trade).collect::<Vec<_>>();
         let fees: Vec<_> = (10..20).map(|id| (id % 3 > 0).then_some(i128::from(id))).collect();
         let old = || Bytes::from(trades::write(&[of(0..10), of(20..30)].concat()).unwrap());

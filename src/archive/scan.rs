@@ -5,7 +5,7 @@
 use crate::candles::TableCandle;
 use crate::file::FileError;
 use crate::intervals::Interval;
-use crate::trades::{Taker, Trade, venue_name};
+use crate::trades::{TableTrade, Taker, venue_name};
 use crate::version::DataFile;
 use cryptorun_core::types::symbol::Symbol;
 use parquet::column::reader::get_typed_column_reader;
@@ -85,7 +85,7 @@ impl Selection {
 
 fn split(source: &str) -> Option<(&str, Symbol)> {
     let (venue, symbol) = source.split_once(':')?;
-    Some((venue, Symbol::exact(symbol).ok()?))
+    Some((venue, Symbol::parse_exact(symbol).ok()?))
 }
 
 fn may_have(group: &RowGroupMetaData, column: usize, value: &str) -> bool {
@@ -102,7 +102,7 @@ pub struct Scanner<R: ChunkReader> {
 }
 
 /// The selected rows of one row group.
-struct Picked<'a> {
+struct SelectedRows<'a> {
     group: Box<dyn RowGroupReader + 'a>,
     /// The rows of the group from the first selected row to the last.
     span: Range<usize>,
@@ -117,17 +117,17 @@ impl<R: ChunkReader + 'static> Scanner<R> {
     }
 
     /// Returns the selected rows of the next row group that has any.
-    pub fn trades(&mut self, selection: &Selection) -> Result<Option<Vec<Trade>>, FileError> {
-        let Some(picked) = self.pick(selection, 3, None)? else { return Ok(None) };
+    pub fn trades(&mut self, selection: &Selection) -> Result<Option<Vec<TableTrade>>, FileError> {
+        let Some(picked) = self.next_selected_rows(selection, 3, None)? else { return Ok(None) };
         let (ids, takers) = (picked.column::<Int64Type>(2)?, picked.column::<ByteArrayType>(6)?);
         let (prices, quantities) = (picked.decimals(4)?, picked.decimals(5)?);
         let mut trades = Vec::with_capacity(picked.rows.len());
         for &(row, source, at_us) in &picked.rows {
             let (venue, symbol) = picked.sources[source].clone();
-            let taker = Taker::named(takers[row].data())
+            let taker = Taker::from_name(takers[row].data())
                 .ok_or(FileError::Malformed { row, column: "taker" })?;
             let (id, price, quantity) = (ids[row].cast_unsigned(), prices[row], quantities[row]);
-            trades.push(Trade { venue, symbol, id, at_us, price, quantity, taker });
+            trades.push(TableTrade { venue, symbol, id, at_us, price, quantity, taker });
         }
         Ok(Some(trades))
     }
@@ -140,7 +140,7 @@ impl<R: ChunkReader + 'static> Scanner<R> {
     ) -> Result<Vec<TableCandle>, FileError> {
         let named = Some(interval).filter(|it| *it != Interval::Minute);
         let (time, mut candles) = (2 + usize::from(named.is_some()), Vec::new());
-        while let Some(picked) = self.pick(selection, time, named)? {
+        while let Some(picked) = self.next_selected_rows(selection, time, named)? {
             let numbers: Vec<Vec<i128>> =
                 (1..=6).map(|n| picked.decimals(time + n)).collect::<Result<_, _>>()?;
             let (trades, complete) =
@@ -181,29 +181,30 @@ impl<R: ChunkReader + 'static> Scanner<R> {
     pub fn ensure_known_columns(&self, table: &str) -> Result<(), FileError> {
         let columns = self.file.metadata().file_metadata().schema_descr().num_columns();
         let known = crate::layout(table).columns.iter().map(|part| part.len()).sum::<usize>();
-        if columns == known { Ok(()) } else { Err(FileError::OtherColumns) }
+        if columns == known { Ok(()) } else { Err(FileError::SchemaMismatch) }
     }
 
-    fn pick(
+    fn next_selected_rows(
         &mut self,
         selection: &Selection,
         time: usize,
         interval: Option<Interval>,
-    ) -> Result<Option<Picked<'_>>, FileError> {
+    ) -> Result<Option<SelectedRows<'_>>, FileError> {
         const INTERVAL: usize = 2;
         while self.next_group < self.file.num_row_groups() {
-            let (about, index) = (self.file.metadata().row_group(self.next_group), self.next_group);
+            let (group_metadata, index) =
+                (self.file.metadata().row_group(self.next_group), self.next_group);
             self.next_group += 1;
-            if about.num_columns() <= time + 3 {
-                return Err(FileError::OtherColumns);
+            if group_metadata.num_columns() <= time + 3 {
+                return Err(FileError::SchemaMismatch);
             }
-            if !selection.may_be_in(about, time)
-                || interval.is_some_and(|it| !may_have(about, INTERVAL, it.as_str()))
+            if !selection.may_be_in(group_metadata, time)
+                || interval.is_some_and(|it| !may_have(group_metadata, INTERVAL, it.as_str()))
             {
                 continue;
             }
-            let span = 0..usize::try_from(about.num_rows()).unwrap_or_default();
-            let mut picked = Picked {
+            let span = 0..usize::try_from(group_metadata.num_rows()).unwrap_or_default();
+            let mut picked = SelectedRows {
                 group: self.file.get_row_group(index)?,
                 span,
                 rows: Vec::new(),
@@ -225,7 +226,7 @@ impl<R: ChunkReader + 'static> Scanner<R> {
     }
 }
 
-impl Picked<'_> {
+impl SelectedRows<'_> {
     fn select(&mut self, selection: &Selection, time: usize) -> Result<(), FileError> {
         let (venues, symbols) =
             (self.column::<ByteArrayType>(VENUE)?, self.column::<ByteArrayType>(SYMBOL)?);
@@ -242,7 +243,7 @@ impl Picked<'_> {
                 let symbol = symbols[row]
                     .as_utf8()
                     .ok()
-                    .and_then(|it| Symbol::exact(it).ok())
+                    .and_then(|it| Symbol::parse_exact(it).ok())
                     .ok_or(malformed("symbol"))?;
                 is_wanted = selection.has_source(venue, &symbol);
                 self.sources.push((venue_name(venue), symbol));
@@ -263,7 +264,11 @@ impl Picked<'_> {
         let mut values = Vec::with_capacity(self.span.len());
         reader.skip_records(self.span.start)?;
         reader.read_records(self.span.len(), None, None, &mut values)?;
-        if values.len() == self.span.len() { Ok(values) } else { Err(FileError::Ragged) }
+        if values.len() == self.span.len() {
+            Ok(values)
+        } else {
+            Err(FileError::UnequalColumnLengths)
+        }
     }
 
     fn decimals(&self, column: usize) -> Result<Vec<i128>, FileError> {

@@ -51,36 +51,36 @@ fn comment(table: &str, column: &str) -> &'static str {
     }
 }
 
-fn own(table: &str) -> Vec<Value> {
+fn current_fields(table: &str) -> Vec<Value> {
     let field = |(name, kind)| {
         let metadata = json!({ "comment": comment(table, name) });
         json!({ "name": name, "type": kind, "nullable": true, "metadata": metadata })
     };
-    crate::layout(table).in_log().map(field).collect()
+    crate::layout(table).delta_columns().map(field).collect()
 }
 
-fn text(fields: &[Value]) -> String {
+fn schema_string(fields: &[Value]) -> String {
     json!({ "type": "struct", "fields": fields }).to_string()
 }
 
 /// Returns this release's schema of a table, as a Delta Lake `schemaString`.
 pub fn schema(table: &str) -> String {
-    text(&own(table))
+    schema_string(&current_fields(table))
 }
 
 /// Returns the logged schema `known` updated with this release's columns, or `None` if nothing changes. Columns that
 /// this release does not know are kept.
 pub fn evolve(table: &str, known: &str) -> Option<String> {
-    let said: Value = serde_json::from_str(known).unwrap_or_default();
-    let said = said["fields"].as_array().cloned().unwrap_or_default();
-    let mut fields = said.clone();
-    for field in own(table) {
+    let logged: Value = serde_json::from_str(known).unwrap_or_default();
+    let logged = logged["fields"].as_array().cloned().unwrap_or_default();
+    let mut fields = logged.clone();
+    for field in current_fields(table) {
         match fields.iter_mut().find(|it| it["name"] == field["name"]) {
             Some(known) => *known = field,
             None => fields.push(field),
         }
     }
-    (fields != said).then(|| text(&fields))
+    (fields != logged).then(|| schema_string(&fields))
 }
 
 /// Returns the schema in a log entry, if the entry has a `metaData` action.
@@ -100,34 +100,37 @@ mod tests {
     const TABLES: [&str; 4] = [trades::TABLE, candles::TABLE, intervals::TABLE, quotes::TABLE];
 
     #[test]
-    fn every_column_says_what_it_means() {
+    fn every_column_has_a_description() {
         for table in TABLES {
             assert!(!description(table).is_empty());
-            for field in own(table) {
+            for field in current_fields(table) {
                 assert_ne!(field["metadata"]["comment"], "", "{table}: {}", field["name"]);
             }
         }
     }
 
     #[test]
-    fn a_schema_grows_and_loses_nothing() {
+    fn schema_evolution_adds_columns_and_keeps_unknown_ones() {
         for table in TABLES {
             assert_eq!(evolve(table, &schema(table)), None);
             // An older release's schema, without comments and without the first column.
             let bare = |name: &Value| json!({"name": name, "type": "string", "metadata": {}});
-            let old: Vec<Value> = own(table).iter().skip(1).map(|it| bare(&it["name"])).collect();
-            let now: Value = serde_json::from_str(&evolve(table, &text(&old)).unwrap()).unwrap();
+            let old: Vec<Value> =
+                current_fields(table).iter().skip(1).map(|it| bare(&it["name"])).collect();
+            let now: Value =
+                serde_json::from_str(&evolve(table, &schema_string(&old)).unwrap()).unwrap();
             let now = now["fields"].as_array().unwrap();
             assert!(
-                own(table).iter().all(|field| now.contains(field)) && now.len() == own(table).len()
+                current_fields(table).iter().all(|field| now.contains(field))
+                    && now.len() == current_fields(table).len()
             );
 
             // A newer release's schema, with an additional column.
-            let mut later = own(table);
+            let mut later = current_fields(table);
             later.insert(2, bare(&json!("fee")));
-            assert_eq!(evolve(table, &text(&later)), None);
+            assert_eq!(evolve(table, &schema_string(&later)), None);
             later.remove(0);
-            let grown = evolve(table, &text(&later)).unwrap();
+            let grown = evolve(table, &schema_string(&later)).unwrap();
             assert!(grown.contains("\"fee\"") && grown.contains("\"venue\""), "{grown}");
         }
     }

@@ -3,9 +3,9 @@
 //! All of it is exact integer arithmetic in units of 10^-18.
 
 use crate::candles::TableCandle;
-use crate::import::batch::is_timed;
+use crate::import::batch::is_synthetic_id;
 use crate::intervals::Interval;
-use crate::trades::Trade;
+use crate::trades::TableTrade;
 
 const ONE: i128 = 1_000_000_000_000_000_000;
 /// The largest value of a `DECIMAL(38,18)`.
@@ -25,8 +25,8 @@ pub fn add(sum: &mut TableCandle, minute: &TableCandle) {
     sum.high = sum.high.max(minute.high);
     sum.low = sum.low.min(minute.low);
     sum.close = minute.close;
-    sum.volume = plus(sum.volume, minute.volume);
-    sum.quote_volume = plus(sum.quote_volume, minute.quote_volume);
+    sum.volume = saturating_decimal_add(sum.volume, minute.volume);
+    sum.quote_volume = saturating_decimal_add(sum.quote_volume, minute.quote_volume);
     sum.trades += minute.trades;
     sum.complete &= minute.complete;
     sum.revision += minute.revision + 1;
@@ -38,7 +38,7 @@ pub fn roll_up(interval: Interval, minutes: &[TableCandle]) -> Vec<TableCandle> 
         return minutes.to_vec();
     }
     let together = |a: &TableCandle, b: &TableCandle| {
-        interval.floor(a.open_us) == interval.floor(b.open_us) && a.has_source_of(b)
+        interval.floor(a.open_us) == interval.floor(b.open_us) && a.has_same_source(b)
     };
     let sum = |minutes: &[TableCandle]| {
         let mut sum = begin(interval, &minutes[0]);
@@ -51,7 +51,7 @@ pub fn roll_up(interval: Interval, minutes: &[TableCandle]) -> Vec<TableCandle> 
 /// Sorts candles by source and time, and keeps the highest revision of each.
 pub fn keep_latest(candles: &mut Vec<TableCandle>) {
     candles.sort_by(|a, b| a.key().cmp(&b.key()).then(b.revision.cmp(&a.revision)));
-    candles.dedup_by(|a, b| a.open_us == b.open_us && a.has_source_of(b));
+    candles.dedup_by(|a, b| a.open_us == b.open_us && a.has_same_source(b));
 }
 
 /// Aggregates the trades of one minute into a candle. Trades may be added in any order.
@@ -65,7 +65,7 @@ pub struct MinuteSum {
 }
 
 impl MinuteSum {
-    pub fn new(trade: &Trade) -> Self {
+    pub fn new(trade: &TableTrade) -> Self {
         let candle = TableCandle {
             venue: trade.venue.clone(),
             symbol: trade.symbol.clone(),
@@ -86,10 +86,10 @@ impl MinuteSum {
         sum
     }
 
-    pub fn add(&mut self, trade: &Trade) {
+    pub fn add(&mut self, trade: &TableTrade) {
         // Ids give the venue's order. Times are compared only between a venue id and a synthetic id.
         let precedes = |a: (u64, u64), b: (u64, u64)| {
-            if is_timed(a.0) == is_timed(b.0) { a.0 < b.0 } else { a.1 < b.1 }
+            if is_synthetic_id(a.0) == is_synthetic_id(b.0) { a.0 < b.0 } else { a.1 < b.1 }
         };
         let (candle, place) = (&mut self.candle, (trade.id, trade.at_us));
         if precedes(place, self.first) {
@@ -99,7 +99,7 @@ impl MinuteSum {
             (self.last, candle.close) = (place, trade.price);
         }
         (candle.high, candle.low) = (candle.high.max(trade.price), candle.low.min(trade.price));
-        candle.volume = plus(candle.volume, trade.quantity);
+        candle.volume = saturating_decimal_add(candle.volume, trade.quantity);
         candle.trades += 1;
         // Multiply integer and fractional parts separately, because the full product would need 256 bits.
         let split = |value: i128| (value / ONE, value - value / ONE * ONE);
@@ -109,19 +109,21 @@ impl MinuteSum {
         let whole = price
             .saturating_mul(trade.quantity)
             .saturating_add(price_part.saturating_mul(quantity));
-        (candle.quote_volume, self.remainder) =
-            (plus(plus(candle.quote_volume, whole), carry), remainder);
+        (candle.quote_volume, self.remainder) = (
+            saturating_decimal_add(saturating_decimal_add(candle.quote_volume, whole), carry),
+            remainder,
+        );
     }
 
     /// Returns the ids of the opening and the closing trade, or `None` if either is synthetic.
     pub fn id_range(&self) -> Option<(u64, u64)> {
-        Some((self.first.0, self.last.0)).filter(|(first, last)| !is_timed(*first.max(last)))
+        Some((self.first.0, self.last.0)).filter(|(first, last)| !is_synthetic_id(*first.max(last)))
     }
 
     /// Returns the candle. It is complete if its ids are consecutive and the ids just before and after them are stored.
     pub fn finish(self, is_stored: impl Fn(u64) -> bool) -> TableCandle {
         let (first, last) = (self.first.0, self.last.0);
-        let complete = !is_timed(first.max(last))
+        let complete = !is_synthetic_id(first.max(last))
             && last - first + 1 == self.candle.trades
             && first.checked_sub(1).is_some_and(&is_stored)
             && is_stored(last + 1);
@@ -129,7 +131,7 @@ impl MinuteSum {
     }
 }
 
-fn plus(one: i128, other: i128) -> i128 {
+fn saturating_decimal_add(one: i128, other: i128) -> i128 {
     one.saturating_add(other).min(DECIMAL_MAX)
 }
 
@@ -139,13 +141,13 @@ mod tests {
     use crate::trades::tests::trade;
 
     #[test]
-    fn a_minute_is_exact_in_any_order() {
+    fn minute_candle_is_exact_for_any_trade_order() {
         let rows = [
             (7, 45_281 * ONE + 5, ONE / 2),
             (8, 45_290 * ONE + 5, ONE / 2),
             (9, 45_270 * ONE, 3 * ONE),
         ];
-        let rows = rows.map(|(id, price, quantity)| Trade { price, quantity, ..trade(id) });
+        let rows = rows.map(|(id, price, quantity)| TableTrade { price, quantity, ..trade(id) });
         let mut sum = MinuteSum::new(&rows[1]);
         sum.add(&rows[2]);
         sum.add(&rows[0]);

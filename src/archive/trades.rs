@@ -1,6 +1,6 @@
 //! The `trades` table: its schema, and reading and writing its Parquet files.
 
-use crate::file::{self, FileError, Kind, Layout, put, put_decimals, put_texts};
+use crate::file::{self, ColumnType, FileError, Layout, put_column, put_decimals, put_texts};
 use crate::scan::{Scanner, Selection};
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
@@ -16,23 +16,23 @@ pub const TABLE: &str = "trades";
 pub const CSV_TABLE: &str = "trades_csv";
 
 pub(crate) const LAYOUT: Layout = Layout {
-    row: "trade",
+    row_name: "trade",
     columns: &[&[
-        ("venue", Kind::Text),
-        ("symbol", Kind::Text),
-        ("id", Kind::Long),
-        ("time", Kind::Time),
-        ("price", Kind::Decimal),
-        ("quantity", Kind::Decimal),
-        ("taker", Kind::Text),
+        ("venue", ColumnType::Text),
+        ("symbol", ColumnType::Text),
+        ("id", ColumnType::Long),
+        ("time", ColumnType::Time),
+        ("price", ColumnType::Decimal),
+        ("quantity", ColumnType::Decimal),
+        ("taker", ColumnType::Text),
     ]],
-    grow: &["id", "time"],
+    increasing_columns: &["id", "time"],
     sorted_by: &[0, 1, 2],
 };
 
 /// A row of the `trades` table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trade {
+pub struct TableTrade {
     pub venue: Cow<'static, str>,
     pub symbol: Symbol,
     pub id: u64,
@@ -44,13 +44,13 @@ pub struct Trade {
     pub taker: Taker,
 }
 
-impl Trade {
+impl TableTrade {
     /// Returns the source's name as used in table versions, such as `kraken:BTC/USD`.
     pub fn source(&self) -> String {
         format!("{}:{}", self.venue, self.symbol)
     }
 
-    pub fn has_source_of(&self, other: &Self) -> bool {
+    pub fn has_same_source(&self, other: &Self) -> bool {
         self.symbol == other.symbol && self.venue == other.venue
     }
 }
@@ -87,21 +87,21 @@ impl Taker {
         }
     }
 
-    pub(crate) fn named(name: &[u8]) -> Option<Self> {
+    pub(crate) fn from_name(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|taker| taker.as_str().as_bytes() == name)
     }
 }
 
 /// Encodes the trades as one Parquet file, in the given order.
-pub fn write(trades: &[Trade]) -> Result<Vec<u8>, FileError> {
+pub fn write(trades: &[TableTrade]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| put_rows(group, trades))
 }
 
-fn put_rows(group: &mut file::Group<'_>, trades: &[Trade]) -> Result<(), FileError> {
+fn put_rows(group: &mut file::RowGroupWriter<'_>, trades: &[TableTrade]) -> Result<(), FileError> {
     put_texts(group, trades.iter().map(|it| &*it.venue))?;
     put_texts(group, trades.iter().map(|it| it.symbol.as_str()))?;
-    put::<Int64Type, _>(group, trades, |it| it.id.cast_signed())?;
-    put::<Int64Type, _>(group, trades, |it| it.at_us.cast_signed())?;
+    put_column::<Int64Type, _>(group, trades, |it| it.id.cast_signed())?;
+    put_column::<Int64Type, _>(group, trades, |it| it.at_us.cast_signed())?;
     put_decimals(group, trades.iter().map(|it| it.price))?;
     put_decimals(group, trades.iter().map(|it| it.quantity))?;
     put_texts(group, trades.iter().map(|it| it.taker.as_str()))
@@ -109,9 +109,9 @@ fn put_rows(group: &mut file::Group<'_>, trades: &[Trade]) -> Result<(), FileErr
 
 /// Verifies a file against `hash` and returns its trades. The hash is checked first, because the Parquet reader panics
 /// on damaged bytes.
-pub fn read(file: Bytes, hash: Hash) -> Result<Vec<Trade>, FileError> {
+pub fn read(file: Bytes, hash: Hash) -> Result<Vec<TableTrade>, FileError> {
     let mut trades = Vec::new();
-    read_in_parts(file, hash, |part| {
+    read_row_groups(file, hash, |part| {
         trades.extend(part);
         Ok(())
     })?;
@@ -123,11 +123,11 @@ pub fn read(file: Bytes, hash: Hash) -> Result<Vec<Trade>, FileError> {
 /// One row group is in memory at a time. Fails if the file has columns that this release does not know.
 pub fn filter<R: ChunkReader + 'static>(
     file: R,
-    mut keep: impl FnMut(&Trade) -> bool,
+    mut keep: impl FnMut(&TableTrade) -> bool,
 ) -> Result<(Vec<u8>, u64), FileError> {
     let (mut file, schema) = (Scanner::open(file)?, LAYOUT.schema()?);
     file.ensure_known_columns(TABLE)?;
-    let (mut out, mut rows) = (LAYOUT.begin(Vec::new(), schema)?, 0);
+    let (mut out, mut rows) = (LAYOUT.new_writer(Vec::new(), schema)?, 0);
     while let Some(mut part) = file.trades(&Selection::everything())? {
         part.retain(&mut keep);
         if !part.is_empty() {
@@ -141,10 +141,10 @@ pub fn filter<R: ChunkReader + 'static>(
 }
 
 /// Works like [`read`], but passes the trades to `each` one row group at a time, and stops at the first error.
-pub fn read_in_parts(
+pub fn read_row_groups(
     file: Bytes,
     hash: Hash,
-    mut each: impl FnMut(Vec<Trade>) -> Result<(), FileError>,
+    mut each: impl FnMut(Vec<TableTrade>) -> Result<(), FileError>,
 ) -> Result<(), FileError> {
     if Hash::of(&file) != hash {
         return Err(FileError::Damaged { hash });
@@ -160,8 +160,8 @@ pub fn read_in_parts(
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn trade(id: u64) -> Trade {
-        Trade {
+    pub(crate) fn trade(id: u64) -> TableTrade {
+        TableTrade {
             venue: "kraken".into(),
             symbol: "BTC/USD".parse().unwrap(),
             id,
@@ -174,16 +174,16 @@ pub(crate) mod tests {
 
     #[test]
     fn a_file_reads_back_and_a_damaged_one_is_refused() {
-        let trades: Vec<Trade> = (1..=300).map(trade).collect();
+        let trades: Vec<TableTrade> = (1..=300).map(trade).collect();
         let file = write(&trades).unwrap();
         let hash = Hash::of(&file);
         assert_eq!(read(file.clone().into(), hash).unwrap(), trades);
         let empty = write(&[]).unwrap();
         assert_eq!(read(empty.clone().into(), Hash::of(&empty)).unwrap(), []);
         for at in (0..file.len()).step_by(7) {
-            let mut bent = file.clone();
-            bent[at] ^= 0x21;
-            assert!(read(bent.into(), hash).is_err(), "byte {at} changed");
+            let mut corrupted = file.clone();
+            corrupted[at] ^= 0x21;
+            assert!(read(corrupted.into(), hash).is_err(), "byte {at} changed");
             assert!(read(file[..at].to_vec().into(), hash).is_err(), "cut at {at}");
         }
     }

@@ -92,7 +92,7 @@ pub struct TableSettings {
     /// The time of the table's first version.
     pub created: WallTime,
     /// The retention of replaced files and old log entries, in seconds. It limits how far readers can time travel.
-    pub keep_s: u64,
+    pub retention_s: u64,
 }
 
 impl TableSettings {
@@ -101,13 +101,13 @@ impl TableSettings {
         let keep = metadata["configuration"]["delta.deletedFileRetentionDuration"].as_str()?;
         let (count, unit) = keep.strip_prefix("interval ")?.split_once(' ')?;
         let unit_s = if unit == "days" { DAY_S } else { 1 };
-        Some(Self { created, keep_s: count.parse::<u64>().ok()?.checked_mul(unit_s)? })
+        Some(Self { created, retention_s: count.parse::<u64>().ok()?.checked_mul(unit_s)? })
     }
 
-    fn keep(self) -> String {
-        match self.keep_s % DAY_S {
-            0 => format!("interval {} days", self.keep_s / DAY_S),
-            _ => format!("interval {} seconds", self.keep_s),
+    fn retention_interval(self) -> String {
+        match self.retention_s % DAY_S {
+            0 => format!("interval {} days", self.retention_s / DAY_S),
+            _ => format!("interval {} seconds", self.retention_s),
         }
     }
 
@@ -118,9 +118,9 @@ impl TableSettings {
     pub(crate) fn configuration(self) -> [(&'static str, String); 4] {
         [
             (STATS_COLUMNS, "symbol,time".to_owned()),
-            ("delta.deletedFileRetentionDuration", self.keep()),
+            ("delta.deletedFileRetentionDuration", self.retention_interval()),
             ("delta.enableInCommitTimestamps", "true".to_owned()),
-            ("delta.logRetentionDuration", self.keep()),
+            ("delta.logRetentionDuration", self.retention_interval()),
         ]
     }
 
@@ -184,7 +184,7 @@ impl DataFile {
     }
 
     /// Parses a path in the format of [`Self::path`]. Fields that the path does not encode get placeholder values.
-    pub fn named(path: &str) -> Option<Self> {
+    pub fn from_path(path: &str) -> Option<Self> {
         let (date, name) =
             path.strip_prefix("date=")?.split_once('/').filter(|(date, _)| is_day(date))?;
         let (hash, csv_of) = match name.split_once('.')? {
@@ -236,7 +236,7 @@ pub enum VersionError {
     #[error("a table's log names the file {path}, which cryptorun did not write")]
     Path { path: String },
     #[error("an entry of a table's log has no writer")]
-    Anonymous,
+    MissingCommitInfo,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -257,11 +257,11 @@ struct CommitInfo {
     operation: String,
     operation_parameters: serde_json::Value,
     engine_info: String,
-    cryptorun: Ours,
+    cryptorun: CryptorunCommitInfo,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Ours {
+struct CryptorunCommitInfo {
     token: Token,
     previous: Hash,
     ids: BTreeMap<String, Vec<(u64, u64)>>,
@@ -325,7 +325,7 @@ impl Version {
     }
 
     /// Returns whether the version rewrites existing rows into new files, as a compaction or a correction does.
-    pub fn merges(&self) -> bool {
+    pub fn rewrites_files(&self) -> bool {
         !self.replaced.is_empty() && !self.files.is_empty()
     }
 
@@ -336,13 +336,13 @@ impl Version {
 
     /// Encodes the version as a log entry. The bytes are the same in every region.
     pub fn render(&self, table: &str) -> Vec<u8> {
-        self.render_with(table, &schema(table))
+        self.render_with_schema(table, &schema(table))
     }
 
     /// Works like [`Self::render`], but writes `schema` in the metadata, which may have columns unknown to this
     /// release.
-    pub fn render_with(&self, table: &str, schema: &str) -> Vec<u8> {
-        let (operation, parameters) = match (self.merges(), self.drops_lost_files()) {
+    pub fn render_with_schema(&self, table: &str, schema: &str) -> Vec<u8> {
+        let (operation, parameters) = match (self.rewrites_files(), self.drops_lost_files()) {
             _ if self.notes.corrects => ("UPDATE", json!({})),
             (true, _) => ("OPTIMIZE", json!({})),
             (_, true) => ("DELETE", json!({})),
@@ -354,7 +354,7 @@ impl Version {
             operation: operation.to_owned(),
             operation_parameters: parameters,
             engine_info: concat!("cryptorun/", env!("CARGO_PKG_VERSION")).to_owned(),
-            cryptorun: Ours {
+            cryptorun: CryptorunCommitInfo {
                 token: self.token,
                 previous: self.previous,
                 notes: self.notes.clone(),
@@ -375,7 +375,7 @@ impl Version {
             })));
         }
         actions.extend(self.settings.map(|it| Action::MetaData(it.metadata(table, schema))));
-        let data_change = !self.merges() || self.notes.corrects;
+        let data_change = !self.rewrites_files() || self.notes.corrects;
         actions.extend(self.replaced.iter().map(|file| {
             let (deletion_timestamp, extended_file_metadata) = (self.at.0, true);
             let file = file.info();
@@ -404,15 +404,15 @@ impl Version {
                     let found = TableSettings::of(&found);
                     settings = Some(found.ok_or_else(|| wrong("no retention".to_owned()))?);
                 }
-                Action::Add(add) => files.push(add.file.read(at + 1)?),
-                Action::Remove(remove) => replaced.push(remove.file.read(at + 1)?),
+                Action::Add(add) => files.push(add.file.into_data_file(at + 1)?),
+                Action::Remove(remove) => replaced.push(remove.file.into_data_file(at + 1)?),
             }
         }
-        let info: CommitInfo = info.ok_or(VersionError::Anonymous)?;
+        let info: CommitInfo = info.ok_or(VersionError::MissingCommitInfo)?;
         let spans = |ids: Vec<(u64, u64)>| {
             ids.into_iter().map(|(first, last)| IdSpan { first, last }).collect()
         };
-        let Ours { token, previous, ids, notes } = info.cryptorun;
+        let CryptorunCommitInfo { token, previous, ids, notes } = info.cryptorun;
         let ids = ids.into_iter().map(|(source, ids)| (source, spans(ids))).collect();
         let at = WallTime(info.in_commit_timestamp);
         Ok(Self { number, at, token, previous, settings, files, replaced, ids, notes })
@@ -421,9 +421,9 @@ impl Version {
 
 impl FileInfo {
     /// Converts the action on the given line of a log entry into a [`DataFile`].
-    fn read(self, line: usize) -> Result<DataFile, VersionError> {
+    fn into_data_file(self, line: usize) -> Result<DataFile, VersionError> {
         let wrong = |why: String| VersionError::Line { line, why };
-        let Some(named) = DataFile::named(&self.path) else {
+        let Some(named) = DataFile::from_path(&self.path) else {
             return Err(VersionError::Path { path: self.path });
         };
         let stats: Stats =
@@ -474,7 +474,8 @@ mod tests {
             at: WallTime(1_766_000_100_000),
             token: Token { incarnation: 0, epoch: 3 },
             previous: Hash::of(b"before"),
-            settings: (number == 0).then_some(TableSettings { created: WallTime(5), keep_s: 90 }),
+            settings: (number == 0)
+                .then_some(TableSettings { created: WallTime(5), retention_s: 90 }),
             files: vec![file("2026-01-10"), file("2026-01-11")],
             replaced: Vec::new(),
             ids: Ids::from([("kraken:BTC/USD".to_owned(), vec![IdSpan { first: 1, last: 70 }])]),
@@ -482,16 +483,16 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_reads_back_and_one_that_leads_out_of_its_table_is_refused() {
+    fn entry_round_trips_and_path_traversal_is_rejected() {
         let mut merged = version(8);
         merged.replaced = merged.files.split_off(1);
-        merged.settings = Some(TableSettings { created: WallTime(5), keep_s: 30 * DAY_S });
+        merged.settings = Some(TableSettings { created: WallTime(5), retention_s: 30 * DAY_S });
         let lost = Version { files: Vec::new(), number: 9, ..merged.clone() };
         assert!(
-            merged.merges()
+            merged.rewrites_files()
                 && !merged.drops_lost_files()
                 && lost.drops_lost_files()
-                && !lost.merges()
+                && !lost.rewrites_files()
         );
         let entry = lost.render("trades");
         assert_eq!(Version::parse(9, &entry), Ok(lost));
@@ -503,16 +504,16 @@ mod tests {
             assert_eq!(text.contains("\"dataChange\":true"), version.number != 8);
             for path in ["date=../../x", "/etc/passwd", "date=2026-01-10/../x.parquet"] {
                 let file = version.files[0].path();
-                let bent = text.replace(&file, path);
-                let found = Version::parse(1, bent.as_bytes());
+                let corrupted = text.replace(&file, path);
+                let found = Version::parse(1, corrupted.as_bytes());
                 assert_eq!(found, Err(VersionError::Path { path: path.to_owned() }));
             }
         }
-        assert_eq!(Version::parse(0, b""), Err(VersionError::Anonymous));
+        assert_eq!(Version::parse(0, b""), Err(VersionError::MissingCommitInfo));
     }
 
     #[test]
-    fn a_file_seems_to_end_no_earlier_than_it_does() {
+    fn time_statistics_enclose_all_rows() {
         let version = version(3);
         let stats: Stats = serde_json::from_str(&version.files[0].stats()).unwrap();
         let us = |times: &Bounds| WallTime::parse(&times.time).unwrap().0 * 1000;

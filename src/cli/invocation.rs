@@ -20,7 +20,7 @@ pub trait Checker: Send + Sync {
     fn check(&self, path: &Path) -> Result<String, SettingsError>;
 
     /// Compares individually valid files. Returns each file that overrides another's setting, with a description.
-    fn compare(&self, _files: &[PathBuf]) -> Vec<(PathBuf, String)> {
+    fn find_overrides(&self, _files: &[PathBuf]) -> Vec<(PathBuf, String)> {
         Vec::new()
     }
 
@@ -35,7 +35,7 @@ pub trait Checker: Send + Sync {
     }
 
     /// Explains the effect of each key of a `data_sources.yaml` in a cluster.
-    fn sources(
+    fn explain_sources(
         &self,
         _file: &Path,
         _config: &ClusterConfig,
@@ -44,10 +44,10 @@ pub trait Checker: Send + Sync {
     }
 
     /// Reads a `cluster.yaml`.
-    fn cluster(&self, path: &Path) -> Result<ClusterConfig, SettingsError>;
+    fn read_cluster_config(&self, path: &Path) -> Result<ClusterConfig, SettingsError>;
 
     /// Renders a configuration as a `cluster.yaml`.
-    fn written(&self, config: &ClusterConfig) -> String;
+    fn format_cluster_config(&self, config: &ClusterConfig) -> String;
 
     /// Replays an exported incident, or returns a message that explains why it cannot.
     fn simulate(&self, folder: &Path, request: &SimulationRequest) -> Result<Simulation, String>;
@@ -80,10 +80,10 @@ impl Context {
     }
 
     /// Returns an optional reason: the given one, or one prompted for on a terminal.
-    pub fn reason(&mut self, given: Option<String>) -> Option<String> {
+    pub fn optional_reason(&mut self, given: Option<String>) -> Option<String> {
         given
             .filter(|reason| !reason.trim().is_empty())
-            .or_else(|| self.screen.ask("reason (optional):"))
+            .or_else(|| self.screen.prompt("reason (optional):"))
     }
 }
 
@@ -100,7 +100,7 @@ pub fn show<T: Serialize>(
             let (header, rows) = crate::output::csv::of(value)?;
             screen.header_once(header) + &rows
         }
-        Format::Json | Format::Yaml => crate::output::formats::data(format, value)?,
+        Format::Json | Format::Yaml => crate::output::formats::serialize_result(format, value)?,
     };
     screen.result(&text)
 }

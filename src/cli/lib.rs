@@ -35,7 +35,7 @@ use output::screen::Screen;
 use verb::Family;
 
 /// A command's exit code, or the failure that prevented a result.
-type Ended = Result<Exit, Failure>;
+type CommandResult = Result<Exit, Failure>;
 
 /// Runs one command on the process's standard streams, in a new Tokio runtime.
 pub fn run(verb: Verb, host: &Host) -> Exit {
@@ -43,7 +43,7 @@ pub fn run(verb: Verb, host: &Host) -> Exit {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
-            screen.say(format_args!("error: cannot start\n  {e}"));
+            screen.print_stderr(format_args!("error: cannot start\n  {e}"));
             return Exit::CannotStart;
         }
     };
@@ -56,66 +56,66 @@ type Connect<'c> = &'c (dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync);
 async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<'_>) -> Exit {
     let (client, verb) = match verb {
         Verb::Config(Family { verb: config::Verb::Check(args), client }) => {
-            let ended = config::check::run(args, client.output, host, &mut screen);
-            return told(ended, &mut screen);
+            let result = config::check::run(args, client.output, host, &mut screen);
+            return report_result(result, &mut screen);
         }
         Verb::Completions(args) => {
-            let ended = completions::run(&args, host, &mut screen);
-            return told(ended, &mut screen);
+            let result = completions::run(&args, host, &mut screen);
+            return report_result(result, &mut screen);
         }
         Verb::Context(Family { verb, client }) => {
-            let ended = context::run(verb, &client, &mut screen);
-            return told(ended, &mut screen);
+            let result = context::run(verb, &client, &mut screen);
+            return report_result(result, &mut screen);
         }
         Verb::Doctor(args) => return doctor::run(args, host, screen, connect).await,
         Verb::Status { client, args } => {
-            (client, Remote::Replication(replication::Verb::Status(args)))
+            (client, RemoteCommand::Replication(replication::Verb::Status(args)))
         }
         Verb::Replication(family) if family.verb.offline().is_some() => {
-            let ended = family.verb.offline().map_or(Ok(Exit::Done), |args| {
+            let result = family.verb.offline().map_or(Ok(Exit::Done), |args| {
                 replication::simulate::offline(args, host, family.client.output, &mut screen)
             });
-            return told(ended, &mut screen);
+            return report_result(result, &mut screen);
         }
         Verb::Audit(family) if family.verb.is_offline() => {
-            let ended = cryptorun_view::contexts::resolve(&family.client)
+            let result = cryptorun_view::contexts::resolve(&family.client)
                 .and_then(|client| audit::offline(family.verb, &client, &mut screen));
-            return told(ended, &mut screen);
+            return report_result(result, &mut screen);
         }
-        Verb::Replication(family) => (family.client, Remote::Replication(family.verb)),
-        Verb::Audit(family) => (family.client, Remote::Audit(family.verb)),
-        Verb::Cluster(family) => (family.client, Remote::Cluster(family.verb)),
-        Verb::Region(family) => (family.client, Remote::Region(family.verb)),
-        Verb::Config(family) => (family.client, Remote::Config(family.verb)),
-        Verb::Reconcile(family) => (family.client, Remote::Reconcile(family.verb)),
-        Verb::Reviews(family) => (family.client, Remote::Reviews(family.verb)),
-        Verb::Data(family) => (family.client, Remote::Data(family.verb)),
-        Verb::Hot(family) => (family.client, Remote::Hot(family.verb)),
-        Verb::Cold(family) => (family.client, Remote::Cold(family.verb)),
-        Verb::Warm(family) => (family.client, Remote::Warm(family.verb)),
-        Verb::Compliance(family) => (family.client, Remote::Compliance(family.verb)),
-        Verb::Notify(family) => (family.client, Remote::Notify(family.verb)),
-        Verb::Slo(args) => (args.client.clone(), Remote::Slo(args)),
-        Verb::Whoami(client) => (client, Remote::Whoami),
+        Verb::Replication(family) => (family.client, RemoteCommand::Replication(family.verb)),
+        Verb::Audit(family) => (family.client, RemoteCommand::Audit(family.verb)),
+        Verb::Cluster(family) => (family.client, RemoteCommand::Cluster(family.verb)),
+        Verb::Region(family) => (family.client, RemoteCommand::Region(family.verb)),
+        Verb::Config(family) => (family.client, RemoteCommand::Config(family.verb)),
+        Verb::Reconcile(family) => (family.client, RemoteCommand::Reconcile(family.verb)),
+        Verb::Reviews(family) => (family.client, RemoteCommand::Reviews(family.verb)),
+        Verb::Data(family) => (family.client, RemoteCommand::Data(family.verb)),
+        Verb::Hot(family) => (family.client, RemoteCommand::Hot(family.verb)),
+        Verb::Cold(family) => (family.client, RemoteCommand::Cold(family.verb)),
+        Verb::Warm(family) => (family.client, RemoteCommand::Warm(family.verb)),
+        Verb::Compliance(family) => (family.client, RemoteCommand::Compliance(family.verb)),
+        Verb::Notify(family) => (family.client, RemoteCommand::Notify(family.verb)),
+        Verb::Slo(args) => (args.client.clone(), RemoteCommand::Slo(args)),
+        Verb::Whoami(client) => (client, RemoteCommand::Whoami),
     };
     if client.output == cryptorun_view::args::Format::Table {
-        screen.runs_with(client.typed());
+        screen.set_client_options(client.explicit_options());
     }
     match connect(&client) {
-        Err(failure) => told(Err(failure), &mut screen),
-        Ok(way) => {
-            screen.track_committed(way.changed());
+        Err(failure) => report_result(Err(failure), &mut screen),
+        Ok(api_client) => {
+            screen.track_committed(api_client.changed());
             let ca =
                 cryptorun_view::contexts::resolve(&client).ok().and_then(|resolved| resolved.ca);
-            let mut context = Context { client: way, screen, format: client.output, ca };
-            let ended = verb.run(host, &mut context).await;
-            told(ended, &mut context.screen)
+            let mut context = Context { client: api_client, screen, format: client.output, ca };
+            let result = verb.run(host, &mut context).await;
+            report_result(result, &mut context.screen)
         }
     }
 }
 
 /// A command that contacts the cluster.
-enum Remote {
+enum RemoteCommand {
     Replication(replication::Verb),
     Audit(audit::Verb),
     Cluster(cluster::Verb),
@@ -133,8 +133,8 @@ enum Remote {
     Whoami,
 }
 
-impl Remote {
-    async fn run(self, host: &Host, context: &mut Context) -> Ended {
+impl RemoteCommand {
+    async fn run(self, host: &Host, context: &mut Context) -> CommandResult {
         match self {
             Self::Replication(verb) => replication::run(verb, host, context).await,
             Self::Audit(verb) => audit::run(verb, context).await,
@@ -155,9 +155,9 @@ impl Remote {
     }
 }
 
-fn told(ended: Ended, screen: &mut Screen) -> Exit {
-    let exit = ended.unwrap_or_else(|failure| {
-        screen.fail(&failure);
+fn report_result(result: CommandResult, screen: &mut Screen) -> Exit {
+    let exit = result.unwrap_or_else(|failure| {
+        screen.print_failure(&failure);
         failure.exit()
     });
     match exit {

@@ -35,11 +35,11 @@ pub struct Client<E = ApiError> {
     endpoints: Vec<String>,
     transport: Arc<dyn Transport>,
     random: Arc<dyn Random>,
-    attempt: Duration,
+    attempt_timeout: Duration,
     hedge_after: Option<Duration>,
     /// Index of the endpoint that last won a hedged read.
     quickest: Arc<AtomicUsize>,
-    request: Option<String>,
+    idempotency_key: Option<String>,
     changed: Arc<AtomicBool>,
     error: PhantomData<fn() -> E>,
 }
@@ -50,7 +50,7 @@ impl<E> Clone for Client<E> {
             endpoints: self.endpoints.clone(),
             transport: Arc::clone(&self.transport),
             random: Arc::clone(&self.random),
-            request: self.request.clone(),
+            idempotency_key: self.idempotency_key.clone(),
             changed: Arc::clone(&self.changed),
             quickest: Arc::clone(&self.quickest),
             ..*self
@@ -59,7 +59,7 @@ impl<E> Clone for Client<E> {
 }
 
 /// The outcome of a request to one endpoint, after following redirects.
-enum Heard {
+enum EndpointOutcome {
     /// A successful response.
     Answer(Reply),
     /// A rejection that any other endpoint would also return.
@@ -81,18 +81,18 @@ impl<E: From<ApiError>> Client<E> {
             endpoints,
             transport,
             random,
-            attempt: ATTEMPT,
+            attempt_timeout: ATTEMPT,
             hedge_after: None,
             quickest: Arc::default(),
-            request: None,
+            idempotency_key: None,
             changed: Arc::default(),
             error: PhantomData,
         }
     }
 
     /// Sets the timeout of one attempt.
-    pub fn with_attempt(self, attempt: Duration) -> Self {
-        Self { attempt, ..self }
+    pub fn with_attempt(self, attempt_timeout: Duration) -> Self {
+        Self { attempt_timeout, ..self }
     }
 
     /// Sends a `GET` to the next endpoint as well if there is no response after `delay`. An endpoint that responds
@@ -102,8 +102,8 @@ impl<E: From<ApiError>> Client<E> {
     }
 
     /// Sets the idempotency key for this client's changes, instead of a random key for each.
-    pub fn with_request(self, request: Option<String>) -> Self {
-        Self { request, ..self }
+    pub fn with_request(self, idempotency_key: Option<String>) -> Self {
+        Self { idempotency_key, ..self }
     }
 
     /// Returns a client that uses only the first endpoint.
@@ -127,8 +127,8 @@ impl<E: From<ApiError>> Client<E> {
     }
 
     /// Sets the timeout of one attempt, for a request that takes longer than usual.
-    pub fn within(self, attempt: Duration) -> Self {
-        Self { attempt, ..self }
+    pub fn within(self, attempt_timeout: Duration) -> Self {
+        Self { attempt_timeout, ..self }
     }
 
     /// Sends a `GET` request and decodes the JSON response.
@@ -164,22 +164,23 @@ impl<E: From<ApiError>> Client<E> {
         let first = hedge_after.map_or(0, |_| self.quickest.load(Ordering::Relaxed));
         let count = self.endpoints.len();
         let (mut waiting, request) = ((first..first + count).map(|at| at % count), &request);
-        let ask = |at: usize| async move { (at, self.hear(&self.endpoints[at], request).await) };
-        let (mut asked, mut tried) = (FuturesUnordered::new(), Vec::new());
+        let ask =
+            |at: usize| async move { (at, self.try_endpoint(&self.endpoints[at], request).await) };
+        let (mut in_flight, mut tried) = (FuturesUnordered::new(), Vec::new());
         loop {
-            asked.extend(waiting.next().map(ask));
+            in_flight.extend(waiting.next().map(ask));
             let next = match hedge_after.filter(|_| waiting.len() > 0) {
-                Some(delay) => match tokio::time::timeout(delay, asked.next()).await {
+                Some(delay) => match tokio::time::timeout(delay, in_flight.next()).await {
                     Ok(next) => next,
                     Err(_) => continue,
                 },
-                None => asked.next().await,
+                None => in_flight.next().await,
             };
-            let Some((at, heard)) = next else { return Err(unreachable(tried)) };
-            match heard {
-                Heard::Answer(reply) => match serde_json::from_slice(&reply.body) {
+            let Some((at, outcome)) = next else { return Err(unreachable_error(tried)) };
+            match outcome {
+                EndpointOutcome::Answer(reply) => match serde_json::from_slice(&reply.body) {
                     Ok(value) => {
-                        if !asked.is_empty() {
+                        if !in_flight.is_empty() {
                             self.quickest.store(at, Ordering::Relaxed);
                         }
                         return Ok(value);
@@ -189,8 +190,10 @@ impl<E: From<ApiError>> Client<E> {
                         cause: format!("cannot decode its response: {e}"),
                     }),
                 },
-                Heard::No(problem) => return Err(ApiError::Refused(problem)),
-                Heard::Later(one) | Heard::Open(one) => tried.push(one),
+                EndpointOutcome::No(problem) => return Err(ApiError::Refused(problem)),
+                EndpointOutcome::Later(failure) | EndpointOutcome::Open(failure) => {
+                    tried.push(failure)
+                }
             }
         }
     }
@@ -213,7 +216,7 @@ impl<E: From<ApiError>> Client<E> {
         path: &str,
         body: &impl Serialize,
     ) -> Result<Accepted, ApiError> {
-        let key = self.request.clone().unwrap_or_else(|| {
+        let key = self.idempotency_key.clone().unwrap_or_else(|| {
             format!("{:016x}{:016x}", self.random.next_u64(), self.random.next_u64())
         });
         let request = Request::new(method, path).header("idempotency-key", &key);
@@ -224,17 +227,17 @@ impl<E: From<ApiError>> Client<E> {
         };
         let mut tried = Vec::new();
         for endpoint in &self.endpoints {
-            match self.hear(endpoint, &request).await {
-                Heard::Answer(reply) => return accepted(&reply, &key),
-                Heard::No(problem) => return Err(ApiError::Refused(problem)),
-                Heard::Later(one) => tried.push(one),
-                Heard::Open(one) => {
-                    tried.push(one);
-                    return self.settle(&request, &key, tried).await;
+            match self.try_endpoint(endpoint, &request).await {
+                EndpointOutcome::Answer(reply) => return decode_accepted(&reply, &key),
+                EndpointOutcome::No(problem) => return Err(ApiError::Refused(problem)),
+                EndpointOutcome::Later(failure) => tried.push(failure),
+                EndpointOutcome::Open(failure) => {
+                    tried.push(failure);
+                    return self.resolve_unknown_outcome(&request, &key, tried).await;
                 }
             }
         }
-        Err(unreachable(tried))
+        Err(unreachable_error(tried))
     }
 
     /// Returns the event stream from the first endpoint that opens one.
@@ -244,7 +247,7 @@ impl<E: From<ApiError>> Client<E> {
 
     /// Streams a response body of any length from the first endpoint that serves it.
     pub async fn download(&self, path: &str) -> Result<Download, E> {
-        self.open(|endpoint| self.transport.download(endpoint, path, self.attempt)).await
+        self.open(|endpoint| self.transport.download(endpoint, path, self.attempt_timeout)).await
     }
 
     async fn open<'a, T, F>(&'a self, open: impl Fn(&'a str) -> F) -> Result<T, E>
@@ -271,10 +274,10 @@ impl<E: From<ApiError>> Client<E> {
                 }
             }
         }
-        Err(unreachable(tried).into())
+        Err(unreachable_error(tried).into())
     }
 
-    async fn hear(&self, endpoint: &str, request: &Request) -> Heard {
+    async fn try_endpoint(&self, endpoint: &str, request: &Request) -> EndpointOutcome {
         let mut at = endpoint.to_owned();
         let mut request = request.clone();
         for _ in 0..=REDIRECTS_MAX {
@@ -282,40 +285,40 @@ impl<E: From<ApiError>> Client<E> {
                 endpoint: if at == endpoint { at.clone() } else { format!("{endpoint} → {at}") },
                 cause,
             };
-            let reply = match self.transport.send(&at, &request, self.attempt).await {
+            let reply = match self.transport.send(&at, &request, self.attempt_timeout).await {
                 Ok(reply) => reply,
-                Err(SendError::NotSent(cause)) => return Heard::Later(place(cause)),
-                Err(SendError::NoAnswer(cause)) => return Heard::Open(place(cause)),
+                Err(SendError::NotSent(cause)) => return EndpointOutcome::Later(place(cause)),
+                Err(SendError::NoAnswer(cause)) => return EndpointOutcome::Open(place(cause)),
             };
             match reply.status {
-                200..=299 => return Heard::Answer(reply),
-                307 | 308 => match leader_of(&reply, &request.path) {
+                200..=299 => return EndpointOutcome::Answer(reply),
+                307 | 308 => match redirect_target(&reply, &request.path) {
                     Some((next, path)) => {
                         at = next.unwrap_or(at);
                         request.path = path;
                     }
-                    None => return Heard::Later(place("it names no leader".to_owned())),
+                    None => return EndpointOutcome::Later(place("it names no leader".to_owned())),
                 },
                 status => {
                     let problem = problem_of(&reply);
                     return match (status, problem.name()) {
                         (_, "outcome_unknown") | (500 | 502 | 504, _) => {
-                            Heard::Open(place(problem.detail))
+                            EndpointOutcome::Open(place(problem.detail))
                         }
-                        (429 | 503, _) => Heard::Later(place(problem.detail)),
-                        _ => Heard::No(Box::new(problem)),
+                        (429 | 503, _) => EndpointOutcome::Later(place(problem.detail)),
+                        _ => EndpointOutcome::No(Box::new(problem)),
                     };
                 }
             }
         }
-        Heard::Later(FailedEndpoint {
+        EndpointOutcome::Later(FailedEndpoint {
             endpoint: endpoint.to_owned(),
             cause: format!("redirected more than {REDIRECTS_MAX} times, last to {at}"),
         })
     }
 }
 
-fn unreachable(tried: Vec<FailedEndpoint>) -> ApiError {
+fn unreachable_error(tried: Vec<FailedEndpoint>) -> ApiError {
     ApiError::Unreachable {
         tried,
         hint: Some(
@@ -326,7 +329,7 @@ fn unreachable(tried: Vec<FailedEndpoint>) -> ApiError {
     }
 }
 
-fn accepted(reply: &Reply, key: &str) -> Result<Accepted, ApiError> {
+fn decode_accepted(reply: &Reply, key: &str) -> Result<Accepted, ApiError> {
     if reply.body.is_empty() {
         return Ok(Accepted { index: 0, outcome: Outcome::Done });
     }
@@ -340,7 +343,7 @@ fn accepted(reply: &Reply, key: &str) -> Result<Accepted, ApiError> {
 }
 
 /// Returns a redirect's target: the host, if it names one, and the path.
-fn leader_of(reply: &Reply, path: &str) -> Option<(Option<String>, String)> {
+fn redirect_target(reply: &Reply, path: &str) -> Option<(Option<String>, String)> {
     if let Some(location) = reply.header("location") {
         let Some(rest) = location.split_once("://").map(|(_, rest)| rest) else {
             return location.starts_with('/').then(|| (None, location.to_owned()));

@@ -27,7 +27,7 @@ use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::https::HttpsClient;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::tls::{Expect, TlsStore};
-use standing::{Changes, Standing};
+use standing::{CandidateState, ChangeWatcher};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub enum LeaseError {
 
 /// A process that can hold an application scope for its region. Dropping it stops the renewals.
 pub struct Candidate {
-    standing: Arc<Standing>,
+    shared: Arc<CandidateState>,
     client: Arc<SessionClient>,
     tasks: CancellationToken,
     _cancel_on_drop: DropGuard,
@@ -60,7 +60,7 @@ pub struct Candidate {
 
 /// The permission to work under one fencing token. Drop it only after the work has stopped.
 pub struct Tenure {
-    standing: Arc<Standing>,
+    shared: Arc<CandidateState>,
     token: Token,
     fencing_token: i64,
 }
@@ -102,24 +102,25 @@ impl Candidate {
     /// Starts a candidate on an injected network and clock.
     pub fn start(scope: ScopeId, control: Caller, platform: &Platform) -> Self {
         let state = SessionState::new(Arc::clone(&platform.clock));
-        let standing =
-            Standing::new(scope.clone(), Arc::clone(&state), Arc::clone(&platform.clock));
+        let shared =
+            CandidateState::new(scope.clone(), Arc::clone(&state), Arc::clone(&platform.clock));
         let client = SessionClient::new(
             platform.clone(),
             control,
             Arc::clone(&state),
-            standing.clone(),
+            shared.clone(),
             Participant::Application(scope),
         );
         let (tasks, spawn) = (CancellationToken::new(), &platform.spawn);
         spawn.spawn("session", Box::pin(Arc::clone(&client).run(tasks.clone())));
         spawn.spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, tasks.clone())));
-        let (stop, obeying) = (tasks.clone(), obey(Arc::clone(&standing), Arc::clone(&client)));
+        let (stop, following) =
+            (tasks.clone(), follow_directives(Arc::clone(&shared), Arc::clone(&client)));
         spawn.spawn(
             "lease",
-            Box::pin(async move { stop.run_until_cancelled(obeying).await.unwrap_or(()) }),
+            Box::pin(async move { stop.run_until_cancelled(following).await.unwrap_or(()) }),
         );
-        Self { standing, client, _cancel_on_drop: tasks.clone().drop_guard(), tasks }
+        Self { shared, client, _cancel_on_drop: tasks.clone().drop_guard(), tasks }
     }
 
     /// Waits until this process holds the lease and the previous tenure is dropped. Cancel safe.
@@ -127,16 +128,12 @@ impl Candidate {
     /// # Errors
     /// The cluster does not let this service hold the scope. An unreachable cluster is retried instead.
     pub async fn acquire(&self) -> Result<Tenure, LeaseError> {
-        let mut changes = Changes::of(&self.standing);
+        let mut changes = ChangeWatcher::of(&self.shared);
         loop {
-            if let Some(token) = self.standing.startable() {
+            if let Some(token) = self.shared.startable() {
                 let fencing_token = token.to_integer().ok_or(LeaseError::TokenOverflow(token))?;
-                if self.standing.begin(token) {
-                    return Ok(Tenure {
-                        standing: Arc::clone(&self.standing),
-                        token,
-                        fencing_token,
-                    });
+                if self.shared.begin(token) {
+                    return Ok(Tenure { shared: Arc::clone(&self.shared), token, fencing_token });
                 }
             }
             tokio::select! {
@@ -149,31 +146,31 @@ impl Candidate {
     /// Reports a failure of the work in `status`, until [`Candidate::clear_failure`] is called or another process holds
     /// the scope. If `keeps_failing` is set, the holder is degraded and the controller starts a failover.
     pub fn report_failure(&self, cause: String, keeps_failing: bool) {
-        self.standing.set_failure(Some((cause, keeps_failing)));
+        self.shared.set_failure(Some((cause, keeps_failing)));
     }
 
     /// Withdraws the last failure.
     pub fn clear_failure(&self) {
-        self.standing.set_failure(None);
+        self.shared.set_failure(None);
     }
 
     /// Returns whether a failure is being reported.
     pub fn has_failure(&self) -> bool {
-        self.standing.has_failure()
+        self.shared.has_failure()
     }
 
     /// Returns the session's client and state, for the simulator.
     pub fn session(&self) -> (&Arc<SessionClient>, &Arc<SessionState>) {
-        (&self.client, &self.standing.state)
+        (&self.client, &self.shared.state)
     }
 
     /// Waits until the tenure is dropped, then releases the lease and ends the session.
     pub async fn leave(&self) {
-        self.standing.idle().await;
-        let goodbye = async {
-            let scope = &self.standing.scope;
+        self.shared.idle().await;
+        let end_session = async {
+            let scope = &self.shared.scope;
             // Do not release a job's lease: it would be granted to this process again before the session ends.
-            let held = self.standing.state.holds(scope).filter(|_| !self.standing.is_job());
+            let held = self.shared.state.holds(scope).filter(|_| !self.shared.is_job());
             // Stop renewing first, or the renewal loop would replace the ended session with a new one.
             self.tasks.cancel();
             if let Some(held) = held {
@@ -181,7 +178,7 @@ impl Candidate {
             }
             self.client.end().await;
         };
-        if tokio::time::timeout(LEAVE_TIMEOUT, goodbye).await.is_err() {
+        if tokio::time::timeout(LEAVE_TIMEOUT, end_session).await.is_err() {
             tracing::warn!("cannot reach the cluster to end the session; it will expire");
         }
     }
@@ -200,37 +197,37 @@ impl Tenure {
 
     /// Returns the `CLOCK_BOOTTIME` time until which the lease is guaranteed, or `None` if it has ended.
     pub fn deadline(&self) -> Option<BootTime> {
-        self.standing.deadline(self.token)
+        self.shared.deadline(self.token)
     }
 
     /// Returns how much longer the lease is guaranteed to be valid.
     pub fn valid_for(&self) -> Duration {
-        self.deadline().map_or(Duration::ZERO, |deadline| deadline - self.standing.clock.boot())
+        self.deadline().map_or(Duration::ZERO, |deadline| deadline - self.shared.clock.boot())
     }
 
     /// Returns the cluster's lease timings.
     pub fn timing(&self) -> Timing {
-        self.standing.timing()
+        self.shared.timing()
     }
 
     /// Reports that the work has begun, which completes a promotion's `activate` step.
     pub fn started(&self) {
-        self.standing.started(self.token);
+        self.shared.started(self.token);
     }
 
     /// Returns why the work must stop, if it must.
     pub fn stop_reason(&self) -> Option<StopReason> {
-        self.standing.stop_reason(self.token)
+        self.shared.stop_reason(self.token)
     }
 
     /// Waits until the work must stop. Cancel safe.
     pub async fn must_stop(&self) -> StopReason {
-        let mut changes = Changes::of(&self.standing);
+        let mut changes = ChangeWatcher::of(&self.shared);
         loop {
             if let Some(reason) = self.stop_reason() {
                 return reason;
             }
-            let notice = self.valid_for().saturating_sub(self.standing.expiry_notice());
+            let notice = self.valid_for().saturating_sub(self.shared.expiry_notice());
             tokio::select! {
                 () = changes.next() => {}
                 () = tokio::time::sleep(notice) => {}
@@ -240,7 +237,7 @@ impl Tenure {
 
     /// Waits until the deadline differs from `known`, and returns it. Cancel safe.
     pub async fn next_deadline(&self, known: Option<BootTime>) -> Option<BootTime> {
-        let mut changes = Changes::of(&self.standing);
+        let mut changes = ChangeWatcher::of(&self.shared);
         while self.deadline() == known {
             changes.next().await;
         }
@@ -250,14 +247,14 @@ impl Tenure {
 
 impl Drop for Tenure {
     fn drop(&mut self) {
-        self.standing.end();
+        self.shared.end();
     }
 }
 
 /// Reports the result of each new directive, and hands over or releases the lease when directed to.
-async fn obey(standing: Arc<Standing>, client: Arc<SessionClient>) {
+async fn follow_directives(standing: Arc<CandidateState>, client: Arc<SessionClient>) {
     let (scope, state) = (&standing.scope, &standing.state);
-    let (mut changes, mut reported) = (Changes::of(&standing), None);
+    let (mut changes, mut reported) = (ChangeWatcher::of(&standing), None);
     loop {
         let report = Some(standing.scope_report());
         if reported != report {

@@ -1,7 +1,7 @@
 //! The changes that a user can make. The cluster authorizes each one by the user's certificate.
 
 use crate::facts::Facts;
-use crate::page::{Page, View};
+use crate::page::{PageAddress, ViewKind};
 use crate::sources::promotions::move_request;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::command::Outcome;
@@ -10,14 +10,14 @@ use cryptorun_core::model::promotion::{PromotionId, State};
 use cryptorun_core::wire::{
     Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, Status,
 };
-use cryptorun_view::args::Proposal;
+use cryptorun_view::args::ProposalId;
 use cryptorun_view::client::Client;
 use cryptorun_view::failure::Failure;
 use serde::Deserialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Action {
+pub enum FormAction {
     Approve,
     /// Approves several promotions. Their ids are separated by spaces, and their facts are a JSON array.
     ApproveAll,
@@ -30,7 +30,7 @@ pub enum Action {
 /// A submitted form.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Submission {
-    action: Action,
+    action: FormAction,
     /// The id of the promotion or rule change. Empty when a new promotion is requested.
     #[serde(default)]
     pub id: String,
@@ -42,19 +42,23 @@ pub struct Submission {
 
 impl Submission {
     /// Sends the change. Returns its log index, and the page that shows the result.
-    pub async fn send(&self, page: &Page, client: &Client) -> Result<(u64, Page), Failure> {
+    pub async fn send(
+        &self,
+        page: &PageAddress,
+        client: &Client,
+    ) -> Result<(u64, PageAddress), Failure> {
         let (accepted, id) = match self.action {
-            Action::Request => (self.request(page, client).await?, None),
-            Action::Approve => self.decide("approve", client).await?,
-            Action::ApproveAll => self.approve_all(client).await?,
-            Action::Deny => self.decide("deny", client).await?,
-            Action::Cancel => self.decide("cancel", client).await?,
+            FormAction::Request => (self.request(page, client).await?, None),
+            FormAction::Approve => self.decide("approve", client).await?,
+            FormAction::ApproveAll => self.approve_all(client).await?,
+            FormAction::Deny => self.decide("deny", client).await?,
+            FormAction::Cancel => self.decide("cancel", client).await?,
         };
         let result = match (id, accepted.outcome) {
-            (Some(Proposal::Promotion(id)), _) | (_, Outcome::Promotion { id, .. }) => {
-                Page::new(View::Promotion).with("id", id)
+            (Some(ProposalId::Promotion(id)), _) | (_, Outcome::Promotion { id, .. }) => {
+                PageAddress::new(ViewKind::Promotion).with("id", id)
             }
-            _ => Page::new(View::Audit).with("search", self.id.trim()),
+            _ => PageAddress::new(ViewKind::Audit).with("search", self.id.trim()),
         };
         Ok((accepted.index, result))
     }
@@ -63,13 +67,13 @@ impl Submission {
         &self,
         verb: &str,
         client: &Client,
-    ) -> Result<(Accepted, Option<Proposal>), Failure> {
+    ) -> Result<(Accepted, Option<ProposalId>), Failure> {
         let proposal = self.id.parse().map_err(Failure::usage)?;
         let path = match proposal {
-            Proposal::Promotion(id) => format!("/v1/promotions/{id}"),
-            Proposal::Rule(id) => format!("/v1/rules/{id}"),
+            ProposalId::Promotion(id) => format!("/v1/promotions/{id}"),
+            ProposalId::Rule(id) => format!("/v1/rules/{id}"),
         };
-        if let (Action::Approve, Proposal::Promotion(id)) = (self.action, &proposal) {
+        if let (FormAction::Approve, ProposalId::Promotion(id)) = (self.action, &proposal) {
             self.check_promotion(*id, client).await?;
         }
         let body = ReasonRequest { reason: self.reason() };
@@ -86,7 +90,10 @@ impl Submission {
     }
 
     /// Approves several promotions, after checking that the facts of all of them are unchanged.
-    async fn approve_all(&self, client: &Client) -> Result<(Accepted, Option<Proposal>), Failure> {
+    async fn approve_all(
+        &self,
+        client: &Client,
+    ) -> Result<(Accepted, Option<ProposalId>), Failure> {
         let incomplete =
             || Failure::usage("the form does not say which facts were shown; reload the page");
         let ids: Vec<&str> = self.id.split_whitespace().collect();
@@ -106,7 +113,7 @@ impl Submission {
     }
 
     /// Requests a promotion. A request counts as its author's approval, so the facts are checked as for an approval.
-    async fn request(&self, page: &Page, client: &Client) -> Result<Accepted, Failure> {
+    async fn request(&self, page: &PageAddress, client: &Client) -> Result<Accepted, Failure> {
         let dry_run = move_request(page)?;
         let now: DryRun = client.ask("/v1/promotions", &dry_run).await?;
         let plan = Some(self.ensure_unchanged(&now.decision, client).await?.plan.to_string());

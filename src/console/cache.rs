@@ -9,12 +9,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// How long a page waits for a value before it shows a placeholder.
-const FIRST_WAIT: Duration = Duration::from_millis(200);
+const PLACEHOLDER_DELAY: Duration = Duration::from_millis(200);
 /// A value is stale once its refresh is overdue by this much.
 const OVERDUE_MAX: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The refresh interval is at least this multiple of the request's duration, so slow requests run less often.
-const IDLE_FACTOR: u32 = 10;
+const REFRESH_BACKOFF_FACTOR: u32 = 10;
 const ENTRIES_MAX: usize = 16;
 
 /// The last value that was fetched, and the error of the last attempt if it failed.
@@ -38,7 +38,9 @@ impl<V> Reading<V> {
                 let value = Some(Arc::new(value));
                 *self = Self { value, error: None, received: now, due: now + refresh };
             }
-            Err(failure) => (self.error, self.due) = (Some(cause(&failure)), now + RETRY_DELAY),
+            Err(failure) => {
+                (self.error, self.due) = (Some(describe_failure(&failure)), now + RETRY_DELAY)
+            }
         }
     }
 
@@ -51,7 +53,7 @@ impl<V> Reading<V> {
         self.received.elapsed()
     }
 
-    pub fn is_old(&self) -> bool {
+    pub fn is_stale(&self) -> bool {
         self.error.is_some() || self.due.elapsed() > OVERDUE_MAX
     }
 }
@@ -63,7 +65,7 @@ impl<V> Clone for Reading<V> {
 }
 
 /// A cache of responses by key, with least-recently-used eviction.
-pub struct Cache<V> {
+pub struct ResponseCache<V> {
     refresh: Duration,
     entries: Mutex<BTreeMap<String, Entry<V>>>,
 }
@@ -81,7 +83,7 @@ impl<V> Drop for Entry<V> {
     }
 }
 
-impl<V: Send + Sync + 'static> Cache<V> {
+impl<V: Send + Sync + 'static> ResponseCache<V> {
     pub fn new(refresh: Duration) -> Self {
         Self { refresh, entries: Mutex::default() }
     }
@@ -92,8 +94,10 @@ impl<V: Send + Sync + 'static> Cache<V> {
         F: Future<Output = Result<V, Failure>> + Send + 'static,
     {
         let (mut reading, started) = self.subscribe(key, fetch);
-        let is_usable = |it: &Reading<V>| it.error.is_some() || it.value.is_some() && !it.is_old();
-        let _ = tokio::time::timeout_at(started + FIRST_WAIT, reading.wait_for(is_usable)).await;
+        let is_usable =
+            |it: &Reading<V>| it.error.is_some() || it.value.is_some() && !it.is_stale();
+        let _ =
+            tokio::time::timeout_at(started + PLACEHOLDER_DELAY, reading.wait_for(is_usable)).await;
         reading.borrow().clone()
     }
 
@@ -121,8 +125,9 @@ impl<V: Send + Sync + 'static> Cache<V> {
             entry.started = now;
             entry.fetch = Some(tokio::spawn(async move {
                 let result = request.await;
-                reading
-                    .send_modify(|it| it.update(result, refresh.max(now.elapsed() * IDLE_FACTOR)));
+                reading.send_modify(|it| {
+                    it.update(result, refresh.max(now.elapsed() * REFRESH_BACKOFF_FACTOR))
+                });
             }));
         }
         entry.used = now;
@@ -131,7 +136,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
 }
 
 /// Describes a failed read in one line.
-fn cause(failure: &Failure) -> String {
+fn describe_failure(failure: &Failure) -> String {
     match failure {
         Failure::Unreachable { tried, .. } => {
             let causes = tried.iter().map(|it| match it.cause.contains(&it.endpoint) {

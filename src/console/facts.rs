@@ -55,8 +55,8 @@ impl Facts {
             if shown != Some(verdict) {
                 add(
                     name,
-                    shown.map_or("absent", |it| word(*it)).to_owned(),
-                    word(*verdict).to_owned(),
+                    shown.map_or("absent", |it| verdict_label(*it)).to_owned(),
+                    verdict_label(*verdict).to_owned(),
                 );
             }
         }
@@ -90,7 +90,7 @@ fn split_checks<'a>(
     copy.into_iter().flat_map(|copy| &copy.checks).partition(is_lag)
 }
 
-pub fn word(verdict: Verdict) -> &'static str {
+pub fn verdict_label(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Yes => "pass",
         Verdict::No => "fail",

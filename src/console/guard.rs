@@ -29,9 +29,9 @@ const RESPONSE_HEADERS: [(HeaderName, &str); 4] = [
 
 /// The random secret that authorizes requests. It changes each time the console starts.
 #[derive(Clone)]
-pub struct Token(String);
+pub struct AccessToken(String);
 
-impl Token {
+impl AccessToken {
     pub fn random() -> Self {
         Self(format!("{:016x}{:016x}", OsRandom.next_u64(), OsRandom.next_u64()))
     }
@@ -42,14 +42,14 @@ impl Token {
     }
 }
 
-impl fmt::Display for Token {
+impl fmt::Display for AccessToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
 /// Rejects requests with a wrong host, origin or token, and adds the security headers to every response.
-pub async fn admit(State(token): State<Token>, request: Request, next: Next) -> Response {
+pub async fn admit(State(token): State<AccessToken>, request: Request, next: Next) -> Response {
     let mut response = match refusal(&token, request.uri().path(), request.headers()) {
         Some(cause) => (StatusCode::FORBIDDEN, format!("refused: {cause}\n")).into_response(),
         None => next.run(request).await,
@@ -60,7 +60,7 @@ pub async fn admit(State(token): State<Token>, request: Request, next: Next) -> 
     response
 }
 
-fn refusal(token: &Token, path: &str, headers: &HeaderMap) -> Option<&'static str> {
+fn refusal(token: &AccessToken, path: &str, headers: &HeaderMap) -> Option<&'static str> {
     let host = headers.get(header::HOST).and_then(|it| it.to_str().ok()).unwrap_or_default();
     let is_loopback = |it: Authority| LOOPBACK_HOSTS.contains(&it.host()) && !host.contains('@');
     if !host.parse().is_ok_and(is_loopback) {

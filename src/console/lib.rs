@@ -22,7 +22,7 @@ use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::client::{Client, credentials};
 use cryptorun_view::exit::Exit;
-use guard::Token;
+use guard::AccessToken;
 use monitor::Monitor;
 use server::Console;
 use std::net::Ipv4Addr;
@@ -68,7 +68,7 @@ async fn serve(console: Arc<Console>, port: u16) -> std::io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
         std::io::Error::other(format!("port {port}: {error}; choose another port, or omit --port"))
     })?;
-    let token = Token::random();
+    let token = AccessToken::random();
     println!("http://{}/{token}/", listener.local_addr()?);
     eprintln!(
         "Open this address in a browser. It acts as {}, so do not share it. Ctrl-C stops the console.",

@@ -18,12 +18,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// The age at which a node's view is stale. It exceeds the time to poll a node without a quorum, which first waits for
 /// `READ_TIMEOUT`.
-const OLD_AFTER: Duration = Duration::from_secs(5);
+const STALE_AFTER: Duration = Duration::from_secs(5);
 /// To avoid flicker, the first endpoint is shown unless its view is this much older than another node's.
 const PREFERENCE_MARGIN: Duration = Duration::from_millis(1_200);
 
 /// One node's view of the cluster.
-pub struct Snapshot {
+pub struct NodeSnapshot {
     /// A client of the node that responded.
     pub client: Client,
     pub status: Status,
@@ -36,7 +36,7 @@ pub struct Snapshot {
     pub rules: Vec<RuleStatus>,
 }
 
-impl Snapshot {
+impl NodeSnapshot {
     pub fn is_confirmed(&self) -> bool {
         self.status.at.consistency != Consistency::Stale
     }
@@ -44,26 +44,26 @@ impl Snapshot {
     /// Returns whether the user has `role` for a promotion. Only selects buttons; the cluster enforces roles.
     pub fn has_role(&self, role: Role, promotion: &Promotion) -> bool {
         let user = Person { grants: self.me.grants.clone() };
-        user.has(role, Some(&promotion.scope), Some(&promotion.to))
+        user.has_role(role, Some(&promotion.scope), Some(&promotion.to))
     }
 }
 
 /// One endpoint and its last response.
 #[derive(Clone)]
-pub struct Node {
+pub struct PolledNode {
     pub endpoint: String,
-    pub reading: Reading<Snapshot>,
+    pub reading: Reading<NodeSnapshot>,
 }
 
-impl Node {
+impl PolledNode {
     /// Returns the node's view if it is recent.
-    pub fn current(&self) -> Option<&Snapshot> {
-        let is_current = !self.reading.is_old() && self.reading.age() < OLD_AFTER;
+    pub fn current(&self) -> Option<&NodeSnapshot> {
+        let is_current = !self.reading.is_stale() && self.reading.age() < STALE_AFTER;
         self.reading.value.as_deref().filter(|_| is_current)
     }
 
     fn is_confirmed(&self) -> bool {
-        self.current().is_some_and(Snapshot::is_confirmed)
+        self.current().is_some_and(NodeSnapshot::is_confirmed)
     }
 }
 
@@ -79,29 +79,29 @@ pub enum Connection {
 
 /// The latest poll results of all nodes.
 #[derive(Clone)]
-pub struct Cluster {
-    pub nodes: Vec<Node>,
+pub struct PolledCluster {
+    pub nodes: Vec<PolledNode>,
 }
 
-impl Cluster {
+impl PolledCluster {
     /// Returns the node to display: one whose view a quorum confirmed, or else the one with the highest applied index.
-    pub fn shown(&self) -> Option<&Node> {
+    pub fn displayed_node(&self) -> Option<&PolledNode> {
         let mut confirmed = self.nodes.iter().filter(|node| node.is_confirmed());
         if let Some(newest) = confirmed.clone().map(|node| node.reading.age()).min() {
             return confirmed.find(|node| node.reading.age() <= newest + PREFERENCE_MARGIN);
         }
-        let rank = |node: &Node| {
+        let rank = |node: &PolledNode| {
             Some((node.current().is_some(), node.reading.value.as_ref()?.status.at.index))
         };
         self.nodes.iter().filter(|node| rank(node).is_some()).max_by_key(|node| rank(node))
     }
 
-    pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
-        self.shown()?.reading.value.clone()
+    pub fn snapshot(&self) -> Option<Arc<NodeSnapshot>> {
+        self.displayed_node()?.reading.value.clone()
     }
 
     pub fn connection(&self) -> Connection {
-        match self.shown() {
+        match self.displayed_node() {
             Some(node) if node.is_confirmed() => Connection::Confirmed,
             Some(node) if node.current().is_some() => Connection::NoQuorum,
             None if self.nodes.iter().any(|node| node.reading.is_pending()) => {
@@ -115,7 +115,7 @@ impl Cluster {
 /// Polls the nodes and keeps the latest view of each.
 pub struct Monitor {
     connect: Box<dyn Fn(Vec<String>) -> Client + Send + Sync>,
-    cluster: watch::Sender<Cluster>,
+    cluster: watch::Sender<PolledCluster>,
 }
 
 impl Monitor {
@@ -123,15 +123,16 @@ impl Monitor {
         endpoints: Vec<String>,
         connect: impl Fn(Vec<String>) -> Client + Send + Sync + 'static,
     ) -> Self {
-        let nodes =
-            endpoints.into_iter().map(|endpoint| Node { endpoint, reading: Reading::pending() });
+        let nodes = endpoints
+            .into_iter()
+            .map(|endpoint| PolledNode { endpoint, reading: Reading::pending() });
         Self {
             connect: Box::new(connect),
-            cluster: watch::Sender::new(Cluster { nodes: nodes.collect() }),
+            cluster: watch::Sender::new(PolledCluster { nodes: nodes.collect() }),
         }
     }
 
-    pub fn cluster(&self) -> Cluster {
+    pub fn cluster(&self) -> PolledCluster {
         self.cluster.borrow().clone()
     }
 
@@ -145,20 +146,21 @@ impl Monitor {
     /// Waits briefly until the shown view includes a log index.
     pub async fn wait_for(&self, index: u64) {
         let mut cluster = self.cluster.subscribe();
-        let includes = |it: &Cluster| it.snapshot().is_some_and(|it| it.status.at.index >= index);
+        let includes =
+            |it: &PolledCluster| it.snapshot().is_some_and(|it| it.status.at.index >= index);
         let _ = tokio::time::timeout(READ_TIMEOUT, cluster.wait_for(includes)).await;
     }
 
     pub async fn run(&self) {
         let endpoints = self.cluster().nodes.into_iter().map(|node| node.endpoint);
-        join_all(endpoints.enumerate().map(|(place, endpoint)| self.poll(place, endpoint))).await;
+        join_all(endpoints.enumerate().map(|(index, endpoint)| self.poll(index, endpoint))).await;
     }
 
-    async fn poll(&self, place: usize, endpoint: String) {
+    async fn poll(&self, index: usize, endpoint: String) {
         let client = (self.connect)(vec![endpoint]).within(READ_TIMEOUT);
         loop {
             let result = read(&client).await;
-            self.cluster.send_modify(|it| it.nodes[place].reading.update(result, POLL_INTERVAL));
+            self.cluster.send_modify(|it| it.nodes[index].reading.update(result, POLL_INTERVAL));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -166,7 +168,7 @@ impl Monitor {
 
 /// Reads one node's view. Only the status needs a quorum read: after it the node is caught up, so the other reads can
 /// be local.
-async fn read(client: &Client) -> Result<Snapshot, Failure> {
+async fn read(client: &Client) -> Result<NodeSnapshot, Failure> {
     let status: Status = match client.get("/v1/status").await {
         Err(Failure::Unreachable { .. }) => client.get("/v1/status?consistency=stale").await?,
         confirmed => confirmed?,
@@ -185,5 +187,5 @@ async fn read(client: &Client) -> Result<Snapshot, Failure> {
         .iter()
         .map(|id| async move { client.get(&format!("/v1/rules/{id}?consistency=stale")).await });
     let rules = try_join_all(rules).await?;
-    Ok(Snapshot { client: client.clone(), status, regions, sessions, me, promotions, rules })
+    Ok(NodeSnapshot { client: client.clone(), status, regions, sessions, me, promotions, rules })
 }

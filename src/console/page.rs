@@ -4,7 +4,7 @@ use cryptorun_view::client::query;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum View {
+pub enum ViewKind {
     Overview,
     Approvals,
     Promotion,
@@ -12,7 +12,7 @@ pub enum View {
     Audit,
 }
 
-impl View {
+impl ViewKind {
     pub const ALL: [Self; 5] =
         [Self::Overview, Self::Approvals, Self::Promotion, Self::Data, Self::Audit];
 
@@ -39,13 +39,13 @@ impl View {
 }
 
 #[derive(Clone, Debug)]
-pub struct Page {
-    pub view: View,
+pub struct PageAddress {
+    pub view: ViewKind,
     pub query: BTreeMap<String, String>,
 }
 
-impl Page {
-    pub fn new(view: View) -> Self {
+impl PageAddress {
+    pub fn new(view: ViewKind) -> Self {
         Self { view, query: BTreeMap::new() }
     }
 

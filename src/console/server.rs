@@ -1,10 +1,10 @@
 //! The console's routes. Each view is a page, and the same address streams its updates as server-sent events.
 
 use crate::actions::Submission;
-use crate::guard::{self, Token};
+use crate::guard::{self, AccessToken};
 use crate::monitor::Monitor;
-use crate::page::{Page, View};
-use crate::sources::Sources;
+use crate::page::{PageAddress, ViewKind};
+use crate::sources::PageSources;
 use crate::trends::{self, Trends};
 use crate::views::{self, Rejection};
 use axum::extract::{DefaultBodyLimit, Form, Query, State};
@@ -36,12 +36,12 @@ pub struct Console {
     pub user: String,
     pub monitor: Monitor,
     pub trends: watch::Sender<Trends>,
-    pub sources: Sources,
+    pub sources: PageSources,
 }
 
 impl Console {
     pub fn new(monitor: Monitor, user: String) -> Self {
-        Self { user, monitor, trends: watch::Sender::default(), sources: Sources::default() }
+        Self { user, monitor, trends: watch::Sender::default(), sources: PageSources::default() }
     }
 
     pub async fn poll(&self) {
@@ -52,10 +52,10 @@ impl Console {
 type Shared = State<Arc<Console>>;
 type Parameters = Query<BTreeMap<String, String>>;
 
-pub fn router(console: Arc<Console>, token: Token) -> Router {
+pub fn router(console: Arc<Console>, token: AccessToken) -> Router {
     let home = format!("/{token}/");
     let mut router = Router::new().route(&format!("/{token}"), get(Redirect::to(&home)));
-    for view in View::ALL {
+    for view in ViewKind::ALL {
         router = router.route(&format!("{home}{}", view.path()), handlers(view));
     }
     for (name, kind, text) in ASSETS {
@@ -69,17 +69,17 @@ pub fn router(console: Arc<Console>, token: Token) -> Router {
         .with_state(console)
 }
 
-fn handlers(view: View) -> MethodRouter<Arc<Console>> {
+fn handlers(view: ViewKind) -> MethodRouter<Arc<Console>> {
     let read = get(move |State(console): Shared, Query(query): Parameters, headers: HeaderMap| {
-        show(console, Page { view, query }, headers)
+        show(console, PageAddress { view, query }, headers)
     });
     match view {
-        View::Approvals => read.post(submit),
+        ViewKind::Approvals => read.post(submit),
         _ => read,
     }
 }
 
-async fn show(console: Arc<Console>, page: Page, headers: HeaderMap) -> Response {
+async fn show(console: Arc<Console>, page: PageAddress, headers: HeaderMap) -> Response {
     match headers.get(header::ACCEPT).is_some_and(|it| it == "text/event-stream") {
         true => Sse::new(updates(console, page)).into_response(),
         false => Html(views::document(&console, &page, None).await).into_response(),
@@ -87,7 +87,10 @@ async fn show(console: Arc<Console>, page: Page, headers: HeaderMap) -> Response
 }
 
 /// Sends the page whenever it changes, and a heartbeat otherwise.
-fn updates(console: Arc<Console>, page: Page) -> impl Stream<Item = Result<Event, Infallible>> {
+fn updates(
+    console: Arc<Console>,
+    page: PageAddress,
+) -> impl Stream<Item = Result<Event, Infallible>> {
     stream::unfold((console, page, String::new()), |(console, page, sent)| async move {
         if !sent.is_empty() {
             tokio::time::sleep(RENDER_INTERVAL).await;
@@ -106,7 +109,7 @@ async fn submit(
     Query(query): Parameters,
     Form(submission): Form<Submission>,
 ) -> Response {
-    let page = Page { view: View::Approvals, query };
+    let page = PageAddress { view: ViewKind::Approvals, query };
     let failure = match submission.send(&page, &console.monitor.client()).await {
         Ok((index, result)) => {
             console.monitor.wait_for(index).await;

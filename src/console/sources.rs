@@ -5,7 +5,7 @@ pub mod market;
 pub mod promotions;
 
 #[derive(Default)]
-pub struct Sources {
+pub struct PageSources {
     pub audit: audit::AuditSource,
     pub market: market::MarketSource,
     pub promotions: promotions::PromotionSource,

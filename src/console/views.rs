@@ -19,10 +19,10 @@ mod topology;
 mod widgets;
 
 use crate::actions::Submission;
-use crate::page::{Page, View};
+use crate::page::{PageAddress, ViewKind};
 use crate::server::Console;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::render::text::visible;
+use cryptorun_view::render::text::escape_hidden;
 use maud::html;
 
 /// A rejected form submission. The page shows the error and keeps the reason that the user typed.
@@ -32,21 +32,26 @@ pub struct Rejection {
 }
 
 /// Renders a whole HTML document. Invisible characters, which could disguise a user's text, are shown as escapes.
-pub async fn document(console: &Console, page: &Page, rejection: Option<&Rejection>) -> String {
+pub async fn document(
+    console: &Console,
+    page: &PageAddress,
+    rejection: Option<&Rejection>,
+) -> String {
     let (cluster, sources) = (console.monitor.cluster(), &console.sources);
     let content = match (cluster.snapshot(), page.view) {
         (None, _) => html! {},
-        (Some(snapshot), View::Overview) => {
+        (Some(snapshot), ViewKind::Overview) => {
             overview::render(&snapshot, cluster.connection(), &console.trends.borrow())
         }
-        (Some(snapshot), View::Approvals) => {
+        (Some(snapshot), ViewKind::Approvals) => {
             approvals::render(console, &snapshot, page, rejection).await
         }
-        (Some(snapshot), View::Promotion) => {
+        (Some(snapshot), ViewKind::Promotion) => {
             promotion::render(&sources.promotions, &snapshot, page).await
         }
-        (Some(snapshot), View::Data) => data::render(&sources.market, &snapshot, page).await,
-        (Some(snapshot), View::Audit) => audit::render(&sources.audit, &snapshot, page).await,
+        (Some(snapshot), ViewKind::Data) => data::render(&sources.market, &snapshot, page).await,
+        (Some(snapshot), ViewKind::Audit) => audit::render(&sources.audit, &snapshot, page).await,
     };
-    visible(&layout::render(&console.user, &cluster, page, rejection, &content).0).into_owned()
+    escape_hidden(&layout::render(&console.user, &cluster, page, rejection, &content).0)
+        .into_owned()
 }

@@ -19,17 +19,17 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
 const WINDOW: Duration = Duration::from_secs(60);
-const MOST: usize = 10;
-const WAITING_MAX: usize = 256;
+const MAX_PER_WINDOW: usize = 10;
+const MAX_PENDING: usize = 256;
 /// Number of tracked identities at which expired windows are evicted. A cluster has fewer identities.
 const IDENTITIES_MAX: usize = 1024;
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Access denials that are not in the log yet.
 #[derive(Default)]
 pub(crate) struct AccessDenialLog {
     state: Mutex<State>,
-    told: Notify,
+    queued: Notify,
 }
 
 #[derive(Default)]
@@ -41,41 +41,41 @@ struct State {
 /// One identity's denials in its current window.
 struct RecentDenials {
     since: BootTime,
-    said: BTreeSet<(String, String)>,
-    left_out: u64,
+    recorded: BTreeSet<(String, String)>,
+    dropped: u64,
 }
 
 impl AccessDenialLog {
-    pub fn note(&self, now: BootTime, who: Actor, subject: &str, why: &str) {
+    pub fn record(&self, now: BootTime, actor: Actor, subject: &str, why: &str) {
         let mut state = self.state();
         let over = |recent: &RecentDenials| now - recent.since >= WINDOW;
         if state.recent.len() >= IDENTITIES_MAX {
             state.recent.retain(|_, recent| !over(recent));
         }
-        let begun = || RecentDenials { since: now, said: BTreeSet::new(), left_out: 0 };
-        let recent = state.recent.entry(who.clone()).or_insert_with(begun);
+        let begun = || RecentDenials { since: now, recorded: BTreeSet::new(), dropped: 0 };
+        let recent = state.recent.entry(actor.clone()).or_insert_with(begun);
         let mut why = why.to_owned();
         if over(recent) {
-            if recent.left_out > 0 {
-                why = format!("{why}; {} before it were not written down", recent.left_out);
+            if recent.dropped > 0 {
+                why = format!("{why}; {} before it were not written down", recent.dropped);
             }
             *recent = begun();
         }
         let said = (subject.to_owned(), why.clone());
-        if recent.said.contains(&said) {
+        if recent.recorded.contains(&said) {
             return;
         }
-        if recent.said.len() == MOST {
-            recent.left_out += 1;
+        if recent.recorded.len() == MAX_PER_WINDOW {
+            recent.dropped += 1;
             return;
         }
-        recent.said.insert(said);
-        if state.waiting.len() == WAITING_MAX {
+        recent.recorded.insert(said);
+        if state.waiting.len() == MAX_PENDING {
             state.waiting.pop_front();
         }
-        state.waiting.push_back(TurnedAway::new(who, subject, &why));
+        state.waiting.push_back(TurnedAway::new(actor, subject, &why));
         drop(state);
-        self.told.notify_one();
+        self.queued.notify_one();
     }
 
     async fn next(&self) -> TurnedAway {
@@ -83,7 +83,7 @@ impl AccessDenialLog {
             if let Some(next) = self.state().waiting.pop_front() {
                 return next;
             }
-            self.told.notified().await;
+            self.queued.notified().await;
         }
     }
 
@@ -94,8 +94,8 @@ impl AccessDenialLog {
 
 impl Api {
     /// Queues an access denial for the audit log.
-    pub(crate) fn record_denial(&self, who: Actor, subject: &str, why: &str) {
-        self.access_denials().note(self.parts().platform.clock.boot(), who, subject, why);
+    pub(crate) fn record_denial(&self, actor: Actor, subject: &str, why: &str) {
+        self.access_denials().record(self.deps().platform.clock.boot(), actor, subject, why);
     }
 }
 
@@ -107,11 +107,11 @@ pub async fn run(api: Api) {
         let command = Command::TurnedAway(api.access_denials().next().await);
         // A retry after an unknown outcome is safe: the denial is audited only once.
         while let Err(error) = api.propose(me.clone(), None, command.clone()).await {
-            if !error.may_pass() {
+            if !error.is_retryable() {
                 tracing::warn!(%error, "cannot audit an access denial");
                 break;
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
@@ -140,12 +140,12 @@ mod tests {
     }
 
     #[test]
-    fn the_same_refusal_is_told_once_a_minute_and_another_identity_has_its_own() {
+    fn identical_denial_is_recorded_once_per_window_and_identity() {
         let (access_denials, clock) = (AccessDenialLog::default(), ManualClock::new(WallTime(1)));
         for _ in 0..3 {
-            access_denials.note(clock.boot(), eve(), "P-1", "not_allowed: no approver");
+            access_denials.record(clock.boot(), eve(), "P-1", "not_allowed: no approver");
         }
-        access_denials.note(
+        access_denials.record(
             clock.boot(),
             Actor::Person("ben".into()),
             "P-1",
@@ -153,32 +153,32 @@ mod tests {
         );
         assert_eq!(waiting(&access_denials).len(), 2);
         clock.advance(WINDOW);
-        access_denials.note(clock.boot(), eve(), "P-1", "not_allowed: no approver");
+        access_denials.record(clock.boot(), eve(), "P-1", "not_allowed: no approver");
         assert_eq!(waiting(&access_denials).len(), 3);
     }
 
     #[test]
-    fn who_knocks_all_day_is_told_of_within_bounds_and_counted_beyond() {
+    fn denials_beyond_the_limit_are_only_counted() {
         let (access_denials, clock) = (AccessDenialLog::default(), ManualClock::new(WallTime(1)));
         for n in 0..100 {
-            access_denials.note(clock.boot(), eve(), &format!("/v1/{n}"), "no");
+            access_denials.record(clock.boot(), eve(), &format!("/v1/{n}"), "no");
         }
-        assert_eq!(waiting(&access_denials).len(), MOST);
+        assert_eq!(waiting(&access_denials).len(), MAX_PER_WINDOW);
         clock.advance(WINDOW);
-        access_denials.note(clock.boot(), eve(), "P-1", "no");
+        access_denials.record(clock.boot(), eve(), "P-1", "no");
         let last = waiting(&access_denials).pop();
         let text = "no; 90 before it were not written down";
         assert_eq!(last, Some(("P-1".to_owned(), text.to_owned())));
     }
 
     #[test]
-    fn without_a_leader_the_newest_wait() {
+    fn full_queue_keeps_the_newest_denials() {
         let (access_denials, clock) = (AccessDenialLog::default(), ManualClock::new(WallTime(1)));
-        for n in 0..=WAITING_MAX {
-            access_denials.note(clock.boot(), Actor::Worker(format!("w-{n}")), "login", "no");
+        for n in 0..=MAX_PENDING {
+            access_denials.record(clock.boot(), Actor::Worker(format!("w-{n}")), "login", "no");
         }
         let waiting = waiting(&access_denials);
-        assert_eq!(waiting.len(), WAITING_MAX);
+        assert_eq!(waiting.len(), MAX_PENDING);
         assert_eq!(
             access_denials.state().waiting.front().map(|a| a.who.clone()),
             Some(Actor::Worker("w-1".into()))

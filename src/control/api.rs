@@ -23,7 +23,7 @@ mod sessions;
 mod submit;
 
 pub use audit::AuditQuery;
-pub use history::simulate_elsewhere;
+pub use history::simulate_offline;
 pub use init::INIT_TIMEOUT;
 pub use read::ReadQuery;
 pub(crate) use read::StatusInputs;
@@ -35,15 +35,15 @@ use crate::access_denials::AccessDenialLog;
 use crate::caller::Caller;
 use crate::drivers::NotificationSender;
 use crate::expiries::Expiries;
-use crate::history::History;
-use crate::log::{Log, read_machine};
+use crate::history::ReportHistory;
+use crate::log::{ReplicatedLog, read_machine};
 use crate::peer_directory::PeerDirectory;
 use crate::problem::ApiError;
 use crate::views::CandidateCache;
 use crate::watch::LeaseWatch;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::link_stats::HEARD_WITHIN;
+use cryptorun_core::types::link_stats::INBOUND_PROBE_AGE_MAX;
 use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::types::time::{Profile, WallTime};
 use cryptorun_platform::Platform;
@@ -58,16 +58,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct Api(Arc<Inner>);
 
 struct Inner {
-    parts: ApiParts,
-    decided: CandidateCache,
+    deps: ApiDeps,
+    candidate_cache: CandidateCache,
     /// When the last probe from each other node arrived, by node id.
-    heard: Mutex<BTreeMap<u64, BootTime>>,
+    last_probes: Mutex<BTreeMap<u64, BootTime>>,
     access_denials: AccessDenialLog,
     expiries: Expiries,
 }
 
-pub struct ApiParts {
-    pub log: Arc<dyn Log>,
+pub struct ApiDeps {
+    pub log: Arc<dyn ReplicatedLog>,
     pub platform: Platform,
     pub region: RegionName,
     /// The id in this node's certificate.
@@ -80,7 +80,7 @@ pub struct ApiParts {
     /// The other nodes' client-facing addresses, by node id.
     pub peers: BTreeMap<u64, PeerAddress>,
     pub leases: LeaseWatch,
-    pub history: Arc<History>,
+    pub history: Arc<ReportHistory>,
     pub metrics: Metrics,
     pub notification_sender: Arc<dyn NotificationSender>,
 }
@@ -93,22 +93,22 @@ pub struct PeerAddress {
 }
 
 impl Api {
-    pub fn new(parts: ApiParts) -> Self {
+    pub fn new(deps: ApiDeps) -> Self {
         Self(Arc::new(Inner {
-            parts,
-            decided: CandidateCache::default(),
-            heard: Mutex::default(),
+            deps,
+            candidate_cache: CandidateCache::default(),
+            last_probes: Mutex::default(),
             access_denials: AccessDenialLog::default(),
             expiries: Expiries::default(),
         }))
     }
 
-    pub fn log(&self) -> &dyn Log {
-        &*self.0.parts.log
+    pub fn log(&self) -> &dyn ReplicatedLog {
+        &*self.0.deps.log
     }
 
     pub fn region(&self) -> &RegionName {
-        &self.0.parts.region
+        &self.0.deps.region
     }
 
     /// Returns the wall time on which the nodes agree. Only clock measurements use the host's own.
@@ -116,12 +116,12 @@ impl Api {
         self.log().clock().wall()
     }
 
-    pub(crate) fn parts(&self) -> &ApiParts {
-        &self.0.parts
+    pub(crate) fn deps(&self) -> &ApiDeps {
+        &self.0.deps
     }
 
-    pub(crate) fn decided(&self) -> &CandidateCache {
-        &self.0.decided
+    pub(crate) fn candidate_cache(&self) -> &CandidateCache {
+        &self.0.candidate_cache
     }
 
     pub(crate) fn expiries(&self) -> &Expiries {
@@ -134,29 +134,33 @@ impl Api {
 
     /// Records that a probe from `node` has arrived.
     pub(crate) fn record_probe(&self, node: u64) {
-        let now = self.0.parts.platform.clock.boot();
-        self.heard().insert(node, now);
+        let now = self.0.deps.platform.clock.boot();
+        self.last_probes().insert(node, now);
     }
 
     /// Returns the ids of the nodes that have probed this node recently.
     pub(crate) fn recent_probers(&self) -> Vec<u64> {
-        let now = self.0.parts.platform.clock.boot();
-        let within = HEARD_WITHIN.to_duration();
-        self.heard().iter().filter(|(_, at)| now - **at <= within).map(|(node, _)| *node).collect()
+        let now = self.0.deps.platform.clock.boot();
+        let within = INBOUND_PROBE_AGE_MAX.to_duration();
+        self.last_probes()
+            .iter()
+            .filter(|(_, at)| now - **at <= within)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
-    pub(crate) fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
-        self.0.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn last_probes(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
+        self.0.last_probes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls `with` on the local state machine and its applied index.
     pub(crate) fn read_machine<R>(&self, with: impl FnOnce(&Machine, u64) -> R) -> R {
-        read_machine(&*self.0.parts.log, with)
+        read_machine(&*self.0.deps.log, with)
     }
 
     /// Returns the address of a node's admin API, from `node.yaml` or else the cluster configuration.
-    pub(crate) fn api_of(&self, node: u64) -> Option<String> {
-        self.0.parts.peers.get(&node).map(|peer| peer.api.clone()).or_else(|| {
+    pub(crate) fn api_address_of(&self, node: u64) -> Option<String> {
+        self.0.deps.peers.get(&node).map(|peer| peer.api.clone()).or_else(|| {
             self.read_machine(|machine, _| {
                 let config = &machine.cluster()?.config;
                 config.regions.values().find(|r| r.node == node).map(|r| r.api.clone())
@@ -165,29 +169,35 @@ impl Api {
     }
 
     /// Returns the error that redirects a client to the leader `node`.
-    pub(crate) fn elsewhere(&self, node: u64) -> ApiError {
-        ApiError::Elsewhere { node, api: self.api_of(node) }
+    pub(crate) fn redirect_to_leader(&self, node: u64) -> ApiError {
+        ApiError::NotLeader { node, api: self.api_address_of(node) }
     }
 
     /// Fails unless this node is the leader, for operations that must be authorized against the latest state.
-    pub(crate) fn leader_only(&self) -> Result<(), ApiError> {
-        let leadership = *self.0.parts.log.leadership().borrow();
+    pub(crate) fn require_leader(&self) -> Result<(), ApiError> {
+        let leadership = *self.0.deps.log.leadership().borrow();
         match leadership.leader {
             _ if leadership.may_propose => Ok(()),
-            Some(leader) if leader != self.0.parts.log.node() => Err(self.elsewhere(leader)),
+            Some(leader) if leader != self.0.deps.log.node() => {
+                Err(self.redirect_to_leader(leader))
+            }
             _ => Err(ApiError::NoLeader),
         }
     }
 }
 
 /// Resolves a region's name or alias. The error lists the known regions.
-pub(crate) fn region_named(machine: &Machine, typed: &str) -> Result<RegionName, ApiError> {
+pub(crate) fn resolve_region(machine: &Machine, typed: &str) -> Result<RegionName, ApiError> {
     let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
-    resolve(typed, &cluster.config.names()).map_err(ApiError::bad)
+    resolve(typed, &cluster.config.region_aliases()).map_err(ApiError::bad_request)
 }
 
 /// Resolves a scope by tier and group. The error lists the known scopes.
-pub(crate) fn scope_named(machine: &Machine, tier: Tier, group: &str) -> Result<ScopeId, ApiError> {
+pub(crate) fn resolve_scope(
+    machine: &Machine,
+    tier: Tier,
+    group: &str,
+) -> Result<ScopeId, ApiError> {
     let id = ScopeId::new(tier, group);
     if let Ok(named) = id.resolve(machine.scopes().keys()) {
         return Ok(named);

@@ -7,7 +7,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Initialize};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::model::session::{SessionKey, worker_name, worker_named};
+use cryptorun_core::model::session::{SessionKey, split_worker_name, worker_name};
 use cryptorun_core::model::users::{Actor, Role};
 use cryptorun_core::types::region::RegionName;
 
@@ -64,27 +64,27 @@ pub fn is_forwardable(command: &Command) -> bool {
 /// Checks the actor's role for a command's scope and region. The state machine checks everything else.
 pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<(), ApiError> {
     let needs = |route: &Route| match route.need {
-        Permission::Role(role) if route.everywhere => everywhere(machine, actor, role),
+        Permission::Role(role) if route.everywhere => check_role_everywhere(machine, actor, role),
         need => check(actor, machine, need, None, None),
     };
-    let about = |route: &Route, scope| about_scope(machine, actor, route.need, scope);
-    let moves = |route: &Route, id| about_promotion(machine, actor, route.need, id);
+    let about = |route: &Route, scope| check_scope_role(machine, actor, route.need, scope);
+    let moves = |route: &Route, id| check_promotion_role(machine, actor, route.need, id);
     let review = |id| machine.reviews().get(&id).map(|review| &review.scope);
     match command {
         Command::OpenSession(c) => {
-            own(machine, actor, &c.session, Some(&c.region))?;
+            check_session_owner(machine, actor, &c.session, Some(&c.region))?;
             let Some((scope, service)) = c.session.application() else { return Ok(()) };
             Ok(machine.may_hold(service, &scope, &c.region)?)
         }
-        Command::Renew(c) => own(machine, actor, &c.session, None),
-        Command::EndSession(c) => own(machine, actor, &c.session, None),
-        Command::Release(c) => own(machine, actor, &c.session, None),
-        Command::Handover(c) => own(machine, actor, &c.session, None),
-        Command::AuditDataAct(c) => own(machine, actor, &c.session, None),
-        Command::CompareTrades(c) => own(machine, actor, &c.session, None),
+        Command::Renew(c) => check_session_owner(machine, actor, &c.session, None),
+        Command::EndSession(c) => check_session_owner(machine, actor, &c.session, None),
+        Command::Release(c) => check_session_owner(machine, actor, &c.session, None),
+        Command::Handover(c) => check_session_owner(machine, actor, &c.session, None),
+        Command::AuditDataAct(c) => check_session_owner(machine, actor, &c.session, None),
+        Command::CompareTrades(c) => check_session_owner(machine, actor, &c.session, None),
         Command::Found(c) | Command::Initialize(Initialize { cluster: c, .. }) => match actor {
             Actor::Person(id)
-                if c.config.people.get(id).is_some_and(|p| p.has_everywhere(Role::Admin)) =>
+                if c.config.people.get(id).is_some_and(|p| p.has_global_role(Role::Admin)) =>
             {
                 Ok(())
             }
@@ -119,7 +119,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
             about(const { route("post", "/v1/reconciliations") }, Some(&c.scope))
         }
         // The required role depends on the kind of change, and some kinds have their own route.
-        Command::ProposeRules(c) => everywhere(machine, actor, c.change.asked_by()),
+        Command::ProposeRules(c) => check_role_everywhere(machine, actor, c.change.proposer_role()),
         Command::ApproveRules(_) => needs(const { route("post", "/v1/rules/{id}/approve") }),
         Command::DenyRules(_) => needs(const { route("post", "/v1/rules/{id}/deny") }),
         Command::CancelRules(_) => needs(const { route("post", "/v1/rules/{id}/cancel") }),
@@ -171,7 +171,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
 }
 
 /// Requires the session's own worker or service. The same id in another region is another owner.
-fn own(
+fn check_session_owner(
     machine: &Machine,
     actor: &Actor,
     session: &SessionKey,
@@ -183,7 +183,7 @@ fn own(
         _ => return check(actor, machine, Permission::Worker, None, None),
     };
     let region = region.or_else(|| machine.sessions().get(session).map(|known| &known.region));
-    let (of, id) = worker_named(name);
+    let (of, id) = split_worker_name(name);
     let elsewhere = of.zip(region).is_some_and(|(of, region)| of != region.as_str());
     if id == owner && !elsewhere {
         // A service without any grant must not fill the log with refused commands.
@@ -200,12 +200,12 @@ fn own(
 }
 
 /// Requires a user whose role is not limited to a tier or region.
-fn everywhere(machine: &Machine, actor: &Actor, role: Role) -> Result<(), ApiError> {
+fn check_role_everywhere(machine: &Machine, actor: &Actor, role: Role) -> Result<(), ApiError> {
     check(actor, machine, Permission::Role(role), None, None)?;
     let people = machine.cluster().map(|cluster| &cluster.config.people);
     match actor {
         Actor::Person(id)
-            if people.and_then(|all| all.get(id)).is_some_and(|p| p.has_everywhere(role)) =>
+            if people.and_then(|all| all.get(id)).is_some_and(|p| p.has_global_role(role)) =>
         {
             Ok(())
         }
@@ -214,7 +214,7 @@ fn everywhere(machine: &Machine, actor: &Actor, role: Role) -> Result<(), ApiErr
 }
 
 /// Requires a role that covers every member region of the scope.
-fn about_scope(
+fn check_scope_role(
     machine: &Machine,
     actor: &Actor,
     need: Permission,
@@ -227,7 +227,7 @@ fn about_scope(
 }
 
 /// Requires a role that covers the promotion's scope and target region.
-fn about_promotion(
+fn check_promotion_role(
     machine: &Machine,
     actor: &Actor,
     need: Permission,

@@ -6,7 +6,7 @@
 use crate::problem::ApiError;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::model::users::{Actor, OperatorId, Person, Role, line_of};
+use cryptorun_core::model::users::{Actor, OperatorId, Person, Role, lookup_actor};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use std::sync::Arc;
@@ -90,7 +90,7 @@ pub fn node_number(id: &str) -> Option<u64> {
 }
 
 fn person<'m>(actor: &Actor, machine: &'m Machine) -> Option<&'m Person> {
-    line_of(&machine.cluster()?.config.people, actor)
+    lookup_actor(&machine.cluster()?.config.people, actor)
 }
 
 /// Like [`Caller::check`], but for a bare actor, so that the leader can recheck a forwarded command.
@@ -114,12 +114,12 @@ pub fn check(
         Permission::RoleOrWorker(_) if worker || is_candidate => return Ok(()),
         Permission::RoleOrWorker(role) | Permission::Role(role) => role,
     };
-    let unfounded = machine.cluster().is_none();
-    let looks = unfounded && role == Role::Reader && matches!(actor, Actor::Person(_));
-    if looks || person(actor, machine).is_some_and(|line| line.has(role, scope, region)) {
+    let is_uninitialized = machine.cluster().is_none();
+    let may_read = is_uninitialized && role == Role::Reader && matches!(actor, Actor::Person(_));
+    if may_read || person(actor, machine).is_some_and(|line| line.has_role(role, scope, region)) {
         return Ok(());
     }
-    match unfounded {
+    match is_uninitialized {
         true => Err(ApiError::no_local_state()),
         false => Err(ApiError::not_allowed(actor, role)),
     }

@@ -14,30 +14,32 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time daemons that slew the clock need minutes to take effect.
-const AGAIN_AFTER: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// The program may have to wait for its time servers.
-const SET_WITHIN: Duration = Duration::from_secs(60);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `program` whenever this region's clock is wrong, at most every ten minutes. Returns if it is empty.
 pub async fn run(api: Api, program: Vec<String>) {
     let mut last: Option<BootTime> = None;
     while !program.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let now = api.parts().platform.clock.boot();
-        if last.is_some_and(|last| now - last < AGAIN_AFTER) {
+        let now = api.deps().platform.clock.boot();
+        if last.is_some_and(|last| now - last < RETRY_INTERVAL) {
             continue;
         }
-        let Some(why) = api.read_machine(|machine, _| off(&diagnose(machine), api.region())) else {
+        let Some(why) =
+            api.read_machine(|machine, _| own_clock_fault(&diagnose(machine), api.region()))
+        else {
             continue;
         };
         last = Some(now);
         let variables = [("CRYPTORUN_EVENT", "clock_bad".to_owned())];
         let set = command::run(&program, &variables, why.clone());
-        match tokio::time::timeout(SET_WITHIN, set).await {
+        match tokio::time::timeout(PROGRAM_TIMEOUT, set).await {
             Ok(Ok(())) => tracing::warn!(%why, "set_clock was run"),
             Ok(Err(error)) => tracing::error!(%why, %error, "set_clock failed"),
             Err(_) => {
-                tracing::error!(%why, "set_clock timed out after {SET_WITHIN:?}")
+                tracing::error!(%why, "set_clock timed out after {PROGRAM_TIMEOUT:?}")
             }
         }
     }
@@ -45,11 +47,11 @@ pub async fn run(api: Api, program: Vec<String>) {
 
 /// Returns whether the other regions report the clock of a region's node as critically wrong.
 pub(crate) fn is_clock_wrong(machine: &Machine, region: &RegionName) -> bool {
-    offset(machine, region).is_some_and(|it| it.certain_ms() > CLOCK_CRITICAL_MS)
+    offset(machine, region).is_some_and(|it| it.lower_bound_ms() > CLOCK_CRITICAL_MS)
 }
 
 /// Returns the text of a confirmed diagnosis that the `own` region's clock is wrong enough to page.
-fn off(found: &[Diagnosis], own: &RegionName) -> Option<String> {
+fn own_clock_fault(found: &[Diagnosis], own: &RegionName) -> Option<String> {
     let is_ours = |class: &Class| matches!(class, Class::ClockBad { region } if region == own);
     let bad = found
         .iter()
@@ -63,7 +65,7 @@ mod tests {
     use cryptorun_core::types::time::Millis;
 
     #[test]
-    fn only_an_own_clock_that_is_far_off_is_set() {
+    fn only_a_confirmed_severe_local_clock_fault_triggers_correction() {
         let bad = |region: &str, severity, confirmed| Diagnosis {
             class: Class::ClockBad { region: region.into() },
             severity,
@@ -78,8 +80,8 @@ mod tests {
             bad("here", Severity::Ticket, true),
             bad("here", Severity::Page, false),
         ];
-        assert_eq!(off(&found, &own), None);
+        assert_eq!(own_clock_fault(&found, &own), None);
         found.push(bad("here", Severity::Page, true));
-        assert!(off(&found, &own).unwrap().ends_with("3000 ms off"));
+        assert!(own_clock_fault(&found, &own).unwrap().ends_with("3000 ms off"));
     }
 }

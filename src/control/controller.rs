@@ -7,8 +7,8 @@
 //! During a promotion, commands that follow from a report are proposed as soon as the report is appended, without
 //! waiting for its commit ([`ahead`]).
 
-use crate::log::{Committed, Log, Proposal, ProposeError, read_machine};
-use cryptorun_core::controller::steps::{advance, ahead, is_under_way};
+use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
+use cryptorun_core::controller::steps::{advance, is_under_way, plan_ahead};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::is_verified;
 use cryptorun_core::machine::diagnose::region_lost;
@@ -29,13 +29,13 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Prevents a busy loop while the log still reports leadership but rejects proposals, as during shutdown or just after
 /// losing an election.
-const STEP_BACK: Duration = Duration::from_millis(50);
+const STEP_DOWN_DELAY: Duration = Duration::from_millis(50);
 /// Minimum delay before a refused command is proposed again.
-const AFTER_REFUSAL: Duration = Duration::from_secs(1);
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Runs the controller whenever this node is the leader, until the log stops.
 #[boxed]
-pub async fn control(log: Arc<dyn Log>, platform: Platform) {
+pub async fn control(log: Arc<dyn ReplicatedLog>, platform: Platform) {
     let mut leadership = log.leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
@@ -43,36 +43,36 @@ pub async fn control(log: Arc<dyn Log>, platform: Platform) {
         }
         tracing::info!(node = log.node(), "leading");
         match lead(&*log, &platform).await {
-            Err(Over::Stopped) => return,
-            Err(Over::Deposed) => {}
+            Err(LeadershipEnd::Stopped) => return,
+            Err(LeadershipEnd::Deposed) => {}
             Ok(never) => match never {},
         }
         tracing::info!(node = log.node(), "no longer the leader");
-        tokio::time::sleep(STEP_BACK).await;
+        tokio::time::sleep(STEP_DOWN_DELAY).await;
     }
 }
 
 /// The reason why [`lead`] returned.
-enum Over {
+enum LeadershipEnd {
     /// The log has stopped.
     Stopped,
     /// This node is no longer the leader.
     Deposed,
 }
 
-async fn lead(log: &dyn Log, platform: &Platform) -> Result<Infallible, Over> {
-    let stopped = |_| Over::Stopped;
+async fn lead(log: &dyn ReplicatedLog, platform: &Platform) -> Result<Infallible, LeadershipEnd> {
+    let stopped = |_| LeadershipEnd::Stopped;
     let (mut leadership, mut last_change) = (log.leadership(), log.last_change());
     let mut appended = log.appended();
-    let mut memory = Memory::default();
+    let mut memory = RecentProposals::default();
     let mut under_way = FuturesUnordered::new();
     loop {
         last_change.mark_unchanged();
         let now = platform.clock.boot();
         let in_flight = log.in_flight();
         let mut seen = in_flight.keys().next_back().copied().unwrap_or_default();
-        let (commands, hurried) = read_machine(log, |machine, index| {
-            let commands = ahead(machine, index, in_flight.values(), |machine| {
+        let (commands, is_promoting) = read_machine(log, |machine, index| {
+            let commands = plan_ahead(machine, index, in_flight.values(), |machine| {
                 let mut commands = all_commands(machine);
                 commands.retain(|command| memory.may_try(command, now));
                 commands
@@ -81,7 +81,7 @@ async fn lead(log: &dyn Log, platform: &Platform) -> Result<Infallible, Over> {
         });
         // Propose without waiting: the commands are appended in order, so a chain of steps needs one commit.
         for command in commands {
-            memory.asked(&command);
+            memory.mark_pending(&command);
             under_way.push(propose(log, command));
         }
         let rest = tokio::time::sleep(POLL_INTERVAL);
@@ -90,23 +90,23 @@ async fn lead(log: &dyn Log, platform: &Platform) -> Result<Infallible, Over> {
             let idle = under_way.is_empty();
             tokio::select! {
                 Some((tried, outcome)) = under_way.next() => {
-                    settle(&mut memory, tried, outcome, platform)?;
+                    record_outcome(&mut memory, tried, outcome, platform)?;
                 }
                 changed = last_change.changed(), if idle => {
                     changed.map_err(stopped)?;
                     break;
                 }
                 () = &mut rest, if idle => break,
-                changed = appended.changed(), if hurried => {
+                changed = appended.changed(), if is_promoting => {
                     changed.map_err(stopped)?;
-                    if has_news(log, &mut seen) {
+                    if has_new_input(log, &mut seen) {
                         break;
                     }
                 }
                 changed = leadership.changed() => {
                     changed.map_err(stopped)?;
                     if !leadership.borrow().may_propose {
-                        return Err(Over::Deposed);
+                        return Err(LeadershipEnd::Deposed);
                     }
                 }
             }
@@ -115,7 +115,7 @@ async fn lead(log: &dyn Log, platform: &Platform) -> Result<Infallible, Over> {
 }
 
 /// Returns whether another actor appended an entry after `seen` that may change the state. Advances `seen`.
-fn has_news(log: &dyn Log, seen: &mut u64) -> bool {
+fn has_new_input(log: &dyn ReplicatedLog, seen: &mut u64) -> bool {
     let mut in_flight = log.in_flight();
     let new = in_flight.split_off(&(*seen + 1));
     *seen = new.keys().next_back().copied().unwrap_or(*seen);
@@ -126,30 +126,32 @@ fn has_news(log: &dyn Log, seen: &mut u64) -> bool {
 }
 
 /// Records the result of a proposal. Fails if leadership was lost or the log has stopped.
-fn settle(
-    memory: &mut Memory,
-    tried: Tried,
+fn record_outcome(
+    memory: &mut RecentProposals,
+    tried: ProposedCommand,
     outcome: Result<Committed, ProposeError>,
     platform: &Platform,
-) -> Result<(), Over> {
-    memory.answered(&tried.key);
+) -> Result<(), LeadershipEnd> {
+    memory.mark_finished(&tried.key);
     match outcome {
         Ok(committed) => match committed.answer {
-            Ok(_) => tracing::debug!(command = tried.word, index = committed.index, "did"),
+            Ok(_) => tracing::debug!(command = tried.name, index = committed.index, "did"),
             Err(refusal) => {
-                tracing::debug!(command = tried.word, %refusal, "was refused");
+                tracing::debug!(command = tried.name, %refusal, "was refused");
                 memory.refused(tried.key, platform.clock.boot());
             }
         },
-        Err(ProposeError::Stopped) => return Err(Over::Stopped),
-        Err(ProposeError::NotLeader { .. } | ProposeError::NoLeader) => return Err(Over::Deposed),
+        Err(ProposeError::Stopped) => return Err(LeadershipEnd::Stopped),
+        Err(ProposeError::NotLeader { .. } | ProposeError::NoLeader) => {
+            return Err(LeadershipEnd::Deposed);
+        }
         Err(
             error @ (ProposeError::NoSpace { .. }
             | ProposeError::Overloaded
             | ProposeError::OutcomeUnknown
             | ProposeError::TooLarge { .. }),
         ) => {
-            tracing::warn!(command = tried.word, %error, "could not be proposed");
+            tracing::warn!(command = tried.name, %error, "could not be proposed");
             memory.refused(tried.key, platform.clock.boot());
         }
     }
@@ -157,30 +159,33 @@ fn settle(
 }
 
 /// The name and deduplication key of a proposed command.
-struct Tried {
-    word: &'static str,
+struct ProposedCommand {
+    name: &'static str,
     key: String,
 }
 
-async fn propose(log: &dyn Log, command: Command) -> (Tried, Result<Committed, ProposeError>) {
-    let tried = Tried { word: command.as_str(), key: memory_key(&command) };
+async fn propose(
+    log: &dyn ReplicatedLog,
+    command: Command,
+) -> (ProposedCommand, Result<Committed, ProposeError>) {
+    let tried = ProposedCommand { name: command.as_str(), key: dedup_key(&command) };
     let proposal = Proposal { actor: Actor::Controller, via: None, request: None, command };
     (tried, log.propose(proposal).await)
 }
 
 fn all_commands(machine: &Machine) -> Vec<Command> {
     let mut commands = advance(machine);
-    commands.extend(links(machine));
+    commands.extend(link_commands(machine));
     commands
 }
 
 /// Returns a command for each region whose link state has changed. A lost region is isolated. Once it reports again it
 /// is reconciling, and it is connected when its workers' backlog is small and their copies are verified.
-fn links(machine: &Machine) -> Vec<Command> {
+fn link_commands(machine: &Machine) -> Vec<Command> {
     /// The normal amount of data in transit. A region with a larger backlog is still catching up.
-    const QUEUE_SMALL_BYTES: u64 = 1 << 20;
+    const CAUGHT_UP_BACKLOG_BYTES: u64 = 1 << 20;
     /// A reconciling region that makes no progress for this long counts as isolated again.
-    const STUCK: Millis = Millis::mins(10);
+    const RECONCILE_STALL_TIMEOUT: Millis = Millis::mins(10);
     let is_lost = |region: &RegionName| {
         region_lost(machine, region).is_some_and(|diagnosis| diagnosis.confirmed)
     };
@@ -190,7 +195,7 @@ fn links(machine: &Machine) -> Vec<Command> {
         machine.cluster().map(|cluster| cluster.config.limits.report_fresh).unwrap_or_default();
     let mut commands = Vec::new();
     for (name, record) in machine.regions() {
-        let heard = record.reported_at.is_some_and(|at| now.since(at) < fresh);
+        let has_fresh_report = record.reported_at.is_some_and(|at| now.since(at) < fresh);
         let queued = || {
             let own = machine.live_workers().filter(|session| session.region == *name);
             own.map(|session| session.report.queue_bytes).sum::<u64>()
@@ -199,14 +204,17 @@ fn links(machine: &Machine) -> Vec<Command> {
             Link::Connected | Link::Reconciling { .. } if lost.contains(&name) => {
                 Link::Isolated { since: now }
             }
-            Link::Isolated { .. } if heard && !lost.contains(&name) => {
+            Link::Isolated { .. } if has_fresh_report && !lost.contains(&name) => {
                 Link::Reconciling { queued: queued(), progress: now }
             }
             Link::Reconciling { queued: before, progress } => {
                 let queued = queued();
-                if heard && queued <= QUEUE_SMALL_BYTES && is_verified(machine, name) {
+                if has_fresh_report
+                    && queued <= CAUGHT_UP_BACKLOG_BYTES
+                    && is_verified(machine, name)
+                {
                     Link::Connected
-                } else if now.since(progress) > STUCK {
+                } else if now.since(progress) > RECONCILE_STALL_TIMEOUT {
                     Link::Isolated { since: now }
                 } else if queued < before {
                     Link::Reconciling { queued, progress: now }
@@ -223,34 +231,34 @@ fn links(machine: &Machine) -> Vec<Command> {
 
 /// Pending and recently refused commands, which must not be proposed again yet.
 #[derive(Default)]
-struct Memory {
+struct RecentProposals {
     under_way: BTreeSet<String>,
     refused: BTreeMap<String, BootTime>,
 }
 
-impl Memory {
+impl RecentProposals {
     fn may_try(&self, command: &Command, now: BootTime) -> bool {
-        let key = memory_key(command);
-        let lately = self.refused.get(&key).is_some_and(|at| now - *at < AFTER_REFUSAL);
+        let key = dedup_key(command);
+        let lately = self.refused.get(&key).is_some_and(|at| now - *at < REFUSAL_BACKOFF);
         !lately && !self.under_way.contains(&key)
     }
 
-    fn asked(&mut self, command: &Command) {
-        self.under_way.insert(memory_key(command));
+    fn mark_pending(&mut self, command: &Command) {
+        self.under_way.insert(dedup_key(command));
     }
 
-    fn answered(&mut self, key: &str) {
+    fn mark_finished(&mut self, key: &str) {
         self.under_way.remove(key);
     }
 
     fn refused(&mut self, key: String, now: BootTime) {
-        self.refused.retain(|_, at| now - *at < AFTER_REFUSAL);
+        self.refused.retain(|_, at| now - *at < REFUSAL_BACKOFF);
         self.refused.insert(key, now);
     }
 }
 
 /// Returns a key that identifies a command, ignoring fields that change constantly, such as times and reasons.
-fn memory_key(command: &Command) -> String {
+fn dedup_key(command: &Command) -> String {
     let word = command.as_str();
     match command {
         Command::RequestPromotion(c) => format!("{word} {} {} {}", c.kind, c.scope, c.to),

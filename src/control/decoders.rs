@@ -1,6 +1,6 @@
 //! This crate's decoders by name, for the fuzzer in `chaos/fuzz`.
 
-use crate::peer_rpc::{Forwarded, Reply};
+use crate::peer_rpc::{PeerReply, PeerRequest};
 use crate::settings::{read_cluster_text, read_node_text, read_sources_text};
 use cryptorun_platform::decoders::Decoder;
 
@@ -12,9 +12,9 @@ pub const ALL: &[(&str, Decoder)] = &[
 ];
 
 fn forwarded(bytes: &[u8]) {
-    let _ = serde_json::from_slice::<Forwarded>(bytes);
-    let _ = Forwarded::decode(bytes);
-    let _ = serde_json::from_slice::<Reply>(bytes);
+    let _ = serde_json::from_slice::<PeerRequest>(bytes);
+    let _ = PeerRequest::decode(bytes);
+    let _ = serde_json::from_slice::<PeerReply>(bytes);
 }
 
 fn text(bytes: &[u8], read: fn(&str)) {

@@ -14,7 +14,7 @@ mod unsent;
 mod workers;
 
 use crate::api::Api;
-use crate::history::{Line, LineBody, OwnReport};
+use crate::history::{HistoryLine, LineBody, OwnReport};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{Command, Report};
 use cryptorun_core::model::report::{Answers, DiskState, RegionReport};
@@ -39,34 +39,34 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Workers renew more often, so a state without a newer entry has fallen behind.
 const STATE_CURRENT_FOR: Millis = Millis::secs(5);
 /// A proposal that takes longer is abandoned, because the next report replaces it.
-const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Probes and reports until the log stops.
 #[boxed]
 pub async fn detect(api: Api) {
     let stalls = Stalls::default();
     tokio::select! {
-        () = stalls.run(&*api.parts().platform.clock) => {}
-        () = look_around(&api, &stalls) => {}
+        () = stalls.run(&*api.deps().platform.clock) => {}
+        () = probe_and_report(&api, &stalls) => {}
     }
 }
 
-async fn look_around(api: &Api, stalls: &Stalls) {
-    let clock = api.parts().platform.clock.clone();
+async fn probe_and_report(api: &Api, stalls: &Stalls) {
+    let clock = api.deps().platform.clock.clone();
     let mut probes = Probes::default();
-    let mut last: Option<(BootTime, Shape)> = None;
-    let mut counted = Counted::default();
+    let mut last: Option<(BootTime, ReportSummary)> = None;
+    let mut counted = ResponseCounts::default();
     let mut unsent = UnsentReports::default();
     let leadership = api.log().leadership();
     loop {
         let began = clock.boot();
-        probes.ask(api).await;
-        probes.record_stall(stalls.since_asked());
-        let answers = counted.lately(&api.parts().metrics, clock.boot());
+        probes.probe_all(api).await;
+        probes.record_stall(stalls.take_unreported());
+        let answers = counted.recent(&api.deps().metrics, clock.boot());
         let (longest, all) = stalls.recent(clock.boot());
         let (report, every) = api.read_machine(|machine, _| {
             let now = (clock.boot(), api.cluster_time());
-            let report = compose(api, machine, &probes, now).map(|report| RegionReport {
+            let report = build_report(api, machine, &probes, now).map(|report| RegionReport {
                 answers,
                 stood_still: longest.into(),
                 held_up: all.into(),
@@ -75,22 +75,22 @@ async fn look_around(api: &Api, stalls: &Stalls) {
             (report, report_every(machine))
         });
         if let Some(report) = report {
-            let shape = Shape::of(&report);
+            let shape = ReportSummary::of(&report);
             // Report every round during an outage, because decisions wait for its duration to reach a threshold.
             let due = match &last {
                 Some((at, known)) => {
-                    *known != shape || shape.trouble || clock.boot() - *at >= every
+                    *known != shape || shape.any_path_down || clock.boot() - *at >= every
                 }
                 None => true,
             };
             if due {
-                let telling = clock.boot();
-                let told = propose(api, report).await;
+                let sent_at = clock.boot();
+                let own_report = propose(api, report).await;
                 // If the report was not committed, report again in the next round.
-                last = told.committed.is_some().then_some((telling, shape));
-                match told.committed {
-                    Some(_) => unsent.send(api, |node| probes.answers(node)).await,
-                    None => unsent.keep(probes.nodes(), &told),
+                last = own_report.committed.is_some().then_some((sent_at, shape));
+                match own_report.committed {
+                    Some(_) => unsent.send(api, |node| probes.is_responding(node)).await,
+                    None => unsent.keep(probes.nodes(), &own_report),
                 }
             }
         }
@@ -103,12 +103,12 @@ async fn look_around(api: &Api, stalls: &Stalls) {
 
 /// Samples of the API's response counters over the last minute.
 #[derive(Default)]
-struct Counted(VecDeque<(BootTime, Answers)>);
+struct ResponseCounts(VecDeque<(BootTime, Answers)>);
 
-impl Counted {
+impl ResponseCounts {
     const SPAN: Duration = Duration::from_secs(60);
 
-    fn lately(&mut self, metrics: &Metrics, now: BootTime) -> Answers {
+    fn recent(&mut self, metrics: &Metrics, now: BootTime) -> Answers {
         let of = |class| metrics.api_answers_total.get([class]);
         let errors = of("5xx");
         let sum = Answers { all: of("2xx") + of("3xx") + of("4xx") + errors, errors };
@@ -127,7 +127,7 @@ fn report_every(machine: &Machine) -> Duration {
 }
 
 /// Builds this region's report. Returns `None` before the cluster is initialized.
-fn compose(
+fn build_report(
     api: &Api,
     machine: &Machine,
     probes: &Probes,
@@ -152,7 +152,7 @@ fn compose(
         arrived_ago: workers::last_arrivals(&workers),
         feeds,
         disk: workers::worst_disk(&workers),
-        hears: probes.hears(region_of),
+        hears: probes.probers_by_region(region_of),
         offsets: probes.offsets(region_of),
         ..RegionReport::default()
     })
@@ -160,17 +160,17 @@ fn compose(
 
 /// The parts of a report whose change triggers an early report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Shape {
+struct ReportSummary {
     up: Vec<(RegionName, bool, bool)>,
     feeds: Vec<(String, bool)>,
     disk: DiskState,
     /// Whether any control or data path is down.
-    trouble: bool,
+    any_path_down: bool,
 }
 
-impl Shape {
+impl ReportSummary {
     fn of(report: &RegionReport) -> Self {
-        let is_up = |way: Option<&Path>| way.is_some_and(|way| way.down_for() == Millis::ZERO);
+        let is_up = |path: Option<&Path>| path.is_some_and(|path| path.down_for() == Millis::ZERO);
         let up: Vec<_> = report
             .control
             .iter()
@@ -178,12 +178,13 @@ impl Shape {
                 (region.clone(), is_up(Some(reach)), is_up(report.data.get(region)))
             })
             .collect();
-        let down = report.control.values().chain(report.data.values()).any(|way| !is_up(Some(way)));
+        let down =
+            report.control.values().chain(report.data.values()).any(|path| !is_up(Some(path)));
         Self {
             up,
             feeds: report.feeds.iter().map(|(venue, feed)| (venue.clone(), feed.live)).collect(),
             disk: report.disk,
-            trouble: down,
+            any_path_down: down,
         }
     }
 }
@@ -194,7 +195,7 @@ async fn propose(api: &Api, report: RegionReport) -> OwnReport {
     let command = Command::Report(Report { region: region.clone(), report: report.clone() });
     let actor = Actor::Node(api.log().node());
     let proposed = api.propose(actor, None, command);
-    let committed = match tokio::time::timeout(PROPOSE_WITHIN, proposed).await {
+    let committed = match tokio::time::timeout(PROPOSE_TIMEOUT, proposed).await {
         Ok(Ok(committed)) => match committed.answer {
             Ok(_) => Some(committed.index),
             Err(refusal) => {
@@ -207,6 +208,9 @@ async fn propose(api: &Api, report: RegionReport) -> OwnReport {
     let at = report.wall;
     let own = OwnReport { region, report, committed };
     // The recorder logs failures to write the history.
-    let _ = api.parts().history.append(&Line { at, what: LineBody::Report(Box::new(own.clone())) });
+    let _ = api
+        .deps()
+        .history
+        .append(&HistoryLine { at, what: LineBody::Report(Box::new(own.clone())) });
     own
 }

@@ -17,14 +17,14 @@ use cryptorun_core::model::notify::{Driver, Way};
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::dial::Endpoint;
-use cryptorun_platform::settings::secret;
+use cryptorun_platform::settings::read_secret;
 use cryptorun_platform::web::{Web, WebClient};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Limit from connecting to the response. Shorter than the request timeout of a client that tests a driver.
-pub const CALL_MAX: Duration = Duration::from_secs(7);
+pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(7);
 /// Prefix of a driver URL that names a local file with the real URL, which may be secret.
 const FILE_SCHEME: &str = "file://";
 
@@ -55,8 +55,8 @@ pub trait NotificationSender: Send + Sync + 'static {
     async fn remind(
         &self,
         driver: &Driver,
-        standing: &[NoticeSent],
-        over: &[NoticeSent],
+        active: &[NoticeSent],
+        resolved: &[NoticeSent],
     ) -> Result<(), DeliveryError>;
 
     /// Checks, without sending anything, that this node has the files and the program that a driver needs.
@@ -81,7 +81,7 @@ impl Drivers {
         Ok(Self { web: Arc::new(WebClient::new()?), clock, programs })
     }
 
-    async fn alert(
+    async fn post_alerts(
         &self,
         url: &str,
         key: &str,
@@ -92,7 +92,7 @@ impl Drivers {
             return Ok(());
         }
         let body = serde_json::to_string(alerts).map_err(|error| error.to_string())?;
-        let url = format!("{}/api/v2/alerts", place(url)?);
+        let url = format!("{}/api/v2/alerts", resolve_url(url)?);
         post::post(&*self.web, &url, key, bearer.map(as_bearer), body).await
     }
 
@@ -125,14 +125,14 @@ impl NotificationSender for Drivers {
     async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
         let body = |body: Result<String, serde_json::Error>| body.map_err(|e| e.to_string());
         let call = async {
-            let bearer = driver.bearer_file.as_deref().map(secret).transpose()?;
+            let bearer = driver.bearer_file.as_deref().map(read_secret).transpose()?;
             let key = format!("{}/{}", notice.cluster_id, notice.id);
             match &driver.way {
                 Way::Webhook { url } => {
                     let body = body(serde_json::to_string(notice))?;
                     post::post(
                         &*self.web,
-                        &place(url)?,
+                        &resolve_url(url)?,
                         &key,
                         bearer.as_deref().map(as_bearer),
                         body,
@@ -140,35 +140,38 @@ impl NotificationSender for Drivers {
                     .await
                 }
                 Way::Alertmanager { url } => {
-                    let alerts = alertmanager::news(notice, self.clock.wall());
-                    self.alert(url, &key, bearer.as_deref(), &alerts).await
+                    let alerts = alertmanager::alerts_for_notice(notice, self.clock.wall());
+                    self.post_alerts(url, &key, bearer.as_deref(), &alerts).await
                 }
                 Way::Command { argv } => {
                     self.may_run(argv)?;
                     let body = body(serde_json::to_string(notice))?;
-                    command::run(argv, &variables(notice), body).await
+                    command::run(argv, &environment_of(notice), body).await
                 }
                 Way::Pagerduty { url } => {
-                    let request =
-                        services::pagerduty(&place(url)?, &bearer.unwrap_or_default(), notice);
+                    let request = services::pagerduty(
+                        &resolve_url(url)?,
+                        &bearer.unwrap_or_default(),
+                        notice,
+                    );
                     self.call_service(request, &key).await
                 }
                 Way::Opsgenie { url } => {
                     let request =
-                        services::opsgenie(&place(url)?, &bearer.unwrap_or_default(), notice);
+                        services::opsgenie(&resolve_url(url)?, &bearer.unwrap_or_default(), notice);
                     self.call_service(request, &key).await
                 }
                 Way::Slack { url } => {
-                    self.call_service(Some(services::slack(&place(url)?, notice)), &key).await
+                    self.call_service(Some(services::slack(&resolve_url(url)?, notice)), &key).await
                 }
             }
         };
-        in_time(call).await
+        with_delivery_timeout(call).await
     }
 
     fn check(&self, driver: &Driver) -> Result<(), String> {
-        driver.bearer_file.as_deref().map(secret).transpose()?;
-        driver.way.url().map(|url| place(url)).transpose()?;
+        driver.bearer_file.as_deref().map(read_secret).transpose()?;
+        driver.way.url().map(|url| resolve_url(url)).transpose()?;
         let Way::Command { argv } = &driver.way else { return Ok(()) };
         self.may_run(argv)?;
         let program = argv.first().map_or("", String::as_str);
@@ -179,18 +182,18 @@ impl NotificationSender for Drivers {
     async fn remind(
         &self,
         driver: &Driver,
-        standing: &[NoticeSent],
-        over: &[NoticeSent],
+        active: &[NoticeSent],
+        resolved: &[NoticeSent],
     ) -> Result<(), DeliveryError> {
         let Way::Alertmanager { url } = &driver.way else { return Ok(()) };
         let call = async {
-            let bearer = driver.bearer_file.as_deref().map(secret).transpose()?;
+            let bearer = driver.bearer_file.as_deref().map(read_secret).transpose()?;
             let now = self.clock.wall();
             let key = format!("standing/{now}");
-            let alerts = alertmanager::repeated(standing, over, now);
-            self.alert(url, &key, bearer.as_deref(), &alerts).await
+            let alerts = alertmanager::alerts_to_repeat(active, resolved, now);
+            self.post_alerts(url, &key, bearer.as_deref(), &alerts).await
         };
-        in_time(call).await
+        with_delivery_timeout(call).await
     }
 }
 
@@ -198,15 +201,15 @@ fn as_bearer(token: &str) -> String {
     format!("Bearer {token}")
 }
 
-async fn in_time(
+async fn with_delivery_timeout(
     call: impl Future<Output = Result<(), DeliveryError>>,
 ) -> Result<(), DeliveryError> {
-    let late = |_| Err(format!("no answer within {} s", CALL_MAX.as_secs()).into());
-    tokio::time::timeout(CALL_MAX, call).await.unwrap_or_else(late)
+    let late = |_| Err(format!("no answer within {} s", DELIVERY_TIMEOUT.as_secs()).into());
+    tokio::time::timeout(DELIVERY_TIMEOUT, call).await.unwrap_or_else(late)
 }
 
 /// Returns environment variables with the notice's main fields, so that a script need not parse JSON.
-fn variables(notice: &NoticeSent) -> Vec<(&'static str, String)> {
+fn environment_of(notice: &NoticeSent) -> Vec<(&'static str, String)> {
     let mut known = vec![("CRYPTORUN_EVENT", notice.event.clone())];
     known.extend(notice.scope.clone().map(|scope| ("CRYPTORUN_SCOPE", scope)));
     if let Some(Lead { region, from, token }) = &notice.leads {
@@ -218,15 +221,15 @@ fn variables(notice: &NoticeSent) -> Vec<(&'static str, String)> {
 }
 
 /// Returns the URL itself or, for a `file://` URL, the secret URL stored in that file.
-fn place(url: &str) -> Result<String, String> {
+fn resolve_url(url: &str) -> Result<String, String> {
     match url.strip_prefix(FILE_SCHEME) {
-        Some(path) => secret(path).map(|url| url.trim_end_matches('/').to_owned()),
+        Some(path) => read_secret(path).map(|url| url.trim_end_matches('/').to_owned()),
         None => Ok(url.to_owned()),
     }
 }
 
 /// Returns a driver's host, file or program for display. URL paths are omitted, because they are often secret.
-pub fn shown(way: &Way) -> String {
+pub fn redacted_destination(way: &Way) -> String {
     match (way, way.url()) {
         (Way::Command { argv }, _) => argv.first().cloned().unwrap_or_default(),
         (_, Some(url)) if url.starts_with(FILE_SCHEME) => url.clone(),
@@ -238,7 +241,7 @@ pub fn shown(way: &Way) -> String {
 }
 
 /// Checks that `url` is an `http` or `https` URL, or a `file://` URL with an absolute path.
-pub fn check_place(url: &str) -> Result<(), String> {
+pub fn check_driver_url(url: &str) -> Result<(), String> {
     let wrong = || Err("must be an http://, https:// or file:// URL".to_owned());
     match url.strip_prefix(FILE_SCHEME) {
         Some(path) if Path::new(path).is_absolute() => Ok(()),

@@ -36,7 +36,7 @@ pub fn routes(health: Health) -> Router {
         .route("/holder", get(holder))
         .route("/lag", get(lag))
         .route("/partition", get(partition))
-        .route("/health", get(whole))
+        .route("/health", get(full_report))
         .route("/metrics", get(metrics))
         .with_state(health)
 }
@@ -152,7 +152,7 @@ async fn partition(State(health): State<Health>) -> Json<PartitionState> {
     Json(health.api.partition())
 }
 
-async fn whole(State(health): State<Health>) -> Response {
+async fn full_report(State(health): State<Health>) -> Response {
     let api = &health.api;
     let (ready, _) = api.readiness();
     let lost = api.log().quorum_lost_for();
@@ -174,7 +174,7 @@ async fn whole(State(health): State<Health>) -> Response {
         diagnoses: views::diagnoses(machine, lost).iter().map(|d| d.class.to_string()).collect(),
         config_drift: Vec::new(),
     });
-    let report = HealthReport { config_drift: api.drift(), ..report };
+    let report = HealthReport { config_drift: api.config_drift(), ..report };
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(report)).into_response()
 }

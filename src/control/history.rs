@@ -23,7 +23,7 @@ use cryptorun_core::model::scope::Scope;
 use cryptorun_core::model::session::{Session, SessionKey};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::disk::{Disk, DiskFile, Open};
+use cryptorun_platform::disk::{Disk, DiskFile, OpenMode};
 use delta::DeltaBase;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
@@ -34,13 +34,13 @@ use tokio_util::sync::CancellationToken;
 pub const DAYS_MAX: usize = 90;
 const DIR: &str = "history";
 const DAY_MS: u64 = 86_400_000;
-const READ_AT_ONCE: usize = 1 << 20;
+const READ_BUFFER_BYTES: usize = 1 << 20;
 /// The keys that follow the timestamp in a delta-encoded line.
 const REPORT_CHANGES: &[u8] = b",\"report_changes\":";
 const CHANGES: &[u8] = b",\"changes\":";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Line {
+pub struct HistoryLine {
     /// The time at which this node recorded the line.
     pub at: WallTime,
     #[serde(flatten)]
@@ -73,7 +73,7 @@ pub enum LineKind {
     /// [`LineBody::Records`] with only the changed records.
     Records,
     /// [`LineBody::Records`] with a full snapshot.
-    Whole,
+    Snapshot,
 }
 
 impl LineHeader {
@@ -94,7 +94,7 @@ impl LineHeader {
             kinds.into_iter().find_map(|(word, kind)| Some((rest.strip_prefix(word)?, kind)))?;
         let index = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let whole = kind == LineKind::Records && rest[index..].starts_with(b",\"whole\":true");
-        Some(Self { at, kind: if whole { LineKind::Whole } else { kind } })
+        Some(Self { at, kind: if whole { LineKind::Snapshot } else { kind } })
     }
 }
 
@@ -148,32 +148,32 @@ impl Records {
 }
 
 /// Reads and writes the daily history files.
-pub struct History {
+pub struct ReportHistory {
     disk: Arc<dyn Disk>,
     bytes_max: u64,
-    current: Mutex<Option<Current>>,
+    current: Mutex<Option<OpenDay>>,
     /// Aborts reads in progress.
-    left: CancellationToken,
+    cancel: CancellationToken,
 }
 
-struct Current {
+struct OpenDay {
     day: String,
     file: Box<dyn DiskFile>,
     end: u64,
     /// Whether a full snapshot has been written since the file was opened.
-    whole: bool,
+    has_snapshot: bool,
     /// The base against which the next line is delta-encoded.
-    known: DeltaBase,
+    delta_base: DeltaBase,
 }
 
-impl History {
+impl ReportHistory {
     /// Opens the history folder, creating it if necessary.
     pub fn open(disk: Arc<dyn Disk>, bytes_max: u64) -> io::Result<Self> {
         disk.create_dir_all(&PathBuf::from(DIR))?;
-        let this = Self { bytes_max, ..Self::of_others(disk) };
+        let this = Self { bytes_max, ..Self::for_reading(disk) };
         for day in this.days()? {
             // A crash after compressing a day left the uncompressed file behind.
-            if this.disk.exists(&packed_path(&day))? && this.disk.exists(&path_of(&day))? {
+            if this.disk.exists(&compressed_path(&day))? && this.disk.exists(&path_of(&day))? {
                 this.disk.remove(&path_of(&day))?;
             }
         }
@@ -184,21 +184,21 @@ impl History {
     /// opened.
     pub fn needs_full_records(&self, at: WallTime) -> bool {
         let day = day_of(at);
-        self.current().as_ref().is_none_or(|current| current.day != day || !current.whole)
+        self.current().as_ref().is_none_or(|current| current.day != day || !current.has_snapshot)
     }
 
     /// Opens existing history for reading, such as an incident exported by another node.
-    pub fn of_others(disk: Arc<dyn Disk>) -> Self {
-        let left = CancellationToken::new();
-        Self { disk, bytes_max: u64::MAX, current: Mutex::new(None), left }
+    pub fn for_reading(disk: Arc<dyn Disk>) -> Self {
+        let cancel = CancellationToken::new();
+        Self { disk, bytes_max: u64::MAX, current: Mutex::new(None), cancel }
     }
 
     /// Returns a reader of the same files whose reads fail once the token is cancelled.
-    pub fn until(&self, left: CancellationToken) -> Self {
-        Self { left, ..Self::of_others(Arc::clone(&self.disk)) }
+    pub fn with_cancellation(&self, cancel: CancellationToken) -> Self {
+        Self { cancel, ..Self::for_reading(Arc::clone(&self.disk)) }
     }
 
-    pub fn append(&self, line: &Line) -> io::Result<()> {
+    pub fn append(&self, line: &HistoryLine) -> io::Result<()> {
         let day = day_of(line.at);
         let mut current = self.current();
         if current.as_ref().is_none_or(|current| current.day != day) {
@@ -218,29 +218,36 @@ impl History {
     ///
     /// # Errors
     /// Fails on a disk error, without losing any day.
-    pub fn pack(&self, now: WallTime) -> io::Result<()> {
+    pub fn compress_past_days(&self, now: WallTime) -> io::Result<()> {
         let open = self.current().as_ref().map(|current| current.day.clone());
         let over = |day: &String| *day < day_of(now) && Some(day) != open.as_ref();
         for day in self.days()?.into_iter().filter(over) {
-            let (plain, packed) = (path_of(&day), packed_path(&day));
+            let (plain, packed) = (path_of(&day), compressed_path(&day));
             if self.disk.exists(&plain)? && !self.disk.exists(&packed)? {
-                packed::pack(&*self.disk, &plain, &packed)?;
+                packed::compress(&*self.disk, &plain, &packed)?;
             }
         }
         Ok(())
     }
 
-    fn open_day(&self, day: &str) -> io::Result<Current> {
+    fn open_day(&self, day: &str) -> io::Result<OpenDay> {
         let path = path_of(day);
         let exists = self.disk.exists(&path)?;
-        let mut file = self.disk.open(&path, if exists { Open::Write } else { Open::Create })?;
+        let mut file =
+            self.disk.open(&path, if exists { OpenMode::Write } else { OpenMode::Create })?;
         let mut end = file.len()?;
         if end > 0 {
             // A line cut off by a crash must not swallow the next one.
             file.write_at(b"\n", end)?;
             end += 1;
         }
-        Ok(Current { day: day.to_owned(), file, end, whole: false, known: DeltaBase::default() })
+        Ok(OpenDay {
+            day: day.to_owned(),
+            file,
+            end,
+            has_snapshot: false,
+            delta_base: DeltaBase::default(),
+        })
     }
 
     fn prune(&self, today: &str) -> io::Result<()> {
@@ -249,7 +256,7 @@ impl History {
         let mut sizes = Vec::new();
         for day in &days {
             let files = self.files(day)?;
-            let size = |path: &PathBuf| self.disk.open(path, Open::Read)?.len();
+            let size = |path: &PathBuf| self.disk.open(path, OpenMode::Read)?.len();
             sizes.push(files.iter().map(size).sum::<io::Result<u64>>()?);
         }
         let mut total: u64 = sizes.iter().sum();
@@ -279,7 +286,7 @@ impl History {
     /// Returns a day's files, oldest first.
     fn files(&self, day: &str) -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
-        for path in [packed_path(day), path_of(day)] {
+        for path in [compressed_path(day), path_of(day)] {
             if self.disk.exists(&path)? {
                 files.push(path);
             }
@@ -293,7 +300,7 @@ impl History {
         &self,
         (start, end): (WallTime, WallTime),
         wanted: impl Fn(LineHeader) -> bool,
-        mut each: impl FnMut(Line),
+        mut each: impl FnMut(HistoryLine),
     ) -> io::Result<()> {
         let (first, last) = (day_of(start), day_of(end));
         let days = self.days()?;
@@ -313,14 +320,18 @@ impl History {
     }
 
     /// Returns the time of the newest full snapshot up to `at`, searching back to the day of `since`.
-    pub fn last_whole(&self, since: WallTime, at: WallTime) -> io::Result<Option<WallTime>> {
+    pub fn last_snapshot_time(
+        &self,
+        since: WallTime,
+        at: WallTime,
+    ) -> io::Result<Option<WallTime>> {
         let (first, last) = (day_of(since), day_of(at));
         let days = self.days()?;
         for day in days.iter().rev().filter(|day| **day >= first && **day <= last) {
             let mut found = None;
             self.lines(day, |line| {
                 let whole =
-                    LineHeader::of(line).filter(|h| h.kind == LineKind::Whole && h.at <= at);
+                    LineHeader::of(line).filter(|h| h.kind == LineKind::Snapshot && h.at <= at);
                 found = whole.map(|head| head.at).or(found);
             })?;
             if found.is_some() {
@@ -339,10 +350,10 @@ impl History {
     }
 
     fn lines_of(&self, mut file: impl Read, each: &mut impl FnMut(&[u8])) -> io::Result<()> {
-        let mut buffer = vec![0; READ_AT_ONCE];
+        let mut buffer = vec![0; READ_BUFFER_BYTES];
         let mut filled = 0;
         loop {
-            if self.left.is_cancelled() {
+            if self.cancel.is_cancelled() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
             if filled == buffer.len() {
@@ -367,18 +378,18 @@ impl History {
         }
     }
 
-    fn current(&self) -> MutexGuard<'_, Option<Current>> {
+    fn current(&self) -> MutexGuard<'_, Option<OpenDay>> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Current {
-    fn write(&mut self, line: &Line) -> io::Result<()> {
-        let mut bytes = self.known.write(line)?;
+impl OpenDay {
+    fn write(&mut self, line: &HistoryLine) -> io::Result<()> {
+        let mut bytes = self.delta_base.write(line)?;
         bytes.push(b'\n');
         self.file.write_at(&bytes, self.end)?;
         self.end += bytes.len() as u64;
-        self.whole |= matches!(&line.what, LineBody::Records(records) if records.whole);
+        self.has_snapshot |= matches!(&line.what, LineBody::Records(records) if records.whole);
         Ok(())
     }
 }
@@ -387,7 +398,7 @@ fn path_of(day: &str) -> PathBuf {
     PathBuf::from(DIR).join(format!("{day}.jsonl"))
 }
 
-fn packed_path(day: &str) -> PathBuf {
+fn compressed_path(day: &str) -> PathBuf {
     PathBuf::from(DIR).join(format!("{day}.jsonl.gz"))
 }
 
@@ -399,59 +410,60 @@ pub(crate) fn day_of(at: WallTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::model::report::Trouble;
+    use cryptorun_core::model::report::RegionFault;
     use cryptorun_core::types::time::LogTime;
     use cryptorun_platform::disk::RealDisk;
 
-    fn report(at: u64) -> Line {
+    fn report(at: u64) -> HistoryLine {
         let own = OwnReport {
             region: "us-east-1".into(),
             report: RegionReport::default(),
             committed: None,
         };
-        Line { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
+        HistoryLine { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
     }
 
-    fn all(history: &History, start: u64, end: u64) -> Vec<Line> {
+    fn all(history: &ReportHistory, start: u64, end: u64) -> Vec<HistoryLine> {
         let mut lines = Vec::new();
         history.read((WallTime(start), WallTime(end)), |_| true, |line| lines.push(line)).unwrap();
         lines
     }
 
     #[test]
-    fn lines_are_read_back_by_day_and_a_torn_one_costs_only_itself() {
+    fn lines_are_read_by_day_and_torn_lines_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-        let history = History::open(disk.clone(), u64::MAX).unwrap();
+        let history = ReportHistory::open(disk.clone(), u64::MAX).unwrap();
         for at in [1, DAY_MS - 1, DAY_MS, 3 * DAY_MS] {
             history.append(&report(at)).unwrap();
         }
         let path = dir.path().join("history/1970-01-04.jsonl");
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(&path, [&whole[..], b"{\"at\":2592"].concat()).unwrap();
-        let again = History::open(disk, u64::MAX).unwrap();
+        let again = ReportHistory::open(disk, u64::MAX).unwrap();
         again.append(&report(3 * DAY_MS + 5)).unwrap();
         assert_eq!(all(&again, 0, 4 * DAY_MS).len(), 5);
         assert_eq!(all(&again, 2 * DAY_MS, 4 * DAY_MS).len(), 2);
         assert_eq!(all(&again, 5 * DAY_MS, 6 * DAY_MS), vec![]);
     }
 
-    fn records(at: u64, whole: bool) -> Line {
+    fn records(at: u64, whole: bool) -> HistoryLine {
         let records = Records { index: 7, whole, ..Records::default() };
-        Line { at: WallTime(at), what: LineBody::Records(Box::new(records)) }
+        HistoryLine { at: WallTime(at), what: LineBody::Records(Box::new(records)) }
     }
 
-    fn in_folder() -> (tempfile::TempDir, History) {
+    fn in_folder() -> (tempfile::TempDir, ReportHistory) {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-        (dir, History::open(disk, u64::MAX).unwrap())
+        (dir, ReportHistory::open(disk, u64::MAX).unwrap())
     }
 
     #[test]
-    fn a_region_in_trouble_is_recorded() {
+    fn region_with_faults_is_recorded() {
         let (_dir, history) = in_folder();
-        let troubles = [Trouble::Disk, Trouble::Errors, Trouble::Clock, Trouble::Load];
-        let venue = Trouble::Venue("kraken".to_owned());
+        let troubles =
+            [RegionFault::Disk, RegionFault::Errors, RegionFault::Clock, RegionFault::Load];
+        let venue = RegionFault::Venue("kraken".to_owned());
         let since = |trouble| (trouble, LogTime(7));
         let region = RegionRecord {
             name: "us-east-1".into(),
@@ -462,14 +474,14 @@ mod tests {
             troubles: troubles.into_iter().chain([venue]).map(since).collect(),
         };
         let records = Records { whole: true, regions: vec![region], ..Records::default() };
-        let line = Line { at: WallTime(1_000), what: LineBody::Records(Box::new(records)) };
+        let line = HistoryLine { at: WallTime(1_000), what: LineBody::Records(Box::new(records)) };
         history.append(&line).unwrap();
         let text = serde_json::to_string(&line).unwrap();
-        assert_eq!(serde_json::from_str::<Line>(&text).unwrap(), line);
+        assert_eq!(serde_json::from_str::<HistoryLine>(&text).unwrap(), line);
     }
 
     #[test]
-    fn a_new_day_wants_everything_also_where_a_report_came_first() {
+    fn new_day_needs_a_snapshot_even_after_a_report() {
         let (_dir, history) = in_folder();
         assert!(history.needs_full_records(WallTime(1)));
         history.append(&records(1, true)).unwrap();
@@ -483,25 +495,28 @@ mod tests {
         assert!(history.needs_full_records(WallTime(DAY_MS + 2)), "only what changed");
         history.append(&records(DAY_MS + 2, true)).unwrap();
         assert!(!history.needs_full_records(WallTime(DAY_MS + 3)));
-        let last = |at: u64| history.last_whole(WallTime(0), WallTime(at)).unwrap();
+        let last = |at: u64| history.last_snapshot_time(WallTime(0), WallTime(at)).unwrap();
         assert_eq!(last(DAY_MS + 2), Some(WallTime(DAY_MS + 2)));
         assert_eq!(last(DAY_MS + 1), Some(WallTime(1)), "from the day before");
-        assert_eq!(history.last_whole(WallTime(DAY_MS), WallTime(DAY_MS + 1)).unwrap(), None);
+        assert_eq!(
+            history.last_snapshot_time(WallTime(DAY_MS), WallTime(DAY_MS + 1)).unwrap(),
+            None
+        );
     }
 
     #[test]
-    fn a_line_is_told_by_its_first_bytes() {
+    fn header_is_parsed_from_the_first_bytes() {
         let own = OwnReport {
             region: "us-east-1".into(),
             report: RegionReport::default(),
             committed: Some(1),
         };
-        let late = Line { at: WallTime(9), what: LineBody::Late(Box::new(own)) };
+        let late = HistoryLine { at: WallTime(9), what: LineBody::Late(Box::new(own)) };
         for (line, kind) in [
             (report(9), LineKind::Report),
             (late, LineKind::Late),
             (records(9, false), LineKind::Records),
-            (records(9, true), LineKind::Whole),
+            (records(9, true), LineKind::Snapshot),
         ] {
             let bytes = serde_json::to_vec(&line).unwrap();
             assert_eq!(LineHeader::of(&bytes), Some(LineHeader { at: WallTime(9), kind }));
@@ -512,16 +527,16 @@ mod tests {
     }
 
     #[test]
-    fn lines_longer_than_the_buffer_are_whole() {
+    fn lines_longer_than_the_buffer_are_read_intact() {
         let (_dir, history) = in_folder();
         let mut own = OwnReport {
-            region: "r".repeat(3 * READ_AT_ONCE).into(),
+            region: "r".repeat(3 * READ_BUFFER_BYTES).into(),
             report: RegionReport::default(),
             committed: None,
         };
-        let long = Line { at: WallTime(1), what: LineBody::Report(Box::new(own.clone())) };
+        let long = HistoryLine { at: WallTime(1), what: LineBody::Report(Box::new(own.clone())) };
         own.region = "us-east-1".into();
-        let short = Line { at: WallTime(2), what: LineBody::Report(Box::new(own)) };
+        let short = HistoryLine { at: WallTime(2), what: LineBody::Report(Box::new(own)) };
         for line in [&short, &long, &short] {
             history.append(line).unwrap();
         }
@@ -529,10 +544,10 @@ mod tests {
     }
 
     #[test]
-    fn a_day_that_is_over_is_packed_and_read_as_before() {
+    fn past_day_is_compressed_and_reads_the_same() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-        let history = History::open(disk.clone(), u64::MAX).unwrap();
+        let history = ReportHistory::open(disk.clone(), u64::MAX).unwrap();
         for second in 0..2_000 {
             history.append(&report(1_000 * second)).unwrap();
         }
@@ -540,24 +555,25 @@ mod tests {
         let (lines, path) = (all(&history, 0, 2 * DAY_MS), dir.path().join(path_of("1970-01-01")));
         assert_eq!(lines.len(), 2_001);
         let plain = std::fs::metadata(&path).unwrap().len();
-        history.pack(WallTime(DAY_MS)).unwrap();
+        history.compress_past_days(WallTime(DAY_MS)).unwrap();
         assert!(!path.exists() && dir.path().join(path_of("1970-01-02")).exists());
-        let packed = std::fs::metadata(dir.path().join(packed_path("1970-01-01"))).unwrap().len();
+        let packed =
+            std::fs::metadata(dir.path().join(compressed_path("1970-01-01"))).unwrap().len();
         assert!(packed < plain / 5, "{packed} of {plain} bytes");
         assert_eq!(all(&history, 0, 2 * DAY_MS), lines);
 
         std::fs::write(&path, b"left by a crash").unwrap();
-        let again = History::open(disk, u64::MAX).unwrap();
+        let again = ReportHistory::open(disk, u64::MAX).unwrap();
         assert!(!path.exists());
         assert_eq!(all(&again, 0, 2 * DAY_MS), lines);
     }
 
     #[test]
-    fn nobody_reads_on_for_somebody_who_has_left() {
+    fn cancellation_interrupts_a_read() {
         let (_dir, history) = in_folder();
         history.append(&report(1)).unwrap();
         let left = CancellationToken::new();
-        let reader = history.until(left.clone());
+        let reader = history.with_cancellation(left.clone());
         assert_eq!(all(&reader, 0, 2).len(), 1);
         left.cancel();
         let read = reader.read((WallTime(0), WallTime(2)), |_| true, |_| {});
@@ -565,10 +581,10 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_days_go_first_when_the_bound_is_reached() {
+    fn oldest_days_are_removed_at_the_retention_limit() {
         let dir = tempfile::tempdir().unwrap();
         let history =
-            History::open(Arc::new(RealDisk::new(dir.path().to_owned())), u64::MAX).unwrap();
+            ReportHistory::open(Arc::new(RealDisk::new(dir.path().to_owned())), u64::MAX).unwrap();
         for day in 0..DAYS_MAX as u64 + 5 {
             history.append(&report(day * DAY_MS)).unwrap();
         }

@@ -23,7 +23,7 @@ mod sessions;
 pub use answer::Limiter;
 pub use dispatch::Dispatcher;
 pub use routes::{ROUTES, Route};
-pub(crate) use routes::{reaches_all, route};
+pub(crate) use routes::{require_role_everywhere, route};
 
 use crate::api::Api;
 use crate::caller::{Caller, Permission};
@@ -48,20 +48,20 @@ pub(crate) const OPENAPI: &str = include_str!("../../docs/openapi.json");
 
 /// Shared state of the handlers. Cheap to clone, because every middleware layer holds a copy.
 #[derive(Clone)]
-pub(crate) struct HttpState(Arc<HttpParts>);
+pub(crate) struct HttpState(Arc<HttpStateInner>);
 
-pub(crate) struct HttpParts {
+pub(crate) struct HttpStateInner {
     pub api: Api,
     pub limiter: Limiter,
     /// Ends streaming responses when the node shuts down.
     pub stop: CancellationToken,
-    pub rendered: reads::ScopeCache,
+    pub scope_cache: reads::ScopeCache,
 }
 
 impl Deref for HttpState {
-    type Target = HttpParts;
+    type Target = HttpStateInner;
 
-    fn deref(&self) -> &HttpParts {
+    fn deref(&self) -> &HttpStateInner {
         &self.0
     }
 }
@@ -78,8 +78,8 @@ pub fn dispatcher(
     limiter: Limiter,
     stop: CancellationToken,
 ) -> Dispatcher {
-    let rendered = reads::ScopeCache::default();
-    let web = HttpState(Arc::new(HttpParts { api, limiter, stop, rendered }));
+    let scope_cache = reads::ScopeCache::default();
+    let web = HttpState(Arc::new(HttpStateInner { api, limiter, stop, scope_cache }));
     Dispatcher::new(web.clone(), routes(web, health))
 }
 

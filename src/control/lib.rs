@@ -38,4 +38,4 @@ pub mod validity;
 pub mod views;
 pub mod watch;
 
-pub use run::{StartError, run};
+pub use run::{NodeStartError, run};

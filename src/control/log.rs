@@ -18,10 +18,10 @@ use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::{LogTime, Millis};
 use cryptorun_core::wire::Consistency;
 pub use cryptorun_platform::net::CallError;
-pub use cryptorun_raft::state_machine::changes::Changes;
+pub use cryptorun_raft::state_machine::changes::ChangeFeed;
 pub use cryptorun_raft::{
     ClusterClock, Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Member,
-    MemberError, Proposal, ProposeError, ReadError, ReadInfo,
+    MemberError, Proposal, ProposeError, RaftReadError, ReadInfo,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -62,7 +62,7 @@ pub struct LogPositions {
 
 /// The replicated log and its state machine, as seen from one node.
 #[async_trait]
-pub trait Log: Send + Sync + 'static {
+pub trait ReplicatedLog: Send + Sync + 'static {
     /// Returns this node's id.
     fn node(&self) -> u64;
     /// Returns the clock on which the nodes agree.
@@ -70,17 +70,17 @@ pub trait Log: Send + Sync + 'static {
     /// Appends a command to the log and waits for the result of applying it.
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError>;
     /// Waits until the local state machine is current enough for a read with this consistency.
-    async fn read(&self, consistency: Consistency) -> Result<ReadInfo, ReadError>;
+    async fn read(&self, consistency: Consistency) -> Result<ReadInfo, RaftReadError>;
     /// Calls `read` with the state machine and its applied index. This blocks applying, so `read` must be quick and
     /// must not call the log. [`read_machine`] is more convenient.
-    fn with_machine(&self, look: &mut dyn FnMut(&Machine, u64));
+    fn with_machine(&self, read: &mut dyn FnMut(&Machine, u64));
     /// Watches the applied index.
     fn applied(&self) -> watch::Receiver<u64>;
     /// Watches the index of the last entry that changed more than the time and the sessions' reports, so that a watcher
     /// is not woken by every renewal.
     fn last_change(&self) -> watch::Receiver<u64>;
     /// Subscribes to future changes of the records that `of` selects. Poll the result inside `with_machine`.
-    fn changes(&self, of: fn(&RecordKey) -> bool) -> Changes;
+    fn changes(&self, of: fn(&RecordKey) -> bool) -> ChangeFeed;
     /// Returns the entries that this node appended as leader and has neither applied nor abandoned, in log order. Call
     /// it before reading the state machine: then no entry is missed, though some may appear in both.
     fn in_flight(&self) -> InFlight;
@@ -100,7 +100,7 @@ pub trait Log: Send + Sync + 'static {
     /// Returns the nodes, including this one, that respond but do not count as voters.
     fn conditions(&self) -> BTreeMap<u64, NodeCondition>;
     /// Returns whether a membership change is in its joint consensus phase.
-    fn members_joint(&self) -> bool;
+    fn is_joint_consensus(&self) -> bool;
     /// Returns the id of this node's disk.
     fn disk(&self) -> Option<u64>;
     /// Describes the lack of disk space while this node cannot write, and returns `None` otherwise.
@@ -109,7 +109,7 @@ pub trait Log: Send + Sync + 'static {
     fn state_hash(&self) -> (u64, Hash);
     /// Returns the state hash at an earlier index, if it is still retained.
     fn state_hash_at(&self, index: u64) -> Option<Hash>;
-    fn extent(&self) -> LogPositions;
+    fn positions(&self) -> LogPositions;
     /// Returns this node's state, including uncommitted entries.
     async fn local_snapshot(&self) -> io::Result<LocalSnapshot>;
     /// Returns up to `max` audit entries, starting at `from` or at the oldest retained entry.
@@ -127,7 +127,7 @@ pub trait Log: Send + Sync + 'static {
     /// Removes a member.
     async fn remove(&self, node: u64) -> Result<(), MemberError>;
     /// Completes a membership change that an earlier leader left unfinished. Returns whether there was one.
-    async fn settle_members(&self) -> Result<bool, MemberError>;
+    async fn finish_membership_change(&self) -> Result<bool, MemberError>;
     /// Writes a snapshot now.
     async fn snapshot(&self) -> Result<(), MemberError>;
     /// Sends a request to another node's [`ForwardHandler`].
@@ -137,19 +137,19 @@ pub trait Log: Send + Sync + 'static {
 }
 
 /// Calls `read` with the state machine and its applied index, and returns the result.
-pub fn read_machine<R>(log: &dyn Log, look: impl FnOnce(&Machine, u64) -> R) -> R {
-    let mut look = Some(look);
+pub fn read_machine<R>(log: &dyn ReplicatedLog, read: impl FnOnce(&Machine, u64) -> R) -> R {
+    let mut read = Some(read);
     let mut seen = None;
     log.with_machine(&mut |machine, index| {
-        seen = look.take().map(|look| look(machine, index));
+        seen = read.take().map(|read| read(machine, index));
     });
     // `with_machine` must call its closure exactly once. Anything else is a bug in the implementation.
     seen.unwrap_or_else(|| panic!("the log did not show its machine"))
 }
 
 /// Waits until this node has applied `index`. Returns false on timeout or if the log stops.
-pub async fn wait_applied(log: &dyn Log, index: u64, patience: Duration) -> bool {
+pub async fn wait_applied(log: &dyn ReplicatedLog, index: u64, timeout: Duration) -> bool {
     let mut applied = log.applied();
-    let reached = tokio::time::timeout(patience, applied.wait_for(|at| *at >= index)).await;
+    let reached = tokio::time::timeout(timeout, applied.wait_for(|at| *at >= index)).await;
     matches!(reached, Ok(Ok(_)))
 }

@@ -27,8 +27,9 @@ pub fn export(api: &Api, metrics: &Metrics) {
     for reason in RejectReason::ALL {
         metrics.forwards_refused_total.add([reason.as_str()], 0);
     }
-    let counted =
-        Mutex::new(api.read_machine(|machine, _| Counted::since(machine.now().log, machine)));
+    let counted = Mutex::new(
+        api.read_machine(|machine, _| CounterBaseline::since(machine.now().log, machine)),
+    );
     let api = api.clone();
     metrics.on_render(move |metrics| {
         let wall = api.cluster_time();
@@ -37,8 +38,11 @@ pub fn export(api: &Api, metrics: &Metrics) {
         metrics.partition_mode.set([partition.region.as_str()], in_partition);
         let lost = api.log().quorum_lost_for();
         api.read_machine(|machine, _| {
-            fill(machine, wall, metrics);
-            counted.lock().unwrap_or_else(PoisonError::into_inner).go_on(machine, metrics);
+            update_metrics(machine, wall, metrics);
+            counted
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .update_counters(machine, metrics);
             diagnoses(&views::diagnoses(machine, lost), metrics);
         });
     });
@@ -48,7 +52,7 @@ fn seconds(span: Millis) -> f64 {
     std::time::Duration::from_millis(span.0).as_secs_f64()
 }
 
-fn fill(machine: &Machine, wall: WallTime, metrics: &Metrics) {
+fn update_metrics(machine: &Machine, wall: WallTime, metrics: &Metrics) {
     scopes(machine, wall, metrics);
     regions(machine, metrics);
     sinks(machine, metrics);
@@ -94,7 +98,7 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
         metrics.authority_epoch.set([tier, group], epoch as f64);
         match views::lease_left(machine, scope) {
             // A scope that stays in a drained region is expected to have no holder.
-            None if machine.quiet(&scope.assigned).is_some() => {}
+            None if machine.silencing_drain(&scope.assigned).is_some() => {}
             // An application scope is configured before its program is deployed.
             None if scope.id.is_application() && scope.history.is_empty() => {}
             None if machine.is_job(scope) => {}
@@ -133,14 +137,14 @@ fn regions(machine: &Machine, metrics: &Metrics) {
     for (name, record) in machine.regions() {
         let (permille, _) = health(machine, name);
         metrics.region_health_score.set([name.as_str()], f64::from(permille) / 1000.0);
-        let drained = machine.quiet(name).is_some();
+        let drained = machine.silencing_drain(name).is_some();
         metrics.region_drained.set([name.as_str()], f64::from(u8::from(drained)));
         if let Some((offset, _)) = worst_clock(machine, name) {
-            let off = seconds(Millis(offset.certain_ms()));
+            let off = seconds(Millis(offset.lower_bound_ms()));
             metrics.clock_offset_seconds.set([name.as_str()], off);
         }
-        for (to, way) in &record.report.control {
-            if let Reach::Up { rtt_us } = way.reach {
+        for (to, path) in &record.report.control {
+            if let Reach::Up { rtt_us } = path.reach {
                 let rtt = std::time::Duration::from_micros(rtt_us).as_secs_f64();
                 metrics.cross_region_rtt_seconds.set([name.as_str(), to.as_str()], rtt);
             }
@@ -163,7 +167,7 @@ fn diagnoses(found: &[Diagnosis], metrics: &Metrics) {
 
 /// The finished steps and fenced writes seen at the last scrape. Counters grow by the difference, so they survive the
 /// pruning of a record and a worker that restarts its count.
-struct Counted {
+struct CounterBaseline {
     at: LogTime,
     steps: BTreeSet<StepEnd>,
     fenced: BTreeMap<(SessionKey, ScopeId), u64>,
@@ -176,7 +180,7 @@ struct StepEnd {
     failed: bool,
 }
 
-impl Counted {
+impl CounterBaseline {
     /// Collects the current values, skipping promotions that ended before `last` because they are already counted.
     fn since(last: LogTime, machine: &Machine) -> Self {
         let at = machine.now().log;
@@ -199,8 +203,8 @@ impl Counted {
         Self { at, steps: steps.collect(), fenced: fenced.collect() }
     }
 
-    fn go_on(&mut self, machine: &Machine, metrics: &Metrics) {
-        machine.scopes().values().for_each(|scope| begin(scope, metrics));
+    fn update_counters(&mut self, machine: &Machine, metrics: &Metrics) {
+        machine.scopes().values().for_each(|scope| init_scope_counters(scope, metrics));
         let now = Self::since(self.at, machine);
         for end in now.steps.difference(&self.steps) {
             let Some(promotion) = machine.promotions().get(&end.promotion) else { continue };
@@ -224,7 +228,7 @@ impl Counted {
 }
 
 /// Initializes a scope's counters to 0 for each possible move from its assigned region.
-fn begin(scope: &Scope, metrics: &Metrics) {
+fn init_scope_counters(scope: &Scope, metrics: &Metrics) {
     let (tier, from) = (scope.id.tier.as_str(), scope.assigned.as_str());
     for region in &scope.policy.members {
         metrics.fenced_writes_total.add([tier, region.as_str()], 0);
@@ -261,7 +265,7 @@ fn promotions(machine: &Machine, metrics: &Metrics) {
     for promotion in machine.open_promotions().filter(|p| p.state == State::Waiting) {
         let scope = (promotion.scope.tier.as_str(), promotion.scope.group.as_str());
         let most = missing.entry(scope).or_default();
-        *most = (*most).max(promotion.people_missing());
+        *most = (*most).max(promotion.approvals_missing());
     }
     for ((tier, group), people) in missing {
         metrics.people_missing.set([tier, group], f64::from(people));

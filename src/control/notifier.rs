@@ -17,7 +17,7 @@ use crate::log::{Proposal, read_machine};
 use cryptorun_core::machine::notify::due::calls;
 use cryptorun_core::model::command::{Command, NotificationResult};
 use cryptorun_core::model::notify::Event;
-use cryptorun_core::model::notify::{Call, CallKey};
+use cryptorun_core::model::notify::{CallKey, PendingDelivery};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::boxed;
@@ -28,9 +28,9 @@ use std::time::Duration;
 
 /// Escalation steps become due without any new log entry, so the loop must poll.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const AT_ONCE: usize = 8;
-const RETRY: Duration = Duration::from_secs(5);
-const RETRY_MAX: Duration = Duration::from_secs(60);
+const MAX_CONCURRENT_DELIVERIES: usize = 8;
+const INITIAL_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Notifies while this node leads or has no quorum, until the log stops.
 #[boxed]
@@ -43,7 +43,7 @@ pub async fn run(api: Api) {
 }
 
 async fn while_leading(api: &Api) {
-    let mut leadership = api.parts().log.leadership();
+    let mut leadership = api.deps().log.leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
@@ -62,15 +62,15 @@ async fn while_leading(api: &Api) {
 
 /// The retry state of one delivery, kept while this node is the leader.
 #[derive(Clone, Copy, Default)]
-struct Tried {
+struct DeliveryState {
     tries: u32,
     /// The delivery succeeded, but its receipt may not be committed yet.
-    taken: bool,
+    delivered: bool,
     not_before: BootTime,
 }
 
 async fn lead(api: &Api) {
-    let mut tried: BTreeMap<CallKey, Tried> = BTreeMap::new();
+    let mut tried: BTreeMap<CallKey, DeliveryState> = BTreeMap::new();
     let mut busy: BTreeSet<CallKey> = BTreeSet::new();
     let mut under_way = FuturesUnordered::new();
     let mut last_change = api.log().last_change();
@@ -79,7 +79,7 @@ async fn lead(api: &Api) {
         // Record incidents first, so that a request caused by an incident does not send a separate page.
         incidents.update(api).await;
         last_change.mark_unchanged();
-        let now = api.parts().platform.clock.boot();
+        let now = api.deps().platform.clock.boot();
         let local = api.local_view();
         let (due, is_recorded) = read_machine(api.log(), |machine, _| {
             let due = calls(machine);
@@ -91,8 +91,11 @@ async fn lead(api: &Api) {
         for call in due.into_iter().filter(|it| is_recorded || it.notice.key.event != Event::Asked)
         {
             let before = tried.get(&call.key()).copied().unwrap_or_default();
-            if busy.len() < AT_ONCE && now >= before.not_before && busy.insert(call.key()) {
-                under_way.push(one(api, call, before));
+            if busy.len() < MAX_CONCURRENT_DELIVERIES
+                && now >= before.not_before
+                && busy.insert(call.key())
+            {
+                under_way.push(attempt_delivery(api, call, before));
             }
         }
         tokio::select! {
@@ -108,24 +111,28 @@ async fn lead(api: &Api) {
 }
 
 /// Makes one delivery attempt and proposes its receipt. Returns the new retry state.
-async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
+async fn attempt_delivery(
+    api: &Api,
+    call: PendingDelivery,
+    before: DeliveryState,
+) -> (CallKey, DeliveryState) {
     let key = call.key();
-    let tries = if before.taken { before.tries } else { before.tries + 1 };
-    let told = if before.taken { Ok(()) } else { send(api, &call).await };
-    if let Err(why) = &told {
+    let tries = if before.delivered { before.tries } else { before.tries + 1 };
+    let delivery = if before.delivered { Ok(()) } else { send(api, &call).await };
+    if let Err(why) = &delivery {
         tracing::warn!(notice = %key.notice, driver = %key.driver, %why, "notification failed");
     }
-    let refused = matches!(told, Err(DeliveryError::Refused(_)));
-    let why = told.as_ref().err().map(ToString::to_string);
+    let refused = matches!(delivery, Err(DeliveryError::Refused(_)));
+    let why = delivery.as_ref().err().map(ToString::to_string);
     let result = NotificationResult {
         refused,
         ..NotificationResult::new(key.clone(), tries, why.as_deref())
     };
     // A failure is recorded again when its cause changes.
-    if told.is_ok() || refused || call.failed != result.failed {
+    if delivery.is_ok() || refused || call.failed != result.failed {
         let command = Command::NotificationResult(result);
         let proposal = Proposal { actor: Actor::Controller, via: None, request: None, command };
-        match api.parts().log.propose(proposal).await {
+        match api.deps().log.propose(proposal).await {
             Ok(committed) => {
                 if let Err(refusal) = committed.answer {
                     tracing::warn!(notice = %key.notice, %refusal, "delivery receipt refused");
@@ -136,16 +143,18 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
             }
         }
     }
-    let now = api.parts().platform.clock.boot();
-    let wait = match told {
+    let now = api.deps().platform.clock.boot();
+    let wait = match delivery {
         Ok(()) => POLL_INTERVAL,
-        Err(_) => RETRY.saturating_mul(1 << tries.saturating_sub(1).min(6)).min(RETRY_MAX),
+        Err(_) => {
+            INITIAL_BACKOFF.saturating_mul(1 << tries.saturating_sub(1).min(6)).min(MAX_BACKOFF)
+        }
     };
-    (key, Tried { tries, taken: told.is_ok(), not_before: now + wait })
+    (key, DeliveryState { tries, delivered: delivery.is_ok(), not_before: now + wait })
 }
 
 /// Sends a notice through its driver, with a signed audit checkpoint attached.
-async fn send(api: &Api, call: &Call) -> Result<(), DeliveryError> {
+async fn send(api: &Api, call: &PendingDelivery) -> Result<(), DeliveryError> {
     let notice = read_machine(api.log(), |machine, _| {
         Some(NoticeSent::of(&call.notice, machine.cluster()?))
     });

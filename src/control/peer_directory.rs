@@ -4,9 +4,9 @@
 //! unless `node.yaml` marks the region as reachable only by relay. The certificate proves the peer's identity. A node
 //! that appears in neither source is removed.
 
-use crate::log::{Log, read_machine};
+use crate::log::{ReplicatedLog, read_machine};
 use cryptorun_core::types::region::RegionName;
-use cryptorun_platform::framed::{FramedPeers, Target};
+use cryptorun_platform::framed::{FramedPeers, PeerTarget};
 use cryptorun_raft::{Member, Members, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,21 +14,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// Manages the connections to other nodes.
 pub trait PeerDirectory: Send + Sync + 'static {
     /// Registers the address of a node that is not a member yet.
-    fn meet(&self, node: u64, at: &Member);
+    fn add_candidate(&self, node: u64, at: &Member);
 }
 
 /// A no-op directory for transports that need no addresses.
 impl PeerDirectory for () {
-    fn meet(&self, _node: u64, _at: &Member) {}
+    fn add_candidate(&self, _node: u64, _at: &Member) {}
 }
 
 /// The production [`PeerDirectory`].
 pub struct AddressBook {
     peers: Arc<FramedPeers>,
     own: u64,
-    ways: PeerRoutes,
+    routes: PeerRoutes,
     /// Nodes that are being added but are not members yet.
-    met: Mutex<BTreeMap<u64, Member>>,
+    candidates: Mutex<BTreeMap<u64, Member>>,
 }
 
 /// This host's own routes to the other nodes.
@@ -41,29 +41,29 @@ pub struct PeerRoutes {
 
 impl PeerRoutes {
     /// Returns the addresses to try, in order: the node's in `node.yaml`, its region's there, and the member's own.
-    fn to(&self, node: u64, at: &Member) -> Target {
-        let own_way = self.file.get(&node);
-        let region_way = self.file.values().find(|way| way.region == at.region);
+    fn target_for(&self, node: u64, at: &Member) -> PeerTarget {
+        let node_route = self.file.get(&node);
+        let region_route = self.file.values().find(|route| route.region == at.region);
         let past_relays = (!self.relays.contains(&at.region)).then_some(at);
         let mut ways =
-            own_way.into_iter().chain(region_way).chain(past_relays).map(|way| &way.raft);
+            node_route.into_iter().chain(region_route).chain(past_relays).map(|route| &route.raft);
         let first = ways.next().cloned().unwrap_or_default();
         let target = match at.name.is_empty() {
-            true => Target::in_region(first, at.region.as_str()),
-            false => Target::named(first, at.region.as_str(), &at.name),
+            true => PeerTarget::in_region(first, at.region.as_str()),
+            false => PeerTarget::named(first, at.region.as_str(), &at.name),
         };
-        ways.fold(target, |target, way| target.or_at(way))
+        ways.fold(target, |target, route| target.with_fallback(route))
     }
 }
 
 impl AddressBook {
-    pub fn new(peers: Arc<FramedPeers>, own: u64, ways: PeerRoutes) -> Arc<Self> {
-        Arc::new(Self { peers, own, ways, met: Mutex::default() })
+    pub fn new(peers: Arc<FramedPeers>, own: u64, routes: PeerRoutes) -> Arc<Self> {
+        Arc::new(Self { peers, own, routes, candidates: Mutex::default() })
     }
 
     /// Follows the membership and the configured addresses until the node is gone.
     pub async fn follow(self: Arc<Self>, node: Arc<Node>) {
-        let (mut members, mut changes) = (node.watch_members(), Log::last_change(&*node));
+        let (mut members, mut changes) = (node.watch_members(), ReplicatedLog::last_change(&*node));
         let mut settled = None;
         loop {
             let configured = read_machine(&*node, |machine, _| {
@@ -73,7 +73,7 @@ impl AddressBook {
             });
             let now = (members.borrow_and_update().clone(), configured);
             if settled.as_ref() != Some(&now) {
-                self.settle(&now.0, &now.1);
+                self.update_peers(&now.0, &now.1);
                 settled = Some(now);
             }
             let changed = tokio::select! {
@@ -86,35 +86,44 @@ impl AddressBook {
         }
     }
 
-    fn settle(&self, members: &Members, configured: &BTreeMap<u64, String>) {
+    fn update_peers(&self, members: &Members, configured: &BTreeMap<u64, String>) {
         let met = {
-            let mut met = self.met.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut met = self.candidates.lock().unwrap_or_else(PoisonError::into_inner);
             met.retain(|node, _| !members.nodes.contains_key(node));
             met.clone()
         };
-        let known: BTreeSet<u64> =
-            self.ways.file.keys().chain(members.nodes.keys()).chain(met.keys()).copied().collect();
+        let known: BTreeSet<u64> = self
+            .routes
+            .file
+            .keys()
+            .chain(members.nodes.keys())
+            .chain(met.keys())
+            .copied()
+            .collect();
         for node in self.peers.status().into_keys().filter(|node| !known.contains(node)) {
             self.peers.set_peer(node, None);
         }
         for node in known.into_iter().filter(|node| *node != self.own) {
             let member = members.nodes.get(&node);
-            if let Some(at) = member.or(met.get(&node)).or(self.ways.file.get(&node)) {
+            if let Some(at) = member.or(met.get(&node)).or(self.routes.file.get(&node)) {
                 // Raft's membership keeps the address from when the node joined.
                 let raft = configured.get(&node).unwrap_or(&at.raft).clone();
-                self.peers.set_peer(node, Some(self.ways.to(node, &Member { raft, ..at.clone() })));
+                self.peers.set_peer(
+                    node,
+                    Some(self.routes.target_for(node, &Member { raft, ..at.clone() })),
+                );
             }
         }
     }
 }
 
 impl PeerDirectory for AddressBook {
-    fn meet(&self, node: u64, at: &Member) {
+    fn add_candidate(&self, node: u64, at: &Member) {
         if node == self.own {
             return;
         }
-        self.met.lock().unwrap_or_else(PoisonError::into_inner).insert(node, at.clone());
-        self.peers.set_peer(node, Some(self.ways.to(node, at)));
+        self.candidates.lock().unwrap_or_else(PoisonError::into_inner).insert(node, at.clone());
+        self.peers.set_peer(node, Some(self.routes.target_for(node, at)));
     }
 }
 
@@ -128,14 +137,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_past_a_relay() {
+    fn relayed_region_is_never_dialed_directly() {
         let file = BTreeMap::from([(2, at("west", "relay:1"))]);
         let mut ways = PeerRoutes { file, relays: BTreeSet::new() };
-        assert_eq!(ways.to(2, &at("west", "host:1")).addrs, ["relay:1", "host:1"]);
-        assert_eq!(ways.to(4, &at("west", "new:1")).addrs, ["relay:1", "new:1"]);
+        assert_eq!(ways.target_for(2, &at("west", "host:1")).addrs, ["relay:1", "host:1"]);
+        assert_eq!(ways.target_for(4, &at("west", "new:1")).addrs, ["relay:1", "new:1"]);
         ways.relays.insert("west".into());
-        assert_eq!(ways.to(2, &at("west", "host:1")).addrs, ["relay:1"]);
-        assert_eq!(ways.to(4, &at("west", "new:1")).addrs, ["relay:1"]);
-        assert_eq!(ways.to(5, &at("east", "far:1")).addrs, ["far:1"]);
+        assert_eq!(ways.target_for(2, &at("west", "host:1")).addrs, ["relay:1"]);
+        assert_eq!(ways.target_for(4, &at("west", "new:1")).addrs, ["relay:1"]);
+        assert_eq!(ways.target_for(5, &at("east", "far:1")).addrs, ["far:1"]);
     }
 }

@@ -10,7 +10,7 @@ mod messages;
 mod server;
 
 pub(crate) use client::call;
-pub use client::{PROPOSE_TTL, ask, propose};
-pub use messages::{ForwardError, Forwarded, Hello, MemberProgress, Propose, Reply};
+pub use client::{PROPOSE_TIMEOUT, ask, propose};
+pub use messages::{ForwardError, Hello, MemberProgress, PeerReply, PeerRequest, Propose};
 pub use server::PeerHandler;
 pub(crate) use server::RejectReason;

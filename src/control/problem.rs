@@ -3,7 +3,7 @@
 //! `type` is stable, and ends in a code that programs may match on. A 4xx status is a definite rejection, 503 means
 //! that nothing changed and a retry is safe, and 504 means that the outcome is unknown.
 
-use crate::log::{ProposeError, ReadError};
+use crate::log::{ProposeError, RaftReadError};
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::{Actor, Role};
@@ -19,14 +19,14 @@ pub enum ApiError {
     #[error("{}", .0.explanation())]
     Refused(Refusal),
     /// The caller lacks a role, so the command was not proposed.
-    #[error("{}", lacking(who, *role))]
+    #[error("{}", missing_role_refusal(who, *role))]
     NotAllowed { who: String, role: Role },
     /// Access is denied for a reason other than a missing role.
     #[error("{why}")]
     Forbidden { why: String },
     /// The request is malformed or invalid.
     #[error("{why}")]
-    Bad { why: String },
+    BadRequest { why: String },
     #[error("{what}")]
     NotFound { what: String },
     /// The request conflicts with the current state.
@@ -34,7 +34,7 @@ pub enum ApiError {
     Conflict { why: String },
     /// Only the leader serves this request, and another node is the leader.
     #[error("node {node} is the leader; send the request there")]
-    Elsewhere {
+    NotLeader {
         node: u64,
         /// The leader's API address as `host:port`, if known.
         api: Option<String>,
@@ -58,7 +58,7 @@ pub enum ApiError {
     Overloaded,
     /// The caller exceeded its rate limit. Nothing was changed.
     #[error("more than {per_second} requests a second; nothing was changed")]
-    TooMany { per_second: u32 },
+    RateLimited { per_second: u32 },
     /// The request body exceeds the size limit.
     #[error("the body is larger than {max} bytes")]
     TooLarge { max: usize },
@@ -84,22 +84,22 @@ impl From<Refusal> for ApiError {
 impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::NotLeader { leader } => Self::Elsewhere { node: leader, api: None },
+            ProposeError::NotLeader { leader } => Self::NotLeader { node: leader, api: None },
             ProposeError::NoLeader => Self::NoLeader,
             full @ ProposeError::NoSpace(_) => Self::NoSpace { why: full.to_string() },
             ProposeError::Overloaded => Self::Overloaded,
-            ProposeError::TooLarge(why) => Self::Bad { why },
+            ProposeError::TooLarge(why) => Self::BadRequest { why },
             ProposeError::OutcomeUnknown => Self::OutcomeUnknown,
             ProposeError::Stopped => Self::Stopping,
         }
     }
 }
 
-impl From<ReadError> for ApiError {
-    fn from(error: ReadError) -> Self {
+impl From<RaftReadError> for ApiError {
+    fn from(error: RaftReadError) -> Self {
         match error {
-            ReadError::Stopped => Self::Stopping,
-            ReadError::NoLeader | ReadError::NoQuorum | ReadError::TooSlow { .. } => {
+            RaftReadError::Stopped => Self::Stopping,
+            RaftReadError::NoLeader | RaftReadError::NoQuorum | RaftReadError::TooSlow { .. } => {
                 let why = "no quorum confirmed the read, or nothing commits; ?consistency=stale reads this node's own state";
                 Self::NotReady { why: why.to_owned() }
             }
@@ -123,8 +123,8 @@ impl ApiError {
         Self::NotReady { why: why.to_owned() }
     }
 
-    pub fn bad(why: impl Into<String>) -> Self {
-        Self::Bad { why: why.into() }
+    pub fn bad_request(why: impl Into<String>) -> Self {
+        Self::BadRequest { why: why.into() }
     }
 
     pub fn not_found(what: impl Into<String>) -> Self {
@@ -135,17 +135,17 @@ impl ApiError {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Refused(refusal) => refusal.kind(),
-            Self::NotAllowed { who, role } => lacking(who, *role).kind(),
+            Self::NotAllowed { who, role } => missing_role_refusal(who, *role).kind(),
             Self::Forbidden { .. } => "forbidden",
-            Self::Bad { .. } => "bad_request",
+            Self::BadRequest { .. } => "bad_request",
             Self::NotFound { .. } => "not_found",
             Self::Conflict { .. } => "conflict",
-            Self::Elsewhere { .. } => "not_leader",
+            Self::NotLeader { .. } => "not_leader",
             Self::Moved { .. } => "moved",
             Self::NoLeader => "no_leader",
             Self::NoSpace { .. } => "no_space",
             Self::Overloaded => "overloaded",
-            Self::TooMany { .. } => "too_many_requests",
+            Self::RateLimited { .. } => "too_many_requests",
             Self::TooLarge { .. } => "too_large",
             Self::OutcomeUnknown => "outcome_unknown",
             Self::NotReady { .. } => "not_ready",
@@ -159,16 +159,16 @@ impl ApiError {
         match self {
             Self::Refused(refusal) => refusal_status(refusal),
             Self::NotAllowed { .. } | Self::Forbidden { .. } => 403,
-            Self::Bad { .. } => 400,
+            Self::BadRequest { .. } => 400,
             Self::NotFound { .. } => 404,
             Self::Conflict { .. } => 409,
-            Self::Elsewhere { .. } | Self::Moved { .. } => 307,
+            Self::NotLeader { .. } | Self::Moved { .. } => 307,
             Self::NoLeader
             | Self::NoSpace { .. }
             | Self::Overloaded
             | Self::NotReady { .. }
             | Self::Stopping => 503,
-            Self::TooMany { .. } => 429,
+            Self::RateLimited { .. } => 429,
             Self::TooLarge { .. } => 413,
             Self::OutcomeUnknown => 504,
             Self::Internal { .. } => 500,
@@ -176,7 +176,7 @@ impl ApiError {
     }
 
     /// Returns whether the same request may succeed later.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(self.status(), 307 | 503 | 504)
     }
 
@@ -184,12 +184,12 @@ impl ApiError {
     fn hint(&self) -> Option<String> {
         let text = match self {
             Self::NoLeader => "retry, or read this node's own state with ?consistency=stale",
-            Self::Overloaded | Self::TooMany { .. } => "wait a second and try again",
+            Self::Overloaded | Self::RateLimited { .. } => "wait a second and try again",
             Self::OutcomeUnknown => "check GET /v1/requests/{key} before retrying",
             Self::NoSpace { .. } => {
                 "free disk space on that node, or retry: it is transferring leadership"
             }
-            Self::Elsewhere { .. } => "follow the Location header to the leader",
+            Self::NotLeader { .. } => "follow the Location header to the leader",
             Self::Stopping => "ask another node",
             Self::Refused(Refusal::Void { .. }) => {
                 "the request has ended; review what changed and submit a new one if needed"
@@ -204,7 +204,7 @@ impl ApiError {
             Self::Refused(_)
             | Self::NotAllowed { .. }
             | Self::Forbidden { .. }
-            | Self::Bad { .. }
+            | Self::BadRequest { .. }
             | Self::NotFound { .. }
             | Self::Conflict { .. }
             | Self::Moved { .. }
@@ -226,7 +226,7 @@ impl ApiError {
             _ => (vec![], vec![]),
         };
         let leader = match self {
-            Self::Elsewhere { api, .. } => api.clone(),
+            Self::NotLeader { api, .. } => api.clone(),
             _ => None,
         };
         Problem {
@@ -243,7 +243,7 @@ impl ApiError {
 }
 
 /// Returns the state machine's refusal for a missing role, so that both errors have the same text and code.
-fn lacking(who: &str, role: Role) -> Refusal {
+fn missing_role_refusal(who: &str, role: Role) -> Refusal {
     Refusal::NotAllowed { who: who.to_owned(), role }
 }
 
@@ -301,7 +301,7 @@ mod tests {
     use cryptorun_core::model::promotion::{Difference, PromotionId};
 
     #[test]
-    fn a_void_approval_shows_the_difference_field_by_field() {
+    fn void_approval_lists_each_changed_field() {
         let difference =
             Difference { field: "plan".into(), bound: "4c1e".into(), now: "77aa".into() };
         let error = ApiError::Refused(Refusal::Void {
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_did_nothing_and_what_may_have_happened_differ_in_status() {
+    fn definite_failure_and_unknown_outcome_have_different_statuses() {
         assert_eq!(ApiError::from(ProposeError::NoLeader).status(), 503);
         assert_eq!(ApiError::from(ProposeError::OutcomeUnknown).status(), 504);
         assert_eq!(ApiError::Refused(Refusal::KeyReused { key: "k".into() }).status(), 422);

@@ -1,9 +1,9 @@
 //! The production log implementation, backed by this process's Raft node.
 
 use crate::log::{
-    CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
-    LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
-    ReadError, ReadInfo, Voters,
+    CallError, ChangeFeed, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
+    LocalSnapshot, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
+    RaftReadError, ReadInfo, ReplicatedLog, Voters,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 /// Calls such as `self.clock()` resolve to the inherent methods of [`Node`], so they do not recurse.
 #[async_trait]
-impl Log for Node {
+impl ReplicatedLog for Node {
     fn node(&self) -> u64 {
         self.id()
     }
@@ -36,15 +36,15 @@ impl Log for Node {
         self.propose(proposal).await
     }
 
-    async fn read(&self, consistency: Consistency) -> Result<ReadInfo, ReadError> {
+    async fn read(&self, consistency: Consistency) -> Result<ReadInfo, RaftReadError> {
         self.read(consistency).await
     }
 
     fn voters(&self) -> Voters {
-        let figures = self.metrics();
+        let metrics = self.metrics();
         let all = self.members().voters.len();
-        let up = match figures.leader == Some(self.id()) {
-            true => figures.voters_up.len(),
+        let up = match metrics.leader == Some(self.id()) {
+            true => metrics.voters_up.len(),
             // Only the leader is in contact with all voters. A follower counts their reports in the log.
             false => {
                 let conditions = self.conditions();
@@ -67,7 +67,7 @@ impl Log for Node {
         self.last_change()
     }
 
-    fn changes(&self, of: fn(&RecordKey) -> bool) -> Changes {
+    fn changes(&self, of: fn(&RecordKey) -> bool) -> ChangeFeed {
         self.changes(of)
     }
 
@@ -96,15 +96,15 @@ impl Log for Node {
     }
 
     fn members(&self) -> Vec<MemberView> {
-        let (members, figures) = (self.members(), self.metrics());
-        let leads = figures.leader == Some(self.id());
+        let (members, metrics) = (self.members(), self.metrics());
+        let leads = metrics.leader == Some(self.id());
         let nodes = members.nodes.into_iter();
         nodes
             .map(|(id, at)| MemberView {
                 node: id,
                 voter: members.voters.contains(&id),
-                matched: figures.replicated.get(&id).copied().flatten().filter(|_| leads),
-                answered: (leads && figures.voters_up.contains(&id)).then_some(Millis::ZERO),
+                matched: metrics.replicated.get(&id).copied().flatten().filter(|_| leads),
+                answered: (leads && metrics.voters_up.contains(&id)).then_some(Millis::ZERO),
                 at,
             })
             .collect()
@@ -114,7 +114,7 @@ impl Log for Node {
         self.conditions()
     }
 
-    fn members_joint(&self) -> bool {
+    fn is_joint_consensus(&self) -> bool {
         self.members().joint
     }
 
@@ -130,12 +130,12 @@ impl Log for Node {
         self.hash_at(index)
     }
 
-    fn extent(&self) -> LogPositions {
-        let figures = self.metrics();
+    fn positions(&self) -> LogPositions {
+        let metrics = self.metrics();
         LogPositions {
-            term: figures.term,
-            applied: figures.applied.unwrap_or(0),
-            committed: figures.committed.unwrap_or(0),
+            term: metrics.term,
+            applied: metrics.applied.unwrap_or(0),
+            committed: metrics.committed.unwrap_or(0),
             last: self.last_entry().unwrap_or_default(),
         }
     }
@@ -177,8 +177,8 @@ impl Log for Node {
         self.remove(node).await
     }
 
-    async fn settle_members(&self) -> Result<bool, MemberError> {
-        self.settle_members().await
+    async fn finish_membership_change(&self) -> Result<bool, MemberError> {
+        self.finish_membership_change().await
     }
 
     async fn snapshot(&self) -> Result<(), MemberError> {

@@ -4,8 +4,8 @@
 //! renewal, so they are written every five seconds. Only the changed records are copied while applying is blocked, so
 //! the cost does not grow with the cluster's age.
 
-use crate::history::{History, Line, LineBody, Records};
-use crate::log::{Changes, Log, read_machine};
+use crate::history::{HistoryLine, LineBody, Records, ReportHistory};
+use crate::log::{ChangeFeed, ReplicatedLog, read_machine};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::record::RecordKey;
@@ -20,33 +20,33 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// How often non-urgent changes, such as positions and reports, are written.
-const EVERY: Duration = Duration::from_secs(5);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 
-const AT_MOST_EVERY: Duration = Duration::from_millis(50);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Records until the log stops.
-pub async fn record(log: Arc<dyn Log>, platform: Platform, history: Arc<History>) {
+pub async fn record(log: Arc<dyn ReplicatedLog>, platform: Platform, history: Arc<ReportHistory>) {
     let mut last_change = log.last_change();
-    let mut unwritten = Unwritten::of(log.changes(bears_on_decisions));
+    let mut unwritten = PendingChanges::of(log.changes(affects_decisions));
     let mut next = platform.clock.boot();
     let mut full = false;
     loop {
         let (now, wall) = (platform.clock.boot(), log.clock().wall());
-        let asked = Asked { due: now >= next, whole: history.needs_full_records(wall) };
-        let records = read_machine(&*log, |machine, index| unwritten.take(machine, index, asked));
+        let options = FlushOptions { due: now >= next, whole: history.needs_full_records(wall) };
+        let records = read_machine(&*log, |machine, index| unwritten.take(machine, index, options));
         if let Some(records) = records {
             let whole = records.whole;
-            next = now + EVERY;
-            let line = Line { at: wall, what: LineBody::Records(Box::new(records)) };
+            next = now + FLUSH_INTERVAL;
+            let line = HistoryLine { at: wall, what: LineBody::Records(Box::new(records)) };
             let written = match whole {
-                true => append_beside(&platform, &history, line).await,
+                true => append_on_blocking_thread(&platform, &history, line).await,
                 false => history.append(&line),
             };
             match written {
                 Ok(()) => {
                     full = false;
                     if whole {
-                        pack(&platform, &history, wall);
+                        spawn_compression(&platform, &history, wall);
                     }
                 }
                 Err(error) => {
@@ -59,42 +59,46 @@ pub async fn record(log: Arc<dyn Log>, platform: Platform, history: Arc<History>
             }
         }
         // Limit the polling rate, because the state changes constantly under load.
-        tokio::time::sleep(AT_MOST_EVERY).await;
+        tokio::time::sleep(MIN_POLL_INTERVAL).await;
         tokio::select! {
             changed = last_change.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(FLUSH_INTERVAL) => {}
         }
     }
 }
 
 /// Appends a line on a blocking thread, because writing a full snapshot is slow.
-async fn append_beside(platform: &Platform, history: &Arc<History>, line: Line) -> io::Result<()> {
-    let (tell, told) = mpsc::channel();
+async fn append_on_blocking_thread(
+    platform: &Platform,
+    history: &Arc<ReportHistory>,
+    line: HistoryLine,
+) -> io::Result<()> {
+    let (sender, receiver) = mpsc::channel();
     let history = Arc::clone(history);
-    let work = move || drop(tell.send(history.append(&line)));
+    let work = move || drop(sender.send(history.append(&line)));
     platform.spawn.blocking(Box::new(work)).await;
-    told.try_recv().unwrap_or_else(|_| Err(io::Error::other("the history writer stopped")))
+    receiver.try_recv().unwrap_or_else(|_| Err(io::Error::other("the history writer stopped")))
 }
 
 /// Compresses past days in the background, in case a day has just ended.
-fn pack(platform: &Platform, history: &Arc<History>, now: WallTime) {
+fn spawn_compression(platform: &Platform, history: &Arc<ReportHistory>, now: WallTime) {
     let history = Arc::clone(history);
     let work = move || {
-        if let Err(error) = history.pack(now) {
+        if let Err(error) = history.compress_past_days(now) {
             tracing::warn!(%error, "cannot compress past days of report history");
         }
     };
     drop(platform.spawn.blocking(Box::new(work)));
 }
 
-fn bears_on_decisions(key: &RecordKey) -> bool {
+fn affects_decisions(key: &RecordKey) -> bool {
     use RecordKey::{Cluster, Promotion, Region, Scope, Session};
     matches!(key, Cluster | Region(_) | Session(_) | Scope(_) | Promotion(_))
 }
 
 /// Options for collecting the next line's records.
 #[derive(Clone, Copy)]
-struct Asked {
+struct FlushOptions {
     /// Non-urgent changes are due to be written.
     due: bool,
     /// A full snapshot is needed, as at the start of a file.
@@ -102,8 +106,8 @@ struct Asked {
 }
 
 /// Tracks the records that have changed since the last line.
-struct Unwritten {
-    changes: Changes,
+struct PendingChanges {
+    changes: ChangeFeed,
     /// Any record may have changed, so the next line must be a full snapshot.
     all: bool,
     keys: BTreeSet<RecordKey>,
@@ -118,32 +122,32 @@ fn authority(scope: &Scope) -> Authority {
     (scope.phase.clone(), scope.lease.clone(), scope.moving, scope.pause.clone())
 }
 
-impl Unwritten {
-    fn of(changes: Changes) -> Self {
+impl PendingChanges {
+    fn of(changes: ChangeFeed) -> Self {
         let (scopes, links) = (BTreeMap::new(), BTreeMap::new());
         Self { changes, all: true, keys: BTreeSet::new(), scopes, links }
     }
 
     /// Returns the records for the next line, or `None` if no change is urgent or due.
-    fn take(&mut self, machine: &Machine, index: u64, asked: Asked) -> Option<Records> {
+    fn take(&mut self, machine: &Machine, index: u64, options: FlushOptions) -> Option<Records> {
         let changed = self.changes.take();
         self.all |= changed.all;
         let mut urgent = changed.all;
         for key in changed.keys {
-            urgent |= self.may_not_wait(machine, &key);
+            urgent |= self.is_urgent(machine, &key);
             self.keys.insert(key);
         }
         machine.cluster()?;
-        if !urgent && !asked.due {
+        if !urgent && !options.due {
             return None;
         }
-        let whole = std::mem::take(&mut self.all) || asked.whole;
+        let whole = std::mem::take(&mut self.all) || options.whole;
         let keys = std::mem::take(&mut self.keys);
         Some(if whole { Records::all(machine, index) } else { records(machine, index, keys) })
     }
 
     /// Returns whether a record's change must be written immediately: a phase, lease, pause, promotion or link.
-    fn may_not_wait(&mut self, machine: &Machine, key: &RecordKey) -> bool {
+    fn is_urgent(&mut self, machine: &Machine, key: &RecordKey) -> bool {
         match key {
             RecordKey::Promotion(_) => true,
             RecordKey::Scope(id) => machine.scopes().get(id).is_some_and(|scope| {
@@ -192,8 +196,8 @@ mod tests {
 
     const EAST: &str = "us-east-1";
     const WEST: &str = "us-west-2";
-    const LATER: Asked = Asked { due: false, whole: false };
-    const DUE: Asked = Asked { due: true, whole: false };
+    const LATER: FlushOptions = FlushOptions { due: false, whole: false };
+    const DUE: FlushOptions = FlushOptions { due: true, whole: false };
 
     fn region(name: &str, at: u64) -> Record {
         Record::Region(RegionRecord {
@@ -211,9 +215,9 @@ mod tests {
     }
 
     #[test]
-    fn only_records_that_the_log_names_are_looked_at() {
+    fn only_changed_records_are_written() {
         let followers = Subscribers::default();
-        let mut unwritten = Unwritten::of(followers.add(bears_on_decisions));
+        let mut unwritten = PendingChanges::of(followers.add(affects_decisions));
         let mut machine = Machine::default();
         let text = include_str!("../../config/cluster.yaml");
         let config = read_cluster_text("cluster.yaml", text, None).unwrap();

@@ -1,6 +1,6 @@
 //! Builds the refusal ledger for a time window from this node's history.
 
-use crate::history::History;
+use crate::history::ReportHistory;
 use crate::replay::{ReplayEvent, replay};
 use cryptorun_core::controller::refusal_ledger::RefusalLedger;
 use cryptorun_core::model::scope::ScopeId;
@@ -10,7 +10,7 @@ use std::io;
 
 /// Returns the reasons why `scope` did not move between `start` and `end`.
 pub fn refusals(
-    history: &History,
+    history: &ReportHistory,
     scope: &ScopeId,
     (start, end): (WallTime, WallTime),
 ) -> io::Result<Refusals> {

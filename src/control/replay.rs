@@ -3,7 +3,9 @@
 //! A replay starts at the newest full snapshot before the window and applies the later changes. A day has about 100,000
 //! lines, so irrelevant ones are skipped by their header without being parsed.
 
-use crate::history::{History, Line, LineBody, LineHeader, LineKind, OwnReport, Records};
+use crate::history::{
+    HistoryLine, LineBody, LineHeader, LineKind, OwnReport, Records, ReportHistory,
+};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::record::Record;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -12,7 +14,7 @@ use std::io;
 /// Every day's file has a full snapshot.
 const LOOK_BACK: Millis = Millis::mins(24 * 60);
 /// How long after a window's end to search for late reports, which arrive only once the quorum is back.
-const TOLD_WITHIN: Millis = Millis::mins(24 * 60);
+const LATE_REPORT_HORIZON: Millis = Millis::mins(24 * 60);
 
 pub(crate) enum ReplayEvent<'a> {
     /// The state changed. `reports` counts the region and session records in the change.
@@ -25,30 +27,30 @@ pub(crate) enum ReplayEvent<'a> {
 
 /// Calls `each` for every event in the window, in order.
 pub(crate) fn replay(
-    history: &History,
+    history: &ReportHistory,
     (start, end): (WallTime, WallTime),
     mut each: impl FnMut(ReplayEvent<'_>),
 ) -> io::Result<()> {
-    let mut rebuilt = Rebuilt::default();
+    let mut rebuilt = RebuiltMachine::default();
     lines(history, (start, end), |line| match line.what {
         LineBody::Records(records) => {
             let reports = records.regions.len() + records.sessions.len();
-            rebuilt.take(*records);
+            rebuilt.apply(*records);
             if line.at >= start {
                 each(ReplayEvent::State { at: line.at, machine: &rebuilt.machine, reports });
             }
         }
         LineBody::Report(own) => each(ReplayEvent::Report { at: line.at, own: &own }),
-        LineBody::Late(told) => each(ReplayEvent::Late(&told)),
+        LineBody::Late(report) => each(ReplayEvent::Late(&report)),
     })
 }
 
 /// Returns the state machine as of `start`, or `None` if nothing was recorded before then.
-pub(crate) fn begin(history: &History, start: WallTime) -> io::Result<Option<Machine>> {
-    let mut rebuilt = Rebuilt::default();
+pub(crate) fn machine_at(history: &ReportHistory, start: WallTime) -> io::Result<Option<Machine>> {
+    let mut rebuilt = RebuiltMachine::default();
     lines(history, (start, start), |line| {
         if let LineBody::Records(records) = line.what {
-            rebuilt.take(*records);
+            rebuilt.apply(*records);
         }
     })?;
     Ok(Some(rebuilt.machine).filter(|machine| machine.cluster().is_some()))
@@ -56,20 +58,20 @@ pub(crate) fn begin(history: &History, start: WallTime) -> io::Result<Option<Mac
 
 /// Emits the lines needed to replay a window offline: a full snapshot from just before it, then its own lines.
 pub(crate) fn incident(
-    history: &History,
+    history: &ReportHistory,
     (start, end): (WallTime, WallTime),
-    mut each: impl FnMut(&Line),
+    mut each: impl FnMut(&HistoryLine),
 ) -> io::Result<()> {
     let at = start - Millis(1); // Outside the window, so the snapshot triggers no decision.
-    let all = |before: Rebuilt| {
+    let all = |before: RebuiltMachine| {
         let records = Box::new(Records::all(&before.machine, before.index));
-        Line { at, what: LineBody::Records(records) }
+        HistoryLine { at, what: LineBody::Records(records) }
     };
-    let mut before = Some(Rebuilt::default());
+    let mut before = Some(RebuiltMachine::default());
     lines(history, (start, end), |line| {
         if line.at < start {
             if let (LineBody::Records(records), Some(rebuilt)) = (line.what, &mut before) {
-                rebuilt.take(*records);
+                rebuilt.apply(*records);
             }
             return;
         }
@@ -86,28 +88,28 @@ pub(crate) fn incident(
 
 /// Reads the lines needed to replay a window.
 fn lines(
-    history: &History,
+    history: &ReportHistory,
     (start, end): (WallTime, WallTime),
-    each: impl FnMut(Line),
+    each: impl FnMut(HistoryLine),
 ) -> io::Result<()> {
-    let first = history.last_whole(start - LOOK_BACK, start)?.unwrap_or(start - LOOK_BACK);
+    let first = history.last_snapshot_time(start - LOOK_BACK, start)?.unwrap_or(start - LOOK_BACK);
     let wanted = |head: LineHeader| match head.kind {
-        LineKind::Records | LineKind::Whole => head.at >= first && head.at <= end,
+        LineKind::Records | LineKind::Snapshot => head.at >= first && head.at <= end,
         LineKind::Report => head.at >= start && head.at <= end,
         LineKind::Late => head.at >= start,
     };
-    history.read((first, end + TOLD_WITHIN), wanted, each)
+    history.read((first, end + LATE_REPORT_HORIZON), wanted, each)
 }
 
 /// A state machine rebuilt from history, with only the records that decisions need.
 #[derive(Default)]
-struct Rebuilt {
+struct RebuiltMachine {
     index: u64,
     machine: Machine,
 }
 
-impl Rebuilt {
-    fn take(&mut self, records: Records) {
+impl RebuiltMachine {
+    fn apply(&mut self, records: Records) {
         if records.whole {
             self.machine = Machine::default();
         }

@@ -1,12 +1,12 @@
 //! `cryptorun node`: starts, runs and shuts down one control plane node.
 
-use crate::api::{Api, ApiParts, PeerAddress};
+use crate::api::{Api, ApiDeps, PeerAddress};
 use crate::caller::node_number;
 use crate::drivers::Drivers;
 use crate::health::{self, Health};
-use crate::history::History;
+use crate::history::ReportHistory;
 use crate::http::{self, Limiter};
-use crate::log::Log;
+use crate::log::ReplicatedLog;
 use crate::peer_directory::{AddressBook, PeerRoutes};
 use crate::peer_rpc::PeerHandler;
 use crate::settings::NodeSettings;
@@ -22,7 +22,9 @@ use cryptorun_platform::disk::DiskLock;
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
 use cryptorun_platform::identity::Class;
-use cryptorun_platform::listener::{Limits, ListenError, MtlsListener, PlainListener, serve_http};
+use cryptorun_platform::listener::{
+    ListenError, ListenerLimits, MtlsListener, PlainListener, serve_http,
+};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::systemd;
@@ -36,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The reason why a node failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum NodeStartError {
     /// The certificate, key or CA file is unusable.
     #[error("the node's certificate cannot be used")]
     Tls(#[from] TlsError),
@@ -55,10 +57,10 @@ pub enum StartError {
     Store {
         path: PathBuf,
         #[source]
-        source: cryptorun_raft::state_store::StoreError,
+        source: cryptorun_raft::state_store::StateStoreError,
     },
     #[error("cannot open the Raft log")]
-    Raft(#[from] cryptorun_raft::StartError),
+    Raft(#[from] cryptorun_raft::RaftStartError),
     /// A listening port cannot be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -72,7 +74,7 @@ pub enum StartError {
 
 /// Runs the node until shutdown is requested or the disk fails.
 #[boxed]
-pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), StartError> {
+pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), NodeStartError> {
     let platform = Platform::real(settings.data.clone());
     let tls = TlsStore::load(TlsFiles {
         cert: settings.tls.cert.clone(),
@@ -83,14 +85,14 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
     let id = tls.id();
     let own = node_number(&id.id) == Some(settings.node);
     if id.class != Class::Node || !own || id.region != settings.region.as_str() {
-        return Err(StartError::Identity {
+        return Err(NodeStartError::Identity {
             found: id.to_string(),
             node: settings.node,
             region: settings.region,
         });
     }
-    let _lock = claim(&platform, &settings.data)?;
-    let limits = Limits::default();
+    let _lock = lock_data_dir(&platform, &settings.data)?;
+    let limits = ListenerLimits::default();
     let nodes = Expect::nodes(&id.cluster);
     let anyone = tls.server(Expect::anyone(&id.cluster), Protocol::Http);
     let api_port = MtlsListener::bind(settings.listen.api, anyone, limits).await?;
@@ -106,7 +108,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
         &tls,
         nodes,
         BTreeMap::new(), // The address book adds the peers.
-        framed::Timing::default(),
+        framed::FramedTiming::default(),
         platform.spawn.clone(),
         platform.random.clone(),
     );
@@ -115,12 +117,12 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
         AddressBook::new(peers.clone(), settings.node, PeerRoutes { file: known.clone(), relays });
     let node = open(&settings, &platform, &id.cluster, known, peers).await?;
     platform.spawn.spawn("peer directory", Box::pin(book.clone().follow(node.clone())));
-    let log: Arc<dyn Log> = node.clone();
-    let history = History::open(platform.disk.clone(), settings.history_bytes_max)
-        .map_err(|source| StartError::Data { path: settings.data.join("history"), source })?;
+    let log: Arc<dyn ReplicatedLog> = node.clone();
+    let history = ReportHistory::open(platform.disk.clone(), settings.history_bytes_max)
+        .map_err(|source| NodeStartError::Data { path: settings.data.join("history"), source })?;
     let notification_sender = Drivers::new(platform.clock.clone(), settings.programs.clone())
-        .map_err(StartError::Client)?;
-    let api = Api::new(ApiParts {
+        .map_err(NodeStartError::Client)?;
+    let api = Api::new(ApiDeps {
         log: log.clone(),
         platform: platform.clone(),
         region: settings.region.clone(),
@@ -142,7 +144,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
     service.serve(api_port, raft_port, health_port, &settings, shutdown).await
 }
 
-impl StartError {
+impl NodeStartError {
     /// Returns the process exit code, as documented in `docs/cli.md`.
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -160,11 +162,11 @@ impl StartError {
 }
 
 /// Creates the data folder and locks it against other processes.
-fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartError> {
-    let failed = |source| StartError::Data { path: path.to_owned(), source };
+fn lock_data_dir(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, NodeStartError> {
+    let failed = |source| NodeStartError::Data { path: path.to_owned(), source };
     platform.disk.create_dir_all(Path::new("")).map_err(failed)?;
     platform.disk.lock(Path::new("lock")).map_err(|source| match source.kind() {
-        io::ErrorKind::WouldBlock => StartError::InUse { path: path.to_owned() },
+        io::ErrorKind::WouldBlock => NodeStartError::InUse { path: path.to_owned() },
         _ => failed(source),
     })
 }
@@ -204,13 +206,13 @@ async fn open(
     cluster: &str,
     known: BTreeMap<u64, Member>,
     peers: Arc<FramedPeers>,
-) -> Result<Arc<Node>, StartError> {
-    let data = |source| StartError::Data { path: settings.data.clone(), source };
+) -> Result<Arc<Node>, NodeStartError> {
+    let data = |source| NodeStartError::Data { path: settings.data.clone(), source };
     platform.disk.create_dir_all(Path::new("")).map_err(data)?;
     let place = settings.data.join("machine");
     let store = SledStore::open(&place)
-        .map_err(|source| StartError::Store { path: place.clone(), source })?;
-    let raft = cryptorun_raft::NodeSettings::new(
+        .map_err(|source| NodeStartError::Store { path: place.clone(), source })?;
+    let raft = cryptorun_raft::RaftSettings::new(
         settings.node,
         cluster,
         PathBuf::from("raft"),
@@ -223,7 +225,7 @@ async fn open(
 /// The components of a running node.
 struct Service {
     api: Api,
-    log: Arc<dyn Log>,
+    log: Arc<dyn ReplicatedLog>,
     node: Arc<Node>,
     metrics: Metrics,
     platform: Platform,
@@ -238,12 +240,12 @@ impl Service {
         health_port: PlainListener,
         settings: &NodeSettings,
         shutdown: Shutdown,
-    ) -> Result<(), StartError> {
+    ) -> Result<(), NodeStartError> {
         let stop = CancellationToken::new();
         let spawn = self.platform.spawn.clone();
         self.log.set_forward_handler(Arc::new(PeerHandler(self.api.clone())));
         metrics::export(&self.api, &self.metrics);
-        self.api.parts().leases.follow(self.log.clone(), &*spawn);
+        self.api.deps().leases.follow(self.log.clone(), &*spawn);
         let health = Health { api: self.api.clone(), metrics: self.metrics.clone() };
         let plain = health::routes(health.clone());
         let limiter = Limiter::new(settings.requests_per_second);
@@ -273,7 +275,7 @@ impl Service {
                 Box::pin(recorder::record(
                     self.log.clone(),
                     self.platform.clone(),
-                    self.api.parts().history.clone(),
+                    self.api.deps().history.clone(),
                 )),
             ),
         ];
@@ -289,7 +291,7 @@ impl Service {
         };
         if let Some(failure) = failure {
             // The node cannot work without its log. Exit, so that the supervisor restarts it.
-            return Err(StartError::Disk(failure));
+            return Err(NodeStartError::Disk(failure));
         }
         tracing::info!("transferring leadership");
         tokio::select! {

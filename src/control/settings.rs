@@ -15,7 +15,9 @@ mod sources_effects;
 mod written;
 
 pub use cluster::{cluster_of, read_cluster, read_cluster_text, sources_beside};
-pub use node::{Listen, NodeSettings, Peer, Tls, is_name, node_of, read_node, read_node_text};
+pub use node::{
+    NodeListeners, NodeSettings, PeerSettings, Tls, is_name, node_of, read_node, read_node_text,
+};
 pub use sources::{DataSources, Dataset, read_sources, read_sources_text, sources_of};
 pub use written::{check_cluster, write_cluster};
 

@@ -5,10 +5,10 @@
 
 mod requests;
 
-use crate::history::{History, OwnReport};
+use crate::history::{OwnReport, ReportHistory};
 use crate::replay::{self, ReplayEvent};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::decide::{MoveRequest, Requester, decide, fitting_kind};
+use cryptorun_core::machine::decide::{MoveRequest, Requester, applicable_kind, decide};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::decision::{Choice, Decision, PredicateName, Verdict};
 use cryptorun_core::model::promotion::{Kind, PromotionId};
@@ -23,7 +23,7 @@ use std::io;
 
 /// The move and the time window to simulate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Window {
+pub struct SimulationWindow {
     pub scope: ScopeId,
     /// The source region, which is only echoed in the result. Decisions use the recorded holder.
     pub from: RegionName,
@@ -36,61 +36,61 @@ pub struct Window {
 }
 
 /// Simulates the move over the window. Fails if the history cannot be read.
-pub fn replay(history: &History, window: &Window) -> io::Result<Simulation> {
-    let mut run = Run::new(window);
+pub fn replay(history: &ReportHistory, window: &SimulationWindow) -> io::Result<Simulation> {
+    let mut run = SimulationRun::new(window);
     replay::replay(history, (window.start, window.end), |seen| match seen {
         ReplayEvent::Report { at, own } => {
-            run.covers(at);
+            run.count_report(at);
             if own.committed.is_none() {
                 run.late(own);
             }
         }
-        ReplayEvent::Late(told) => run.late(told),
+        ReplayEvent::Late(report) => run.late(report),
         ReplayEvent::State { at, machine, reports } => {
             if reports > 0 {
-                run.covers(at);
+                run.count_report(at);
             }
-            run.asks.observe(at, machine);
+            run.requests.observe(at, machine);
             if let Some(asks) = &mut run.by_policy {
                 asks.observe(at, machine);
             }
-            run.look(at, machine);
+            run.evaluate(at, machine);
         }
     })?;
     Ok(run.finish())
 }
 
-struct Run<'w> {
-    window: &'w Window,
+struct SimulationRun<'w> {
+    window: &'w SimulationWindow,
     reports: u64,
     covered: Option<(WallTime, WallTime)>,
-    last: Option<Shape>,
+    last: Option<DecisionSummary>,
     opened: Option<PromotionId>,
     /// The state machine's next promotion id, as last seen.
-    next: u64,
+    next_promotion: u64,
     moments: Vec<SimulatedMoment>,
     hasher: blake3::Hasher,
     late: BTreeMap<RegionName, LateReports>,
-    asks: RequestTracker<'w>,
+    requests: RequestTracker<'w>,
     by_policy: Option<RequestTracker<'w>>,
 }
 
 /// The parts of a decision that count as a change. Measured values are left out, because they always change.
-type Shape = (Choice, Kind, Vec<(PredicateName, Verdict)>);
+type DecisionSummary = (Choice, Kind, Vec<(PredicateName, Verdict)>);
 
-impl<'w> Run<'w> {
-    fn new(window: &'w Window) -> Self {
+impl<'w> SimulationRun<'w> {
+    fn new(window: &'w SimulationWindow) -> Self {
         Self {
             window,
             reports: 0,
             covered: None,
             last: None,
             opened: None,
-            next: 0,
+            next_promotion: 0,
             moments: Vec::new(),
             hasher: blake3::Hasher::new(),
             late: BTreeMap::new(),
-            asks: RequestTracker::new(&window.scope, None),
+            requests: RequestTracker::new(&window.scope, None),
             by_policy: window
                 .policy
                 .as_deref()
@@ -98,7 +98,7 @@ impl<'w> Run<'w> {
         }
     }
 
-    fn covers(&mut self, at: WallTime) {
+    fn count_report(&mut self, at: WallTime) {
         self.reports += 1;
         let first = self.covered.map_or(at, |(first, _)| first);
         self.covered = Some((first, at));
@@ -121,8 +121,8 @@ impl<'w> Run<'w> {
             late.reports += 1;
         }
         late.span = (late.span.0.min(at), late.span.1.max(at));
-        for (region, way) in &own.report.control {
-            let span = way.down_for();
+        for (region, path) in &own.report.control {
+            let span = path.down_for();
             if span > Millis::ZERO {
                 let longest = late.unreached.entry(region.clone()).or_default();
                 *longest = (*longest).max(span);
@@ -130,7 +130,7 @@ impl<'w> Run<'w> {
         }
     }
 
-    fn look(&mut self, at: WallTime, machine: &Machine) {
+    fn evaluate(&mut self, at: WallTime, machine: &Machine) {
         let opened = self.newly_opened(machine);
         let ask = match opened.and_then(|id| machine.promotions().get(&id)) {
             // Evaluate a promotion opened at this moment with its actual kind and target.
@@ -142,7 +142,7 @@ impl<'w> Run<'w> {
                 promotion: Some(promotion.id),
             },
             None => MoveRequest {
-                kind: fitting_kind(machine, &self.window.scope, &self.window.to),
+                kind: applicable_kind(machine, &self.window.scope, &self.window.to),
                 scope: self.window.scope.clone(),
                 to: self.window.to.clone(),
                 by: Requester::Controller,
@@ -165,7 +165,7 @@ impl<'w> Run<'w> {
     /// Returns a promotion of the scope that has appeared since the previous call.
     fn newly_opened(&mut self, machine: &Machine) -> Option<PromotionId> {
         let next = machine.clock().next_promotion;
-        if std::mem::replace(&mut self.next, next) == next {
+        if std::mem::replace(&mut self.next_promotion, next) == next {
             return None;
         }
         let newest = machine
@@ -190,13 +190,13 @@ impl<'w> Run<'w> {
             moments: self.moments,
             decisions: Hash(*self.hasher.finalize().as_bytes()),
             late: self.late.into_values().collect(),
-            asks: self.asks.finish(),
+            asks: self.requests.finish(),
             by_policy: self.by_policy.map(RequestTracker::finish),
         }
     }
 }
 
-fn shape(decision: &Decision) -> Shape {
+fn shape(decision: &Decision) -> DecisionSummary {
     let verdicts = decision.predicates.iter().map(|p| (p.name, p.verdict)).collect();
     (decision.choice, decision.kind, verdicts)
 }

@@ -5,8 +5,8 @@
 //!
 //! Invariant: a lease is never reported as valid when it could have expired.
 
-use crate::log::{Log, read_machine};
-use crate::peer_rpc::{Forwarded, Reply, ask};
+use crate::log::{ReplicatedLog, read_machine};
+use crate::peer_rpc::{PeerReply, PeerRequest, ask};
 use crate::views::holder_session;
 use cryptorun_core::model::scope::Scope;
 use cryptorun_core::types::time::{LogTime, Millis};
@@ -29,29 +29,30 @@ pub struct LogClock {
 
 impl LogClock {
     /// Requests the leader's time, unless the last reading is recent. A failure keeps the last reading.
-    pub async fn refresh(&self, log: &dyn Log, clock: &dyn Clock) {
+    pub async fn refresh(&self, log: &dyn ReplicatedLog, clock: &dyn Clock) {
         let Ok(_alone) = tokio::time::timeout(LEADER_TIMEOUT, self.refreshing.lock()).await else {
             return;
         };
-        let asked = clock.boot();
-        if self.reading().is_some_and(|(_, at)| asked - at < READING_REUSED_FOR) {
+        let requested_at = clock.boot();
+        if self.reading().is_some_and(|(_, at)| requested_at - at < READING_REUSED_FOR) {
             return;
         }
         let leader = log.leadership().borrow().leader;
         let time = match leader.filter(|leader| *leader != log.node()) {
             None => log.log_time(),
-            Some(leader) => match ask(log, leader, &Forwarded::LogTime, LEADER_TIMEOUT).await {
-                Ok(Reply::LogTime(time)) => time,
+            Some(leader) => match ask(log, leader, &PeerRequest::LogTime, LEADER_TIMEOUT).await {
+                Ok(PeerReply::LogTime(time)) => time,
                 _ => None,
             },
         };
         if let Some(time) = time {
-            *self.reading.lock().unwrap_or_else(PoisonError::into_inner) = Some((time, asked));
+            *self.reading.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((time, requested_at));
         }
     }
 
     /// Returns the leases that are certain not to have expired at `now`.
-    pub fn valid_leases(&self, log: &dyn Log, now: BootTime) -> Vec<ValidLease> {
+    pub fn valid_leases(&self, log: &dyn ReplicatedLog, now: BootTime) -> Vec<ValidLease> {
         let Some((then, at)) = self.reading() else { return Vec::new() };
         read_machine(log, |machine, _| {
             let Some(timing) = machine.timing() else { return Vec::new() };

@@ -43,23 +43,23 @@ pub struct ReadContext {
 }
 
 /// Returns the metadata that a read response carries: the leader, index, age and consistency.
-pub fn read_at(machine: &Machine, index: u64, seen: &ReadContext) -> ReadAt {
+pub fn read_at(machine: &Machine, index: u64, context: &ReadContext) -> ReadAt {
     let cluster = machine.cluster();
     let region_of = |node| cluster.and_then(|c| c.config.region_of(node)).cloned();
     // A follower counts voters by their reports in the log, which does not advance without a quorum.
-    let is_alone = seen.consistency == Consistency::Stale && seen.quorum_lost.is_some();
+    let is_alone = context.consistency == Consistency::Stale && context.quorum_lost.is_some();
     ReadAt {
         cluster: cluster.map(|c| c.config.name.clone()).unwrap_or_default(),
-        leader: seen.info.leader.and_then(region_of),
-        term: seen.info.term,
-        index: index.max(seen.info.index),
-        voters_up: if is_alone { seen.voters.up.min(1) } else { seen.voters.up },
-        voters: seen.voters.all,
-        wall: seen.wall,
+        leader: context.info.leader.and_then(region_of),
+        term: context.info.term,
+        index: index.max(context.info.index),
+        voters_up: if is_alone { context.voters.up.min(1) } else { context.voters.up },
+        voters: context.voters.all,
+        wall: context.wall,
         now: machine.now().log,
-        age: seen.info.age,
-        via: seen.via.clone(),
-        consistency: seen.consistency,
+        age: context.info.age,
+        via: context.via.clone(),
+        consistency: context.consistency,
     }
 }
 
@@ -67,13 +67,13 @@ pub fn read_at(machine: &Machine, index: u64, seen: &ReadContext) -> ReadAt {
 pub fn status(
     machine: &Machine,
     index: u64,
-    seen: &ReadContext,
+    context: &ReadContext,
     caller: &Caller,
-    decided: &CandidateCache,
+    candidate_cache: &CandidateCache,
     local: &LocalView,
 ) -> Status {
     let open: Vec<&Promotion> = machine.open_promotions().collect();
-    let diagnoses = diagnoses(machine, seen.quorum_lost);
+    let diagnoses = diagnoses(machine, context.quorum_lost);
     let todo = todo(machine, &open, &diagnoses, caller);
     let mut incidents = incidents(machine, &diagnoses, local);
     for incident in &mut incidents {
@@ -81,7 +81,7 @@ pub fn status(
             todo.iter().filter(|line| is_about(incident, line, &open)).cloned().collect();
     }
     Status {
-        at: read_at(machine, index, seen),
+        at: read_at(machine, index, context),
         incidents,
         todo,
         diagnoses,
@@ -89,7 +89,13 @@ pub fn status(
             .scopes()
             .values()
             .map(|scope| {
-                scope_status((machine, index), scope, seen.wall, caller.operator(), decided)
+                scope_status(
+                    (machine, index),
+                    scope,
+                    context.wall,
+                    caller.operator(),
+                    candidate_cache,
+                )
             })
             .collect(),
         expiring: Vec::new(),
@@ -140,7 +146,7 @@ fn todo(
     let mut mine = Vec::new();
     let mut others = Vec::new();
     for rule in machine.rules().values().filter(|rule| rule.is_open()) {
-        let people = more_people(rule.people_missing());
+        let people = more_people(rule.approvals_missing());
         let line = format!("{} waits for {people}: {}", rule.id, rule.change);
         match can_approve_rule(machine, rule, caller) {
             true => mine.push(line),
@@ -149,7 +155,7 @@ fn todo(
     }
     for promotion in open.iter().filter(|promotion| promotion.state == State::Waiting) {
         let line =
-            format!("{} waits for {}", promotion.id, more_people(promotion.people_missing()));
+            format!("{} waits for {}", promotion.id, more_people(promotion.approvals_missing()));
         if can_approve(machine, promotion, caller) {
             mine.push(line);
         } else {
@@ -202,8 +208,9 @@ pub fn can_approve(machine: &Machine, promotion: &Promotion, caller: &Caller) ->
     let person = machine.cluster().and_then(|c| c.config.people.get(operator));
     promotion.state == State::Waiting
         && !promotion.approvals.contains_key(operator)
-        && person
-            .is_some_and(|p| p.has(Role::Approver, Some(&promotion.scope), Some(&promotion.to)))
+        && person.is_some_and(|p| {
+            p.has_role(Role::Approver, Some(&promotion.scope), Some(&promotion.to))
+        })
 }
 
 /// Returns the users who may approve the promotion and have not yet done so.
@@ -215,7 +222,7 @@ fn approvers(machine: &Machine, promotion: &Promotion) -> Vec<String> {
         .filter(|(id, person)| {
             !id.0.starts_with("service:")
                 && !promotion.approvals.contains_key(*id)
-                && person.has(Role::Approver, Some(&promotion.scope), Some(&promotion.to))
+                && person.has_role(Role::Approver, Some(&promotion.scope), Some(&promotion.to))
         })
         .map(|(id, _)| id.to_string())
         .collect()

@@ -7,7 +7,7 @@
 //! Invariants: an event shows the exact state at its index, and indexes never decrease. A change that is undone within
 //! one batch may be omitted, but the resulting state never is.
 
-use crate::log::{Log, read_machine};
+use crate::log::{ReplicatedLog, read_machine};
 use crate::validity::LogClock;
 use crate::views::live_holder;
 use cryptorun_core::machine::Machine;
@@ -23,22 +23,22 @@ use tokio::sync::watch;
 pub const EVENTS_MAX: usize = 4096;
 
 /// Maximum time between updates of the index that watchers see.
-const SEEN_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's recent lease changes. Clones share the same state.
 #[derive(Clone)]
 pub struct LeaseWatch(Arc<Shared>);
 
 struct Shared {
-    kept: Mutex<Kept>,
+    state: Mutex<LeaseEvents>,
     /// The last log index that was checked for changes.
-    seen: watch::Sender<u64>,
+    checked_index: watch::Sender<u64>,
     clock: LogClock,
 }
 
 #[derive(Default)]
-struct Kept {
-    now: BTreeMap<ScopeId, LeaseState>,
+struct LeaseEvents {
+    current: BTreeMap<ScopeId, LeaseState>,
     events: VecDeque<(u64, LeaseState)>,
     /// Every change after this index is in `events`.
     complete_from: u64,
@@ -46,7 +46,7 @@ struct Kept {
 
 /// The first data that a watcher receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum WatchStart {
     /// Every change after the requested index.
     Changes(Vec<(u64, LeaseState)>),
     /// The full state, because the watcher gave no index.
@@ -58,8 +58,8 @@ pub enum Start {
 impl Default for LeaseWatch {
     fn default() -> Self {
         Self(Arc::new(Shared {
-            kept: Mutex::default(),
-            seen: watch::Sender::new(0),
+            state: Mutex::default(),
+            checked_index: watch::Sender::new(0),
             clock: LogClock::default(),
         }))
     }
@@ -67,35 +67,35 @@ impl Default for LeaseWatch {
 
 impl LeaseWatch {
     /// Spawns a task that tracks lease changes until the log stops.
-    pub fn follow(&self, log: Arc<dyn Log>, spawn: &dyn Spawn) {
+    pub fn follow(&self, log: Arc<dyn ReplicatedLog>, spawn: &dyn Spawn) {
         let this = self.clone();
         let first = read_machine(&*log, |machine, index| (index, states(machine)));
         {
-            let mut kept = this.kept();
-            kept.now = first.1;
+            let mut kept = this.state();
+            kept.current = first.1;
             kept.complete_from = first.0;
-            this.0.seen.send_replace(first.0);
+            this.0.checked_index.send_replace(first.0);
         }
         let mut last_change = log.last_change();
         let task = async move {
             loop {
                 tokio::select! {
                     changed = last_change.changed() => if changed.is_err() { return },
-                    () = tokio::time::sleep(SEEN_EVERY) => {}
+                    () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
                 }
                 let (index, now) = read_machine(&*log, |machine, index| (index, states(machine)));
-                this.note(index, now);
+                this.record(index, now);
             }
         };
         spawn.spawn("lease watch", Box::pin(task));
     }
 
     /// Records the lease states at `index`, and adds an event for each one that changed.
-    pub fn note(&self, index: u64, now: BTreeMap<ScopeId, LeaseState>) {
-        let mut kept = self.kept();
+    pub fn record(&self, index: u64, now: BTreeMap<ScopeId, LeaseState>) {
+        let mut kept = self.state();
         let changed: Vec<LeaseState> = now
             .values()
-            .filter(|state| kept.now.get(&state.scope) != Some(*state))
+            .filter(|state| kept.current.get(&state.scope) != Some(*state))
             .cloned()
             .collect();
         for state in changed {
@@ -106,28 +106,28 @@ impl LeaseWatch {
             }
             kept.events.push_back((index, state));
         }
-        kept.now = now;
+        kept.current = now;
         drop(kept);
-        self.0.seen.send_replace(index);
+        self.0.checked_index.send_replace(index);
     }
 
     /// Returns the data for a watcher that has seen every change up to `from`.
-    pub fn start(&self, from: Option<u64>) -> Start {
-        let kept = self.kept();
-        let index = *self.0.seen.borrow();
-        let state = || kept.now.values().cloned().collect();
+    pub fn start(&self, from: Option<u64>) -> WatchStart {
+        let kept = self.state();
+        let index = *self.0.checked_index.borrow();
+        let state = || kept.current.values().cloned().collect();
         match from {
-            None => Start::Fresh(index, state()),
-            Some(from) if from < kept.complete_from => Start::Gone(index, state()),
-            Some(from) => {
-                Start::Changes(kept.events.iter().filter(|(at, _)| *at > from).cloned().collect())
-            }
+            None => WatchStart::Fresh(index, state()),
+            Some(from) if from < kept.complete_from => WatchStart::Gone(index, state()),
+            Some(from) => WatchStart::Changes(
+                kept.events.iter().filter(|(at, _)| *at > from).cloned().collect(),
+            ),
         }
     }
 
     /// Watches the index up to which changes are known.
-    pub fn seen(&self) -> watch::Receiver<u64> {
-        self.0.seen.subscribe()
+    pub fn checked_index(&self) -> watch::Receiver<u64> {
+        self.0.checked_index.subscribe()
     }
 
     /// Returns the clock that the validity of leases is counted on.
@@ -135,8 +135,8 @@ impl LeaseWatch {
         &self.0.clock
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, LeaseEvents> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -180,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_misses_nothing_or_is_told_so() {
+    fn watcher_gets_all_changes_or_the_full_state() {
         let watch = LeaseWatch::default();
         for epoch in 1..=EVENTS_MAX as u64 + 10 {
-            watch.note(epoch * 2, at(epoch));
+            watch.record(epoch * 2, at(epoch));
         }
         let last = EVENTS_MAX as u64 + 10;
         match watch.start(Some(last * 2 - 4)) {
-            Start::Changes(events) => {
+            WatchStart::Changes(events) => {
                 assert_eq!(
                     events.iter().map(|(i, _)| *i).collect::<Vec<_>>(),
                     [last * 2 - 2, last * 2]
@@ -195,19 +195,19 @@ mod tests {
             }
             other => panic!("{other:?}"),
         }
-        assert!(matches!(watch.start(Some(19)), Start::Gone(index, _) if index == last * 2));
-        assert!(matches!(watch.start(Some(20)), Start::Changes(_)));
-        assert!(matches!(watch.start(None), Start::Fresh(_, state) if state.len() == 1));
+        assert!(matches!(watch.start(Some(19)), WatchStart::Gone(index, _) if index == last * 2));
+        assert!(matches!(watch.start(Some(20)), WatchStart::Changes(_)));
+        assert!(matches!(watch.start(None), WatchStart::Fresh(_, state) if state.len() == 1));
     }
 
     #[test]
-    fn the_same_state_again_is_no_event() {
+    fn unchanged_state_produces_no_event() {
         let watch = LeaseWatch::default();
-        watch.note(1, at(1));
-        watch.note(2, at(1));
+        watch.record(1, at(1));
+        watch.record(2, at(1));
         assert_eq!(
             watch.start(Some(0)),
-            Start::Changes(vec![(1, at(1).into_values().next().unwrap())])
+            WatchStart::Changes(vec![(1, at(1).into_values().next().unwrap())])
         );
     }
 }

@@ -50,11 +50,11 @@ mod upkeep;
 
 pub(crate) use notifications::{SHARED_PAGE_WITHIN, shares_page};
 pub use restore::backup;
-pub use sessions::STALLED_MAX;
+pub use sessions::MAX_STALLED_RENEWALS;
 
 use crate::model::audit::{AuditEntry, AuditHead, Mark};
 use crate::model::break_glass::BrokenGlass;
-use crate::model::command::{Answer, Command, Entry, Initialize, Outcome, codec};
+use crate::model::command::{Command, CommandResult, Entry, Initialize, Outcome, codec};
 use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
 use crate::model::drain::Drain;
 use crate::model::incident::IncidentRecord;
@@ -96,7 +96,7 @@ pub struct Machine {
     pub(crate) preference: Vec<RegionName>,
     pub(crate) receipts: BTreeMap<CallKey, Receipt>,
     pub(crate) drains: BTreeMap<RegionName, Drain>,
-    pub(crate) glass: BTreeMap<PromotionId, BrokenGlass>,
+    pub(crate) unreviewed_break_glass: BTreeMap<PromotionId, BrokenGlass>,
     pub(crate) schedule: BTreeMap<ScopeId, Scheduled>,
     pub(crate) reconciliations: BTreeMap<ScopeId, Reconciliation>,
     pub(crate) retired: BTreeMap<ScopeId, Scope>,
@@ -125,7 +125,7 @@ impl fmt::Debug for Machine {
             .field("preference", &self.preference)
             .field("receipts", &self.receipts)
             .field("drains", &self.drains)
-            .field("glass", &self.glass)
+            .field("glass", &self.unreviewed_break_glass)
             .field("schedule", &self.schedule)
             .field("reconciliations", &self.reconciliations);
         // Omitted when empty: this output is compared with that of earlier releases, which have neither field.
@@ -141,9 +141,9 @@ impl fmt::Debug for Machine {
 
 /// The result of applying one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyOutput {
     /// The response to the proposer.
-    pub answer: Answer,
+    pub answer: CommandResult,
     /// Exactly the records that were written or removed, for the store to persist.
     pub changed: BTreeSet<RecordKey>,
 }
@@ -155,7 +155,7 @@ struct ApplyContext<'a> {
     actor: &'a Actor,
     via: Option<u64>,
     /// Whether the entry may have changed a worker's directives.
-    directs: bool,
+    directives_changed: bool,
     changed: BTreeSet<RecordKey>,
 }
 
@@ -168,13 +168,13 @@ impl ApplyContext<'_> {
         self.changed.insert(key);
     }
 
-    fn direct(&mut self) {
-        self.directs = true;
+    fn mark_directives_changed(&mut self) {
+        self.directives_changed = true;
     }
 
     /// Returns the user who proposed the entry, and refuses any other actor. Does not check the role: `needs` only
     /// appears in the refusal.
-    fn person(&self, needs: Role) -> Result<OperatorId, Refusal> {
+    fn require_user(&self, needs: Role) -> Result<OperatorId, Refusal> {
         match self.actor {
             Actor::Person(id) => Ok(id.clone()),
             other => Err(Refusal::NotAllowed { who: other.to_string(), role: needs }),
@@ -182,7 +182,7 @@ impl ApplyContext<'_> {
     }
 
     /// Refuses any actor other than the leader's controller.
-    fn controller_only(&self) -> Result<(), Refusal> {
+    fn require_controller(&self) -> Result<(), Refusal> {
         match self.actor {
             Actor::Controller => Ok(()),
             other => Err(Refusal::NotAllowed { who: other.to_string(), role: Role::Admin }),
@@ -191,12 +191,12 @@ impl ApplyContext<'_> {
 }
 
 /// How long the response to an idempotent request is kept.
-pub const REQUEST_KEPT: Millis = Millis::mins(24 * 60);
+pub const REQUEST_RETENTION: Millis = Millis::mins(24 * 60);
 /// Replaces the command hashes stored before cluster version 3, which were computed differently. Such a request is
 /// matched by its idempotency key alone.
-const FORGOTTEN: Hash = Hash::ZERO;
+const LEGACY_COMMAND_HASH: Hash = Hash::ZERO;
 /// Maximum number of idempotent requests kept per identity. The oldest is evicted first.
-pub const REQUESTS_EACH: usize = 1024;
+pub const MAX_REQUESTS_PER_IDENTITY: usize = 1024;
 
 impl Machine {
     /// Returns the time of the last applied entry.
@@ -266,7 +266,7 @@ impl Machine {
     }
 
     /// Applies one committed entry. The same machine and entry give the same result on every node.
-    pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
+    pub fn apply(&mut self, index: u64, entry: &Entry) -> ApplyOutput {
         let log = self.clock.now.log.max(entry.stamp.log); // A new leader's clock may lag.
         self.clock.now = Stamp { log, wall: entry.stamp.wall };
         let mut context = ApplyContext {
@@ -274,18 +274,18 @@ impl Machine {
             at: self.clock.now,
             actor: &entry.actor,
             via: entry.via,
-            directs: false,
+            directives_changed: false,
             changed: BTreeSet::from([RecordKey::Clock]),
         };
         self.expire(&mut context);
-        let answer = match self.recall(entry) {
+        let answer = match self.stored_response(entry) {
             Some(earlier) => earlier,
             None => {
                 let answer = self.dispatch(&mut context, &entry.command);
                 if let Err(refusal) = &answer {
                     self.audit_refusal(&mut context, &entry.command, refusal);
                 }
-                self.remember(&mut context, entry, &answer);
+                self.store_response(&mut context, entry, &answer);
                 answer
             }
         };
@@ -293,51 +293,54 @@ impl Machine {
         if context.changed.contains(&RecordKey::Cluster) {
             self.index.invalidate_expiry(); // Lease times may have changed.
         }
-        if self.changes_state(&entry.command, &context) || self.index.is_unknown() {
+        if self.changes_state(&entry.command, &context) || self.index.is_last_change_unknown() {
             self.index.set_last_change(index);
         }
-        Applied { answer, changed: context.changed }
+        ApplyOutput { answer, changed: context.changed }
     }
 
     /// Returns whether an entry changed more than the time and a session's own report. Reports do count as a change
     /// while their scope has no lease, is reserved or is moving.
     fn changes_state(&self, command: &Command, context: &ApplyContext) -> bool {
-        let plain = match command {
+        let is_routine = match command {
             Command::Tick => context.changed.len() == 1, // The clock's record.
             other => !self.may_change_state(other),
         };
-        !plain || context.directs
+        !is_routine || context.directives_changed
     }
 
     /// Returns whether a command may do more than advance the time, record an access denial or a notification result,
     /// or renew scopes that are leased and neither reserved nor moving.
     pub fn may_change_state(&self, command: &Command) -> bool {
-        let at_rest = |scope: &Scope| {
+        let is_stable = |scope: &Scope| {
             scope.lease.is_some() && scope.reservation.is_none() && scope.moving.is_none()
         };
         match command {
             Command::Renew(renew) => {
                 let mut scopes = renew.report.scopes.keys().filter_map(|id| self.scopes.get(id));
-                !scopes.all(at_rest)
+                !scopes.all(is_stable)
             }
             Command::Tick | Command::TurnedAway(_) | Command::NotificationResult(_) => false,
             _ => true,
         }
     }
 
-    fn dispatch(&mut self, context: &mut ApplyContext, command: &Command) -> Answer {
+    fn dispatch(&mut self, context: &mut ApplyContext, command: &Command) -> CommandResult {
         match command {
-            Command::Found(found) => return self.found(context, found),
+            Command::Found(found) => return self.create_cluster(context, found),
             Command::Initialize(init) => return self.initialize(context, init),
             Command::Restore(restore) => return self.restore(context, restore),
             _ => {}
         }
         let Some(cluster) = &self.cluster else { return Err(Refusal::NotFounded) };
-        if command.since() > cluster.version {
-            return Err(Refusal::Version { needs: command.since(), has: cluster.version });
+        if command.min_cluster_version() > cluster.version {
+            return Err(Refusal::Version {
+                needs: command.min_cluster_version(),
+                has: cluster.version,
+            });
         }
         match command {
-            Command::Found(found) => self.found(context, found),
+            Command::Found(found) => self.create_cluster(context, found),
             Command::Initialize(init) => self.initialize(context, init),
             Command::Restore(restore) => self.restore(context, restore),
             Command::OpenSession(open) => self.open_session(context, open),
@@ -368,19 +371,19 @@ impl Machine {
                 self.tick(context);
                 Ok(Outcome::Done)
             }
-            Command::ProposeRules(ask) => self.propose_rules(context, ask),
+            Command::ProposeRules(proposal) => self.propose_rules(context, proposal),
             Command::ApproveRules(approve) => self.approve_rules(context, approve),
             Command::DenyRules(deny) => self.deny_rules(context, deny),
             Command::CancelRules(cancel) => self.cancel_rules(context, cancel),
             Command::SetNodeAddress(address) => self.set_node_address(context, address),
             Command::PreferLeader(prefer) => self.prefer_leader(context, prefer),
             Command::RemoveNode(leave) => self.remove_node(context, leave),
-            Command::TurnedAway(away) => self.audit_access_denial(context, away),
+            Command::TurnedAway(denial) => self.audit_access_denial(context, denial),
             Command::NotificationResult(result) => self.notification_result(context, result),
             Command::RestoreRegion(restore) => self.restore_region(context, restore),
-            Command::BreakGlass(word) => self.break_glass(context, word),
+            Command::BreakGlass(glass_request) => self.break_glass(context, glass_request),
             Command::ReviewGlass(review) => self.review_break_glass(context, review),
-            Command::Reconcile(ask) => self.reconcile(context, ask),
+            Command::Reconcile(proposal) => self.reconcile(context, proposal),
             Command::ClaimReview(claim) => self.claim_review(context, claim),
             Command::AuditDataAct(act) => self.audit_data_act(context, act),
             Command::CompareTrades(compared) => self.compare_trades(context, compared),
@@ -389,20 +392,20 @@ impl Machine {
         }
     }
 
-    fn initialize(&mut self, context: &mut ApplyContext, init: &Initialize) -> Answer {
+    fn initialize(&mut self, context: &mut ApplyContext, init: &Initialize) -> CommandResult {
         if !(CLUSTER_VERSION_MIN..=CLUSTER_VERSION).contains(&init.version) {
             return Err(Refusal::Version { needs: init.version, has: CLUSTER_VERSION });
         }
-        self.found(context, &init.cluster)?;
+        self.create_cluster(context, &init.cluster)?;
         self.raise_version(context, init.version);
         Ok(Outcome::Done)
     }
 
-    fn found(
+    fn create_cluster(
         &mut self,
         context: &mut ApplyContext,
         found: &crate::model::command::Found,
-    ) -> Answer {
+    ) -> CommandResult {
         if let Some(cluster) = &self.cluster {
             return Err(Refusal::AlreadyFounded { id: cluster.id });
         }
@@ -420,17 +423,17 @@ impl Machine {
         self.clock.next_promotion = 1;
         self.clock.next_review = 1;
         context.touch(RecordKey::Cluster);
-        self.note(context, "found", &found.id.to_string(), &detail);
+        self.append_audit(context, "found", &found.id.to_string(), &detail);
         Ok(Outcome::Done)
     }
 
     /// Returns the stored response to a repeated request. Refuses a different command under the same idempotency key.
-    fn recall(&self, entry: &Entry) -> Option<Answer> {
+    fn stored_response(&self, entry: &Entry) -> Option<CommandResult> {
         let key = entry.request.as_ref()?;
         let earlier = self.requests.get(key)?;
         // One release hashed the escalation ladder under another type name.
         let renamed = || format!("{:?}", entry.command).replace("Rung {", "EscalationLevel {");
-        let same = earlier.command == FORGOTTEN
+        let same = earlier.command == LEGACY_COMMAND_HASH
             || earlier.command == self.hash_of(&entry.command)
             || (!self.has_cluster_version(3) && earlier.command == Hash::of(renamed().as_bytes()));
         Some(match same {
@@ -448,9 +451,15 @@ impl Machine {
         }
     }
 
-    fn remember(&mut self, context: &mut ApplyContext, entry: &Entry, answer: &Answer) {
+    fn store_response(
+        &mut self,
+        context: &mut ApplyContext,
+        entry: &Entry,
+        answer: &CommandResult,
+    ) {
         let Some(key) = &entry.request else { return };
-        if let Some(oldest) = self.index.surplus(&key.identity, REQUESTS_EACH) {
+        if let Some(oldest) = self.index.request_to_evict(&key.identity, MAX_REQUESTS_PER_IDENTITY)
+        {
             self.forget_request(&oldest);
             context.touch(RecordKey::Request(oldest));
         }
@@ -462,7 +471,7 @@ impl Machine {
             at: context.at,
             answer: answer.clone(),
         };
-        self.index.remembered(&request);
+        self.index.add_request(&request);
         self.requests.insert(key.clone(), request);
     }
 
@@ -481,7 +490,7 @@ impl Machine {
         id: &ScopeId,
         change: impl FnOnce(&mut Scope),
     ) {
-        let run_out = self.timing().map(|timing| timing.expiry()).unwrap_or_default();
+        let lease_duration = self.timing().map(|timing| timing.expiry()).unwrap_or_default();
         if let Some(scope) = self.scopes.get_mut(id) {
             let phase = scope.phase.clone();
             let holder = scope.lease.as_ref().map(|lease| lease.holder.clone());
@@ -491,13 +500,15 @@ impl Machine {
             }
             scope.rev = context.index;
             let now = scope.lease.as_ref().map(|lease| &lease.holder);
-            self.index.passed(id, holder.as_ref(), now);
+            self.index.update_holder(id, holder.as_ref(), now);
             if now != holder.as_ref() {
                 let session = now.and_then(|key| self.sessions.get(key));
-                self.index.ends(session.map(|s| s.renewed_at + run_out).unwrap_or_default());
+                self.index.schedule_expiry_scan(
+                    session.map(|s| s.renewed_at + lease_duration).unwrap_or_default(),
+                );
             }
             context.touch(RecordKey::Scope(id.clone()));
-            context.direct();
+            context.mark_directives_changed();
         }
     }
 
@@ -532,7 +543,7 @@ impl Machine {
             }
             RecordKey::Receipt(key) => self.receipts.get(key).map(RecordRef::Receipt),
             RecordKey::Drain(region) => self.drains.get(region).map(RecordRef::Drain),
-            RecordKey::Glass(id) => self.glass.get(id).map(RecordRef::Glass),
+            RecordKey::Glass(id) => self.unreviewed_break_glass.get(id).map(RecordRef::Glass),
             RecordKey::Scheduled(id) => self.schedule.get(id).map(RecordRef::Scheduled),
             RecordKey::Reconciliation(id) => {
                 self.reconciliations.get(id).map(RecordRef::Reconciliation)
@@ -564,7 +575,7 @@ impl Machine {
         }
         keys.extend(self.receipts.keys().cloned().map(RecordKey::Receipt));
         keys.extend(self.drains.keys().cloned().map(RecordKey::Drain));
-        keys.extend(self.glass.keys().copied().map(RecordKey::Glass));
+        keys.extend(self.unreviewed_break_glass.keys().copied().map(RecordKey::Glass));
         keys.extend(self.schedule.keys().cloned().map(RecordKey::Scheduled));
         keys.extend(self.reconciliations.keys().cloned().map(RecordKey::Reconciliation));
         if !self.audit_marks.is_empty() {
@@ -577,7 +588,7 @@ impl Machine {
 
     /// Inserts a stored record. Loading every record of [`Machine::keys`] rebuilds the state machine.
     pub fn load(&mut self, record: Record) {
-        self.index.loaded();
+        self.index.mark_loaded();
         match record {
             Record::Clock(clock) => self.clock = clock,
             Record::Cluster(cluster) => {
@@ -600,7 +611,7 @@ impl Machine {
             }
             Record::Request(request) => {
                 self.forget_request(&request.key);
-                self.index.remembered(&request);
+                self.index.add_request(&request);
                 self.requests.insert(request.key.clone(), request);
             }
             Record::Review(review) => {
@@ -619,7 +630,9 @@ impl Machine {
                 self.index_record(&key);
             }
             Record::Drain(drain) => drop(self.drains.insert(drain.region.clone(), drain)),
-            Record::Glass(glass) => drop(self.glass.insert(glass.promotion, glass)),
+            Record::Glass(glass) => {
+                drop(self.unreviewed_break_glass.insert(glass.promotion, glass))
+            }
             Record::Scheduled(it) => drop(self.schedule.insert(it.scope.clone(), it)),
             Record::Reconciliation(it) => {
                 drop(self.reconciliations.insert(it.scope.clone(), it));

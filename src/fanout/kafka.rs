@@ -17,29 +17,29 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 /// The name of the header that holds a message's id.
-const ID: &str = "id";
+const ID_HEADER: &str = "id";
 
 /// Messages read from the end of each partition. Far more than a worker sends before it records its progress.
-const NEWEST: i64 = 10_000;
+const DEDUP_WINDOW_MESSAGES: i64 = 10_000;
 
 /// A broker response that takes longer than this is considered lost.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Kafka {
     config: ClientConfig,
     topic: String,
     producer: FutureProducer,
-    known: Mutex<Known>,
+    stored_ids: Mutex<Known>,
 }
 
 /// The ids already in the topic that upcoming messages may duplicate.
-enum Known {
+enum StoredIds {
     /// The topic must be read before the next publish.
-    Unread,
+    Unknown,
     Ids(HashSet<String>),
     /// Publishing has moved past all previously stored messages, so no duplicates remain.
-    Passed,
+    CaughtUp,
 }
 
 pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String> {
@@ -61,7 +61,7 @@ pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String
 }
 
 /// Reads a librdkafka properties file with one `name=value` per line.
-fn properties(path: &Path) -> Result<Vec<(String, String)>, String> {
+fn read_properties(path: &Path) -> Result<Vec<(String, String)>, String> {
     let text = std::fs::read_to_string(path);
     let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
@@ -77,8 +77,8 @@ fn properties(path: &Path) -> Result<Vec<(String, String)>, String> {
 
 impl Kafka {
     /// Loads the ids of the topic's newest messages, if they are unknown.
-    async fn ask(&self, known: &mut Known) -> Result<(), String> {
-        if let Known::Unread = known {
+    async fn load_stored_ids(&self, stored_ids: &mut Known) -> Result<(), String> {
+        if let Known::Unread = stored_ids {
             let (config, topic) = (self.config.clone(), self.topic.clone());
             let newest = tokio::task::spawn_blocking(move || newest(&config, &topic)).await;
             let newest = newest.map_err(|error| error.to_string())?;
@@ -91,7 +91,7 @@ impl Kafka {
                 };
                 format!("cannot read topic {} to detect duplicates{hint}: {error}", self.topic)
             };
-            *known = Known::Ids(newest.map_err(unreadable)?);
+            *stored_ids = StoredIds::Ids(newest.map_err(unreadable)?);
         }
         Ok(())
     }
@@ -119,26 +119,26 @@ impl Kafka {
 #[async_trait]
 impl Broker for Kafka {
     async fn publish(&self, messages: &[Message]) -> Result<(), String> {
-        let mut known = self.known.lock().await;
-        self.ask(&mut known).await?;
-        let is_new = |message: &&Message| match &*known {
-            Known::Ids(ids) => !ids.contains(&message.id),
+        let mut stored_ids = self.known.lock().await;
+        self.ask(&mut stored_ids).await?;
+        let is_new = |message: &&Message| match &*stored_ids {
+            StoredIds::Ids(ids) => !ids.contains(&message.id),
             Known::Unread | Known::Passed => true,
         };
         let new: Vec<&Message> = messages.iter().filter(is_new).collect();
-        let has_some = new.len() < messages.len();
+        let has_duplicates = new.len() < messages.len();
         let sent = self.send(&new).await;
         if sent.is_err() {
-            *known = Known::Unread;
-        } else if !has_some && !messages.is_empty() {
-            *known = Known::Passed;
+            *stored_ids = Known::Unread;
+        } else if !has_duplicates && !messages.is_empty() {
+            *stored_ids = Known::Passed;
         }
         sent
     }
 }
 
 /// Returns the ids of the topic's newest messages. Blocks.
-fn newest(config: &ClientConfig, topic: &str) -> Result<HashSet<String>, KafkaError> {
+fn read_newest_ids(config: &ClientConfig, topic: &str) -> Result<HashSet<String>, KafkaError> {
     let mut config = config.clone();
     config
         .set("group.id", "cryptorun")
@@ -163,16 +163,16 @@ fn newest(config: &ClientConfig, topic: &str) -> Result<HashSet<String>, KafkaEr
         }
     }
     consumer.assign(&from)?;
-    let (mut ids, mut heard) = (HashSet::new(), Instant::now());
+    let (mut ids, mut last_received) = (HashSet::new(), Instant::now());
     while !ends.is_empty() {
         // `poll` may also return `None` for an internal event, so `None` alone is not a timeout.
         let Some(message) = consumer.poll(POLL_INTERVAL) else {
-            if heard.elapsed() > ANSWER_WITHIN {
+            if last_received.elapsed() > ANSWER_WITHIN {
                 return Err(KafkaError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut));
             }
             continue;
         };
-        heard = Instant::now();
+        last_received = Instant::now();
         let message = message?;
         ids.extend(id(&message));
         if ends.get(&message.partition()).is_some_and(|end| message.offset() + 1 >= *end) {
@@ -182,7 +182,7 @@ fn newest(config: &ClientConfig, topic: &str) -> Result<HashSet<String>, KafkaEr
     Ok(ids)
 }
 
-fn id(message: &BorrowedMessage<'_>) -> Option<String> {
+fn message_id(message: &BorrowedMessage<'_>) -> Option<String> {
     let headers = message.headers()?;
     let id = headers.iter().find(|header| header.key == ID)?.value?;
     std::str::from_utf8(id).ok().map(str::to_owned)

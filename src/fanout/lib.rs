@@ -18,7 +18,7 @@ pub const HAS_NATS: bool = cfg!(feature = "nats");
 pub const HAS_KAFKA: bool = cfg!(feature = "kafka");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
+pub struct BrokerMessage {
     /// The deduplication id, which is the same for every sender and every retry.
     pub id: String,
     /// `VENUE.BASE-QUOTE`: the key in Kafka, and the end of the subject in NATS.
@@ -33,7 +33,7 @@ pub trait Broker: Send + Sync {
     ///
     /// # Errors
     /// Some messages may have been stored, and this client may be unusable: connect again and resend all of them.
-    async fn publish(&self, messages: &[Message]) -> Result<(), String>;
+    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), String>;
 
     /// Describes each setting of the broker that weakens the delivery guarantees.
     fn warnings(&self) -> Vec<String> {
@@ -90,12 +90,12 @@ pub struct KafkaSettings {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum BrokerTarget {
     Nats(NatsSettings),
     Kafka(KafkaSettings),
 }
 
-impl Target {
+impl BrokerTarget {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Nats(_) => "nats",

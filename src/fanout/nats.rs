@@ -1,6 +1,6 @@
 //! Publishes to NATS JetStream.
 
-use crate::{Broker, ClientCertificate, Message, NatsLogin, NatsSettings};
+use crate::{Broker, BrokerMessage, ClientCertificate, NatsLogin, NatsSettings};
 use async_nats::ConnectOptions;
 use async_nats::jetstream::context::PublishError;
 use async_nats::jetstream::message::PublishMessage;
@@ -40,7 +40,7 @@ pub async fn connect(settings: &NatsSettings) -> Result<Arc<dyn Broker>, String>
     };
     let opened = context.get_or_create_stream(wanted.clone()).await;
     let opened = opened.map_err(|error| format!("cannot open stream {stream}: {error}"))?;
-    let warnings = shortcomings(&opened.cached_info().config, &wanted);
+    let warnings = config_warnings(&opened.cached_info().config, &wanted);
     Ok(Arc::new(Nats { context, subject: subject.clone(), warnings }))
 }
 
@@ -71,7 +71,7 @@ fn read_secret(file: &Path) -> Result<String, String> {
 }
 
 /// Describes where an existing stream is weaker than the one that the worker would have created.
-fn shortcomings(actual: &Config, wanted: &Config) -> Vec<String> {
+fn config_warnings(actual: &Config, wanted: &Config) -> Vec<String> {
     let Config { name, duplicate_window, num_replicas, .. } = actual;
     let mut found = Vec::new();
     if *duplicate_window < wanted.duplicate_window {
@@ -90,14 +90,14 @@ fn shortcomings(actual: &Config, wanted: &Config) -> Vec<String> {
 }
 
 impl Nats {
-    async fn send(&self, messages: &[Message]) -> Result<(), PublishError> {
+    async fn send(&self, messages: &[BrokerMessage]) -> Result<(), PublishError> {
         let mut stored = Vec::with_capacity(messages.len());
-        for Message { id, subject, headers, body } in messages {
+        for BrokerMessage { id, subject, headers, body } in messages {
             let mut message = PublishMessage::build().message_id(id).payload(body.clone());
             for (name, value) in headers {
                 message = message.header(*name, value.as_str());
             }
-            let subject = format!("{}.{}", self.subject, two_tokens(subject));
+            let subject = format!("{}.{}", self.subject, escape_pair_dots(subject));
             stored.push(self.context.send_publish(subject, message).await?);
         }
         for stored in stored {
@@ -109,7 +109,7 @@ impl Nats {
 
 #[async_trait]
 impl Broker for Nats {
-    async fn publish(&self, messages: &[Message]) -> Result<(), String> {
+    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), String> {
         let sent = tokio::time::timeout(PUBLISH_TIMEOUT, self.send(messages)).await;
         let sent = sent.map_err(|_| format!("no acknowledgement within {PUBLISH_TIMEOUT:?}"))?;
         sent.map_err(|error| error.to_string())
@@ -121,7 +121,7 @@ impl Broker for Nats {
 }
 
 /// Replaces the dots in the pair of `VENUE.PAIR`, so that `VENUE.*` matches every pair. No symbol has a `_`.
-fn two_tokens(subject: &str) -> String {
+fn escape_pair_dots(subject: &str) -> String {
     match subject.split_once('.') {
         Some((venue, pair)) => format!("{venue}.{}", pair.replace('.', "_")),
         None => subject.to_owned(),

@@ -12,16 +12,16 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::decimal::SCALE_MAX;
-use super::fields::{Fields, read, scale_of_step};
+use super::fields::{FieldParser, read, scale_of_step};
 use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, Cursor, DecodeError, LATEST_TRADES, Paging, TradePage,
-    UpdateRange, Venue, VenueEvent,
+    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES, Paging, TradeCursor, TradePage,
+    UpdateRange, VenueAdapter, VenueEvent,
 };
 
 /// The maximum number of trades in one REST response.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 /// Keeps a request below 4 kB; larger ones have been ignored without an answer.
 const STREAMS_PER_REQUEST: usize = 80;
@@ -35,7 +35,7 @@ pub struct Binance {
     pairs: BTreeMap<String, Instrument>,
     requests: u64,
     /// Unanswered subscription requests by request id, because a response contains only that id.
-    asked: BTreeMap<u64, (Channel, Vec<Symbol>)>,
+    pending_subscriptions: BTreeMap<u64, (Channel, Vec<Symbol>)>,
 }
 
 /// A WebSocket message: stream data, or the response to a request.
@@ -129,7 +129,7 @@ impl Binance {
         let streams: Vec<String> = symbols.iter().map(stream).collect();
         self.requests += 1;
         if method == "SUBSCRIBE" {
-            self.asked.insert(self.requests, (channel, symbols.to_vec()));
+            self.pending_subscriptions.insert(self.requests, (channel, symbols.to_vec()));
         }
         vec![json!({ "method": method, "params": streams, "id": self.requests }).to_string()]
     }
@@ -139,10 +139,10 @@ impl Binance {
         self.pairs.get(name).ok_or(unknown)
     }
 
-    fn answer(&mut self, envelope: Envelope<'_>, out: &mut Vec<VenueEvent>) {
-        let asked = envelope.id.and_then(|id| self.asked.remove(&id));
+    fn decode_response(&mut self, envelope: Envelope<'_>, out: &mut Vec<VenueEvent>) {
+        let pending = envelope.id.and_then(|id| self.pending_subscriptions.remove(&id));
         let refusal = envelope.error.map(|error| error.msg).or(envelope.msg);
-        match (envelope.id, asked, refusal) {
+        match (envelope.id, pending, refusal) {
             (_, Some((channel, symbols)), Some(reason)) => {
                 out.push(VenueEvent::RequestRefused {
                     channel,
@@ -174,12 +174,12 @@ fn name(symbol: &Symbol) -> String {
 fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
     let taker = if data.m { Side::Sell } else { Side::Buy };
     let at_us = data.at_ms.checked_mul(1_000);
-    let fields = Fields { channel: Channel::Trade, instrument };
+    let fields = FieldParser { channel: Channel::Trade, instrument };
     fields.trade(VenueId::Binance, data.a, (data.p, data.q), Some(taker), at_us)
 }
 
 fn levels(instrument: &Instrument, data: &[(&str, &str)]) -> Result<Vec<Level>, DecodeError> {
-    let fields = Fields { channel: Channel::Book, instrument };
+    let fields = FieldParser { channel: Channel::Book, instrument };
     data.iter().map(|(price, qty)| fields.level(price, qty)).collect()
 }
 
@@ -196,7 +196,7 @@ fn weight(path: &str) -> u32 {
     }
 }
 
-impl Venue for Binance {
+impl VenueAdapter for Binance {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             venue: VenueId::Binance,
@@ -204,10 +204,10 @@ impl Venue for Binance {
             // A connection may have 1 024 streams, and each pair needs two.
             pairs_max: 500,
             pairs_per_request: STREAMS_PER_REQUEST,
-            paging: Paging::Forwards(PAGE as u64),
-            lives_for: Some(Duration::from_secs(24 * 3_600)),
-            lists_pairs: false,
-            cuts_books: false,
+            paging: Paging::Forwards(PAGE_SIZE as u64),
+            max_connection_age: Some(Duration::from_secs(24 * 3_600)),
+            streams_instruments: false,
+            truncates_books: false,
             // The venue responds to every ping.
             silence_max: Duration::from_secs(15),
             quiet_max: Duration::from_secs(15),
@@ -224,12 +224,12 @@ impl Venue for Binance {
         }
     }
 
-    fn anew(&self) -> Box<dyn Venue> {
+    fn new_instance(&self) -> Box<dyn VenueAdapter> {
         Box::<Self>::default()
     }
 
-    fn hello(&mut self) -> Vec<String> {
-        self.asked.clear();
+    fn opening_messages(&mut self) -> Vec<String> {
+        self.pending_subscriptions.clear();
         Vec::new()
     }
 
@@ -251,7 +251,7 @@ impl Venue for Binance {
         let envelope: Envelope<'_> =
             serde_json::from_slice(frame).map_err(|source| DecodeError::NotJson { source })?;
         let Some((stream, data)) = envelope.stream.zip(envelope.data) else {
-            self.answer(envelope, out);
+            self.decode_response(envelope, out);
             return Ok(());
         };
         match stream.split_once('@').map(|(_, kind)| kind) {
@@ -269,7 +269,7 @@ impl Venue for Binance {
                     bids: levels(pair, &data.b)?,
                     asks: levels(pair, &data.a)?,
                     checksum: None,
-                    place: Some(UpdateRange {
+                    update_range: Some(UpdateRange {
                         after: data.first.saturating_sub(1),
                         last: data.last,
                     }),
@@ -284,16 +284,16 @@ impl Venue for Binance {
         Ok(())
     }
 
-    fn learn(&mut self, instrument: Instrument) {
+    fn set_instrument(&mut self, instrument: Instrument) {
         self.pairs.insert(name(&instrument.symbol), instrument);
     }
 
-    fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String> {
+    fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
         let from = match from.id {
             Some(id) => format!("fromId={id}"),
             None => format!("startTime={}", from.at_us / 1_000),
         };
-        Some(format!("/api/v3/aggTrades?symbol={}&{from}&limit={PAGE}", name(symbol)))
+        Some(format!("/api/v3/aggTrades?symbol={}&{from}&limit={PAGE_SIZE}", name(symbol)))
     }
 
     fn latest_trades_path(&self, symbol: &Symbol) -> String {
@@ -303,7 +303,7 @@ impl Venue for Binance {
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
         let pair = self.pair(Channel::Trade, &name(symbol))?;
         let rows: Vec<&RawValue> = read(Channel::Trade, body)?;
-        Ok(TradePage::read(&rows, PAGE, |row| trade(pair, &read(Channel::Trade, row)?)))
+        Ok(TradePage::read(&rows, PAGE_SIZE, |row| trade(pair, &read(Channel::Trade, row)?)))
     }
 
     fn pairs_path(&self) -> &'static str {
@@ -316,7 +316,8 @@ impl Venue for Binance {
         let instrument = |pair: PairData| {
             let lot = pair.filters.iter().find(|filter| filter.filter_type == "LOT_SIZE")?;
             Some(Instrument {
-                symbol: Symbol::exact(&format!("{}/{}", pair.base_asset, pair.quote_asset)).ok()?,
+                symbol: Symbol::parse_exact(&format!("{}/{}", pair.base_asset, pair.quote_asset))
+                    .ok()?,
                 price_scale: Some(pair.quote_precision).filter(|scale| *scale <= SCALE_MAX)?,
                 qty_scale: scale_of_step(lot.step_size.as_deref()?)?,
                 status: match pair.status.as_str() {
@@ -343,7 +344,7 @@ impl Venue for Binance {
             bids: levels(pair, &listing.bids)?,
             asks: levels(pair, &listing.asks)?,
             checksum: None,
-            place: Some(UpdateRange { after: listing.last, last: listing.last }),
+            update_range: Some(UpdateRange { after: listing.last, last: listing.last }),
             at_us: None,
         })
     }

@@ -29,18 +29,18 @@ pub struct Book {
 impl Book {
     /// Creates a book that the venue truncates to `depth` levels per side.
     pub fn new(depth: usize) -> Self {
-        Self { window: Some(depth), ..Self::of_all_levels() }
+        Self { window: Some(depth), ..Self::with_full_depth() }
     }
 
     /// Creates a book that keeps every level it receives.
-    pub fn of_all_levels() -> Self {
+    pub fn with_full_depth() -> Self {
         let (asks, bids) = (BTreeMap::new(), BTreeMap::new());
         Self { window: None, asks, bids, bid_end: None, ask_end: None }
     }
 
     /// Replaces the book with a complete snapshot.
-    pub fn restart(&mut self, bids: &[Level], asks: &[Level]) {
-        *self = Self { window: self.window, ..Self::of_all_levels() };
+    pub fn load_snapshot(&mut self, bids: &[Level], asks: &[Level]) {
+        *self = Self { window: self.window, ..Self::with_full_depth() };
         self.apply(bids, asks);
     }
 
@@ -71,7 +71,7 @@ impl Book {
     }
 
     /// Returns whether a truncated side has so few known levels left that the book needs a new snapshot.
-    pub fn runs_short(&self) -> bool {
+    pub fn needs_refill(&self) -> bool {
         (self.bid_end.is_some() && self.bids.len() <= REFILL_AT)
             || (self.ask_end.is_some() && self.asks.len() <= REFILL_AT)
     }
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn levels_beyond_the_depth_are_cut_after_the_whole_message() {
         let mut book = Book::new(2);
-        book.restart(&[level(9, 1), level(8, 1)], &[level(11, 1), level(12, 1)]);
+        book.load_snapshot(&[level(9, 1), level(8, 1)], &[level(11, 1), level(12, 1)]);
         // One update adds price 10 and deletes price 9, so price 8 never leaves the window.
         book.apply(&[level(10, 1), level(9, 0)], &[]);
         assert_eq!(book.bids().map(|l| l.price).collect::<Vec<_>>(), [10, 8]);
@@ -136,24 +136,24 @@ mod tests {
     }
 
     #[test]
-    fn the_later_of_two_equal_levels_counts() {
+    fn later_entry_for_the_same_price_wins() {
         let mut book = Book::new(10);
         book.apply(&[level(9, 1), level(9, 5)], &[level(11, 2), level(11, 0)]);
         assert_eq!((book.best_bid(), book.best_ask()), (Some(level(9, 5)), None));
     }
 
     #[test]
-    fn a_truncated_book_is_exact_as_far_as_it_goes_and_asks_for_a_refill() {
+    fn truncated_book_stays_exact_and_requests_refills() {
         let random = SeededRandom::new(7);
         let draw = |below| i64::try_from(random.below(below)).expect("a small number");
-        let (mut kept, mut all) = (Book::of_all_levels(), Book::of_all_levels());
+        let (mut kept, mut all) = (Book::with_full_depth(), Book::with_full_depth());
         let dense: Vec<Level> = (0..200).map(|price| level(price, 1)).collect();
-        all.restart(&dense, &dense);
+        all.load_snapshot(&dense, &dense);
         let mut refills = 0;
         for step in 0..20_000 {
-            if step == 0 || kept.runs_short() {
+            if step == 0 || kept.needs_refill() {
                 let bids: Vec<_> = all.bids().take(40).collect();
-                kept.restart(&bids, &all.asks().take(40).collect::<Vec<_>>());
+                kept.load_snapshot(&bids, &all.asks().take(40).collect::<Vec<_>>());
                 kept.truncated_at(40);
                 refills += 1;
             }
@@ -171,19 +171,19 @@ mod tests {
 
     #[test]
     fn a_complete_book_keeps_every_level_however_far_the_price_moves() {
-        let mut book = Book::of_all_levels();
+        let mut book = Book::with_full_depth();
         let bids: Vec<Level> = (1..=40_000).map(|price| level(price, 1)).collect();
-        book.restart(&bids, &[level(50_000, 1)]);
+        book.load_snapshot(&bids, &[level(50_000, 1)]);
         let swept: Vec<Level> = (11..=40_000).map(|price| level(price, 0)).collect();
         book.apply(&swept, &[]);
-        assert_eq!((book.best_bid(), book.runs_short()), (Some(level(10, 1)), false));
+        assert_eq!((book.best_bid(), book.needs_refill()), (Some(level(10, 1)), false));
     }
 
     #[test]
-    fn a_restart_keeps_no_level_from_before() {
+    fn snapshot_replaces_all_earlier_levels() {
         let mut book = Book::new(10);
-        book.restart(&[level(9, 1)], &[level(11, 1)]);
-        book.restart(&[level(7, 1)], &[]);
+        book.load_snapshot(&[level(9, 1)], &[level(11, 1)]);
+        book.load_snapshot(&[level(7, 1)], &[]);
         assert_eq!(book.level_count(), (1, 0));
         assert_eq!(book.best_bid(), Some(level(7, 1)));
     }

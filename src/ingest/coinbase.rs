@@ -11,23 +11,23 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::fields::{Fields, dashed, from_dashed, read, scale_of_step};
+use super::fields::{FieldParser, dashed, from_dashed, read, scale_of_step};
 use super::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, Cursor, DecodeError, LATEST_TRADES, Paging, TradePage,
-    Venue, VenueEvent,
+    BookMessage, Capabilities, Channel, DecodeError, LATEST_TRADES, Paging, TradeCursor, TradePage,
+    VenueAdapter, VenueEvent,
 };
 use super::venue_time::rfc3339_us;
 
 /// The maximum number of trades in one REST response.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub struct Coinbase {
     pairs: BTreeMap<Symbol, Instrument>,
     /// The expected sequence number of the next frame; `None` before the first frame.
-    next: Option<u64>,
+    next_sequence: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -128,7 +128,7 @@ fn events<'a, T: Deserialize<'a>>(
 }
 
 fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
-    let fields = Fields { channel: Channel::Trade, instrument };
+    let fields = FieldParser { channel: Channel::Trade, instrument };
     let id = data.trade_id.get().trim_matches('"').parse();
     let id = id.map_err(|_| fields.malformed("trade_id"))?;
     let taker = match data.side {
@@ -158,7 +158,7 @@ impl Coinbase {
                 out.push(VenueEvent::Heartbeat);
                 out.extend(at_us.map(|at_us| VenueEvent::Time { at_us }));
             }
-            Some("subscriptions") => subscribed(envelope, out)?,
+            Some("subscriptions") => decode_subscriptions(envelope, out)?,
             Some("l2_data") => self.books(envelope, at_us, out)?,
             Some("market_trades") => self.trades(envelope, out)?,
             Some("ticker" | "ticker_batch" | "candles" | "status") => out.push(VenueEvent::Ignored),
@@ -181,7 +181,7 @@ impl Coinbase {
         let channel = Channel::Book;
         for event in events::<BookEvent<'_>>(channel, envelope)? {
             let instrument = self.pair(channel, event.product_id)?;
-            let fields = Fields { channel, instrument };
+            let fields = FieldParser { channel, instrument };
             let (mut bids, mut asks) = (Vec::new(), Vec::new());
             for level in &event.updates {
                 let side = match level.side {
@@ -197,7 +197,7 @@ impl Coinbase {
                 bids,
                 asks,
                 checksum: None,
-                place: None,
+                update_range: None,
                 at_us,
             }));
         }
@@ -225,7 +225,10 @@ impl Coinbase {
 }
 
 /// Decodes a `subscriptions` message, which lists all current subscriptions of the connection.
-fn subscribed(envelope: &Envelope<'_>, out: &mut Vec<VenueEvent>) -> Result<(), DecodeError> {
+fn decode_subscriptions(
+    envelope: &Envelope<'_>,
+    out: &mut Vec<VenueEvent>,
+) -> Result<(), DecodeError> {
     for event in events::<Subscriptions>(Channel::Instrument, envelope)? {
         for channel in [Channel::Trade, Channel::Book] {
             let products = channel_name(channel).and_then(|name| event.subscriptions.get(name));
@@ -238,7 +241,7 @@ fn subscribed(envelope: &Envelope<'_>, out: &mut Vec<VenueEvent>) -> Result<(), 
     Ok(())
 }
 
-impl Venue for Coinbase {
+impl VenueAdapter for Coinbase {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             venue: VenueId::Coinbase,
@@ -246,10 +249,10 @@ impl Venue for Coinbase {
             // The venue refuses a 31st book: "too many L2 streams requested in a single session".
             pairs_max: 30,
             pairs_per_request: usize::MAX,
-            paging: Paging::Backwards(PAGE as u64),
-            lives_for: None,
-            lists_pairs: false,
-            cuts_books: false,
+            paging: Paging::Backwards(PAGE_SIZE as u64),
+            max_connection_age: None,
+            streams_instruments: false,
+            truncates_books: false,
             // The venue sends a heartbeat every second.
             silence_max: Duration::from_secs(5),
             quiet_max: Duration::from_secs(10),
@@ -260,13 +263,13 @@ impl Venue for Coinbase {
         }
     }
 
-    fn anew(&self) -> Box<dyn Venue> {
+    fn new_instance(&self) -> Box<dyn VenueAdapter> {
         Box::<Self>::default()
     }
 
     /// Subscribes to heartbeats, because the venue closes a connection that has no subscription after five seconds.
-    fn hello(&mut self) -> Vec<String> {
-        self.next = None;
+    fn opening_messages(&mut self) -> Vec<String> {
+        self.next_sequence = None;
         vec![json!({ "type": "subscribe", "channel": "heartbeats" }).to_string()]
     }
 
@@ -289,10 +292,10 @@ impl Venue for Coinbase {
         let envelope: Envelope<'_> =
             serde_json::from_slice(frame).map_err(|source| DecodeError::NotJson { source })?;
         if let Some(number) = envelope.sequence_num {
-            if self.next.is_some_and(|next| next != number) {
+            if self.next_sequence.is_some_and(|next| next != number) {
                 out.push(VenueEvent::FramesLost);
             }
-            self.next = number.checked_add(1);
+            self.next_sequence = number.checked_add(1);
         }
         let before = out.len();
         let result = self.decode_frame(&envelope, out);
@@ -302,21 +305,21 @@ impl Venue for Coinbase {
         result
     }
 
-    fn learn(&mut self, instrument: Instrument) {
+    fn set_instrument(&mut self, instrument: Instrument) {
         self.pairs.insert(instrument.symbol.clone(), instrument);
     }
 
     /// The venue lists the trades below the id `after`, newest first.
-    fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String> {
-        let behind = from.id?.saturating_add(PAGE as u64);
-        Some(format!("/products/{}/trades?limit={PAGE}&after={behind}", dashed(symbol)))
+    fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
+        let after_id = from.id?.saturating_add(PAGE_SIZE as u64);
+        Some(format!("/products/{}/trades?limit={PAGE_SIZE}&after={after_id}", dashed(symbol)))
     }
 
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
         let channel = Channel::Trade;
         let instrument = self.pair(channel, &dashed(symbol))?;
         let rows: Vec<&RawValue> = read(channel, body)?;
-        Ok(TradePage::read(&rows, PAGE, |row| trade(instrument, &read(channel, row)?)))
+        Ok(TradePage::read(&rows, PAGE_SIZE, |row| trade(instrument, &read(channel, row)?)))
     }
 
     fn latest_trades_path(&self, symbol: &Symbol) -> String {
@@ -333,7 +336,7 @@ impl Venue for Coinbase {
         let instrument = |pair: PairData| {
             let symbol = format!("{}/{}", pair.base_currency, pair.quote_currency);
             Some(Instrument {
-                symbol: Symbol::exact(&symbol).ok()?,
+                symbol: Symbol::parse_exact(&symbol).ok()?,
                 price_scale: scale_of_step(&pair.quote_increment)?,
                 qty_scale: scale_of_step(&pair.base_increment)?,
                 status: match (pair.status.as_str(), pair.trading_disabled) {

@@ -7,9 +7,9 @@ use super::pace::Budget;
 use super::region_updates::{RegionUpdate, UPDATES_MAX, UpdateRouter};
 use super::rest::RestClient;
 use super::sequence::ResumePoints;
-use super::session::{Feed, Session};
+use super::session::{Feed, VenueSession};
 use super::settings::VenueSettings;
-use super::socket::{Address, Connector};
+use super::socket::{Connector, VenueAddress};
 use super::venue::Channel;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
@@ -23,22 +23,22 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// The minimum time between merges of the connections' reports. Each connection publishes a few reports a second.
-const TOGETHER: Duration = Duration::from_millis(100);
+const REPORT_MERGE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Connections {
     rest: Arc<RestClient>,
-    sessions: Vec<Session>,
-    several: Option<Several>,
+    sessions: Vec<VenueSession>,
+    multiplexer: Option<Multiplexer>,
 }
 
 /// Presents several connections as one feed: merges their reports and routes region updates to them.
-struct Several {
+struct Multiplexer {
     /// The report of each connection. Connections that carry trades come first.
     reports: Vec<watch::Receiver<Arc<FeedReport>>>,
-    joined: watch::Sender<Arc<FeedReport>>,
+    merged_report: watch::Sender<Arc<FeedReport>>,
     /// Updates from other regions. `router` forwards each to the connection that carries the pair's trades.
-    told: mpsc::Receiver<RegionUpdate>,
-    followers: UpdateRouter,
+    region_updates: mpsc::Receiver<RegionUpdate>,
+    router: UpdateRouter,
 }
 
 impl Connections {
@@ -52,37 +52,38 @@ impl Connections {
         resume: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<(Self, Feed), UrlError> {
-        let abilities = settings.adapter().capabilities();
+        let capabilities = settings.adapter().capabilities();
         let (clock, share) = (platform.clock, settings.clients.max(1));
-        let limits = abilities.rest.shared_by(share);
+        let limits = capabilities.rest.shared_by(share);
         let rest = RestClient::new(clock.clone(), web, &settings.rest_url, limits)?;
-        let budget = Budget::new(abilities.connect_every * share, abilities.connect_burst / share);
+        let budget =
+            Budget::new(capabilities.connect_every * share, capabilities.connect_burst / share);
         let (rest, budget) = (Arc::new(rest), Arc::new(Mutex::new(budget)));
-        let reach = Connector { clock, dial, rest: Arc::clone(&rest), budget };
+        let connector = Connector { clock, dial, rest: Arc::clone(&rest), budget };
         let (mut sessions, mut feeds) = (Vec::new(), Vec::new());
-        for line in settings.lines() {
-            let brings_trades = line.venue.capabilities().channels.contains(&Channel::Trade);
+        for spec in settings.connection_specs() {
+            let brings_trades = spec.venue.capabilities().channels.contains(&Channel::Trade);
             let none = ResumePoints::new();
             let resume = if brings_trades { resume } else { &none };
-            let to = Address::of(&line.url)?;
+            let to = VenueAddress::of(&spec.url)?;
             let to = settings.connects.then_some(to);
-            let intake = Intake::new(line.venue, &line.symbols, settings.depth.into(), resume);
-            let (reach, random) = (reach.clone(), platform.random.clone());
-            let (session, feed) = Session::new(reach, random, to, intake, events.clone());
+            let intake = Intake::new(spec.venue, &spec.symbols, settings.depth.into(), resume);
+            let (connector, random) = (connector.clone(), platform.random.clone());
+            let (session, feed) = VenueSession::new(connector, random, to, intake, events.clone());
             sessions.push(session);
-            feeds.push((feed, brings_trades.then_some(line.symbols)));
+            feeds.push((feed, brings_trades.then_some(spec.symbols)));
         }
         if let [(feed, _)] = feeds.as_slice() {
             let feed = feed.clone();
-            return Ok((Self { rest, sessions, several: None }, feed));
+            return Ok((Self { rest, sessions, multiplexer: None }, feed));
         }
         let reports = feeds.iter().map(|(feed, _)| feed.report.clone()).collect();
         let follows = |(feed, symbols): (Feed, Option<Vec<_>>)| Some((symbols?, feed.updates));
-        let followers = UpdateRouter::new(feeds.into_iter().filter_map(follows));
-        let (joined, report) = watch::channel(Arc::default());
-        let (updates, told) = mpsc::channel(UPDATES_MAX);
-        let several = Some(Several { reports, joined, told, followers });
-        Ok((Self { rest, sessions, several }, Feed { report, updates }))
+        let router = UpdateRouter::new(feeds.into_iter().filter_map(follows));
+        let (merged_report, report) = watch::channel(Arc::default());
+        let (updates, region_updates) = mpsc::channel(UPDATES_MAX);
+        let multiplexer = Some(Multiplexer { reports, merged_report, region_updates, router });
+        Ok((Self { rest, sessions, multiplexer }, Feed { report, updates }))
     }
 
     /// Returns a client for the venue's trade history that shares this feed's REST rate limit.
@@ -94,33 +95,33 @@ impl Connections {
     #[boxed]
     pub async fn run(self, stop: CancellationToken) {
         let running = join_all(self.sessions.into_iter().map(|it| it.run(stop.clone())));
-        match self.several {
-            Some(several) => drop(join(running, several.run()).await),
+        match self.multiplexer {
+            Some(multiplexer) => drop(join(running, multiplexer.run()).await),
             None => drop(running.await),
         }
     }
 }
 
-impl Several {
+impl Multiplexer {
     /// Runs until a session ends.
     async fn run(self) {
-        let Self { mut reports, joined, mut told, followers } = self;
+        let Self { mut reports, merged_report, mut region_updates, router } = self;
         let join_reports = async {
             loop {
                 let all = reports.iter().map(|report| report.borrow().clone());
-                joined.send_replace(Arc::new(FeedReport::joined(all)));
+                merged_report.send_replace(Arc::new(FeedReport::merged(all)));
                 let changes = reports.iter_mut().map(|report| Box::pin(report.changed()));
                 if select_all(changes).await.0.is_err() {
                     return;
                 }
-                sleep(TOGETHER).await;
+                sleep(REPORT_MERGE_INTERVAL).await;
             }
         };
         tokio::pin!(join_reports);
         loop {
             tokio::select! {
                 () = &mut join_reports => return,
-                Some(told) = told.recv() => followers.send(&told).await,
+                Some(region_updates) = region_updates.recv() => router.send(&region_updates).await,
             }
         }
     }

@@ -36,8 +36,8 @@ pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
     if let Some(number) = parse_plain(text, scale) {
         return Ok(number);
     }
-    let not_a_number = || DecimalError::NotANumber { text: shown(text) };
-    let overflow = || DecimalError::Overflow { text: shown(text), scale };
+    let not_a_number = || DecimalError::NotANumber { text: truncate_for_error(text) };
+    let overflow = || DecimalError::Overflow { text: truncate_for_error(text), scale };
 
     let parts = split(text).ok_or_else(not_a_number)?;
     let digits = parts.whole.bytes().chain(parts.fraction.bytes());
@@ -54,7 +54,7 @@ pub fn parse_fixed(text: &str, scale: u8) -> Result<i64, DecimalError> {
                 .and_then(|m| m.checked_sub(value)) // Accumulate negatively, because `-i64::MIN` overflows.
                 .ok_or_else(overflow)?;
         } else if value != 0 {
-            return Err(DecimalError::NeedsRounding { text: shown(text), scale });
+            return Err(DecimalError::NeedsRounding { text: truncate_for_error(text), scale });
         }
         taken += 1;
     }
@@ -101,14 +101,14 @@ pub fn decimals_of(text: &str) -> Option<u8> {
     u8::try_from(parts.fraction.len() as i64 - parts.exponent.min(0)).ok()
 }
 
-struct Parts<'a> {
+struct DecimalParts<'a> {
     negative: bool,
     whole: &'a str,
     fraction: &'a str,
     exponent: i64,
 }
 
-fn split(text: &str) -> Option<Parts<'_>> {
+fn split(text: &str) -> Option<DecimalParts<'_>> {
     if text.len() > TEXT_MAX {
         return None;
     }
@@ -126,7 +126,7 @@ fn split(text: &str) -> Option<Parts<'_>> {
     if whole.is_empty() || dangling_point || !all_digits(whole) || !all_digits(fraction) {
         return None;
     }
-    Some(Parts { negative, whole, fraction, exponent })
+    Some(DecimalParts { negative, whole, fraction, exponent })
 }
 
 /// Parses an exponent of at most three digits. Larger ones are zero or out of range for every instrument.
@@ -139,7 +139,7 @@ fn exponent(text: &str) -> Option<i64> {
 }
 
 /// Truncates untrusted text for use in an error message.
-fn shown(text: &str) -> String {
+fn truncate_for_error(text: &str) -> String {
     text.chars().take(TEXT_MAX).collect()
 }
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_number_is_named() {
+    fn malformed_text_is_rejected_as_not_a_number() {
         for text in ["", "-", ".", "1.", ".5", "0.-10000", "1e", "1e+", "NaN", "1_0", "+1", "१"] {
             assert!(
                 matches!(parse_fixed(text, 8), Err(DecimalError::NotANumber { .. })),
@@ -209,13 +209,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_rendered_reads_back(mantissa: i64, scale in 0..=SCALE_MAX) {
+        fn rendered_decimal_round_trips(mantissa: i64, scale in 0..=SCALE_MAX) {
             let text = render(i128::from(mantissa), scale);
             prop_assert_eq!(parse_fixed(&text, scale), Ok(mantissa));
         }
 
         #[test]
-        fn no_text_panics(text in "\\PC{0,80}", scale: u8) {
+        fn arbitrary_text_never_panics(text in "\\PC{0,80}", scale: u8) {
             let _ = parse_fixed(&text, scale);
             let _ = decimals_of(&text);
         }

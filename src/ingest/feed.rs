@@ -27,11 +27,11 @@ pub enum FeedEvent {
     },
     GapOpened {
         source: Source,
-        gap: Gap,
+        gap: FeedGap,
     },
     GapClosed {
         source: Source,
-        gap: Gap,
+        gap: FeedGap,
     },
     /// The trades with these ids are missing, and the venue no longer lists them.
     GapLost {
@@ -91,7 +91,7 @@ impl fmt::Display for Via {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gap {
+pub enum FeedGap {
     /// The trades with exactly these ids are missing.
     Trades(IdRange),
     /// An unknown number of order book updates is missing.
@@ -185,7 +185,7 @@ impl SetAsideCause {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Phase {
+pub enum ConnectionPhase {
     #[default]
     Disconnected,
     /// Connected, and waiting for the precision of the pairs.
@@ -199,7 +199,7 @@ pub enum Phase {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FeedReport {
     pub venue: Option<VenueId>,
-    pub phase: Phase,
+    pub phase: ConnectionPhase,
     /// Whether a connection for trades works. Quiet and set-aside pairs do not change this.
     pub live: bool,
     /// The venue's status, such as `maintenance`, while it is not in normal operation.
@@ -243,7 +243,7 @@ pub struct SymbolReport {
     /// The last quote of a verified book. `unverified_for` is how long the book was unverified in the last five
     /// minutes.
     pub last_quote: Option<Quote>,
-    pub doubted: Duration,
+    pub unverified_for: Duration,
     pub set_aside: Option<SetAside>,
     /// Whether the venue's list of pairs has been read, so that `set_aside` shows whether the pair is traded.
     pub is_listing_known: bool,
@@ -267,7 +267,7 @@ impl SymbolReport {
             resyncs: book.resyncs,
             quote: book.quote,
             last_quote: book.last_quote,
-            doubted: book.doubted,
+            unverified_for: book.unverified_for,
             set_aside: self.set_aside.clone().or(book.set_aside),
             ..self.clone()
         }
@@ -276,10 +276,10 @@ impl SymbolReport {
 
 impl FeedReport {
     /// Merges the reports of one venue's connections. Connections that carry trades must come first.
-    pub fn joined(mut reports: impl Iterator<Item = Arc<Self>>) -> Self {
+    pub fn merged(mut reports: impl Iterator<Item = Arc<Self>>) -> Self {
         let mut all = reports.next().map_or_else(Self::default, Arc::unwrap_or_clone);
         for other in reports {
-            if all.phase == Phase::Live {
+            if all.phase == ConnectionPhase::Live {
                 all.phase = other.phase;
             }
             all.live |= other.live;
@@ -288,7 +288,7 @@ impl FeedReport {
             all.rest_error = all.rest_error.or_else(|| other.rest_error.clone());
             all.rest_paused_until = all.rest_paused_until.max(other.rest_paused_until);
             all.delay_us = other.delay_us.or(all.delay_us);
-            all.add(&other);
+            all.add_counters(&other);
             for (symbol, report) in &other.symbols {
                 let joined = match all.symbols.get(symbol) {
                     Some(trades) => trades.with_book(report.clone()),
@@ -301,7 +301,7 @@ impl FeedReport {
     }
 
     /// Adds another connection's counters to this report.
-    pub fn add(&mut self, other: &Self) {
+    pub fn add_counters(&mut self, other: &Self) {
         self.connections += other.connections;
         self.frames += other.frames;
         self.data_frames += other.data_frames;

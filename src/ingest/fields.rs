@@ -8,12 +8,12 @@ use serde::Deserialize;
 /// The maximum scale of a number with more decimals than declared. No venue's tick is finer, so more is corruption.
 const UNDECLARED_SCALE_MAX: u8 = 12;
 
-pub struct Fields<'a> {
+pub struct FieldParser<'a> {
     pub channel: Channel,
     pub instrument: &'a Instrument,
 }
 
-impl Fields<'_> {
+impl FieldParser<'_> {
     pub fn malformed(&self, what: &'static str) -> DecodeError {
         let symbol = Some(self.instrument.symbol.clone());
         DecodeError::Field { channel: self.channel, symbol, what }
@@ -31,7 +31,12 @@ impl Fields<'_> {
 
     /// Reads a trade's number at the declared scale, or at the smallest one that holds it: the trade
     /// may predate a coarser tick size, or follow a finer one that is not known here yet.
-    fn exact(&self, what: &'static str, text: &str, scale: u8) -> Result<(i64, u8), DecodeError> {
+    fn number_with_scale(
+        &self,
+        what: &'static str,
+        text: &str,
+        scale: u8,
+    ) -> Result<(i64, u8), DecodeError> {
         self.number(what, text, scale).map(|number| (number, scale)).or_else(|error| {
             let fits = |scale| Some((parse_fixed(text, scale).ok()?, scale));
             (scale..=UNDECLARED_SCALE_MAX).find_map(fits).ok_or(error)
@@ -59,8 +64,9 @@ impl Fields<'_> {
         taker: Option<Side>,
         at_us: Option<u64>,
     ) -> Result<Trade, DecodeError> {
-        let (price, price_scale) = self.exact("price", price, self.instrument.price_scale)?;
-        let (qty, qty_scale) = self.exact("qty", qty, self.instrument.qty_scale)?;
+        let (price, price_scale) =
+            self.number_with_scale("price", price, self.instrument.price_scale)?;
+        let (qty, qty_scale) = self.number_with_scale("qty", qty, self.instrument.qty_scale)?;
         let taker = taker.ok_or_else(|| self.malformed("side"))?;
         let at_us = at_us.filter(|at| *at > 0).ok_or_else(|| self.malformed("timestamp"))?;
         if price <= 0 || qty <= 0 {
@@ -73,13 +79,13 @@ impl Fields<'_> {
 
 /// Extra decimals to allow beyond the current step size, up to eight in total, because orders placed before a venue
 /// made its step coarser keep their precision.
-const OLDER_STEPS: u8 = 4;
+const EXTRA_DECIMALS: u8 = 4;
 
 /// Returns the scale for parsing numbers with the given step size, such as `0.01000000` or `1.0`.
 pub fn scale_of_step(step: &str) -> Option<u8> {
     let plain = if step.contains('.') { step.trim_end_matches('0') } else { step };
     let declared = decimals_of(plain.trim_end_matches('.'))?;
-    Some(declared.saturating_add(OLDER_STEPS).min(declared.max(8))).filter(|it| *it <= SCALE_MAX)
+    Some(declared.saturating_add(EXTRA_DECIMALS).min(declared.max(8))).filter(|it| *it <= SCALE_MAX)
 }
 
 /// Formats a pair with a dash, such as `BTC-USD`.
@@ -88,7 +94,7 @@ pub fn dashed(symbol: &Symbol) -> String {
 }
 
 pub fn from_dashed(text: &str) -> Option<Symbol> {
-    Symbol::exact(&text.replacen('-', "/", 1)).ok()
+    Symbol::parse_exact(&text.replacen('-', "/", 1)).ok()
 }
 
 /// Deserializes JSON, and attributes any error to `channel`.
@@ -101,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_declares_its_decimals_and_older_ones_had_more() {
+    fn scale_allows_extra_decimals_beyond_the_step_size() {
         for (step, scale) in [
             ("0.01000000", 6),
             ("1.00000000", 4),

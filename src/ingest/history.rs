@@ -11,7 +11,7 @@ use super::ids::IdSet;
 use super::model::{IdRange, PairStatus, Source, Symbol, Trade, VenueId};
 use super::rest::{Priority, RestClient};
 use super::series::{in_series_of, is_out_of_order, venue_id};
-use super::venue::{Cursor, Paging, TradePage, Venue};
+use super::venue::{Paging, TradeCursor, TradePage, VenueAdapter};
 
 /// The maximum number of pages per query. A page holds a thousand trades, so more than this in a minute is an error.
 const PAGES_MAX: usize = 20;
@@ -21,7 +21,7 @@ const SEARCH_STEPS_MAX: usize = 48;
 /// The search pages forward instead of bisecting when the id is at most this many pages ahead.
 const NEAR_PAGES: u64 = 3;
 /// A trade more than this long after the expected times belongs to a later id series that reuses the id.
-const OTHER_SERIES_US: u64 = 1_000_000;
+const SERIES_TIME_TOLERANCE_US: u64 = 1_000_000;
 
 /// A venue's response to a request for a range of ids.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -29,13 +29,13 @@ pub struct ListedTrades {
     pub trades: Vec<Trade>,
     /// The ids that the response covers: the venue has no other trades among them. Empty if its list does not reach the
     /// range.
-    pub answered: IdSet,
+    pub covered: IdSet,
     /// The covered ids that the venue never issued.
     pub skipped: IdSet,
 }
 
 #[async_trait]
-pub trait History: Send + Sync + 'static {
+pub trait TradeHistory: Send + Sync + 'static {
     /// Returns all trades in `from_us..to_us` with the venue's ids, or a sentence that explains the failure.
     async fn trades(&self, source: &Source, from_us: u64, to_us: u64)
     -> Result<Vec<Trade>, String>;
@@ -56,10 +56,10 @@ pub trait History: Send + Sync + 'static {
 }
 
 /// Routes each request to the trade history of the source's venue.
-pub struct Histories(pub BTreeMap<VenueId, Arc<dyn History>>);
+pub struct VenueHistories(pub BTreeMap<VenueId, Arc<dyn TradeHistory>>);
 
 #[async_trait]
-impl History for Histories {
+impl TradeHistory for VenueHistories {
     async fn trades(&self, source: &Source, from: u64, to: u64) -> Result<Vec<Trade>, String> {
         match self.0.get(&source.venue) {
             Some(history) => history.trades(source, from, to).await,
@@ -80,8 +80,8 @@ impl History for Histories {
     }
 
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {
-        let asked = self.0.values().map(|history| history.pairs());
-        join_all(asked).await.into_iter().flatten().collect()
+        let requests = self.0.values().map(|history| history.pairs());
+        join_all(requests).await.into_iter().flatten().collect()
     }
 }
 
@@ -92,17 +92,17 @@ pub struct VenueHistory {
 }
 
 struct Adapter {
-    venue: Box<dyn Venue>,
+    venue: Box<dyn VenueAdapter>,
     /// Pairs whose precision the adapter has loaded.
     known: BTreeSet<Symbol>,
 }
 
 impl VenueHistory {
-    pub fn new(venue: Box<dyn Venue>, rest: Arc<RestClient>) -> Self {
+    pub fn new(venue: Box<dyn VenueAdapter>, rest: Arc<RestClient>) -> Self {
         Self { rest, adapter: Mutex::new(Adapter { venue, known: BTreeSet::new() }) }
     }
 
-    async fn learn(&self, symbol: &Symbol) -> Result<(), String> {
+    async fn load_instrument(&self, symbol: &Symbol) -> Result<(), String> {
         let path = {
             let adapter = self.adapter();
             if adapter.known.contains(symbol) {
@@ -115,13 +115,13 @@ impl VenueHistory {
         let instruments = adapter.venue.decode_instruments(symbol, &body);
         for instrument in instruments.map_err(|error| error.to_string())? {
             adapter.known.insert(instrument.symbol.clone());
-            adapter.venue.learn(instrument);
+            adapter.venue.set_instrument(instrument);
         }
         let known = adapter.known.contains(symbol);
         known.then_some(()).ok_or_else(|| format!("the venue lists no {symbol}"))
     }
 
-    async fn listed(&self) -> Result<BTreeSet<Symbol>, String> {
+    async fn traded_pairs(&self) -> Result<BTreeSet<Symbol>, String> {
         let path = self.adapter().venue.pairs_path();
         let body = self.rest.listing(path).await.map_err(|error| error.to_string())?.body;
         let pairs = self.adapter().venue.decode_pairs(&body).map_err(|error| error.to_string())?;
@@ -129,7 +129,7 @@ impl VenueHistory {
         Ok(trading.map(|pair| pair.symbol).collect())
     }
 
-    async fn page(&self, source: &Source, from: Cursor) -> Result<TradePage, String> {
+    async fn page(&self, source: &Source, from: TradeCursor) -> Result<TradePage, String> {
         let symbol = &source.symbol;
         let path = self.adapter().venue.trades_path(symbol, from);
         let path = path.ok_or_else(|| format!("the venue cannot list {source} by time"))?;
@@ -145,7 +145,7 @@ impl VenueHistory {
         wanted: u64,
         times_us: &RangeInclusive<u64>,
     ) -> Result<TradePage, String> {
-        let at = |at_us| Cursor { at_us, id: None };
+        let at = |at_us| TradeCursor { at_us, id: None };
         // Invariant: the page at `early` does not begin after the wanted trade.
         let (mut early, mut late_us) = (at(*times_us.start()), *times_us.end());
         let mut from = early;
@@ -181,7 +181,7 @@ impl VenueHistory {
 }
 
 #[async_trait]
-impl History for VenueHistory {
+impl TradeHistory for VenueHistory {
     async fn trades(
         &self,
         source: &Source,
@@ -189,19 +189,19 @@ impl History for VenueHistory {
         to_us: u64,
     ) -> Result<Vec<Trade>, String> {
         let symbol = &source.symbol;
-        self.learn(symbol).await?;
+        self.load_instrument(symbol).await?;
         let mut trades: Vec<Trade> = Vec::new();
-        let mut from = Cursor { at_us: from_us, id: None };
+        let mut from = TradeCursor { at_us: from_us, id: None };
         for _ in 0..PAGES_MAX {
             let page = self.page(source, from).await?;
             if page.unreadable > 0 {
                 return Err(format!("the venue's history of {source} has unreadable rows there"));
             }
-            let over = page.trades.iter().any(|trade| trade.at_us >= to_us);
+            let is_past_end = page.trades.iter().any(|trade| trade.at_us >= to_us);
             let last = trades.last().map(|trade| trade.id);
             let new = page.trades.into_iter().filter(|trade| last.is_none_or(|id| trade.id > id));
             trades.extend(new.filter(|trade| (from_us..to_us).contains(&trade.at_us)));
-            if over {
+            if is_past_end {
                 return Ok(trades);
             }
             match page.next.filter(|next| *next > from) {
@@ -220,7 +220,7 @@ impl History for VenueHistory {
         ids: IdRange,
         times_us: RangeInclusive<u64>,
     ) -> Result<ListedTrades, String> {
-        self.learn(&source.symbol).await?;
+        self.load_instrument(&source.symbol).await?;
         let paging = self.adapter().venue.capabilities().paging;
         let mut page = match paging {
             Paging::ByTime => self.search(source, venue_id(ids.first), &times_us).await?,
@@ -229,7 +229,7 @@ impl History for VenueHistory {
             }
         };
         page.trades = page.trades.into_iter().map(|trade| in_series_of(ids.first, trade)).collect();
-        let latest_us = times_us.end().saturating_add(OTHER_SERIES_US);
+        let latest_us = times_us.end().saturating_add(SERIES_TIME_TOLERANCE_US);
         if page.trades.iter().any(|trade| ids.contains(trade.id) && trade.at_us > latest_us) {
             return Ok(ListedTrades::default());
         }
@@ -241,17 +241,17 @@ impl History for VenueHistory {
                 IdSet::span(first, last)
             }
             (_, Some((_, last))) => IdSet::span(0, last),
-            (_, None) if page.passes_over(ids, paging) => IdSet::span(0, ids.last),
+            (_, None) if page.extends_beyond(ids, paging) => IdSet::span(0, ids.last),
             (_, None) => IdSet::new(),
         };
-        let answered = IdSet::span(ids.first, ids.last).within(&listed);
-        let skipped = answered.within(&page.skipped());
+        let covered = IdSet::span(ids.first, ids.last).within(&listed);
+        let skipped = covered.within(&page.skipped());
         page.trades.retain(|trade| ids.contains(trade.id));
-        Ok(ListedTrades { trades: page.trades, answered, skipped })
+        Ok(ListedTrades { trades: page.trades, covered, skipped })
     }
 
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {
         let venue = self.adapter().venue.capabilities().venue;
-        BTreeMap::from([(venue, self.listed().await)])
+        BTreeMap::from([(venue, self.traded_pairs().await)])
     }
 }

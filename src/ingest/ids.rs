@@ -202,7 +202,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn the_edges_of_the_id_space_are_ids_too() {
+    fn zero_and_max_ids_do_not_overflow() {
         let mut set = IdSet::new();
         set.insert_range(IdRange { first: u64::MAX - 1, last: u64::MAX });
         assert!(set.insert(0));
@@ -216,7 +216,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_behaves_as_a_plain_set(steps in prop::collection::vec((0u8..4, 0u64..40, 0u64..8), 0..60)) {
+        fn id_set_behaves_like_a_btree_set(steps in prop::collection::vec((0u8..4, 0u64..40, 0u64..8), 0..60)) {
             let mut set = IdSet::new();
             let mut plain: BTreeSet<u64> = BTreeSet::new();
             for (what, first, len) in steps {

@@ -21,31 +21,31 @@ use cryptorun_platform::random::Random;
 
 use super::book::Book;
 use super::decimal::DecimalError;
-use super::delay::Delay;
-use super::feed::{BookGap, FeedEvent, FeedReport, Phase, Via};
+use super::delay::DelayEstimator;
+use super::feed::{BookGap, ConnectionPhase, FeedEvent, FeedReport, Via};
 use super::model::{Source, Symbol, Trade};
 use super::region_updates::{RegionUpdate, Update};
 use super::rest::{Priority, RestResponse};
 use super::sequence::ResumePoints;
-use super::stream::{Failure, SnapshotSource, Stream};
-use super::venue::{Capabilities, Channel, DecodeError, Venue, VenueEvent};
+use super::stream::{SnapshotSource, Stream, SubscriptionFailure};
+use super::venue::{Capabilities, Channel, DecodeError, VenueAdapter, VenueEvent};
 use listing::Listing;
 use liveness::Liveness;
 use requests::Requests;
 
 /// The time within which the venue must acknowledge a subscription request.
-pub const ACK_MAX: Duration = Duration::from_secs(10);
+pub const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long before the venue's maximum connection age a replacement is prepared.
 const REPLACE_BEFORE: Duration = Duration::from_secs(3_600);
-const REPLACE_EVERY: Duration = Duration::from_secs(180);
+const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(180);
 
 /// How often the venue is pinged for its time, so that the watermark advances in a quiet market.
 const PING_EVERY: Duration = Duration::from_secs(5);
 
 /// A venue time further ahead of ours than this does not move the watermark: one of the clocks is wrong, and a wrong
 /// watermark closes candles permanently.
-const AHEAD_MAX_US: u64 = 10_000_000;
+const VENUE_CLOCK_AHEAD_MAX_US: u64 = 10_000_000;
 
 /// The current time: monotonic for measuring durations, and wall clock for comparing with venue timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,12 +57,13 @@ pub struct Now {
 impl Now {
     /// Returns a venue's time, unless it is implausibly far ahead of ours.
     fn plausible(self, at_us: u64) -> Option<u64> {
-        (at_us <= self.wall.0.saturating_mul(1_000).saturating_add(AHEAD_MAX_US)).then_some(at_us)
+        (at_us <= self.wall.0.saturating_mul(1_000).saturating_add(VENUE_CLOCK_AHEAD_MAX_US))
+            .then_some(at_us)
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum IntakeAction {
     Send(String),
     Emit(FeedEvent),
     Fetch(Fetch),
@@ -106,11 +107,11 @@ pub enum EndReason {
 }
 
 pub struct Intake {
-    venue: Box<dyn Venue>,
-    abilities: Capabilities,
+    venue: Box<dyn VenueAdapter>,
+    capabilities: Capabilities,
     streams: BTreeMap<Symbol, Stream>,
     depth: usize,
-    phase: Phase,
+    phase: ConnectionPhase,
     connected_at: BootTime,
     listing: Listing,
     requests: Requests,
@@ -120,7 +121,7 @@ pub struct Intake {
     next_ping: BootTime,
     /// When to start preparing a replacement connection.
     replace_at: Option<BootTime>,
-    delay: Delay,
+    delay: DelayEstimator,
     counts: FeedReport,
     events: Vec<VenueEvent>,
 }
@@ -128,28 +129,32 @@ pub struct Intake {
 impl Intake {
     /// Creates an intake. `resume` gives the end of each symbol's stored trades, so that missed trades are detected.
     pub fn new(
-        venue: Box<dyn Venue>,
+        venue: Box<dyn VenueAdapter>,
         symbols: &[Symbol],
         depth: usize,
         resume: &ResumePoints,
     ) -> Self {
-        let abilities = venue.capabilities();
+        let capabilities = venue.capabilities();
         let stream = |symbol: &Symbol| {
-            let source = Source { venue: abilities.venue, symbol: symbol.clone() };
-            let book = if abilities.cuts_books { Book::new(depth) } else { Book::of_all_levels() };
+            let source = Source { venue: capabilities.venue, symbol: symbol.clone() };
+            let book = if capabilities.truncates_books {
+                Book::new(depth)
+            } else {
+                Book::with_full_depth()
+            };
             let snapshots = match venue.book_path(symbol, depth) {
                 Some(_) => SnapshotSource::Rest { deep_levels: depth },
                 None => SnapshotSource::Stream,
             };
-            let (channels, resume) = (abilities.channels, resume.get(symbol));
+            let (channels, resume) = (capabilities.channels, resume.get(symbol));
             (symbol.clone(), Stream::new(source, channels, book, snapshots, resume))
         };
         Self {
             streams: symbols.iter().map(stream).collect(),
             venue,
-            abilities,
+            capabilities,
             depth,
-            phase: Phase::Disconnected,
+            phase: ConnectionPhase::Disconnected,
             connected_at: BootTime::default(),
             listing: Listing::default(),
             requests: Requests::default(),
@@ -157,79 +162,90 @@ impl Intake {
             venue_us: 0,
             next_ping: BootTime::default(),
             replace_at: None,
-            delay: Delay::default(),
-            counts: FeedReport { venue: Some(abilities.venue), ..FeedReport::default() },
+            delay: DelayEstimator::default(),
+            counts: FeedReport { venue: Some(capabilities.venue), ..FeedReport::default() },
             events: Vec::new(),
         }
     }
 
     /// Randomizes the order in which quiet pairs are confirmed. Regions share their confirmations, so each should start
     /// with different pairs.
-    pub fn shuffle(&mut self, random: &dyn Random) {
-        self.streams.values_mut().for_each(|stream| stream.set_proof_order(random.below(u64::MAX)));
+    pub fn shuffle_confirmation_order(&mut self, random: &dyn Random) {
+        self.streams
+            .values_mut()
+            .for_each(|stream| stream.set_confirmation_order(random.below(u64::MAX)));
     }
 
     pub fn capabilities(&self) -> Capabilities {
-        self.abilities
+        self.capabilities
     }
 
-    pub fn connected(&mut self, now: Now, out: &mut Vec<Action>) {
+    pub fn connected(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
         self.counts.connections += 1;
-        (self.phase, self.connected_at, self.venue_us) = (Phase::Instruments, now.boot, 0);
-        self.listing.connected(now.boot, self.abilities.lists_pairs);
+        (self.phase, self.connected_at, self.venue_us) =
+            (ConnectionPhase::Instruments, now.boot, 0);
+        self.listing.connected(now.boot, self.capabilities.streams_instruments);
         self.requests = Requests::default();
         self.liveness.connected(now.boot);
         self.next_ping = now.boot + PING_EVERY;
-        let lives = self.abilities.lives_for;
-        self.replace_at = lives.map(|life| now.boot + life.saturating_sub(REPLACE_BEFORE));
+        let max_age = self.capabilities.max_connection_age;
+        self.replace_at = max_age.map(|age| now.boot + age.saturating_sub(REPLACE_BEFORE));
         self.streams.values_mut().for_each(|stream| stream.connected(now.boot));
-        out.extend(self.venue.hello().into_iter().map(Action::Send));
+        out.extend(self.venue.opening_messages().into_iter().map(IntakeAction::Send));
     }
 
     /// Returns an intake for a replacement connection with the same pairs.
     pub fn successor(&self, now: Now) -> Self {
         let symbols: Vec<Symbol> = self.streams.keys().cloned().collect();
-        let mut next = Self::new(self.venue.anew(), &symbols, self.depth, &ResumePoints::new());
+        let mut next =
+            Self::new(self.venue.new_instance(), &symbols, self.depth, &ResumePoints::new());
         for stream in self.streams.values().filter(|stream| stream.is_traded()) {
-            stream.instrument().into_iter().for_each(|it| next.learn(now, it.clone()));
+            stream.instrument().into_iter().for_each(|it| next.update_instrument(now, it.clone()));
         }
         next
     }
 
     /// Returns whether this connection delivers every pair that is not set aside.
     pub fn is_fully_subscribed(&self) -> bool {
-        self.phase == Phase::Live && self.streams.values().all(Stream::is_fully_subscribed)
+        self.phase == ConnectionPhase::Live
+            && self.streams.values().all(Stream::is_fully_subscribed)
     }
 
     /// Takes over the state of the replaced connection's intake, then applies the trades that this connection received
     /// during the overlap.
-    pub fn take_over(&mut self, now: Now, before: Self, heard: Vec<Trade>, out: &mut Vec<Action>) {
+    pub fn take_over(
+        &mut self,
+        now: Now,
+        before: Self,
+        overlap_trades: Vec<Trade>,
+        out: &mut Vec<IntakeAction>,
+    ) {
         for (symbol, stream) in before.streams {
             if let Some(own) = self.streams.get_mut(&symbol) {
                 own.take_over(now.boot, stream);
             }
         }
         self.delay = before.delay;
-        self.counts.add(&before.counts);
-        for trade in heard {
+        self.counts.add_counters(&before.counts);
+        for trade in overlap_trades {
             if let Some(stream) = self.stream_of(&trade.source) {
-                stream.take_from_connection(now.boot, trade, out);
+                stream.on_overlap_trade(now.boot, trade, out);
             }
         }
     }
 
-    pub fn disconnected(&mut self, now: Now, why: String) {
-        (self.phase, self.counts.last_error) = (Phase::Disconnected, Some(why));
+    pub fn disconnected(&mut self, now: Now, cause: String) {
+        (self.phase, self.counts.last_error) = (ConnectionPhase::Disconnected, Some(cause));
         self.streams.values_mut().for_each(|stream| stream.disconnected(now.boot));
     }
 
     /// Records that a message of any kind arrived, including a heartbeat or ping, so the connection is alive.
-    pub fn heard(&mut self, now: Now) {
-        self.liveness.heard = now.boot;
+    pub fn message_received(&mut self, now: Now) {
+        self.liveness.last_message_at = now.boot;
     }
 
-    pub fn frame(&mut self, now: Now, frame: &[u8], out: &mut Vec<Action>) {
-        self.heard(now);
+    pub fn on_frame(&mut self, now: Now, frame: &[u8], out: &mut Vec<IntakeAction>) {
+        self.message_received(now);
         self.counts.frames += 1;
         let mut events = std::mem::take(&mut self.events);
         if let Err(error) = self.venue.decode(frame, &mut events) {
@@ -239,20 +255,20 @@ impl Intake {
             |it: &VenueEvent| matches!(it, VenueEvent::Trades { .. } | VenueEvent::Book(_));
         let only_data = events.iter().all(is_data);
         for event in events.drain(..) {
-            self.event(now, event, out);
+            self.on_venue_event(now, event, out);
         }
         self.events = events; // Reuse the allocation for the next frame.
         if !only_data {
-            self.drive(now, out);
+            self.run_due_work(now, out);
         }
     }
 
     /// Handles an undecodable frame by invalidating the books that it may have updated. A lost trade needs no action,
     /// because the next trade id reveals the gap.
-    fn quarantine(&mut self, now: Now, error: &DecodeError, out: &mut Vec<Action>) {
+    fn quarantine(&mut self, now: Now, error: &DecodeError, out: &mut Vec<IntakeAction>) {
         self.counts.quarantined += 1;
         tracing::warn!(
-            venue = self.abilities.venue.as_str(),
+            venue = self.capabilities.venue.as_str(),
             error = error as &dyn std::error::Error,
             "frame quarantined"
         );
@@ -264,21 +280,21 @@ impl Intake {
         }
         for (symbol, stream) in &mut self.streams {
             if error.symbol().is_none_or(|named| named == symbol) && stream.has_valid_book() {
-                stream.break_book(now.boot, BookGap::Unreadable, out);
+                stream.invalidate_book(now.boot, BookGap::Unreadable, out);
             }
         }
     }
 
-    fn event(&mut self, now: Now, event: VenueEvent, out: &mut Vec<Action>) {
+    fn on_venue_event(&mut self, now: Now, event: VenueEvent, out: &mut Vec<IntakeAction>) {
         match event {
             VenueEvent::Status { halted } => self.set_maintenance(halted),
             VenueEvent::Heartbeat | VenueEvent::Ignored | VenueEvent::Unsubscribed { .. } => {}
             VenueEvent::Unknown => self.counts.unknown += 1,
-            VenueEvent::FramesLost => out.push(Action::Reconnect(EndReason::FramesLost)),
-            VenueEvent::Ending => self.replace_at = Some(now.boot),
+            VenueEvent::FramesLost => out.push(IntakeAction::Reconnect(EndReason::FramesLost)),
+            VenueEvent::DisconnectNotice => self.replace_at = Some(now.boot),
             VenueEvent::Time { at_us } => {
-                if self.vouches_for_time(now) {
-                    self.venue_time(now, at_us);
+                if self.can_trust_heartbeat_time(now) {
+                    self.advance_venue_time(now, at_us);
                 }
             }
             VenueEvent::Subscribed { channel, symbol } => self.acknowledged(now, channel, symbol),
@@ -286,67 +302,71 @@ impl Intake {
                 self.refused(now, channel, symbol, reason);
             }
             VenueEvent::RequestRefused { channel, symbols, reason, is_rate_limit } => {
-                let failure = if is_rate_limit { Failure::RateLimit } else { Failure::Request };
+                let failure = if is_rate_limit {
+                    SubscriptionFailure::RateLimit
+                } else {
+                    SubscriptionFailure::Request
+                };
                 self.request_refused(now, channel, &symbols, failure, &reason);
             }
             VenueEvent::Instrument(instrument) => self.instrument_streamed(now, instrument),
             VenueEvent::ListingComplete => self.listing_streamed(now),
             VenueEvent::Trades { trades, snapshot } => {
-                self.market_data(now);
+                self.record_market_data(now);
                 if let Some(last) = trades.last().filter(|_| !snapshot) {
-                    self.delay.take(now, last.at_us);
+                    self.delay.record(now, last.at_us);
                 }
                 for trade in trades {
-                    self.venue_time(now, trade.at_us);
+                    self.advance_venue_time(now, trade.at_us);
                     if let Some(stream) = self.streams.get_mut(&trade.source.symbol) {
-                        stream.take_trade(now.boot, trade, out);
+                        stream.on_trade(now.boot, trade, out);
                         stream.repair(now.boot, self.venue.as_ref(), out);
                     }
                 }
             }
             VenueEvent::Book(message) => {
-                self.market_data(now);
-                self.venue_time(now, message.at_us.unwrap_or(0));
+                self.record_market_data(now);
+                self.advance_venue_time(now, message.at_us.unwrap_or(0));
                 if let Some(at_us) = message.at_us.filter(|_| !message.snapshot) {
-                    self.delay.take(now, at_us);
+                    self.delay.record(now, at_us);
                 }
                 if let Some(stream) = self.streams.get_mut(&message.symbol) {
-                    stream.take_book(now.boot, &message, self.venue.as_ref(), out);
+                    stream.on_book_message(now.boot, &message, self.venue.as_ref(), out);
                 }
             }
         }
     }
 
-    fn venue_time(&mut self, now: Now, at_us: u64) {
+    fn advance_venue_time(&mut self, now: Now, at_us: u64) {
         self.venue_us = self.venue_us.max(now.plausible(at_us).unwrap_or(0));
     }
 
     /// Handles timeouts, pings, watermarks and retries. Called a few times a second.
-    pub fn tick(&mut self, now: Now, out: &mut Vec<Action>) {
-        if self.phase == Phase::Disconnected {
+    pub fn tick(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
+        if self.phase == ConnectionPhase::Disconnected {
             return;
         }
         let end = self.check_liveness(now).or_else(|| self.check_requests(now));
-        out.extend(end.map(Action::Reconnect));
+        out.extend(end.map(IntakeAction::Reconnect));
         if self.replace_at.is_some_and(|at| now.boot >= at) {
-            self.replace_at = Some(now.boot + REPLACE_EVERY);
-            out.push(Action::Replace);
+            self.replace_at = Some(now.boot + REPLACE_RETRY_INTERVAL);
+            out.push(IntakeAction::Replace);
         }
         if now.boot >= self.next_ping {
             self.next_ping = now.boot + PING_EVERY;
-            out.extend(self.venue.ping().map(Action::Send));
+            out.extend(self.venue.ping().map(IntakeAction::Send));
         }
         let listed_us = self.listing.current_at(self.venue_us);
         for stream in self.streams.values_mut() {
-            stream.advance(now.boot, self.venue_us, listed_us, out);
+            stream.advance_watermark(now.boot, self.venue_us, listed_us, out);
         }
         self.refresh_listing(now, out);
         self.confirm_quiet_pairs(now, out);
-        self.drive(now, out);
+        self.run_due_work(now, out);
     }
 
     /// Starts the work that is due for each pair.
-    fn drive(&mut self, now: Now, out: &mut Vec<Action>) {
+    fn run_due_work(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
         for stream in self.streams.values_mut() {
             if self.counts.maintenance.is_none() {
                 stream.check_book(now.boot, self.venue.as_ref(), out);
@@ -357,94 +377,105 @@ impl Intake {
     }
 
     /// Applies trades or evidence from another region. Also works while disconnected.
-    pub fn on_region_update(&mut self, now: Now, told: RegionUpdate, out: &mut Vec<Action>) {
-        match told.update {
+    pub fn on_region_update(
+        &mut self,
+        now: Now,
+        region_update: RegionUpdate,
+        out: &mut Vec<IntakeAction>,
+    ) {
+        match region_update.update {
             Update::Trades(trades) => {
                 for trade in trades {
                     if let Some(stream) = self.stream_of(&trade.source) {
-                        stream.backfill(now.boot, trade, Via::Region(told.region.clone()), out);
+                        stream.backfill(
+                            now.boot,
+                            trade,
+                            Via::Region(region_update.region.clone()),
+                            out,
+                        );
                     }
                 }
             }
             Update::Repaired(trades) => {
                 for trade in trades {
                     if let Some(stream) = self.stream_of(&trade.source) {
-                        stream.take_repaired(now.boot, trade, &told.region, out);
+                        stream.on_repaired_trade(now.boot, trade, &region_update.region, out);
                     }
                 }
             }
             Update::Complete { source, at_us } => {
                 if let Some((at_us, stream)) = now.plausible(at_us).zip(self.stream_of(&source)) {
-                    stream.complete_from_region(now.boot, at_us, out);
+                    stream.on_region_watermark(now.boot, at_us, out);
                 }
             }
             Update::Evidence { source, fact } => {
                 if let Some(stream) = self.stream_of(&source) {
-                    stream.take_fact(now.boot, fact, out);
+                    stream.on_fact(now.boot, fact, out);
                 }
             }
         }
     }
 
     fn stream_of(&mut self, source: &Source) -> Option<&mut Stream> {
-        let own = source.venue == self.abilities.venue;
+        let own = source.venue == self.capabilities.venue;
         self.streams.get_mut(&source.symbol).filter(|_| own)
     }
 
     /// Handles the response to a [`Fetch`]; `response` is `None` if the request failed.
-    pub fn fetched(
+    pub fn on_rest_response(
         &mut self,
         now: Now,
         fetch: &Fetch,
         response: Option<&RestResponse>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<IntakeAction>,
     ) {
         let (venue, symbol) = (self.venue.as_ref(), &fetch.symbol);
         let at_us = response.and_then(|it| now.plausible(it.at.0.saturating_mul(1_000)));
         let (at_us, is_trusted) = (at_us.unwrap_or(0), self.liveness.is_trusted(now.boot));
         let Some(stream) = self.streams.get_mut(symbol) else { return };
-        let page = || usable(fetch, venue.decode_trades(symbol, &response?.body));
+        let page = || ok_or_log(fetch, venue.decode_trades(symbol, &response?.body));
         match fetch.kind {
             FetchKind::Trades => match page() {
-                Some(page) => stream.take_page(now.boot, page, venue, out),
+                Some(page) => stream.on_gap_page(now.boot, page, venue, out),
                 None => stream.page_failed(now.boot),
             },
             FetchKind::LatestTrades => match page() {
                 Some(page) => {
-                    let confirmed = stream.take_latest(now.boot, page, at_us, is_trusted, out);
-                    self.confirmed(now, confirmed, at_us);
+                    let confirmed = stream.on_latest_trades(now.boot, page, at_us, is_trusted, out);
+                    self.on_confirmation(now, confirmed, at_us);
                 }
                 None => stream.confirmation_failed(now.boot),
             },
-            FetchKind::SeriesStart => stream.take_series_start(now.boot, page(), out),
+            FetchKind::SeriesStart => stream.on_series_start_page(now.boot, page(), out),
             FetchKind::Book => {
                 let book =
-                    response.and_then(|it| usable(fetch, venue.decode_book(symbol, &it.body)));
-                if stream.take_fetched_book(now.boot, book, at_us, venue, out) {
+                    response.and_then(|it| ok_or_log(fetch, venue.decode_book(symbol, &it.body)));
+                if stream.on_rest_snapshot(now.boot, book, at_us, venue, out) {
                     self.liveness.fell_behind(now.boot);
                 }
             }
             FetchKind::Instrument => {
                 let decode = |it: &RestResponse| venue.decode_instruments(symbol, &it.body);
-                let listed = response.and_then(|it| usable(fetch, decode(it)));
+                let listed = response.and_then(|it| ok_or_log(fetch, decode(it)));
                 self.listing_fetched(now, fetch, listed, at_us);
             }
         }
-        self.drive(now, out);
+        self.run_due_work(now, out);
     }
 
     pub fn report(&self, now: Now) -> FeedReport {
         // A snapshot from REST is valid, but a stalled stream would never update it.
-        let books_move = self.counts.maintenance.is_none() && self.liveness.is_trusted(now.boot);
+        let books_are_current =
+            self.counts.maintenance.is_none() && self.liveness.is_trusted(now.boot);
         let symbol = |(symbol, stream): (&Symbol, &Stream)| {
             let mut report = stream.report(now.boot);
-            report.quote = report.quote.filter(|_| books_move);
+            report.quote = report.quote.filter(|_| books_are_current);
             (symbol.clone(), report)
         };
         FeedReport {
             phase: self.phase,
             live: self.is_live(now),
-            delay_us: self.delay.usual_us(),
+            delay_us: self.delay.median_us(),
             symbols: self.streams.iter().map(symbol).collect(),
             ..self.counts.clone()
         }
@@ -452,7 +483,7 @@ impl Intake {
 }
 
 /// Returns a decoded REST response, or logs why it cannot be used.
-fn usable<T>(fetch: &Fetch, decoded: Result<T, DecodeError>) -> Option<T> {
+fn ok_or_log<T>(fetch: &Fetch, decoded: Result<T, DecodeError>) -> Option<T> {
     let log = |error: &DecodeError| {
         let error = error as &dyn std::error::Error;
         tracing::warn!(path = fetch.path, error, "cannot read the venue's REST response");

@@ -58,7 +58,7 @@ impl VenueId {
     }
 
     /// Returns the first cluster version in which all nodes and workers support this venue.
-    pub fn since(self) -> u32 {
+    pub fn min_cluster_version(self) -> u32 {
         match self {
             Self::Kraken => 1,
             Self::Binance | Self::Coinbase | Self::Okx => 3,

@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::feed::FeedEvent;
-use super::intake::{Action, FetchKind, Intake};
+use super::intake::{FetchKind, Intake, IntakeAction};
 use super::model::Trade;
-use super::socket::{Address, CloseReason, Connector, Socket};
+use super::socket::{CloseReason, Connector, Socket, VenueAddress};
 
 /// The timeout for preparing a connection. Fetching hundreds of books by REST takes half a minute.
-const READY_WITHIN: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long both connections must run in parallel; longer than any message is in flight on the old connection.
 const OVERLAP: Duration = Duration::from_secs(5);
@@ -27,38 +27,39 @@ pub struct NextConnection {
 impl NextConnection {
     /// Connects, and receives until the connection has been fully subscribed for [`OVERLAP`].
     pub async fn prepare(
-        reach: Connector,
-        to: Address,
+        connector: Connector,
+        to: VenueAddress,
         intake: Intake,
     ) -> Result<Self, CloseReason> {
-        sleep(reach.attempt()).await;
-        let socket = Socket::connect(&reach, &to).await?;
-        let listening = Self { socket, intake, trades: Vec::new() }.listen(&reach);
-        timeout(READY_WITHIN, listening).await.unwrap_or(Err(CloseReason::Unready))
+        sleep(connector.reserve_attempt()).await;
+        let socket = Socket::connect(&connector, &to).await?;
+        let listening = Self { socket, intake, trades: Vec::new() }.listen(&connector);
+        timeout(READY_TIMEOUT, listening).await.unwrap_or(Err(CloseReason::ReplacementTimedOut))
     }
 
-    async fn listen(mut self, reach: &Connector) -> Result<Self, CloseReason> {
-        let (mut acts, mut whole_since) = (Vec::new(), None);
-        self.intake.connected(reach.now(), &mut acts);
+    async fn listen(mut self, connector: &Connector) -> Result<Self, CloseReason> {
+        let (mut actions, mut subscribed_since) = (Vec::new(), None);
+        self.intake.connected(connector.now(), &mut actions);
         loop {
-            for act in acts.drain(..) {
-                match act {
-                    Action::Emit(FeedEvent::Trade(trade, _)) => self.trades.push(trade),
-                    Action::Send(text) => self.socket.send(text).await?,
+            for action in actions.drain(..) {
+                match action {
+                    IntakeAction::Emit(FeedEvent::Trade(trade, _)) => self.trades.push(trade),
+                    IntakeAction::Send(text) => self.socket.send(text).await?,
                     // The current connection repairs trade gaps, because it knows which trades are missing.
-                    Action::Fetch(fetch)
+                    IntakeAction::Fetch(fetch)
                         if matches!(fetch.kind, FetchKind::Trades | FetchKind::SeriesStart) => {}
-                    Action::Fetch(fetch) => self.socket.ask(fetch),
-                    Action::Reconnect(reason) => return Err(reason.into()),
-                    Action::Emit(_) | Action::Replace => {}
+                    IntakeAction::Fetch(fetch) => self.socket.start_fetch(fetch),
+                    IntakeAction::Reconnect(reason) => return Err(reason.into()),
+                    IntakeAction::Emit(_) | IntakeAction::Replace => {}
                 }
             }
-            let now = reach.now().boot;
-            whole_since = self.intake.is_fully_subscribed().then(|| whole_since.unwrap_or(now));
-            if whole_since.is_some_and(|since| now - since >= OVERLAP) {
+            let now = connector.now().boot;
+            subscribed_since =
+                self.intake.is_fully_subscribed().then(|| subscribed_since.unwrap_or(now));
+            if subscribed_since.is_some_and(|since| now - since >= OVERLAP) {
                 return Ok(self);
             }
-            self.socket.next().await?.dispatch(&mut self.intake, reach.now(), &mut acts);
+            self.socket.next().await?.dispatch(&mut self.intake, connector.now(), &mut actions);
         }
     }
 }

@@ -14,25 +14,25 @@ use serde_json::value::RawValue;
 
 use super::book::Book;
 use super::decimal::render;
-use super::fields::{Fields, dashed, from_dashed, read, scale_of_step};
+use super::fields::{FieldParser, dashed, from_dashed, read, scale_of_step};
 use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, ChecksumResult, Cursor, DecodeError, LATEST_TRADES, Paging,
-    TradePage, UpdateRange, Venue, VenueEvent,
+    BookMessage, Capabilities, Channel, ChecksumResult, DecodeError, LATEST_TRADES, Paging,
+    TradeCursor, TradePage, UpdateRange, VenueAdapter, VenueEvent,
 };
 
 /// The maximum number of trades in one REST response.
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 /// The number of levels per side that a checksum covers.
-const SUMMED: usize = 25;
+const CHECKSUM_LEVELS: usize = 25;
 /// The code of the notice that the venue sends a minute before it closes a connection.
-const ENDING: &str = "64008";
+const DISCONNECT_NOTICE_CODE: &str = "64008";
 
 #[derive(Debug)]
 pub struct Okx {
     /// The channel that this connection carries: trades or books.
-    part: Channel,
+    carried_channel: Channel,
     pairs: BTreeMap<Symbol, Instrument>,
     requests: u64,
 }
@@ -94,14 +94,14 @@ struct PairData<'a> {
 
 /// The envelope of a REST response.
 #[derive(Deserialize)]
-struct Answer<'a> {
+struct RestEnvelope<'a> {
     code: &'a str,
     msg: Option<String>,
     #[serde(borrow)]
     data: Option<&'a RawValue>,
 }
 
-fn millis(text: &str) -> Option<u64> {
+fn millis_to_us(text: &str) -> Option<u64> {
     text.parse::<u64>().ok()?.checked_mul(1_000)
 }
 
@@ -113,33 +113,33 @@ fn data<'a, T: Deserialize<'a>>(
     read(channel, data.map_or("[]", RawValue::get).as_bytes())
 }
 
-fn answered<'a, T: Deserialize<'a>>(
+fn parse_rest_response<'a, T: Deserialize<'a>>(
     channel: Channel,
     body: &'a [u8],
 ) -> Result<Vec<T>, DecodeError> {
-    let answer: Answer<'a> = read(channel, body)?;
-    if answer.code != "0" {
-        let reason = answer.msg.unwrap_or_default();
-        return Err(DecodeError::Answered { reason: format!("{} {reason}", answer.code) });
+    let response: RestEnvelope<'a> = read(channel, body)?;
+    if response.code != "0" {
+        let reason = response.msg.unwrap_or_default();
+        return Err(DecodeError::ErrorResponse { reason: format!("{} {reason}", response.code) });
     }
-    data(channel, answer.data)
+    data(channel, response.data)
 }
 
 fn trade(instrument: &Instrument, data: &TradeData<'_>) -> Result<Trade, DecodeError> {
-    let fields = Fields { channel: Channel::Trade, instrument };
+    let fields = FieldParser { channel: Channel::Trade, instrument };
     let id = data.trade_id.parse().map_err(|_| fields.malformed("tradeId"))?;
     let taker = match data.side {
         "buy" => Some(Side::Buy),
         "sell" => Some(Side::Sell),
         _ => None,
     };
-    fields.trade(VenueId::Okx, id, (data.px, data.sz), taker, millis(data.ts))
+    fields.trade(VenueId::Okx, id, (data.px, data.sz), taker, millis_to_us(data.ts))
 }
 
 impl Okx {
     /// Creates an adapter for either the trade or the book channel.
-    pub fn new(part: Channel) -> Self {
-        Self { part, pairs: BTreeMap::new(), requests: 0 }
+    pub fn new(carried_channel: Channel) -> Self {
+        Self { carried_channel, pairs: BTreeMap::new(), requests: 0 }
     }
 
     fn request(&mut self, op: &str, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
@@ -156,7 +156,7 @@ impl Okx {
         self.pairs.get(symbol).ok_or_else(unknown)
     }
 
-    fn data(
+    fn decode_data(
         &self,
         channel: Channel,
         envelope: &Envelope<'_>,
@@ -173,12 +173,12 @@ impl Okx {
             return Ok(());
         }
         for data in data::<BookData<'_>>(channel, envelope.data)? {
-            let fields = Fields { channel, instrument };
+            let fields = FieldParser { channel, instrument };
             let side = |levels: &[LevelData<'_>]| -> Result<Vec<Level>, DecodeError> {
                 levels.iter().map(|(price, qty, ..)| fields.level(price, qty)).collect()
             };
             let number = |id: i64| u64::try_from(id).ok();
-            let place = data.seq_id.and_then(number).map(|last| {
+            let update_range = data.seq_id.and_then(number).map(|last| {
                 // A snapshot has no previous sequence number: `prevSeqId` is -1.
                 UpdateRange { after: data.prev_seq_id.and_then(number).unwrap_or(last), last }
             });
@@ -188,8 +188,8 @@ impl Okx {
                 bids: side(&data.bids)?,
                 asks: side(&data.asks)?,
                 checksum: data.checksum.filter(|sum| *sum != 0).map(|sum| sum as u32),
-                place,
-                at_us: Some(millis(data.ts).ok_or_else(|| fields.malformed("ts"))?),
+                update_range,
+                at_us: Some(millis_to_us(data.ts).ok_or_else(|| fields.malformed("ts"))?),
             }));
         }
         Ok(())
@@ -209,7 +209,7 @@ fn channel_of(name: &str) -> Option<Channel> {
 }
 
 /// Returns the word after `key` in an error text.
-fn named<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+fn word_after<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.split_once(key)?.1.split([',', ' ']).next()
 }
 
@@ -225,31 +225,32 @@ fn checksum(book: &Book, instrument: &Instrument) -> u32 {
     let level = |level: Level| {
         [text(level.price, instrument.price_scale), text(level.qty, instrument.qty_scale)].join(":")
     };
-    let (mut bids, mut asks) = (book.bids().take(SUMMED), book.asks().take(SUMMED));
-    let mut all = Vec::with_capacity(2 * SUMMED);
-    for _ in 0..SUMMED {
+    let (mut bids, mut asks) =
+        (book.bids().take(CHECKSUM_LEVELS), book.asks().take(CHECKSUM_LEVELS));
+    let mut all = Vec::with_capacity(2 * CHECKSUM_LEVELS);
+    for _ in 0..CHECKSUM_LEVELS {
         all.extend(bids.next().map(level));
         all.extend(asks.next().map(level));
     }
     crc32fast::hash(all.join(":").as_bytes())
 }
 
-impl Venue for Okx {
+impl VenueAdapter for Okx {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             venue: VenueId::Okx,
-            channels: if self.part == Channel::Trade {
+            channels: if self.carried_channel == Channel::Trade {
                 &[Channel::Trade]
             } else {
                 &[Channel::Book]
             },
             // The venue recommends fewer than thirty books per connection.
-            pairs_max: if self.part == Channel::Book { 29 } else { usize::MAX },
+            pairs_max: if self.carried_channel == Channel::Book { 29 } else { usize::MAX },
             pairs_per_request: usize::MAX,
-            paging: Paging::Backwards(PAGE as u64),
-            lives_for: None,
-            lists_pairs: false,
-            cuts_books: false,
+            paging: Paging::Backwards(PAGE_SIZE as u64),
+            max_connection_age: None,
+            streams_instruments: false,
+            truncates_books: false,
             // The venue responds to every ping.
             silence_max: Duration::from_secs(15),
             // Probing a quiet book costs two of the 480 requests an hour that a connection may send.
@@ -261,11 +262,11 @@ impl Venue for Okx {
         }
     }
 
-    fn anew(&self) -> Box<dyn Venue> {
-        Box::new(Self::new(self.part))
+    fn new_instance(&self) -> Box<dyn VenueAdapter> {
+        Box::new(Self::new(self.carried_channel))
     }
 
-    fn hello(&mut self) -> Vec<String> {
+    fn opening_messages(&mut self) -> Vec<String> {
         Vec::new()
     }
 
@@ -293,7 +294,7 @@ impl Venue for Okx {
         match (envelope.event, channel, symbol) {
             (None, Some(channel), Some(symbol)) => {
                 let before = out.len();
-                let result = self.data(channel, &envelope, &symbol, out);
+                let result = self.decode_data(channel, &envelope, &symbol, out);
                 if result.is_err() {
                     out.truncate(before);
                 }
@@ -308,19 +309,21 @@ impl Venue for Okx {
             (Some("error"), channel, symbol) => {
                 // Errors have no `arg`; the text says "… channel:books,instId:ODD-USD doesn't exist".
                 let text = envelope.msg.unwrap_or_default();
-                let channel = channel.or_else(|| channel_of(named(&text, "channel:")?));
-                let symbol = symbol.or_else(|| from_dashed(named(&text, "instId:")?));
+                let channel = channel.or_else(|| channel_of(word_after(&text, "channel:")?));
+                let symbol = symbol.or_else(|| from_dashed(word_after(&text, "instId:")?));
                 let reason = text.chars().take(200).collect();
                 out.push(VenueEvent::Refused { channel, symbol, reason });
             }
-            (Some("notice"), ..) if envelope.code == Some(ENDING) => out.push(VenueEvent::Ending),
+            (Some("notice"), ..) if envelope.code == Some(DISCONNECT_NOTICE_CODE) => {
+                out.push(VenueEvent::DisconnectNotice)
+            }
             (Some("notice" | "channel-conn-count"), ..) => out.push(VenueEvent::Ignored),
             _ => out.push(VenueEvent::Unknown),
         }
         Ok(())
     }
 
-    fn check(&self, book: &Book, symbol: &Symbol, claimed: u32) -> ChecksumResult {
+    fn verify_checksum(&self, book: &Book, symbol: &Symbol, claimed: u32) -> ChecksumResult {
         let computed = self.pairs.get(symbol).map_or(0, |pair| checksum(book, pair));
         if computed == claimed {
             ChecksumResult::Passed
@@ -329,23 +332,23 @@ impl Venue for Okx {
         }
     }
 
-    fn learn(&mut self, instrument: Instrument) {
+    fn set_instrument(&mut self, instrument: Instrument) {
         self.pairs.insert(instrument.symbol.clone(), instrument);
     }
 
     /// The venue lists the trades below the id `after`, newest first.
-    fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String> {
-        let (product, behind) = (dashed(symbol), from.id?.saturating_add(PAGE as u64));
+    fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
+        let (product, after_id) = (dashed(symbol), from.id?.saturating_add(PAGE_SIZE as u64));
         Some(format!(
-            "/api/v5/market/history-trades?instId={product}&type=1&after={behind}&limit={PAGE}"
+            "/api/v5/market/history-trades?instId={product}&type=1&after={after_id}&limit={PAGE_SIZE}"
         ))
     }
 
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
         let channel = Channel::Trade;
-        let rows: Vec<&RawValue> = answered(channel, body)?;
+        let rows: Vec<&RawValue> = parse_rest_response(channel, body)?;
         let instrument = self.pair(channel, symbol)?;
-        Ok(TradePage::read(&rows, PAGE, |row| trade(instrument, &read(channel, row)?)))
+        Ok(TradePage::read(&rows, PAGE_SIZE, |row| trade(instrument, &read(channel, row)?)))
     }
 
     fn latest_trades_path(&self, symbol: &Symbol) -> String {
@@ -357,10 +360,11 @@ impl Venue for Okx {
     }
 
     fn decode_pairs(&self, body: &[u8]) -> Result<Vec<Instrument>, DecodeError> {
-        let pairs: Vec<PairData<'_>> = answered(Channel::Instrument, body)?;
+        let pairs: Vec<PairData<'_>> = parse_rest_response(Channel::Instrument, body)?;
         let instrument = |pair: PairData<'_>| {
             Some(Instrument {
-                symbol: Symbol::exact(&format!("{}/{}", pair.base_ccy, pair.quote_ccy)).ok()?,
+                symbol: Symbol::parse_exact(&format!("{}/{}", pair.base_ccy, pair.quote_ccy))
+                    .ok()?,
                 price_scale: scale_of_step(pair.tick_sz)?,
                 qty_scale: scale_of_step(pair.lot_sz)?,
                 status: match pair.state {

@@ -14,13 +14,13 @@ pub fn backoff(failures: u32, random: &dyn Random) -> Duration {
     if failures == 0 {
         return Duration::ZERO;
     }
-    let cap = doubled(BACKOFF_FIRST, failures - 1, BACKOFF_MAX);
+    let cap = exponential_delay(BACKOFF_FIRST, failures - 1, BACKOFF_MAX);
     let nanos = u64::try_from(cap.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(random.below(nanos))
 }
 
 /// Returns `first` doubled for each earlier failure, up to `max`.
-pub fn doubled(first: Duration, failures: u32, max: Duration) -> Duration {
+pub fn exponential_delay(first: Duration, failures: u32, max: Duration) -> Duration {
     first.saturating_mul(2u32.saturating_pow(failures)).min(max)
 }
 
@@ -61,7 +61,7 @@ mod tests {
     use cryptorun_platform::random::SeededRandom;
 
     #[test]
-    fn waits_double_up_to_the_cap_and_spread_over_the_whole_of_it() {
+    fn backoff_doubles_up_to_the_cap_with_full_jitter() {
         let random = SeededRandom::new(3);
         assert_eq!(backoff(0, &random), Duration::ZERO);
         for (failures, cap_ms) in [(1, 250), (2, 500), (5, 4_000), (8, 30_000), (99, 30_000)] {
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_attempts_at_once_and_then_one_each_five_seconds() {
+    fn budget_allows_a_burst_and_then_a_steady_rate() {
         let mut budget = Budget::new(Duration::from_secs(5), 10);
         let now = BootTime::default() + Duration::from_secs(100);
         let waits: Vec<u64> = (0..12).map(|_| budget.take(now).as_secs()).collect();

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::feed::FeedReport;
 
-const SAY_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of symbols with gaps, and the total number of missing trades.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl RepairProgress {
 #[boxed]
 pub async fn run(venue: String, report: watch::Receiver<Arc<FeedReport>>, stop: CancellationToken) {
     let mut before = RepairProgress::default();
-    while stop.run_until_cancelled(tokio::time::sleep(SAY_EVERY)).await.is_some() {
+    while stop.run_until_cancelled(tokio::time::sleep(LOG_INTERVAL)).await.is_some() {
         let now = RepairProgress::of(&report.borrow());
         let RepairProgress { symbols, trades } = now;
         if now != RepairProgress::default() {
@@ -53,7 +53,7 @@ mod tests {
     use crate::test_util::symbol;
 
     #[test]
-    fn what_is_missing_is_counted_by_symbol_and_trade() {
+    fn progress_counts_symbols_with_gaps_and_missing_trades() {
         let lacks = |ids_missing| SymbolReport { ids_missing, ..SymbolReport::default() };
         let symbols = [("BTC/USD", 0), ("ETH/USD", 40), ("SOL/USD", 2)];
         let symbols = symbols.map(|(name, missing)| (symbol(name), lacks(missing))).into();

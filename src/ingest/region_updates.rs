@@ -35,7 +35,7 @@ pub enum Update {
 
 impl Update {
     /// Returns the part of the update that concerns these symbols, if any.
-    fn about(&self, symbols: &BTreeSet<Symbol>) -> Option<Self> {
+    fn filter_by_symbols(&self, symbols: &BTreeSet<Symbol>) -> Option<Self> {
         let own = |trades: &[Trade]| {
             let own = trades.iter().filter(|trade| symbols.contains(&trade.source.symbol));
             let own: Vec<Trade> = own.cloned().collect();
@@ -56,13 +56,13 @@ pub struct UpdateRouter(Vec<(BTreeSet<Symbol>, mpsc::Sender<RegionUpdate>)>);
 
 impl UpdateRouter {
     pub fn new(all: impl Iterator<Item = (Vec<Symbol>, mpsc::Sender<RegionUpdate>)>) -> Self {
-        Self(all.map(|(symbols, follower)| (symbols.into_iter().collect(), follower)).collect())
+        Self(all.map(|(symbols, sender)| (symbols.into_iter().collect(), sender)).collect())
     }
 
     pub async fn send(&self, RegionUpdate { region, update }: &RegionUpdate) {
-        for (symbols, follower) in &self.0 {
-            if let Some(update) = update.about(symbols) {
-                drop(follower.send(RegionUpdate { region: region.clone(), update }).await);
+        for (symbols, sender) in &self.0 {
+            if let Some(update) = update.filter_by_symbols(symbols) {
+                drop(sender.send(RegionUpdate { region: region.clone(), update }).await);
             }
         }
     }
@@ -74,13 +74,14 @@ mod tests {
     use crate::test_util::{symbol, trade};
 
     #[tokio::test]
-    async fn each_connection_is_told_of_its_own_pairs() {
-        let ((own, mut heard), (others, mut unheard)) = (mpsc::channel(2), mpsc::channel(2));
+    async fn each_connection_receives_only_its_own_pairs() {
+        let ((own, mut own_receiver), (others, mut other_receiver)) =
+            (mpsc::channel(2), mpsc::channel(2));
         let all = [(vec![symbol("BTC/USD")], own), (vec![symbol("ETH/USD")], others)];
         let region = RegionName::from("us-west-2");
-        let told = RegionUpdate { region, update: Update::Trades(vec![trade(7)]) };
-        UpdateRouter::new(all.into_iter()).send(&told).await;
-        assert_eq!(heard.recv().await, Some(told));
-        assert!(unheard.try_recv().is_err());
+        let sent = RegionUpdate { region, update: Update::Trades(vec![trade(7)]) };
+        UpdateRouter::new(all.into_iter()).send(&sent).await;
+        assert_eq!(own_receiver.recv().await, Some(sent));
+        assert!(other_receiver.try_recv().is_err());
     }
 }

@@ -23,7 +23,7 @@ use super::pace::Budget;
 const BODY_MAX: usize = 8 << 20;
 
 /// The timeout of a request, from connecting to the last byte.
-const REQUEST_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connections to one venue share a list of pairs that is at most this old.
 const LISTING_MAX_AGE: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ const DEFAULT_PAUSE: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
 
 /// Recurring confirmations may use at most 1/N of a venue's request budget.
-const PROOF_SHARE: u32 = 2;
+const CONFIRMATION_BUDGET_DIVISOR: u32 = 2;
 
 /// The purpose of a request, most urgent first. A request waits while a more urgent one does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,7 +90,7 @@ pub struct RestResponse {
 pub enum RestError {
     #[error("request to {to} failed: {cause}")]
     Failed { to: String, cause: io::Error },
-    #[error("no answer from {to} within {} s", REQUEST_MAX.as_secs())]
+    #[error("no answer from {to} within {} s", REQUEST_TIMEOUT.as_secs())]
     TimedOut { to: String },
     #[error("{to} answered {status}")]
     Status { to: String, status: u16 },
@@ -116,7 +116,7 @@ struct Pacing {
     /// The earliest time of the next request for each pair.
     pairs: BTreeMap<String, BootTime>,
     weight: Budget,
-    proofs: Budget,
+    confirmations: Budget,
     paused_until: BootTime,
     last_error: Option<String>,
 }
@@ -130,7 +130,7 @@ impl RestClient {
     ) -> Result<Self, UrlError> {
         let pacing = Pacing {
             pairs: BTreeMap::new(),
-            proofs: Budget::new(limits.per_weight * PROOF_SHARE, 1),
+            confirmations: Budget::new(limits.per_weight * CONFIRMATION_BUDGET_DIVISOR, 1),
             last_error: None,
             weight: Budget::new(limits.per_weight, limits.burst),
             paused_until: BootTime::default(),
@@ -169,7 +169,7 @@ impl RestClient {
         path: &str,
     ) -> Result<RestResponse, RestError> {
         self.wait_for_turn(priority, pair, (self.limits.weight)(path)).await?;
-        let response = tokio::time::timeout(REQUEST_MAX, self.exchange(path)).await;
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(path)).await;
         let response =
             response.unwrap_or_else(|_| Err(RestError::TimedOut { to: self.endpoint.authority() }));
         self.pacing().last_error = match &response {
@@ -219,11 +219,11 @@ impl RestClient {
         let is_recurring = priority >= Priority::Candle;
         let mut wait = pacing.weight.available_in(now, weight);
         if is_recurring {
-            wait = wait.max(pacing.proofs.available_in(now, 1));
+            wait = wait.max(pacing.confirmations.available_in(now, 1));
         }
         if wait.is_zero() {
             pacing.weight.take_many(now, weight);
-            pacing.proofs.take_many(now, u32::from(is_recurring));
+            pacing.confirmations.take_many(now, u32::from(is_recurring));
             pacing.pairs.insert(pair.to_owned(), now + self.limits.per_pair);
         }
         wait
@@ -256,8 +256,10 @@ impl RestClient {
             Ok(response) => response.into_parts(),
             Err(cause) => return Err(RestError::Failed { to, cause }),
         };
-        let asked = requested_pause(head.status, &head.headers, sent_at);
-        if let Some(left) = asked.or((self.limits.is_throttled)(&body).then_some(DEFAULT_PAUSE)) {
+        let pause_in_headers = requested_pause(head.status, &head.headers, sent_at);
+        if let Some(left) =
+            pause_in_headers.or((self.limits.is_throttled)(&body).then_some(DEFAULT_PAUSE))
+        {
             let (status, pause_s) = (head.status.as_u16(), left.as_secs());
             tracing::warn!(to, status, pause_s, "pausing REST requests at the venue's request");
             let mut pacing = self.pacing();

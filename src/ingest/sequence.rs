@@ -40,7 +40,7 @@ impl Trade {
 
 /// The result of assigning a venue's trade to an id series.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Placement {
+pub enum SeriesAssignment {
     /// The trade belongs to a known series, and its id has been converted to the stored id.
     Known(Trade),
     /// The trade is later than the newest trade but has no higher id, so the venue may have restarted its ids.
@@ -66,7 +66,7 @@ pub struct MissingIds {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceVerdict {
     /// The trade has the expected id, or is the first trade seen.
     Next,
     /// The trade is new, and the ids before it are missing. `since_us` is the time of the trade before the gap.
@@ -75,7 +75,7 @@ pub enum Verdict {
         since_us: u64,
     },
     /// The trade had been missing.
-    Fills,
+    FillsGap,
     Duplicate,
 }
 
@@ -90,23 +90,23 @@ impl TradeSequence {
     }
 
     /// Finds the id series of a trade that has the venue's id, and converts that to the stored id.
-    pub fn place(&self, trade: Trade) -> Placement {
-        let Some(last) = self.last.or(self.series) else { return Placement::Known(trade) };
+    pub fn assign_series(&self, trade: Trade) -> SeriesAssignment {
+        let Some(last) = self.last.or(self.series) else { return SeriesAssignment::Known(trade) };
         let placed = series::in_series_of(last.id, trade.clone());
         let is_out_of_order = series::is_out_of_order(placed.mark(), last);
         if is_out_of_order && placed.id <= last.id && placed.at_us > last.at_us {
-            return Placement::Renumbered(trade);
+            return SeriesAssignment::Renumbered(trade);
         }
         let is_earlier = self.series.is_some_and(|first| placed.at_us < first.at_us)
             || is_out_of_order && placed.id > last.id;
         match placed.id.checked_sub(SERIES_SPAN).filter(|_| is_earlier && placed.id != trade.id) {
-            Some(id) => Placement::Known(Trade { id, ..placed }),
-            None => Placement::Known(placed),
+            Some(id) => SeriesAssignment::Known(Trade { id, ..placed }),
+            None => SeriesAssignment::Known(placed),
         }
     }
 
     /// Returns whether an id belongs to a later series than the current one.
-    pub fn is_ahead(&self, id: u64) -> bool {
+    pub fn is_in_later_series(&self, id: u64) -> bool {
         self.last.or(self.series).is_some_and(|last| series::offset(id) > series::offset(last.id))
     }
 
@@ -124,23 +124,23 @@ impl TradeSequence {
         dismissed
     }
 
-    pub fn observe(&mut self, trade: &Trade) -> Verdict {
+    pub fn observe(&mut self, trade: &Trade) -> SequenceVerdict {
         let now = trade.mark();
         let Some(last) = self.last else {
             self.last = Some(now);
-            return Verdict::Next;
+            return SequenceVerdict::Next;
         };
         if trade.id <= last.id {
             let fills = self.missing.remove(trade.id);
-            return if fills { Verdict::Fills } else { Verdict::Duplicate };
+            return if fills { SequenceVerdict::FillsGap } else { SequenceVerdict::Duplicate };
         }
         self.last = Some(now);
         if trade.id - 1 == last.id {
-            return Verdict::Next;
+            return SequenceVerdict::Next;
         }
         let missing = IdRange { first: last.id + 1, last: trade.id - 1 };
         self.missing.insert_range(missing);
-        Verdict::AfterGap { missing, since_us: last.at_us }
+        SequenceVerdict::AfterGap { missing, since_us: last.at_us }
     }
 
     /// Returns whether an id is at most the highest id seen and is not missing.
@@ -179,34 +179,37 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_jump_names_exactly_the_ids_between() {
+    fn id_jump_opens_a_gap_of_exactly_the_skipped_ids() {
         let mut sequence = TradeSequence::default();
-        assert_eq!(sequence.observe(&trade(10)), Verdict::Next);
-        assert_eq!(sequence.observe(&trade(11)), Verdict::Next);
+        assert_eq!(sequence.observe(&trade(10)), SequenceVerdict::Next);
+        assert_eq!(sequence.observe(&trade(11)), SequenceVerdict::Next);
         let since_us = trade(11).at_us;
         let missing = IdRange { first: 12, last: 14 };
-        assert_eq!(sequence.observe(&trade(15)), Verdict::AfterGap { missing, since_us });
-        assert_eq!(sequence.observe(&trade(13)), Verdict::Fills);
-        assert_eq!(sequence.observe(&trade(13)), Verdict::Duplicate);
-        assert_eq!(sequence.observe(&trade(9)), Verdict::Duplicate);
+        assert_eq!(sequence.observe(&trade(15)), SequenceVerdict::AfterGap { missing, since_us });
+        assert_eq!(sequence.observe(&trade(13)), SequenceVerdict::FillsGap);
+        assert_eq!(sequence.observe(&trade(13)), SequenceVerdict::Duplicate);
+        assert_eq!(sequence.observe(&trade(9)), SequenceVerdict::Duplicate);
         assert_eq!(
             sequence.give_up(missing),
             [IdRange { first: 12, last: 12 }, IdRange { first: 14, last: 14 }]
         );
         assert_eq!((sequence.has_gap(), sequence.given_up()), (false, 2));
-        assert_eq!(sequence.observe(&trade(14)), Verdict::Duplicate);
+        assert_eq!(sequence.observe(&trade(14)), SequenceVerdict::Duplicate);
     }
 
     #[test]
-    fn a_restart_proves_what_was_missed_while_away() {
+    fn resume_detects_trades_missed_during_downtime() {
         let mut sequence = TradeSequence::resume(Some(&ResumePoint {
             last: TradeMark { id: 100, at_us: 7 },
             missing: vec![MissingIds { ids: IdRange { first: 90, last: 91 }, since_us: 5 }],
         }));
-        assert_eq!(sequence.observe(&trade(91)), Verdict::Fills);
-        assert_eq!(sequence.observe(&trade(92)), Verdict::Duplicate);
+        assert_eq!(sequence.observe(&trade(91)), SequenceVerdict::FillsGap);
+        assert_eq!(sequence.observe(&trade(92)), SequenceVerdict::Duplicate);
         let missing = IdRange { first: 101, last: 149 };
-        assert_eq!(sequence.observe(&trade(150)), Verdict::AfterGap { missing, since_us: 7 });
+        assert_eq!(
+            sequence.observe(&trade(150)),
+            SequenceVerdict::AfterGap { missing, since_us: 7 }
+        );
     }
 
     proptest! {
@@ -219,7 +222,7 @@ mod tests {
                 for _ in 0..*copies {
                     sent.push(id as u64);
                     match sequence.observe(&trade(id as u64)) {
-                        Verdict::Duplicate => {}
+                        SequenceVerdict::Duplicate => {}
                         _ => passed.push(id as u64),
                     }
                 }

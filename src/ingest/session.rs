@@ -20,11 +20,11 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::feed::{Fact, FeedEvent, FeedReport};
-use super::intake::{Action, EndReason, Intake};
+use super::intake::{EndReason, Intake, IntakeAction};
 use super::next_connection::NextConnection;
 use super::pace::backoff;
 use super::region_updates::{RegionUpdate, UPDATES_MAX};
-use super::socket::{Address, CloseReason, Connector, Socket, SocketEvent};
+use super::socket::{CloseReason, Connector, Socket, SocketEvent, VenueAddress};
 
 /// The capacity of the event channel: about one second of the busiest market.
 pub const EVENTS_MAX: usize = 8_192;
@@ -33,7 +33,7 @@ pub const EVENTS_MAX: usize = 8_192;
 pub const READ_EVERY: Duration = Duration::from_millis(50);
 
 /// After a connection that lasted this long, the session reconnects without backoff.
-const LIVED: Duration = Duration::from_secs(60);
+const STABLE_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
 /// A handle to a running feed: its latest report, and the channel for updates from other regions.
 #[derive(Clone)]
@@ -43,55 +43,59 @@ pub struct Feed {
     pub updates: mpsc::Sender<RegionUpdate>,
 }
 
-pub struct Session {
-    reach: Connector,
+pub struct VenueSession {
+    connector: Connector,
     random: Arc<dyn Random>,
     /// The venue's address; `None` if this region does not connect to the venue.
-    to: Option<Address>,
+    address: Option<VenueAddress>,
     intake: Intake,
     events: mpsc::Sender<FeedEvent>,
     report: watch::Sender<Arc<FeedReport>>,
-    told: mpsc::Receiver<RegionUpdate>,
+    region_updates: mpsc::Receiver<RegionUpdate>,
 }
 
-impl Session {
+impl VenueSession {
     pub fn new(
-        reach: Connector,
+        connector: Connector,
         random: Arc<dyn Random>,
-        to: Option<Address>,
+        address: Option<VenueAddress>,
         mut intake: Intake,
         events: mpsc::Sender<FeedEvent>,
     ) -> (Self, Feed) {
-        intake.shuffle(&*random);
+        intake.shuffle_confirmation_order(&*random);
         let (report, report_out) = watch::channel(Arc::default());
-        let (updates, told) = mpsc::channel(UPDATES_MAX);
-        let session = Self { reach, random, to, intake, events, report, told };
+        let (updates, region_updates) = mpsc::channel(UPDATES_MAX);
+        let session = Self { connector, random, address, intake, events, report, region_updates };
         (session, Feed { report: report_out, updates })
     }
 
     /// Runs until `stop` is cancelled or the event receiver is dropped.
     pub async fn run(mut self, stop: CancellationToken) {
         let venue = self.intake.capabilities().venue;
-        let Some(to) = self.to.clone() else {
-            self.meanwhile(pending::<()>(), &stop).await;
+        let Some(address) = self.address.clone() else {
+            self.wait_disconnected(pending::<()>(), &stop).await;
             return;
         };
         let (mut failures, mut at_least) = (0, Duration::ZERO);
         loop {
-            let clock = Arc::clone(&self.reach.clock);
-            let wait = self.reach.attempt().max(backoff(failures, &*self.random)).max(at_least);
-            if self.meanwhile(sleep(wait), &stop).await.is_none() {
+            let clock = Arc::clone(&self.connector.clock);
+            let wait = self
+                .connector
+                .reserve_attempt()
+                .max(backoff(failures, &*self.random))
+                .max(at_least);
+            if self.wait_disconnected(sleep(wait), &stop).await.is_none() {
                 return;
             }
             let begun = clock.boot();
-            let end = self.connection(&to, &stop).await;
-            let why = match (&end, self.reach.rest.last_error()) {
+            let end = self.connect_and_run(&address, &stop).await;
+            let cause = match (&end, self.connector.rest.last_error()) {
                 (CloseReason::Broken(EndReason::NoInstruments), Some(rest)) => {
                     format!("{end}: {rest}")
                 }
                 _ => error_chain(&end),
             };
-            self.intake.disconnected(self.reach.now(), why);
+            self.intake.disconnected(self.connector.now(), cause);
             self.publish();
             at_least = match &end {
                 CloseReason::Stopped => return,
@@ -99,7 +103,7 @@ impl Session {
                 _ => Duration::ZERO,
             };
             let lived = clock.boot() - begun;
-            failures = if lived >= LIVED { 0 } else { failures + 1 };
+            failures = if lived >= STABLE_CONNECTION_AGE { 0 } else { failures + 1 };
             tracing::warn!(
                 venue = venue.as_str(),
                 lived_ms = lived.as_millis() as u64,
@@ -110,14 +114,19 @@ impl Session {
         }
     }
 
-    async fn connection(&mut self, to: &Address, stop: &CancellationToken) -> CloseReason {
-        let reach = self.reach.clone();
-        let socket = match self.meanwhile(Socket::connect(&reach, to), stop).await {
+    async fn connect_and_run(
+        &mut self,
+        address: &VenueAddress,
+        stop: &CancellationToken,
+    ) -> CloseReason {
+        let connector = self.connector.clone();
+        let socket = match self.wait_disconnected(Socket::connect(&connector, address), stop).await
+        {
             Some(Ok(socket)) => socket,
             Some(Err(end)) => return end,
             None => return CloseReason::Stopped,
         };
-        match self.converse(socket, to, stop).await {
+        match self.run_connected(socket, address, stop).await {
             Ok(never) => match never {},
             Err(end) => end,
         }
@@ -125,24 +134,24 @@ impl Session {
 
     /// Awaits `future` while disconnected, and applies updates from other regions meanwhile. Returns `None` on
     /// shutdown.
-    async fn meanwhile<T>(
+    async fn wait_disconnected<T>(
         &mut self,
-        what: impl Future<Output = T>,
+        future: impl Future<Output = T>,
         stop: &CancellationToken,
     ) -> Option<T> {
-        let (mut what, mut acts) = (std::pin::pin!(what), Vec::new());
+        let (mut future, mut actions) = (std::pin::pin!(future), Vec::new());
         loop {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return None,
-                done = &mut what => return Some(done),
-                Some(told) = self.told.recv() => {
-                    self.intake.on_region_update(self.reach.now(), told, &mut acts);
+                done = &mut future => return Some(done),
+                Some(told) = self.region_updates.recv() => {
+                    self.intake.on_region_update(self.connector.now(), told, &mut actions);
                 }
             }
-            for act in acts.drain(..) {
+            for action in actions.drain(..) {
                 // Other actions are dropped; gap repair resumes with the next connection.
-                if let Action::Emit(event) = act
+                if let IntakeAction::Emit(event) = action
                     && self.emit(event, stop).await.is_err()
                 {
                     return None;
@@ -151,29 +160,30 @@ impl Session {
         }
     }
 
-    async fn converse(
+    async fn run_connected(
         &mut self,
         mut socket: Socket,
-        to: &Address,
+        address: &VenueAddress,
         stop: &CancellationToken,
     ) -> Result<Infallible, CloseReason> {
         let mut successor: Option<BoxFuture<'static, Result<NextConnection, CloseReason>>> = None;
-        let mut acts = Vec::new();
-        self.intake.connected(self.reach.now(), &mut acts);
+        let mut actions = Vec::new();
+        self.intake.connected(self.connector.now(), &mut actions);
         loop {
             // Emit all events even if the connection ends, because the sequences already count their trades as seen.
             let mut ended = None;
-            for act in acts.drain(..) {
-                match act {
-                    Action::Emit(event) => self.emit(event, stop).await?,
+            for action in actions.drain(..) {
+                match action {
+                    IntakeAction::Emit(event) => self.emit(event, stop).await?,
                     _ if ended.is_some() => {}
-                    Action::Send(text) => ended = socket.send(text).await.err(),
-                    Action::Fetch(fetch) => socket.ask(fetch),
-                    Action::Reconnect(reason) => ended = Some(reason.into()),
-                    Action::Replace => {
-                        let (reach, intake) =
-                            (self.reach.clone(), self.intake.successor(self.reach.now()));
-                        let prepare = || NextConnection::prepare(reach, to.clone(), intake).boxed();
+                    IntakeAction::Send(text) => ended = socket.send(text).await.err(),
+                    IntakeAction::Fetch(fetch) => socket.start_fetch(fetch),
+                    IntakeAction::Reconnect(reason) => ended = Some(reason.into()),
+                    IntakeAction::Replace => {
+                        let (connector, intake) =
+                            (self.connector.clone(), self.intake.successor(self.connector.now()));
+                        let prepare =
+                            || NextConnection::prepare(connector, address.clone(), intake).boxed();
                         successor.get_or_insert_with(prepare);
                     }
                 }
@@ -187,19 +197,19 @@ impl Session {
                     socket.close().await;
                     return Err(CloseReason::Stopped);
                 }
-                Some(told) = self.told.recv() => {
-                    self.intake.on_region_update(self.reach.now(), told, &mut acts);
+                Some(told) = self.region_updates.recv() => {
+                    self.intake.on_region_update(self.connector.now(), told, &mut actions);
                 }
                 Some(prepared) = OptionFuture::from(successor.as_mut()) => {
                     successor = None;
-                    if let Some(next) = self.replace(prepared, &mut acts) {
+                    if let Some(next) = self.replace(prepared, &mut actions) {
                         std::mem::replace(&mut socket, next).close().await;
                     }
                 }
                 heard = socket.next() => {
                     let heard = heard?;
                     let is_tick = matches!(heard, SocketEvent::Tick);
-                    heard.dispatch(&mut self.intake, self.reach.now(), &mut acts);
+                    heard.dispatch(&mut self.intake, self.connector.now(), &mut actions);
                     if is_tick {
                         self.publish();
                     }
@@ -212,13 +222,13 @@ impl Session {
     fn replace(
         &mut self,
         prepared: Result<NextConnection, CloseReason>,
-        acts: &mut Vec<Action>,
+        actions: &mut Vec<IntakeAction>,
     ) -> Option<Socket> {
         let venue = self.intake.capabilities().venue;
         match prepared {
             Ok(NextConnection { socket, intake, trades }) => {
                 let before = std::mem::replace(&mut self.intake, intake);
-                self.intake.take_over(self.reach.now(), before, trades, acts);
+                self.intake.take_over(self.connector.now(), before, trades, actions);
                 self.publish();
                 tracing::info!(%venue, "switched to a new connection");
                 Some(socket)
@@ -260,9 +270,9 @@ impl Session {
     }
 
     fn publish(&self) {
-        let mut report = self.intake.report(self.reach.now());
-        report.rest_paused_until = self.reach.rest.paused_until();
-        report.rest_error = self.reach.rest.last_error();
+        let mut report = self.intake.report(self.connector.now());
+        report.rest_paused_until = self.connector.rest.paused_until();
+        report.rest_error = self.connector.rest.last_error();
         self.report.send_replace(Arc::new(report));
     }
 }

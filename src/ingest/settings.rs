@@ -5,7 +5,7 @@ use super::coinbase::Coinbase;
 use super::kraken::Kraken;
 use super::model::{Symbol, VenueId};
 use super::okx::Okx;
-use super::venue::{Channel, Venue};
+use super::venue::{Channel, VenueAdapter};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VenueSettings {
@@ -40,7 +40,7 @@ impl VenueSettings {
     }
 
     /// Returns a new adapter for the venue's trades.
-    pub fn adapter(&self) -> Box<dyn Venue> {
+    pub fn adapter(&self) -> Box<dyn VenueAdapter> {
         match self.venue {
             VenueId::Kraken => Box::new(Kraken::new(self.depth)),
             VenueId::Binance => Box::<Binance>::default(),
@@ -50,30 +50,30 @@ impl VenueSettings {
     }
 
     /// Returns the connections needed for the symbols, each within the venue's limit on pairs.
-    pub fn lines(&self) -> Vec<ConnectionSpec> {
+    pub fn connection_specs(&self) -> Vec<ConnectionSpec> {
         let parts = match self.venue {
             VenueId::Okx => vec![
-                (behind(&self.ws_url, "/business"), self.adapter()),
-                (behind(&self.ws_url, "/public"), Box::new(Okx::new(Channel::Book))),
+                (append_path(&self.ws_url, "/business"), self.adapter()),
+                (append_path(&self.ws_url, "/public"), Box::new(Okx::new(Channel::Book))),
             ],
             VenueId::Kraken | VenueId::Binance | VenueId::Coinbase => {
                 vec![(self.ws_url.clone(), self.adapter())]
             }
         };
         let lines = parts.into_iter().flat_map(|(url, venue)| {
-            let some = self.symbols.chunks(venue.capabilities().pairs_max);
-            let line = |symbols: &[Symbol]| {
-                let (url, venue, symbols) = (url.clone(), venue.anew(), symbols.to_vec());
+            let chunks = self.symbols.chunks(venue.capabilities().pairs_max);
+            let spec = |symbols: &[Symbol]| {
+                let (url, venue, symbols) = (url.clone(), venue.new_instance(), symbols.to_vec());
                 ConnectionSpec { url, venue, symbols }
             };
-            some.map(line).collect::<Vec<_>>()
+            chunks.map(spec).collect::<Vec<_>>()
         });
         lines.collect()
     }
 }
 
 /// Appends `path` to the URL's path, before any query string.
-fn behind(url: &str, path: &str) -> String {
+fn append_path(url: &str, path: &str) -> String {
     let (base, query) = url.find('?').map_or((url, ""), |at| url.split_at(at));
     format!("{}{path}{query}", base.trim_end_matches('/'))
 }
@@ -81,7 +81,7 @@ fn behind(url: &str, path: &str) -> String {
 /// The URL, adapter and pairs of one connection.
 pub struct ConnectionSpec {
     pub url: String,
-    pub venue: Box<dyn Venue>,
+    pub venue: Box<dyn VenueAdapter>,
     pub symbols: Vec<Symbol>,
 }
 
@@ -90,11 +90,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_are_spread_over_as_many_connections_as_a_venue_asks_for() {
+    fn pairs_are_split_by_the_venues_connection_limit() {
         let symbols: Vec<Symbol> = (0..120).map(|n| format!("A{n}/USD").parse().unwrap()).collect();
         let sizes = |venue| -> Vec<usize> {
             let settings = VenueSettings { symbols: symbols.clone(), ..VenueSettings::of(venue) };
-            settings.lines().iter().map(|line| line.symbols.len()).collect()
+            settings.connection_specs().iter().map(|spec| spec.symbols.len()).collect()
         };
         assert_eq!(sizes(VenueId::Kraken), [120]);
         assert_eq!(sizes(VenueId::Coinbase), [30, 30, 30, 30]);

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cryptorun_platform::clock::Clock;
-use cryptorun_platform::dial::{Dial, Endpoint, USER_AGENT, UrlError, Wire};
+use cryptorun_platform::dial::{ByteStream, Dial, Endpoint, USER_AGENT, UrlError};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, SinkExt, StreamExt};
@@ -15,7 +15,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::intake::{Action, EndReason, Fetch, FetchKind, Intake, Now};
+use super::intake::{EndReason, Fetch, FetchKind, Intake, IntakeAction, Now};
 use super::pace::Budget;
 use super::rest::{RestClient, RestError, RestResponse, requested_pause};
 
@@ -26,10 +26,10 @@ const MESSAGE_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 8 << 10;
 
 /// The timeout for TCP, TLS and the WebSocket handshake together.
-const CONNECT_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection that accepts no write for this long is considered dead.
-const SEND_MAX: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the intake checks its deadlines, and thus how late they can fire.
 const TICK: Duration = Duration::from_millis(250);
@@ -51,10 +51,10 @@ pub enum CloseReason {
     Refused { status: u16, retry_after: Option<Duration> },
     #[error("cannot connect")]
     Unreachable(#[source] std::io::Error),
-    #[error("cannot connect within {} s", CONNECT_MAX.as_secs())]
+    #[error("cannot connect within {} s", CONNECT_TIMEOUT.as_secs())]
     TimedOut,
     #[error("the connection timed out")]
-    Unready,
+    ReplacementTimedOut,
 }
 
 /// The resources that all connections to one venue share, including the rate limits per IP address.
@@ -72,7 +72,7 @@ impl Connector {
     }
 
     /// Reserves a connection attempt, and returns how long to wait before making it.
-    pub fn attempt(&self) -> Duration {
+    pub fn reserve_attempt(&self) -> Duration {
         let mut budget = self.budget.lock().unwrap_or_else(PoisonError::into_inner);
         budget.take(self.clock.boot())
     }
@@ -80,47 +80,49 @@ impl Connector {
 
 /// A venue's WebSocket URL with its parsed endpoint.
 #[derive(Clone)]
-pub struct Address {
+pub struct VenueAddress {
     url: String,
     endpoint: Endpoint,
 }
 
-impl Address {
+impl VenueAddress {
     pub fn of(url: &str) -> Result<Self, UrlError> {
         Ok(Self { endpoint: Endpoint::of(url)?, url: url.to_owned() })
     }
 }
 
 pub struct Socket {
-    stream: WebSocketStream<Box<dyn Wire>>,
+    stream: WebSocketStream<Box<dyn ByteStream>>,
     ticks: Interval,
     rest: Arc<RestClient>,
-    answers: FuturesUnordered<BoxFuture<'static, (Fetch, Option<RestResponse>)>>,
+    pending_fetches: FuturesUnordered<BoxFuture<'static, (Fetch, Option<RestResponse>)>>,
 }
 
 /// An input for the intake.
 pub enum SocketEvent {
     Tick,
-    Answer(Fetch, Option<RestResponse>),
+    Fetched(Fetch, Option<RestResponse>),
     Message(Message),
 }
 
 impl SocketEvent {
-    pub fn dispatch(self, intake: &mut Intake, now: Now, acts: &mut Vec<Action>) {
+    pub fn dispatch(self, intake: &mut Intake, now: Now, actions: &mut Vec<IntakeAction>) {
         match self {
-            Self::Tick => intake.tick(now, acts),
-            Self::Answer(fetch, response) => intake.fetched(now, &fetch, response.as_ref(), acts),
-            Self::Message(Message::Text(text)) => intake.frame(now, text.as_bytes(), acts),
-            Self::Message(Message::Binary(bytes)) => intake.frame(now, &bytes, acts),
-            Self::Message(_) => intake.heard(now),
+            Self::Tick => intake.tick(now, actions),
+            Self::Fetched(fetch, response) => {
+                intake.on_rest_response(now, &fetch, response.as_ref(), actions)
+            }
+            Self::Message(Message::Text(text)) => intake.on_frame(now, text.as_bytes(), actions),
+            Self::Message(Message::Binary(bytes)) => intake.on_frame(now, &bytes, actions),
+            Self::Message(_) => intake.message_received(now),
         }
     }
 }
 
 impl Socket {
-    pub async fn connect(reach: &Connector, to: &Address) -> Result<Self, CloseReason> {
+    pub async fn connect(connector: &Connector, to: &VenueAddress) -> Result<Self, CloseReason> {
         let connected = async {
-            let wire = reach.dial.dial(&to.endpoint).await.map_err(CloseReason::Unreachable)?;
+            let wire = connector.dial.dial(&to.endpoint).await.map_err(CloseReason::Unreachable)?;
             let mut request = to.url.as_str().into_client_request().map_err(Box::new)?;
             request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
             let config = WebSocketConfig::default()
@@ -132,18 +134,19 @@ impl Socket {
             match connected.await {
                 Ok((stream, _response)) => Ok(stream),
                 Err(Error::Http(response)) => {
-                    let (status, now) = (response.status(), reach.clock.wall());
+                    let (status, now) = (response.status(), connector.clock.wall());
                     let retry_after = requested_pause(status, response.headers(), now);
                     Err(CloseReason::Refused { status: status.as_u16(), retry_after })
                 }
                 Err(error) => Err(Box::new(error).into()),
             }
         };
-        let stream = timeout(CONNECT_MAX, connected).await.unwrap_or(Err(CloseReason::TimedOut))?;
+        let stream =
+            timeout(CONNECT_TIMEOUT, connected).await.unwrap_or(Err(CloseReason::TimedOut))?;
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let answers = FuturesUnordered::new();
-        Ok(Self { stream, ticks, rest: Arc::clone(&reach.rest), answers })
+        let pending_fetches = FuturesUnordered::new();
+        Ok(Self { stream, ticks, rest: Arc::clone(&connector.rest), pending_fetches })
     }
 
     /// Returns the next tick, REST response or message. This is cancel safe. A ping is answered during the next read.
@@ -152,7 +155,7 @@ impl Socket {
         tokio::select! {
             biased;
             _ = self.ticks.tick() => Ok(SocketEvent::Tick),
-            Some((fetch, body)) = self.answers.next() => Ok(SocketEvent::Answer(fetch, body)),
+            Some((fetch, body)) = self.pending_fetches.next() => Ok(SocketEvent::Fetched(fetch, body)),
             message = self.stream.next() => match message {
                 Some(Ok(Message::Close(_))) | None => Err(CloseReason::Closed),
                 Some(Ok(message)) => Ok(SocketEvent::Message(message)),
@@ -162,16 +165,16 @@ impl Socket {
     }
 
     pub async fn send(&mut self, text: String) -> Result<(), CloseReason> {
-        match timeout(SEND_MAX, self.stream.send(Message::text(text))).await {
+        match timeout(SEND_TIMEOUT, self.stream.send(Message::text(text))).await {
             Ok(sent) => Ok(sent.map_err(Box::new)?),
             Err(_) => Err(CloseReason::Blocked),
         }
     }
 
     /// Starts a REST request. [`Socket::next`] returns its response.
-    pub fn ask(&self, fetch: Fetch) {
+    pub fn start_fetch(&self, fetch: Fetch) {
         let rest = Arc::clone(&self.rest);
-        let answer = async move {
+        let pending = async move {
             let response = match fetch.kind {
                 FetchKind::Instrument => rest.listing(&fetch.path).await,
                 _ => rest.get(fetch.priority, fetch.symbol.as_str(), &fetch.path).await,
@@ -185,7 +188,7 @@ impl Socket {
             }
             (fetch, response.ok())
         };
-        self.answers.push(answer.boxed());
+        self.pending_fetches.push(pending.boxed());
     }
 
     /// Sends a close frame on a best-effort basis.

@@ -8,15 +8,15 @@ mod gap_repair;
 mod renumbering;
 mod subscription;
 
-pub use book_repair::{DOUBTED_WITHIN, SnapshotSource};
-pub use confirmation::{Confirmed, REFRESH_AFTER};
-pub use subscription::{Failure, Request};
+pub use book_repair::{SnapshotSource, UNVERIFIED_WINDOW};
+pub use confirmation::{ConfirmationResult, REFRESH_AFTER};
+pub use subscription::{SubscriptionFailure, SubscriptionRequest};
 
 use crate::book::Book;
 use crate::feed::{Fact, FeedEvent, SetAside, SetAsideCause, SymbolReport, SymbolState, Via};
-use crate::intake::Action;
+use crate::intake::IntakeAction;
 use crate::model::{Instrument, PairStatus, Source, Trade};
-use crate::sequence::{Placement, ResumePoint, TradeSequence, Verdict};
+use crate::sequence::{ResumePoint, SequenceVerdict, SeriesAssignment, TradeSequence};
 use crate::venue::Channel;
 use book_repair::VerifiedBook;
 use confirmation::Confirmation;
@@ -43,11 +43,11 @@ pub struct Stream {
     book_subscription: Option<Subscription>,
     sequence: TradeSequence,
     /// Whether the trade sequence is known to reach the start of the subscription, so that there is no undetected gap.
-    joined: bool,
+    is_synced: bool,
     confirmation: Confirmation,
     /// The time up to which the venue has confirmed that there is no trade after the last known one.
-    answered_to_us: u64,
-    proof_order: u64,
+    confirmed_to_us: u64,
+    confirmation_order: u64,
     /// The id that this subscription delivered last.
     last_streamed: Option<u64>,
     /// The last id when the venue was last proven not to trade the pair.
@@ -56,7 +56,7 @@ pub struct Stream {
     gaps: Vec<OpenGap>,
     page_request: Option<PageRequest>,
     book: VerifiedBook,
-    cut_since: Option<BootTime>,
+    disconnected_since: Option<BootTime>,
     report: SymbolReport,
 }
 
@@ -78,17 +78,17 @@ impl Stream {
             trade_subscription: subscription(Channel::Trade),
             book_subscription: subscription(Channel::Book),
             sequence: TradeSequence::resume(resume),
-            joined: false,
+            is_synced: false,
             confirmation: Confirmation::default(),
-            answered_to_us: 0,
-            proof_order: 0,
+            confirmed_to_us: 0,
+            confirmation_order: 0,
             last_streamed: None,
             halted_after: None,
             renumbering: None,
             gaps: missing.iter().map(|it| OpenGap::new(it.ids, it.since_us, None)).collect(),
             page_request: None,
             book: VerifiedBook::new(book, snapshots),
-            cut_since: None,
+            disconnected_since: None,
             report: SymbolReport::default(),
         }
     }
@@ -99,9 +99,9 @@ impl Stream {
     }
 
     pub fn disconnected(&mut self, now: BootTime) {
-        (self.joined, self.last_streamed) = (false, None);
+        (self.is_synced, self.last_streamed) = (false, None);
         self.renumbering.iter_mut().for_each(|it| it.is_requested = false);
-        self.cut_since = self.cut_since.or(Some(now));
+        self.disconnected_since = self.disconnected_since.or(Some(now));
         self.book.reset(now);
         self.subscriptions().for_each(Subscription::disconnected);
         // REST requests are dropped with their connection.
@@ -109,19 +109,19 @@ impl Stream {
     }
 
     /// Updates the pair's entry from the venue's list; `listed` is `None` if the list lacks the pair.
-    pub fn listed(&mut self, now: BootTime, listed: Option<Instrument>) {
+    pub fn update_listing(&mut self, now: BootTime, listed: Option<Instrument>) {
         let (was_traded_now, scales) = (self.is_traded(), self.scales());
         self.absent = listed.is_none();
         self.instrument = listed.or(self.instrument.take());
         if self.is_traded() && !was_traded_now {
             // The venue may have dropped the subscriptions while the pair was halted.
-            (self.was_traded, self.joined) = (true, false);
+            (self.was_traded, self.is_synced) = (true, false);
             self.confirmation = Confirmation::default();
             self.book.discard(now);
             self.resubscribe();
         } else if was_traded_now && !self.is_traded() {
             // Only REST can show that the stream has delivered the last trades.
-            self.joined = false;
+            self.is_synced = false;
             self.confirmation.subscribed(now);
         } else if self.is_traded() && scales != self.scales() {
             tracing::info!(source = %self.source, "tick size changed; reloading the book");
@@ -156,8 +156,9 @@ impl Stream {
     /// Continues where another connection stopped, after both have received the same data for a while.
     pub fn take_over(&mut self, now: BootTime, before: Self) {
         (self.sequence, self.gaps, self.page_request) = (before.sequence, before.gaps, None);
-        self.joined |= before.joined;
-        (self.proof_order, self.halted_after) = (before.proof_order, before.halted_after);
+        self.is_synced |= before.is_synced;
+        (self.confirmation_order, self.halted_after) =
+            (before.confirmation_order, before.halted_after);
         // The ids that this connection has seen so far were not assigned to their series, so discard that state.
         (self.confirmation, self.last_streamed, self.renumbering) =
             (Confirmation::default(), None, None);
@@ -171,80 +172,93 @@ impl Stream {
     }
 
     /// Handles a trade from the overlap of two connections, which the previous connection may also have delivered.
-    pub fn take_from_connection(&mut self, now: BootTime, trade: Trade, out: &mut Vec<Action>) {
-        if !matches!(self.sequence.place(trade.clone()), Placement::Known(it) if self.sequence.has_seen(it.id))
+    pub fn on_overlap_trade(&mut self, now: BootTime, trade: Trade, out: &mut Vec<IntakeAction>) {
+        if !matches!(self.sequence.assign_series(trade.clone()), SeriesAssignment::Known(it) if self.sequence.has_seen(it.id))
         {
-            self.take_trade(now, trade, out);
+            self.on_trade(now, trade, out);
         }
     }
 
     /// Handles a trade from the venue's stream.
-    pub fn take_trade(&mut self, now: BootTime, trade: Trade, out: &mut Vec<Action>) {
-        (self.joined, self.cut_since) = (true, None);
-        let Some(trade) = self.place(now, trade, true) else { return };
+    pub fn on_trade(&mut self, now: BootTime, trade: Trade, out: &mut Vec<IntakeAction>) {
+        (self.is_synced, self.disconnected_since) = (true, None);
+        let Some(trade) = self.assign_series(now, trade, true) else { return };
         self.confirmation.streamed(now, trade.id);
         self.last_streamed = Some(trade.id);
         match self.observe(now, &trade, out) {
-            Verdict::Duplicate => self.report.duplicates += 1,
-            Verdict::Next | Verdict::AfterGap { .. } => self.send(trade, Via::Feed, out),
-            Verdict::Fills => {
-                self.send(trade, Via::Feed, out);
-                self.close_filled(out);
+            SequenceVerdict::Duplicate => self.report.duplicates += 1,
+            SequenceVerdict::Next | SequenceVerdict::AfterGap { .. } => {
+                self.emit_trade(trade, Via::Feed, out)
+            }
+            SequenceVerdict::FillsGap => {
+                self.emit_trade(trade, Via::Feed, out);
+                self.close_filled_gaps(out);
             }
         }
     }
 
     /// Emits a trade from REST or from another region, unless it has been seen.
-    pub fn backfill(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<Action>) {
+    pub fn backfill(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<IntakeAction>) {
         if !self.sequence.has_seen(trade.id) {
-            self.store_again(now, trade, via, out);
+            self.emit_backfilled(now, trade, via, out);
         }
     }
 
     /// Emits a trade that is missing or wrong in the event log, even if it has been seen.
-    pub fn take_repaired(
+    pub fn on_repaired_trade(
         &mut self,
         now: BootTime,
         trade: Trade,
         region: &RegionName,
-        out: &mut Vec<Action>,
+        out: &mut Vec<IntakeAction>,
     ) {
-        self.store_again(now, trade, Via::Region(region.clone()), out);
+        self.emit_backfilled(now, trade, Via::Region(region.clone()), out);
     }
 
-    fn store_again(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<Action>) {
-        if self.sequence.is_ahead(trade.id) {
+    fn emit_backfilled(
+        &mut self,
+        now: BootTime,
+        trade: Trade,
+        via: Via,
+        out: &mut Vec<IntakeAction>,
+    ) {
+        if self.sequence.is_in_later_series(trade.id) {
             return; // The trade is fetched once the start of its series is known.
         }
         self.observe(now, &trade, out);
         self.report.backfilled += 1;
-        self.send(trade, via, out);
-        self.close_filled(out);
+        self.emit_trade(trade, via, out);
+        self.close_filled_gaps(out);
     }
 
-    fn observe(&mut self, now: BootTime, trade: &Trade, out: &mut Vec<Action>) -> Verdict {
+    fn observe(
+        &mut self,
+        now: BootTime,
+        trade: &Trade,
+        out: &mut Vec<IntakeAction>,
+    ) -> SequenceVerdict {
         let verdict = self.sequence.observe(trade);
-        if let Verdict::AfterGap { missing, since_us } = verdict {
+        if let SequenceVerdict::AfterGap { missing, since_us } = verdict {
             self.open_gap(now, missing, since_us, out);
         }
         verdict
     }
 
-    fn send(&mut self, trade: Trade, via: Via, out: &mut Vec<Action>) {
+    fn emit_trade(&mut self, trade: Trade, via: Via, out: &mut Vec<IntakeAction>) {
         self.report.trades += 1;
-        out.push(Action::Emit(FeedEvent::Trade(trade, via)));
+        out.push(IntakeAction::Emit(FeedEvent::Trade(trade, via)));
     }
 
     /// Applies a fact that another region obtained from the venue.
-    pub fn take_fact(&mut self, now: BootTime, fact: Fact, out: &mut Vec<Action>) {
+    pub fn on_fact(&mut self, now: BootTime, fact: Fact, out: &mut Vec<IntakeAction>) {
         match fact {
-            Fact::Latest(latest) => self.confirmed_elsewhere(now, latest),
+            Fact::Latest(latest) => self.on_region_confirmation(now, latest),
             Fact::NotIssued(ids) => {
                 self.sequence.dismiss(ids);
-                self.close_filled(out);
+                self.close_filled_gaps(out);
             }
             Fact::SeriesBegan(first)
-                if self.sequence.last().is_none() || self.sequence.is_ahead(first.id) =>
+                if self.sequence.last().is_none() || self.sequence.is_in_later_series(first.id) =>
             {
                 self.enter_series(first, out);
             }
@@ -254,43 +268,46 @@ impl Stream {
 
     /// Advances the watermark because another region has sent every trade up to `at_us`. Ignored while this connection
     /// is synced.
-    pub fn complete_from_region(&mut self, now: BootTime, at_us: u64, out: &mut Vec<Action>) {
-        if !self.joined {
-            self.complete_to(now, at_us, out);
+    pub fn on_region_watermark(&mut self, now: BootTime, at_us: u64, out: &mut Vec<IntakeAction>) {
+        if !self.is_synced {
+            self.move_watermark_to(now, at_us, out);
         }
     }
 
     /// Moves the watermark: to `stream_us`, the venue's time on this connection, or for a halted pair
     /// to `listed_us`, when the venue last listed it as halted.
-    pub fn advance(
+    pub fn advance_watermark(
         &mut self,
         now: BootTime,
         stream_us: u64,
         listed_us: u64,
-        out: &mut Vec<Action>,
+        out: &mut Vec<IntakeAction>,
     ) {
         if self.trade_subscription.is_none() || !self.is_listing_known() {
             return;
         }
         if self.is_traded() {
-            if self.joined {
-                self.complete_to(now, stream_us, out);
+            if self.is_synced {
+                self.move_watermark_to(now, stream_us, out);
             }
         } else if !self.may_lack_last_trades() {
             let at_us = if self.is_halted() { listed_us } else { listed_us.max(stream_us) };
-            self.complete_to(now, at_us, out);
+            self.move_watermark_to(now, at_us, out);
             self.prove_halted(at_us, out);
         }
     }
 
-    fn complete_to(&mut self, now: BootTime, at_us: u64, out: &mut Vec<Action>) {
+    fn move_watermark_to(&mut self, now: BootTime, at_us: u64, out: &mut Vec<IntakeAction>) {
         let moves = at_us >= self.report.watermark_us.saturating_add(WATERMARK_STEP_US);
         if moves && !self.holds_watermark(now) {
             self.report.watermark_us = at_us;
-            if self.joined {
+            if self.is_synced {
                 self.confirmation.postpone(now);
             }
-            out.push(Action::Emit(FeedEvent::Watermark { source: self.source.clone(), at_us }));
+            out.push(IntakeAction::Emit(FeedEvent::Watermark {
+                source: self.source.clone(),
+                at_us,
+            }));
         }
     }
 
@@ -305,7 +322,7 @@ impl Stream {
             ids_lost: self.sequence.given_up(),
             quote: self.book.quote(self.scales()).filter(|_| self.is_traded()),
             last_quote: self.book.last_quote,
-            doubted: self.book.unverified_for(now),
+            unverified_for: self.book.unverified_for(now),
             set_aside,
             ..self.report.clone()
         }
@@ -325,7 +342,7 @@ impl Stream {
             return Some(SetAside { cause, reason: reason.to_owned() });
         }
         let of = |subscription: &Option<Subscription>, cause| {
-            Some(SetAside { cause, reason: subscription.as_ref()?.trouble.clone()? })
+            Some(SetAside { cause, reason: subscription.as_ref()?.set_aside_reason.clone()? })
         };
         of(&self.trade_subscription, SetAsideCause::Refused)
             .or_else(|| of(&self.book_subscription, SetAsideCause::Book))
@@ -335,18 +352,18 @@ impl Stream {
         if set_aside.is_some_and(|it| it.cause != SetAsideCause::Book) {
             return SymbolState::Refused;
         }
-        if let Some(since) = self.cut_since {
+        if let Some(since) = self.disconnected_since {
             return SymbolState::Stale { since };
         }
         let gaps = self.gaps.iter().filter_map(|gap| gap.opened);
         if let Some(since) = gaps.chain(self.book.broken_since()).min() {
             return SymbolState::Gap { since };
         }
-        let has_trades = self.joined || self.trade_subscription.is_none();
-        if has_trades && self.has_its_book() { SymbolState::Live } else { SymbolState::Waiting }
+        let has_trades = self.is_synced || self.trade_subscription.is_none();
+        if has_trades && self.is_book_ready() { SymbolState::Live } else { SymbolState::Waiting }
     }
 
-    fn has_its_book(&self) -> bool {
+    fn is_book_ready(&self) -> bool {
         self.book.is_valid() || self.book_subscription.is_none()
     }
 
@@ -354,6 +371,6 @@ impl Stream {
     /// needed.
     pub fn is_fully_subscribed(&self) -> bool {
         let has_trades = self.trade_subscription.as_ref().is_none_or(Subscription::is_active);
-        self.set_aside().is_some() || (has_trades && self.has_its_book())
+        self.set_aside().is_some() || (has_trades && self.is_book_ready())
     }
 }

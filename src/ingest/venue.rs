@@ -22,15 +22,15 @@ use super::series::venue_id;
 /// The number of trades requested to confirm a quiet pair, equal to the size of a venue's trade snapshot.
 pub const LATEST_TRADES: usize = 50;
 
-pub trait Venue: Send + Sync + 'static {
+pub trait VenueAdapter: Send + Sync + 'static {
     fn capabilities(&self) -> Capabilities;
 
     /// Returns an adapter of the same kind with empty state, for another connection.
-    fn anew(&self) -> Box<dyn Venue>;
+    fn new_instance(&self) -> Box<dyn VenueAdapter>;
 
     /// Resets the per-connection state, and returns the first messages to send, such as a request for the pairs'
     /// precision.
-    fn hello(&mut self) -> Vec<String>;
+    fn opening_messages(&mut self) -> Vec<String>;
 
     fn subscribe(&mut self, channel: Channel, symbols: &[Symbol]) -> Vec<String>;
 
@@ -42,15 +42,15 @@ pub trait Venue: Send + Sync + 'static {
     fn decode(&mut self, frame: &[u8], out: &mut Vec<VenueEvent>) -> Result<(), DecodeError>;
 
     /// Verifies the book against the checksum in a venue message.
-    fn check(&self, _book: &Book, _symbol: &Symbol, _claimed: u32) -> ChecksumResult {
+    fn verify_checksum(&self, _book: &Book, _symbol: &Symbol, _claimed: u32) -> ChecksumResult {
         ChecksumResult::Passed
     }
 
     /// Records a pair's precision that was obtained outside the stream, such as by REST.
-    fn learn(&mut self, instrument: Instrument);
+    fn set_instrument(&mut self, instrument: Instrument);
 
     /// Returns the REST path that lists trades starting at `from`, or `None` if the venue does not support that cursor.
-    fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String>;
+    fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String>;
 
     /// Returns the REST path that lists a pair's last [`LATEST_TRADES`] trades.
     fn latest_trades_path(&self, symbol: &Symbol) -> String;
@@ -100,11 +100,11 @@ pub struct Capabilities {
     pub pairs_per_request: usize,
     pub paging: Paging,
     /// The age at which the venue closes a connection, if there is such a limit.
-    pub lives_for: Option<Duration>,
+    pub max_connection_age: Option<Duration>,
     /// Whether the stream sends the pairs' precision. If not, it is requested by REST right after connecting.
-    pub lists_pairs: bool,
+    pub streams_instruments: bool,
     /// Whether the venue truncates books to the subscribed depth, instead of sending every level.
-    pub cuts_books: bool,
+    pub truncates_books: bool,
     /// A connection without any message for this long is considered dead, even if the socket is open.
     pub silence_max: Duration,
     /// After this long without market data, a snapshot is requested to check that the stream works.
@@ -137,22 +137,22 @@ impl Paging {
     }
 
     /// Returns the cursor of the page with `ids`, which follow a trade at `since_us`.
-    pub fn cursor(self, ids: IdRange, since_us: u64) -> Cursor {
+    pub fn cursor(self, ids: IdRange, since_us: u64) -> TradeCursor {
         let (first, last) = (venue_id(ids.first), venue_id(ids.last));
         let id = match self {
             Self::ByTime | Self::Forwards(_) => first.saturating_sub(1),
             Self::Backwards(page) => first.max((last + 2).saturating_sub(page)),
         };
-        Cursor { at_us: since_us, id: Some(id) }
+        TradeCursor { at_us: since_us, id: Some(id) }
     }
 
     /// Returns the cursor of the page that ends with the venue's id `last`, or that begins at `since_us`.
-    pub fn cursor_up_to(self, last: u64, since_us: u64) -> Cursor {
+    pub fn cursor_up_to(self, last: u64, since_us: u64) -> TradeCursor {
         let page = match self {
             Self::ByTime => 1,
             Self::Forwards(page) | Self::Backwards(page) => page,
         };
-        Cursor { at_us: since_us, id: Some(last.saturating_add(1).saturating_sub(page)) }
+        TradeCursor { at_us: since_us, id: Some(last.saturating_add(1).saturating_sub(page)) }
     }
 }
 
@@ -229,7 +229,7 @@ pub enum VenueEvent {
     /// The connection has lost frames, whose channel is unknown.
     FramesLost,
     /// The venue is about to end this connection.
-    Ending,
+    DisconnectNotice,
     /// A known message type that ingestion does not use.
     Ignored,
     /// An unrecognized message type.
@@ -244,7 +244,7 @@ pub struct BookMessage {
     pub asks: Vec<Level>,
     pub checksum: Option<u32>,
     /// The sequence numbers that the message covers, if the venue numbers book updates.
-    pub place: Option<UpdateRange>,
+    pub update_range: Option<UpdateRange>,
     pub at_us: Option<u64>,
 }
 
@@ -258,7 +258,7 @@ pub struct UpdateRange {
 
 /// The start of a page of trades: a time, and a trade id if it is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cursor {
+pub struct TradeCursor {
     pub at_us: u64,
     pub id: Option<u64>,
 }
@@ -269,7 +269,7 @@ pub struct TradePage {
     /// The trades in ascending id order.
     pub trades: Vec<Trade>,
     /// The start of the next page; `None` at the current end of the venue's list.
-    pub next: Option<Cursor>,
+    pub next: Option<TradeCursor>,
     /// The number of rows that could not be parsed and were left out.
     pub unreadable: usize,
 }
@@ -296,8 +296,9 @@ impl TradePage {
             tracing::warn!(rows = unreadable, error, "skipping unreadable rows of a trade listing");
         }
         trades.sort_by_key(|trade| trade.id);
-        let behind = |last: &Trade| Cursor { at_us: last.at_us, id: last.id.checked_add(1) };
-        let next = trades.last().filter(|_| rows.len() >= full).map(behind);
+        let cursor_after =
+            |last: &Trade| TradeCursor { at_us: last.at_us, id: last.id.checked_add(1) };
+        let next = trades.last().filter(|_| rows.len() >= full).map(cursor_after);
         Self { trades, next, unreadable }
     }
 
@@ -312,7 +313,7 @@ impl TradePage {
     }
 
     /// Returns whether the venue's list extends beyond `ids`, as opposed to not having reached them yet.
-    pub fn passes_over(&self, ids: IdRange, paging: Paging) -> bool {
+    pub fn extends_beyond(&self, ids: IdRange, paging: Paging) -> bool {
         match self.trades.last() {
             Some(last) => last.id > ids.last,
             // An empty backwards page has no older trade either, so the venue's history begins after `ids`.
@@ -335,14 +336,14 @@ pub enum DecodeError {
     #[error("{channel} {symbol}: the pair's precision is not known")]
     NoInstrument { channel: Channel, symbol: Symbol },
     #[error("the venue answered: {reason}")]
-    Answered { reason: String },
+    ErrorResponse { reason: String },
 }
 
 impl DecodeError {
     /// Returns the channel whose data may now be incomplete, if the frame identified it.
     pub fn channel(&self) -> Option<Channel> {
         match self {
-            Self::NotJson { .. } | Self::Answered { .. } => None,
+            Self::NotJson { .. } | Self::ErrorResponse { .. } => None,
             Self::Shape { channel, .. }
             | Self::Field { channel, .. }
             | Self::Number { channel, .. }
@@ -352,7 +353,7 @@ impl DecodeError {
 
     pub fn symbol(&self) -> Option<&Symbol> {
         match self {
-            Self::NotJson { .. } | Self::Answered { .. } | Self::Shape { .. } => None,
+            Self::NotJson { .. } | Self::ErrorResponse { .. } | Self::Shape { .. } => None,
             Self::Field { symbol, .. } => symbol.as_ref(),
             Self::Number { symbol, .. } | Self::NoInstrument { symbol, .. } => Some(symbol),
         }

@@ -82,7 +82,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn known_moments() {
+    fn known_timestamps_parse_correctly() {
         assert_eq!(rfc3339_us("1970-01-01T00:00:00.000000Z"), Some(0));
         assert_eq!(rfc3339_us("2000-02-29T12:00:00Z"), Some(951_825_600_000_000));
         assert_eq!(rfc3339_us("2026-07-10T00:00:00.123456Z"), Some(1_783_641_600_123_456));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_none() {
+    fn invalid_timestamps_are_rejected() {
         for text in [
             "",
             "2026-02-29T00:00:00Z",
@@ -127,7 +127,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics(text in "\\PC{0,40}") {
+        fn arbitrary_text_never_panics(text in "\\PC{0,40}") {
             let _ = (rfc3339_us(&text), unix_seconds_us(&text));
         }
     }

@@ -1,12 +1,12 @@
 //! The arguments and output of `cryptorun demo` and `cryptorun lab`.
 
 use crate::demo::{self, BASE_PORT, DemoOptions, RegionLinks};
-use crate::http::CallError;
+use crate::http::LabHttpError;
 use crate::protocol::{
-    Direction, Exchange, KillSignal, LabAnswer, LabRequest, LabStatus, LinkAct, PairFault,
+    Direction, Exchange, KillSignal, LabRequest, LabResponse, LabStatus, LinkCommand, PairFault,
     ProcessStatus, VenueChannel, VenueFault,
 };
-use crate::venue::{MarketShape, PAIRS_MAX, VenueSettings, run_venue};
+use crate::venue::{MarketShape, PAIRS_MAX, VenueSimulatorSettings, run_venue};
 use clap::{Args, Subcommand, ValueEnum};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::boxed;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub enum LabOutputFormat {
     /// Text for people.
     #[default]
     Table,
@@ -52,7 +52,7 @@ pub struct DemoArgs {
     pub rtt: Option<RegionLinks>,
     /// Output format
     #[arg(long, short, value_enum, default_value_t)]
-    pub output: Output,
+    pub output: LabOutputFormat,
     /// Use Kraken's public endpoint instead of the simulated venues
     #[arg(long, conflicts_with = "frames")]
     pub live: bool,
@@ -75,7 +75,7 @@ pub struct LabArgs {
     pub lab: Option<SocketAddr>,
     /// Output format
     #[arg(long, short, value_enum, default_value_t, global = true)]
-    pub output: Output,
+    pub output: LabOutputFormat,
     /// The subcommand.
     #[command(subcommand)]
     pub verb: LabVerb,
@@ -94,7 +94,7 @@ pub enum LabVerb {
         b: Option<String>,
         /// Cut only one direction
         #[arg(long, value_enum, default_value_t)]
-        direction: Way,
+        direction: CutDirection,
     },
     /// Heal a link, a region's links, or all of them
     Heal {
@@ -224,7 +224,7 @@ pub struct VenueArgs {
 
 /// A direction to cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Way {
+pub enum CutDirection {
     /// Both.
     #[default]
     Both,
@@ -250,7 +250,7 @@ impl DemoArgs {
             hold: self.hold,
             setup_only: self.setup_only,
             rtt: self.rtt,
-            json: self.output == Output::Json,
+            json: self.output == LabOutputFormat::Json,
             live: self.live,
             frames: self.frames,
             tables: true,
@@ -260,7 +260,7 @@ impl DemoArgs {
             history: !self.no_history && !self.live,
             // Only the first two pairs exist at the real venue.
             pairs: if self.live { 2 } else { self.pairs },
-            automatic: vec![Tier::Cold],
+            auto_tiers: vec![Tier::Cold],
             ..DemoOptions::lab(program, self.data, self.base_port)
         };
         let shutdown = match Shutdown::on_signals() {
@@ -293,7 +293,7 @@ impl LabArgs {
             && let (Some(websocket), Some(rest), Some(control)) =
                 (venue.websocket, venue.rest, venue.control)
         {
-            return run_the_venue(venue, websocket, rest, control).await;
+            return run_venue_command(venue, websocket, rest, control).await;
         }
         let Some(lab) = self.lab else {
             eprintln!("error: no demo is named; source its demo.env, or pass --lab");
@@ -303,12 +303,12 @@ impl LabArgs {
             eprintln!("error: no fault given; `cryptorun lab venue --help` lists them");
             return 2;
         };
-        match crate::control::ask(lab, &request).await {
-            Ok(answer) => {
-                print(&answer, self.output);
+        match crate::control::send_request(lab, &request).await {
+            Ok(response) => {
+                print_response(&response, self.output);
                 0
             }
-            Err(CallError::Refused { reason, .. }) => {
+            Err(LabHttpError::Refused { reason, .. }) => {
                 eprintln!("refused: {reason}");
                 3
             }
@@ -320,7 +320,7 @@ impl LabArgs {
     }
 }
 
-async fn run_the_venue(
+async fn run_venue_command(
     args: &VenueArgs,
     websocket: SocketAddr,
     rest: SocketAddr,
@@ -333,7 +333,7 @@ async fn run_the_venue(
             return 8;
         }
     };
-    let settings = VenueSettings {
+    let settings = VenueSimulatorSettings {
         name: "kraken".to_owned(),
         websocket,
         rest,
@@ -358,17 +358,17 @@ impl LabVerb {
             Self::Status => LabRequest::Status,
             Self::Cut { a, b, direction } => {
                 let direction = match direction {
-                    Way::Both => Direction::Both,
-                    Way::AToB => Direction::AToB,
-                    Way::BToA => Direction::BToA,
+                    CutDirection::Both => Direction::Both,
+                    CutDirection::AToB => Direction::AToB,
+                    CutDirection::BToA => Direction::BToA,
                 };
-                LabRequest::Link(LinkAct::Cut { a, b, direction })
+                LabRequest::Link(LinkCommand::Cut { a, b, direction })
             }
             Self::Heal { a, b } => {
-                LabRequest::Link(LinkAct::Heal { a, b, direction: Direction::Both })
+                LabRequest::Link(LinkCommand::Heal { a, b, direction: Direction::Both })
             }
             Self::Delay { a, b, rtt_ms } => {
-                LabRequest::Link(LinkAct::Delay { a, b: Some(b), rtt_us: rtt_ms * 1000 })
+                LabRequest::Link(LinkCommand::Delay { a, b: Some(b), rtt_us: rtt_ms * 1000 })
             }
             Self::Kill { target, term, keep_down } => {
                 let signal = if term { KillSignal::Term } else { KillSignal::Kill };
@@ -418,30 +418,30 @@ impl VenueArgs {
     }
 }
 
-fn print(answer: &LabAnswer, output: Output) {
-    if output == Output::Json {
-        match serde_json::to_string_pretty(answer) {
+fn print_response(response: &LabResponse, output: LabOutputFormat) {
+    if output == LabOutputFormat::Json {
+        match serde_json::to_string_pretty(response) {
             Ok(text) => println!("{text}"),
             Err(error) => eprintln!("error: the answer cannot be shown as JSON: {error}"),
         }
         return;
     }
-    match answer {
-        LabAnswer::Status(status) => print_status(status),
-        LabAnswer::Links(links) if links.changed.is_empty() => println!("nothing to change"),
-        LabAnswer::Links(links) => println!("changed: {}", links.changed.join(", ")),
-        LabAnswer::Processes { processes } => {
+    match response {
+        LabResponse::Status(status) => print_status(status),
+        LabResponse::Links(links) if links.changed.is_empty() => println!("nothing to change"),
+        LabResponse::Links(links) => println!("changed: {}", links.changed.join(", ")),
+        LabResponse::Processes { processes } => {
             for process in processes {
-                println!("{} {}", process.name, state(process));
+                println!("{} {}", process.name, state_label(process));
             }
         }
-        LabAnswer::Fault(fault) => {
+        LabResponse::Fault(fault) => {
             println!("fault injected; {} connections were open", fault.connections)
         }
     }
 }
 
-fn state(process: &ProcessStatus) -> String {
+fn state_label(process: &ProcessStatus) -> String {
     format!("{:?}", process.state).to_lowercase()
 }
 
@@ -457,7 +457,7 @@ fn print_status(status: &LabStatus) {
             "{:<20} {:<8} {:<10} {:>8} {:>7}  {}",
             process.name,
             process.role,
-            state(process),
+            state_label(process),
             process.pid.map_or("–".to_owned(), |pid| pid.to_string()),
             process.starts,
             addresses.join("  ")

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 const BODY_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
-pub enum CallError {
+pub enum LabHttpError {
     #[error("nothing listens on {address}")]
     Unreachable { address: SocketAddr, source: std::io::Error },
     #[error("no answer from {address} within {within_ms} ms")]
@@ -30,32 +30,32 @@ pub enum CallError {
 pub async fn get<A: DeserializeOwned>(
     address: SocketAddr,
     path: &str,
-    within: Duration,
-) -> Result<A, CallError> {
-    read(address, send(address, "GET", path, Bytes::new(), within).await?)
+    timeout: Duration,
+) -> Result<A, LabHttpError> {
+    parse_response(address, send(address, "GET", path, Bytes::new(), timeout).await?)
 }
 
 pub async fn post<A: DeserializeOwned>(
     address: SocketAddr,
     path: &str,
     body: &impl Serialize,
-    within: Duration,
-) -> Result<A, CallError> {
+    timeout: Duration,
+) -> Result<A, LabHttpError> {
     let body = serde_json::to_vec(body)
-        .map_err(|error| CallError::Malformed { address, reason: error.to_string() })?;
-    read(address, send(address, "POST", path, body.into(), within).await?)
+        .map_err(|error| LabHttpError::Malformed { address, reason: error.to_string() })?;
+    parse_response(address, send(address, "POST", path, body.into(), timeout).await?)
 }
 
-fn read<A: DeserializeOwned>(
+fn parse_response<A: DeserializeOwned>(
     address: SocketAddr,
     (status, body): (u16, Bytes),
-) -> Result<A, CallError> {
+) -> Result<A, LabHttpError> {
     if !(200..300).contains(&status) {
         let reason = String::from_utf8_lossy(&body).trim().to_owned();
-        return Err(CallError::Refused { status, reason });
+        return Err(LabHttpError::Refused { status, reason });
     }
     serde_json::from_slice(&body)
-        .map_err(|error| CallError::Malformed { address, reason: error.to_string() })
+        .map_err(|error| LabHttpError::Malformed { address, reason: error.to_string() })
 }
 
 async fn send(
@@ -63,9 +63,9 @@ async fn send(
     method: &str,
     path: &str,
     body: Bytes,
-    within: Duration,
-) -> Result<(u16, Bytes), CallError> {
-    let broken = |reason: String| CallError::Broken { address, reason };
+    timeout: Duration,
+) -> Result<(u16, Bytes), LabHttpError> {
+    let broken = |reason: String| LabHttpError::Broken { address, reason };
     let request = Request::builder()
         .method(method)
         .uri(path)
@@ -76,7 +76,7 @@ async fn send(
     let exchange = async {
         let stream = TcpStream::connect(address)
             .await
-            .map_err(|source| CallError::Unreachable { address, source })?;
+            .map_err(|source| LabHttpError::Unreachable { address, source })?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| broken(error.to_string()))?;
@@ -94,15 +94,15 @@ async fn send(
         let mut answer = std::pin::pin!(answer);
         tokio::select! {
             biased;
-            answered = &mut answer => answered,
+            result = &mut answer => result,
             ended = &mut connection => match ended {
                 Ok(()) => answer.await,
                 Err(error) => Err(broken(error.to_string())),
             },
         }
     };
-    match tokio::time::timeout(within, exchange).await {
-        Ok(answered) => answered,
-        Err(_) => Err(CallError::TimedOut { address, within_ms: within.as_millis() }),
+    match tokio::time::timeout(timeout, exchange).await {
+        Ok(result) => result,
+        Err(_) => Err(LabHttpError::TimedOut { address, within_ms: timeout.as_millis() }),
     }
 }

@@ -19,18 +19,18 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// The environment variable that is set in a process that already runs in the hub's namespace.
-const INSIDE: &str = "CRYPTORUN_OWN_NETWORK";
+const IN_NAMESPACE_VARIABLE: &str = "CRYPTORUN_OWN_NETWORK";
 /// The folder in which `ip netns` keeps named namespaces.
-const NAMES: &str = "/run/netns";
+const NETNS_FOLDER: &str = "/run/netns";
 const HUB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
-const TOOLS: [&str; 5] = ["unshare", "nsenter", "ip", "nft", "mount"];
+const REQUIRED_TOOLS: [&str; 5] = ["unshare", "nsenter", "ip", "nft", "mount"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum NetnsError {
     #[error("{program} cannot be run")]
     NoProgram { program: String, source: io::Error },
-    #[error("{line}: {said}")]
-    Failed { line: String, said: String },
+    #[error("{line}: {stderr}")]
+    Failed { line: String, stderr: String },
     #[error("no region '{0}' has a namespace")]
     UnknownRegion(String),
 }
@@ -40,11 +40,11 @@ pub enum NetnsError {
 ///
 /// # Errors
 /// Fails if a required tool is missing, or if the user may not create namespaces.
-pub fn step_inside() -> Result<(), String> {
-    if std::env::var_os(INSIDE).is_some() {
+pub fn reexec_in_namespace() -> Result<(), String> {
+    if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return Ok(());
     }
-    for tool in TOOLS {
+    for tool in REQUIRED_TOOLS {
         let found = Command::new("sh").args(["-c", &format!("command -v {tool}")]).output();
         if !found.is_ok_and(|found| found.status.success()) {
             return Err(format!("there is no {tool} on this machine"));
@@ -66,7 +66,7 @@ pub fn step_inside() -> Result<(), String> {
         .args(words)
         .arg(program)
         .args(std::env::args_os().skip(1))
-        .env(INSIDE, "1")
+        .env(IN_NAMESPACE_VARIABLE, "1")
         .exec();
     Err(format!("unshare: {error}"))
 }
@@ -80,18 +80,19 @@ pub struct Namespaces {
 impl Namespaces {
     /// Creates a namespace for each region, replacing those of an earlier lab in this hub. Call [`reexec_in_namespace`]
     /// first.
-    pub fn make(regions: &[&str]) -> Result<Self, NetnsError> {
-        if !PathBuf::from(NAMES).join(".hub").exists() {
+    pub fn create(regions: &[&str]) -> Result<Self, NetnsError> {
+        if !PathBuf::from(NETNS_FOLDER).join(".hub").exists() {
             // Mount a private folder for this hub's namespace names.
-            run("mkdir", &["-p", NAMES])?;
-            run("mount", &["-t", "tmpfs", "none", NAMES])?;
-            run("touch", &[&format!("{NAMES}/.hub")])?;
+            run("mkdir", &["-p", NETNS_FOLDER])?;
+            run("mount", &["-t", "tmpfs", "none", NETNS_FOLDER])?;
+            run("touch", &[&format!("{NETNS_FOLDER}/.hub")])?;
             run("ip", &["link", "set", "lo", "up"])?;
             run("ip", &["addr", "add", &format!("{HUB}/32"), "dev", "lo"])?;
         }
-        let made = Self { regions: regions.iter().map(|&region| region.to_owned()).collect() };
-        for (region, n) in made.regions.iter().zip(1..) {
-            if PathBuf::from(NAMES).join(region).exists() {
+        let namespaces =
+            Self { regions: regions.iter().map(|&region| region.to_owned()).collect() };
+        for (region, n) in namespaces.regions.iter().zip(1..) {
+            if PathBuf::from(NETNS_FOLDER).join(region).exists() {
                 run("ip", &["link", "delete", &format!("hub{n}")])?;
                 run("ip", &["netns", "delete", region])?;
             }
@@ -105,9 +106,9 @@ impl Namespaces {
             run("ip", &["link", "set", &near, "up"])?;
             run("ip", &["-n", region, "link", "set", "lo", "up"])?;
             run("ip", &["-n", region, "addr", "add", &address, "dev", &far])?;
-            made.plug(region, true)?;
+            namespaces.set_link_up(region, true)?;
         }
-        Ok(made)
+        Ok(namespaces)
     }
 
     /// Returns the hub's address, which the link relays, the venue and the users share.
@@ -124,22 +125,23 @@ impl Namespaces {
     }
 
     /// Returns the command line that runs a program in a region's namespace, without changing its pid.
-    pub fn enter(
+    pub fn wrap_command(
         &self,
         region: &str,
         program: PathBuf,
         args: Vec<String>,
     ) -> (PathBuf, Vec<String>) {
-        let mut line = vec![format!("--net={NAMES}/{region}"), program.display().to_string()];
+        let mut line =
+            vec![format!("--net={NETNS_FOLDER}/{region}"), program.display().to_string()];
         line.extend(args);
         ("nsenter".into(), line)
     }
 
     /// Brings a region's network interface up or down.
-    pub fn plug(&self, region: &str, plugged: bool) -> Result<(), NetnsError> {
+    pub fn set_link_up(&self, region: &str, is_up: bool) -> Result<(), NetnsError> {
         let n = self.number(region)?;
         let far = format!("region{n}");
-        if !plugged {
+        if !is_up {
             return run("ip", &["-n", region, "link", "set", &far, "down"]).map(drop);
         }
         run("ip", &["-n", region, "link", "set", &far, "up"])?;
@@ -161,20 +163,20 @@ impl Namespaces {
             format!("  chain {hook} {{\n    type filter hook {hook} priority 0;\n{rules}  }}\n")
         };
         let text = format!("table inet {table} {{\n{}{}}}\n", chain("input"), chain("output"));
-        self.in_region(region, &["nft", &text])?;
+        self.run_in_region(region, &["nft", &text])?;
         Ok(())
     }
 
     /// Deletes a table added by [`Self::drop_packets`], and returns the number of packets that it dropped.
-    pub fn let_packets(&self, region: &str, table: &str) -> Result<u64, NetnsError> {
-        let listed = self.in_region(region, &["nft", "list", "table", "inet", table])?;
-        self.in_region(region, &["nft", "delete", "table", "inet", table])?;
-        Ok(counted(&listed))
+    pub fn stop_dropping_packets(&self, region: &str, table: &str) -> Result<u64, NetnsError> {
+        let listed = self.run_in_region(region, &["nft", "list", "table", "inet", table])?;
+        self.run_in_region(region, &["nft", "delete", "table", "inet", table])?;
+        Ok(sum_packet_counters(&listed))
     }
 
-    fn in_region(&self, region: &str, words: &[&str]) -> Result<String, NetnsError> {
+    fn run_in_region(&self, region: &str, words: &[&str]) -> Result<String, NetnsError> {
         self.number(region)?;
-        let entry = format!("--net={NAMES}/{region}");
+        let entry = format!("--net={NETNS_FOLDER}/{region}");
         run("nsenter", &[&[entry.as_str()], words].concat())
     }
 
@@ -186,7 +188,7 @@ impl Namespaces {
 }
 
 /// Sums the packet counters in the output of `nft list`.
-fn counted(listing: &str) -> u64 {
+fn sum_packet_counters(listing: &str) -> u64 {
     let mut words = listing.split_whitespace();
     let mut sum = 0;
     while words.any(|word| word == "packets") {
@@ -202,8 +204,8 @@ fn run(program: &str, words: &[&str]) -> Result<String, NetnsError> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(NetnsError::Failed { line: format!("{program} {}", words.join(" ")), said })
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(NetnsError::Failed { line: format!("{program} {}", words.join(" ")), stderr: stderr })
 }
 
 #[cfg(test)]
@@ -214,17 +216,17 @@ mod tests {
     fn packets_of_all_rules_are_counted_together() {
         let listing = "table inet t {\n chain input {\n  tcp dport 1 counter packets 12 bytes 9 drop\n \
                        }\n chain output {\n  tcp sport 1 counter packets 30 bytes 1 drop\n }\n}\n";
-        assert_eq!(counted(listing), 42);
-        assert_eq!(counted("table inet t {\n}\n"), 0);
+        assert_eq!(sum_packet_counters(listing), 42);
+        assert_eq!(sum_packet_counters("table inet t {\n}\n"), 0);
     }
 
     #[test]
-    fn a_program_inside_a_region_keeps_its_words() {
-        let made = Namespaces { regions: vec!["a".into(), "b".into()] };
-        let (program, line) = made.enter("b", "x".into(), vec!["node".into()]);
+    fn wrapped_command_keeps_its_arguments() {
+        let namespaces = Namespaces { regions: vec!["a".into(), "b".into()] };
+        let (program, line) = namespaces.wrap_command("b", "x".into(), vec!["node".into()]);
         assert_eq!(program, PathBuf::from("nsenter"));
         assert_eq!(line, ["--net=/run/netns/b", "x", "node"]);
-        assert_eq!(made.address("b"), IpAddr::from([10, 77, 2, 2]));
-        assert!(matches!(made.plug("c", true), Err(NetnsError::UnknownRegion(_))));
+        assert_eq!(namespaces.address("b"), IpAddr::from([10, 77, 2, 2]));
+        assert!(matches!(namespaces.set_link_up("c", true), Err(NetnsError::UnknownRegion(_))));
     }
 }

@@ -15,22 +15,22 @@ pub struct PortBlock {
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
     #[error("port {port} is taken by {holder}; stop it, or choose another base port")]
-    Taken { port: u16, holder: Holder },
+    Taken { port: u16, holder: PortOwner },
     #[error("port {port} cannot be listened on")]
     Refused { port: u16, source: io::Error },
     #[error("{count} ports from {base} on are more than there are")]
     OutOfRange { base: u16, count: u16 },
     #[error("all {count} ports of the block are used")]
-    UsedUp { count: u16 },
+    Exhausted { count: u16 },
 }
 
 /// The process that uses a port, if it is visible to this user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct PortOwner {
     pub process: Option<(u32, String)>,
 }
 
-impl std::fmt::Display for Holder {
+impl std::fmt::Display for PortOwner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.process {
             Some((pid, command)) => write!(f, "pid {pid} ({command})"),
@@ -65,14 +65,14 @@ impl PortBlock {
                 self.next += 1;
                 Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
             }
-            _ => Err(PortError::UsedUp { count: self.count }),
+            _ => Err(PortError::Exhausted { count: self.count }),
         }
     }
 }
 
 /// Finds the process that uses `port`, by matching the socket inodes in `/proc/net` against each process's file
 /// descriptors.
-fn holder(port: u16) -> Holder {
+fn holder(port: u16) -> PortOwner {
     let inodes: Vec<String> =
         ["/proc/net/tcp", "/proc/net/tcp6"].iter().flat_map(|table| inodes(table, port)).collect();
     let process = fs::read_dir("/proc").ok().and_then(|entries| {
@@ -85,7 +85,7 @@ fn holder(port: u16) -> Holder {
             open.then(|| (pid, command_of(pid)))
         })
     });
-    Holder { process }
+    PortOwner { process }
 }
 
 /// Returns the `/proc/<pid>/fd` link targets of the sockets that are bound to `port`.
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_names_itself_and_its_holder() {
+    fn busy_port_error_names_the_port_and_process() {
         let holder = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let taken = holder.local_addr().unwrap().port();
         let error = PortBlock::take(taken, 1).unwrap_err();
@@ -134,7 +134,7 @@ mod tests {
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
         let mut block = PortBlock::take(base, 1).unwrap();
         assert_eq!(block.next_address().unwrap().port(), base);
-        assert!(matches!(block.next_address(), Err(PortError::UsedUp { .. })));
+        assert!(matches!(block.next_address(), Err(PortError::Exhausted { .. })));
         assert!(matches!(PortBlock::take(65_500, 100), Err(PortError::OutOfRange { .. })));
     }
 }

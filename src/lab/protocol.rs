@@ -208,7 +208,7 @@ pub struct VenueStatus {
     pub connections_total: u64,
     /// The state of each pair in the simulated Kraken market.
     pub pairs: BTreeMap<String, VenuePair>,
-    pub sent: VenueSent,
+    pub sent: VenueSentCounts,
     pub faults: VenueFaultCounts,
     /// The number of times that clients exceeded each rate limit.
     #[serde(default)]
@@ -224,7 +224,7 @@ pub struct VenuePair {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VenueSent {
+pub struct VenueSentCounts {
     pub book: u64,
     pub trade: u64,
     pub heartbeat: u64,
@@ -249,7 +249,7 @@ pub struct VenueFaultCounts {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VenueFaultAnswer {
+pub struct VenueFaultResponse {
     /// The number of connections that were open when the fault was injected.
     pub connections: usize,
 }
@@ -270,7 +270,7 @@ pub enum Direction {
 /// A change to the links between regions. An omitted region means all other regions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "act", rename_all = "snake_case", deny_unknown_fields)]
-pub enum LinkAct {
+pub enum LinkCommand {
     Cut {
         a: String,
         b: Option<String>,
@@ -328,7 +328,7 @@ pub struct RouteStatus {
 #[serde(tag = "verb", rename_all = "snake_case")]
 pub enum LabRequest {
     Status,
-    Link(LinkAct),
+    Link(LinkCommand),
     /// Kills `target`, which names one process, or a region for all of its processes.
     Kill {
         target: String,
@@ -363,14 +363,14 @@ pub enum KillSignal {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
-pub enum LabAnswer {
+pub enum LabResponse {
     Status(LabStatus),
     Links(LinksChanged),
     /// The status of the affected processes immediately after the action.
     Processes {
         processes: Vec<ProcessStatus>,
     },
-    Fault(VenueFaultAnswer),
+    Fault(VenueFaultResponse),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

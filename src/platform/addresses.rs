@@ -9,16 +9,16 @@ use futures_util::stream::FuturesUnordered;
 
 /// Delay before the next address is tried in parallel. Allows three transoceanic round trips for the connection and its
 /// handshake.
-pub const HEAD_START: Duration = Duration::from_secs(1);
+pub const CONNECT_STAGGER: Duration = Duration::from_secs(1);
 
 /// Returns the result of the first attempt that succeeds. The next address is tried when an attempt fails or `stagger`
 /// elapses; slow attempts keep running.
 ///
 /// # Errors
 /// Returns every attempt's error in the order of failure, or an empty list if there are no addresses.
-pub async fn first_to_answer<T, E, F: Future<Output = Result<T, E>>>(
+pub async fn race_addresses<T, E, F: Future<Output = Result<T, E>>>(
     addresses: impl IntoIterator<Item = SocketAddr>,
-    head_start: Duration,
+    stagger: Duration,
     attempt: impl Fn(SocketAddr) -> F,
 ) -> Result<T, Vec<E>> {
     let mut waiting = addresses.into_iter().peekable();
@@ -35,7 +35,7 @@ pub async fn first_to_answer<T, E, F: Future<Output = Result<T, E>>>(
                 Ok(answered) => return Ok(answered),
                 Err(error) => failed.push(error),
             },
-            () = tokio::time::sleep(head_start), if waiting.peek().is_some() => {}
+            () = tokio::time::sleep(stagger), if waiting.peek().is_some() => {}
         }
     }
 }
@@ -50,9 +50,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_dead_address_costs_its_head_start_and_not_the_whole_limit() {
+    async fn dead_address_costs_only_the_stagger_delay() {
         let began = Instant::now();
-        let found = first_to_answer(addresses(&[1, 2, 3]), HEAD_START, |address| async move {
+        let found = race_addresses(addresses(&[1, 2, 3]), CONNECT_STAGGER, |address| async move {
             match address.ip().to_string().as_str() {
                 "192.0.2.1" => std::future::pending().await,
                 "192.0.2.2" => Err("refused"),
@@ -60,13 +60,13 @@ mod tests {
             }
         });
         assert_eq!(found.await, Ok(addresses(&[3])[0]));
-        assert_eq!(began.elapsed(), HEAD_START, "a refusal costs nothing");
+        assert_eq!(began.elapsed(), CONNECT_STAGGER, "a refusal costs nothing");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_address_is_not_given_up_for_one_that_does_not_answer() {
-        let slow = HEAD_START * 5;
-        let found = first_to_answer(addresses(&[1, 2]), HEAD_START, |address| async move {
+    async fn slow_attempt_keeps_running_after_the_next_starts() {
+        let slow = CONNECT_STAGGER * 5;
+        let found = race_addresses(addresses(&[1, 2]), CONNECT_STAGGER, |address| async move {
             if address == addresses(&[2])[0] {
                 std::future::pending::<()>().await;
             }
@@ -77,8 +77,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn every_failure_is_told() {
-        let found = first_to_answer(addresses(&[1, 2]), HEAD_START, |address| async move {
+    async fn every_failure_is_returned() {
+        let found = race_addresses(addresses(&[1, 2]), CONNECT_STAGGER, |address| async move {
             Err::<(), _>(address)
         });
         assert_eq!(found.await, Err(addresses(&[1, 2])));

@@ -65,15 +65,15 @@ impl Clock for SystemClock {
 
 /// A test clock that advances only when the test moves it.
 #[derive(Debug)]
-pub struct ManualClock(Mutex<Hands>);
+pub struct ManualClock(Mutex<ManualTime>);
 
 #[derive(Clone, Copy, Debug)]
-struct Hands {
+struct ManualTime {
     boot: BootTime,
     raw: Duration,
     wall_ms: u64,
     /// Sub-millisecond remainder of the wall time, in nanoseconds.
-    wall_rest: u64,
+    wall_remainder_ns: u64,
 }
 
 impl ManualClock {
@@ -81,63 +81,63 @@ impl ManualClock {
     /// computed by subtraction.
     pub fn new(wall: WallTime) -> Self {
         let second = Duration::from_secs(1);
-        Self(Mutex::new(Hands {
+        Self(Mutex::new(ManualTime {
             boot: BootTime(nanos(second)),
             raw: second,
             wall_ms: wall.0,
-            wall_rest: 0,
+            wall_remainder_ns: 0,
         }))
     }
 
     /// Advances boot, raw and wall time by the same amount.
     pub fn advance(&self, by: Duration) {
-        let mut hands = self.hands();
-        hands.move_boot_and_wall(by);
-        hands.raw += by;
+        let mut time = self.time();
+        time.move_boot_and_wall(by);
+        time.raw += by;
     }
 
     /// Simulates a host suspend: boot and wall time advance, and raw time does not.
     pub fn sleep(&self, by: Duration) {
-        self.hands().move_boot_and_wall(by);
+        self.time().move_boot_and_wall(by);
     }
 
     /// Steps the wall clock, as an operator or a time server might.
     pub fn set_wall(&self, wall: WallTime) {
-        let mut hands = self.hands();
-        hands.wall_ms = wall.0;
-        hands.wall_rest = 0;
+        let mut time = self.time();
+        time.wall_ms = wall.0;
+        time.wall_remainder_ns = 0;
     }
 
     /// Sets the boot clock forward or backward, as restoring a VM image does.
     pub fn set_boot(&self, boot: BootTime) {
-        self.hands().boot = boot;
+        self.time().boot = boot;
     }
 
-    fn hands(&self) -> MutexGuard<'_, Hands> {
+    fn time(&self) -> MutexGuard<'_, ManualTime> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Hands {
+impl ManualTime {
     fn move_boot_and_wall(&mut self, by: Duration) {
         self.boot = self.boot + by;
-        let rest = self.wall_rest + nanos(by);
+        let rest = self.wall_remainder_ns + nanos(by);
         self.wall_ms += rest / 1_000_000;
-        self.wall_rest = rest % 1_000_000;
+        self.wall_remainder_ns = rest % 1_000_000;
     }
 }
 
 impl Clock for ManualClock {
     fn boot(&self) -> BootTime {
-        self.hands().boot
+        self.time().boot
     }
 
     fn raw(&self) -> Duration {
-        self.hands().raw
+        self.time().raw
     }
 
     fn wall(&self) -> WallTime {
-        WallTime(self.hands().wall_ms)
+        WallTime(self.time().wall_ms)
     }
 }
 
@@ -189,14 +189,14 @@ impl RateMeter {
     pub const SHORTEST: Duration = Duration::from_secs(10);
     pub const WINDOW: Duration = Duration::from_secs(300);
     /// If boot time gains more than this on raw time between two readings, the host was suspended rather than slewed.
-    const SLEPT: Duration = Duration::from_millis(500);
+    const SUSPEND_THRESHOLD: Duration = Duration::from_millis(500);
 
     /// Takes a reading and returns how fast boot time runs, in ppm (negative if slow). Returns `None` until the
     /// readings span [`Self::SHORTEST`].
     pub fn observe(&mut self, clock: &dyn Clock) -> Option<i64> {
         let now = (clock.boot(), clock.raw());
         if let Some((boot, raw)) = self.last.replace(now)
-            && now.0 - boot > now.1.saturating_sub(raw) + Self::SLEPT
+            && now.0 - boot > now.1.saturating_sub(raw) + Self::SUSPEND_THRESHOLD
         {
             (self.from, self.middle) = (None, None);
         }
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_before_another_is_no_time_after_it() {
+    fn boot_time_subtraction_saturates_at_zero() {
         let (early, late) = (BootTime(5), BootTime(5) + Duration::from_secs(2));
         assert_eq!(late - early, Duration::from_secs(2));
         assert_eq!(early - late, Duration::ZERO);
@@ -257,8 +257,8 @@ mod tests {
     }
 
     /// A test clock whose boot time runs fast by the `ppm` passed to `run`.
-    struct Steered(ManualClock);
-    impl Steered {
+    struct SlewedClock(ManualClock);
+    impl SlewedClock {
         fn run(&self, meter: &mut RateMeter, seconds: u64, ppm: u64) -> Option<i64> {
             let mut answer = None;
             for _ in 0..seconds {
@@ -271,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn a_steered_clock_shows_its_rate_and_forgets_the_old_one() {
-        let clock = Steered(ManualClock::new(WallTime(0)));
+    fn rate_meter_tracks_the_current_slew_rate() {
+        let clock = SlewedClock(ManualClock::new(WallTime(0)));
         let mut meter = RateMeter::default();
         assert_eq!(clock.run(&mut meter, 5, 400), None);
         assert_eq!(clock.run(&mut meter, 100, 400), Some(400));
@@ -280,8 +280,8 @@ mod tests {
     }
 
     #[test]
-    fn sleeping_is_not_taken_for_a_fast_clock() {
-        let clock = Steered(ManualClock::new(WallTime(0)));
+    fn suspend_is_not_mistaken_for_a_fast_clock() {
+        let clock = SlewedClock(ManualClock::new(WallTime(0)));
         let mut meter = RateMeter::default();
         clock.run(&mut meter, 60, 0);
         clock.0.sleep(Duration::from_secs(3600));

@@ -19,20 +19,20 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use self::paced::Paced;
-use crate::addresses::{HEAD_START, first_to_answer};
+use self::paced::PolledStream;
+use crate::addresses::{CONNECT_STAGGER, race_addresses};
 
 /// `User-Agent` header sent to venues and webhooks.
 pub const USER_AGENT: &str = concat!("cryptorun/", env!("CARGO_PKG_VERSION"));
 
 /// A two-way byte stream.
-pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Wire for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 #[async_trait]
 pub trait Dial: Send + Sync + 'static {
-    async fn dial(&self, to: &Endpoint) -> io::Result<Box<dyn Wire>>;
+    async fn dial(&self, to: &Endpoint) -> io::Result<Box<dyn ByteStream>>;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,34 +106,36 @@ pub struct TcpDial {
     tls: TlsConnector,
     proxies: Matcher,
     /// If set, streams are polled at this interval instead of waking on socket readiness.
-    every: Option<Duration>,
+    poll_interval: Option<Duration>,
 }
 
 impl TcpDial {
     /// Reads the system's CAs and the proxy variables of the environment.
     pub fn new() -> io::Result<Self> {
         let tls = TlsConnector::from(Arc::new(public_tls()?));
-        Ok(Self { tls, proxies: Matcher::from_env(), every: None })
+        Ok(Self { tls, proxies: Matcher::from_env(), poll_interval: None })
     }
 
     /// Polls streams at the given interval, which is cheaper when many small messages arrive.
-    pub fn every(self, every: Duration) -> Self {
-        Self { every: Some(every), ..self }
+    pub fn poll_interval(self, poll_interval: Duration) -> Self {
+        Self { poll_interval: Some(poll_interval), ..self }
     }
 
-    async fn open(&self, to: &Endpoint, stream: TcpStream) -> io::Result<Box<dyn Wire>> {
+    async fn open(&self, to: &Endpoint, stream: TcpStream) -> io::Result<Box<dyn ByteStream>> {
         stream.set_nodelay(true)?;
-        match self.every {
-            Some(every) => self.secure(to, Paced::new(stream, every)?).await,
-            None => self.secure(to, stream).await,
+        match self.poll_interval {
+            Some(poll_interval) => {
+                self.wrap_tls(to, PolledStream::new(stream, poll_interval)?).await
+            }
+            None => self.wrap_tls(to, stream).await,
         }
     }
 
-    async fn secure(
+    async fn wrap_tls(
         &self,
         to: &Endpoint,
-        stream: impl Wire + 'static,
-    ) -> io::Result<Box<dyn Wire>> {
+        stream: impl ByteStream + 'static,
+    ) -> io::Result<Box<dyn ByteStream>> {
         if !to.tls {
             return Ok(Box::new(stream));
         }
@@ -145,14 +147,14 @@ impl TcpDial {
 
 #[async_trait]
 impl Dial for TcpDial {
-    async fn dial(&self, to: &Endpoint) -> io::Result<Box<dyn Wire>> {
+    async fn dial(&self, to: &Endpoint) -> io::Result<Box<dyn ByteStream>> {
         if let Some(stream) = proxy::tunnel(&self.proxies, to).await? {
             return self.open(to, stream).await;
         }
         let addresses = tokio::net::lookup_host((to.host.as_str(), to.port)).await?;
         let reach =
             |address| async move { self.open(to, TcpStream::connect(address).await?).await };
-        let reached = first_to_answer(addresses, HEAD_START, reach);
+        let reached = race_addresses(addresses, CONNECT_STAGGER, reach);
         reached.await.map_err(|mut failed| {
             failed.pop().unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no addresses"))
         })
@@ -164,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_lead_where_they_say() {
+    fn urls_parse_to_host_port_and_tls() {
         let endpoint = |host: &str, port, tls| Ok(Endpoint { host: host.into(), port, tls });
         assert_eq!(Endpoint::of("wss://ws.kraken.com/v2"), endpoint("ws.kraken.com", 443, true));
         assert_eq!(
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn public_roots_make_a_client() {
+    fn tls_client_builds_with_public_roots() {
         assert!(TcpDial::new().is_ok());
     }
 }

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use cryptorun_core::types::time::WallTime;
 
 pub use real::RealDisk;
-pub use sim::{Fault, Keep, SimDisk};
+pub use sim::{DiskFault, Keep, SimDisk};
 pub use space_watch::SpaceWatch;
 pub use stream::FileStream;
 
@@ -40,7 +40,7 @@ pub enum SyncMode {
 pub const BLOCK: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Open {
+pub enum OpenMode {
     /// Opens an existing file read-only.
     Read,
     /// Opens an existing file for reading and writing.
@@ -71,7 +71,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Syncs the contents and times of several files, overlapping the waits where the device can.
     fn sync_files(&self, paths: &[&Path]) -> io::Result<()>;
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
-    fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>>;
+    fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>>;
     /// Renames a file, atomically replacing `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
@@ -81,9 +81,9 @@ pub trait Disk: Send + Sync + 'static {
     /// if the file is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
     /// Returns the bytes available on the file system that contains `path`.
-    fn free(&self, path: &Path) -> io::Result<u64>;
+    fn free_bytes(&self, path: &Path) -> io::Result<u64>;
     /// Returns `path` joined to the root, for use in messages.
-    fn show(&self, path: &Path) -> PathBuf;
+    fn display_path(&self, path: &Path) -> PathBuf;
 }
 
 pub trait DiskLock: Send + Sync {}
@@ -113,7 +113,7 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     if disk.exists(&temporary)? {
         disk.remove(&temporary)?; // Left by a crash.
     }
-    let mut file = disk.open(&temporary, Open::Create)?;
+    let mut file = disk.open(&temporary, OpenMode::Create)?;
     let written = file.write_at(bytes, 0).and_then(|()| file.sync_data());
     if let Err(error) = written.and_then(|()| disk.rename(&temporary, path)) {
         let _ = disk.remove(&temporary); // Frees the space early.
@@ -124,10 +124,10 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Creates an empty file in place of any file of that name. Nothing is synced.
 pub fn overwrite(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-    match disk.open(path, Open::Create) {
+    match disk.open(path, OpenMode::Create) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             disk.remove(path)?;
-            disk.open(path, Open::Create)
+            disk.open(path, OpenMode::Create)
         }
         opened => opened,
     }

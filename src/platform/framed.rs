@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-pub use peers::{FramedPeers, PeerStatus, Target};
+pub use peers::{FramedPeers, PeerStatus, PeerTarget};
 pub use server::serve_framed;
 
 #[cfg(doc)]
@@ -36,24 +36,24 @@ pub const FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// Timeouts and intervals of a framed connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct FramedTiming {
     /// Timeout for the TCP connect, TLS handshake and hello combined.
     pub dial: Duration,
     /// Interval between client pings, which also measure the round-trip time.
     pub ping: Duration,
     /// A client drops the connection after receiving nothing for this long. A server waits three times as long, because
     /// only the client can reconnect.
-    pub silent: Duration,
+    pub idle_timeout: Duration,
     /// Initial and maximum reconnect backoff.
     pub retry: (Duration, Duration),
 }
 
-impl Default for Timing {
+impl Default for FramedTiming {
     fn default() -> Self {
         Self {
             dial: Duration::from_secs(3),
             ping: Duration::from_secs(1),
-            silent: Duration::from_secs(5),
+            idle_timeout: Duration::from_secs(5),
             // Reconnects to a restarted peer within one heartbeat of the `wan` profile.
             retry: (Duration::from_millis(50), Duration::from_millis(1000)),
         }

@@ -35,13 +35,13 @@ mod tests;
 
 /// Connect timeout, which distinguishes a dead host from a slow one. It allows twice the time of three transoceanic
 /// round trips.
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum response body size. The largest responses are audit log pages and state dumps.
 const BODY_BYTES_MAX: usize = 16 << 20;
 /// Maximum idle connections across all endpoints.
-const IDLE_MAX: usize = 64;
+const IDLE_CONNECTIONS_MAX: usize = 64;
 /// Idle connections are discarded after this long, before middleboxes drop them (typically after minutes).
-const IDLE_FOR_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -134,22 +134,22 @@ pub struct HttpsClient {
 
 struct Inner {
     tls: ClientTls,
-    idle: Mutex<BTreeMap<String, Vec<Idle>>>,
+    idle: Mutex<BTreeMap<String, Vec<PooledConnection>>>,
 }
 
-struct Idle {
+struct PooledConnection {
     sender: Sender,
     /// Resolves when the connection ends, with its error if it failed.
     ended: oneshot::Receiver<Option<hyper::Error>>,
-    since: Instant,
+    idle_since: Instant,
     /// Generation of the TLS credentials that opened the connection.
     generation: u64,
 }
 
 /// Outcome of sending a request on one connection.
-enum Tried {
+enum AttemptOutcome {
     /// The response, and the connection unless it has already ended.
-    Answered(hyper::Response<Incoming>, Option<Idle>),
+    Answered(hyper::Response<Incoming>, Option<PooledConnection>),
     /// The request never left the process, and is returned for another attempt.
     Unsent(Outgoing, Cause),
     Failed(HttpError),
@@ -169,10 +169,10 @@ impl HttpsClient {
         request: Request,
         timeout: Duration,
     ) -> Result<Response, HttpError> {
-        let deadline = Deadline { at: Instant::now() + timeout, of: timeout };
-        let (answer, connection) = self.ask(endpoint, request, deadline).await?;
+        let deadline = Deadline { at: Instant::now() + timeout, timeout };
+        let (answer, connection) = self.send_request(endpoint, request, deadline).await?;
         let response = read_whole(endpoint, answer, deadline).await?;
-        self.keep(endpoint, connection);
+        self.return_to_pool(endpoint, connection);
         Ok(response)
     }
 
@@ -186,12 +186,12 @@ impl HttpsClient {
         last_event_id: Option<&str>,
         idle: Duration,
     ) -> Result<Events, HttpError> {
-        let deadline = Deadline { at: Instant::now() + idle, of: idle };
+        let deadline = Deadline { at: Instant::now() + idle, timeout: idle };
         let mut request = Request::get(path).header(ACCEPT.as_str(), "text/event-stream");
         if let Some(id) = last_event_id {
             request = request.header("last-event-id", id);
         }
-        let (answer, connection) = self.ask(endpoint, request, deadline).await?;
+        let (answer, connection) = self.send_request(endpoint, request, deadline).await?;
         let is_events = answer
             .headers()
             .get(CONTENT_TYPE)
@@ -201,7 +201,7 @@ impl HttpsClient {
             return Ok(Events::new(endpoint, answer.into_body(), sender, idle));
         }
         let response = read_whole(endpoint, answer, deadline).await?;
-        self.keep(endpoint, connection);
+        self.return_to_pool(endpoint, connection);
         Err(HttpError::NotEvents { endpoint: endpoint.to_owned(), response: Box::new(response) })
     }
 
@@ -213,8 +213,9 @@ impl HttpsClient {
         path: &str,
         idle: Duration,
     ) -> Result<Result<BoxStream<'static, Result<Bytes, Cause>>, Response>, HttpError> {
-        let deadline = Deadline { at: Instant::now() + idle, of: idle };
-        let (answer, connection) = self.ask(endpoint, Request::get(path), deadline).await?;
+        let deadline = Deadline { at: Instant::now() + idle, timeout: idle };
+        let (answer, connection) =
+            self.send_request(endpoint, Request::get(path), deadline).await?;
         if answer.status() != StatusCode::OK {
             return Ok(Err(read_whole(endpoint, answer, deadline).await?));
         }
@@ -230,39 +231,43 @@ impl HttpsClient {
         Ok(Ok(chunks.boxed()))
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         endpoint: &str,
         request: Request,
         deadline: Deadline,
-    ) -> Result<(hyper::Response<Incoming>, Option<Idle>), HttpError> {
+    ) -> Result<(hyper::Response<Incoming>, Option<PooledConnection>), HttpError> {
         let mut outgoing = outgoing(endpoint, request)?;
-        while let Some(mut kept) = self.kept(endpoint) {
+        while let Some(mut pooled) = self.take_idle(endpoint) {
             // A pooled connection may have closed while idle. Nothing was sent on it, so try the next one.
-            match timeout_at(deadline.at, kept.sender.ready()).await {
+            match timeout_at(deadline.at, pooled.sender.ready()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => continue,
-                Err(_) => return Err(not_sent(endpoint, Cause::Timeout(deadline.of))),
+                Err(_) => return Err(not_sent(endpoint, Cause::Timeout(deadline.timeout))),
             }
-            match exchange(endpoint, kept, outgoing, deadline).await {
-                Tried::Answered(answer, connection) => return Ok((answer, connection)),
-                Tried::Unsent(again, _) => outgoing = again,
-                Tried::Failed(error) => return Err(error),
+            match exchange(endpoint, pooled, outgoing, deadline).await {
+                AttemptOutcome::Answered(answer, connection) => return Ok((answer, connection)),
+                AttemptOutcome::Unsent(again, _) => outgoing = again,
+                AttemptOutcome::Failed(error) => return Err(error),
             }
         }
         let fresh = self.connect(endpoint, deadline).await?;
         match exchange(endpoint, fresh, outgoing, deadline).await {
-            Tried::Answered(answer, connection) => Ok((answer, connection)),
-            Tried::Unsent(_, cause) => Err(not_sent(endpoint, cause)),
-            Tried::Failed(error) => Err(error),
+            AttemptOutcome::Answered(answer, connection) => Ok((answer, connection)),
+            AttemptOutcome::Unsent(_, cause) => Err(not_sent(endpoint, cause)),
+            AttemptOutcome::Failed(error) => Err(error),
         }
     }
 
-    async fn connect(&self, endpoint: &str, deadline: Deadline) -> Result<Idle, HttpError> {
+    async fn connect(
+        &self,
+        endpoint: &str,
+        deadline: Deadline,
+    ) -> Result<PooledConnection, HttpError> {
         let tls = &self.inner.tls;
         // Read the generation before dialing, so that a concurrent reload at worst discards the connection early.
         let generation = *tls.store().changes().borrow();
-        let within = CONNECT_WITHIN.min(deadline.at.saturating_duration_since(Instant::now()));
+        let within = CONNECT_TIMEOUT.min(deadline.at.saturating_duration_since(Instant::now()));
         let stream = tls
             .dial(endpoint, within)
             .await
@@ -275,37 +280,39 @@ impl HttpsClient {
             // The receiver may already have been dropped.
             let _ = end.send(connection.await.err());
         });
-        Ok(Idle { sender, ended, since: Instant::now(), generation })
+        Ok(PooledConnection { sender, ended, idle_since: Instant::now(), generation })
     }
 
     /// Takes the most recently used idle connection to `endpoint`, discarding closed and stale ones.
-    fn kept(&self, endpoint: &str) -> Option<Idle> {
+    fn take_idle(&self, endpoint: &str) -> Option<PooledConnection> {
         let generation = *self.inner.tls.store().changes().borrow();
         let mut idle = self.idle();
-        let kept = idle.get_mut(endpoint)?;
-        kept.retain(|idle| {
+        let pooled = idle.get_mut(endpoint)?;
+        pooled.retain(|idle| {
             !idle.sender.is_closed()
                 && idle.generation == generation
-                && idle.since.elapsed() < IDLE_FOR_MAX
+                && idle.idle_since.elapsed() < IDLE_TIMEOUT
         });
-        let newest = kept.pop();
-        if kept.is_empty() {
+        let newest = pooled.pop();
+        if pooled.is_empty() {
             idle.remove(endpoint);
         }
         newest
     }
 
-    fn keep(&self, endpoint: &str, connection: Option<Idle>) {
+    fn return_to_pool(&self, endpoint: &str, connection: Option<PooledConnection>) {
         let Some(mut connection) = connection else { return };
         let mut idle = self.idle();
-        if idle.values().map(Vec::len).sum::<usize>() >= IDLE_MAX || connection.sender.is_closed() {
+        if idle.values().map(Vec::len).sum::<usize>() >= IDLE_CONNECTIONS_MAX
+            || connection.sender.is_closed()
+        {
             return;
         }
-        connection.since = Instant::now();
+        connection.idle_since = Instant::now();
         idle.entry(endpoint.to_owned()).or_default().push(connection);
     }
 
-    fn idle(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Idle>>> {
+    fn idle(&self) -> MutexGuard<'_, BTreeMap<String, Vec<PooledConnection>>> {
         self.inner.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -314,7 +321,7 @@ impl HttpsClient {
 struct Deadline {
     at: Instant,
     /// The original timeout, for error messages.
-    of: Duration,
+    timeout: Duration,
 }
 
 fn not_sent(endpoint: &str, cause: Cause) -> HttpError {
@@ -327,7 +334,7 @@ fn no_answer(endpoint: &str, cause: Cause) -> HttpError {
 
 fn cause_of(error: hyper::Error) -> Cause {
     match refused_by_peer(&error) {
-        Some(why) => Cause::Refused(why),
+        Some(reason) => Cause::Refused(reason),
         None => Cause::Http(error),
     }
 }
@@ -354,10 +361,10 @@ fn outgoing(endpoint: &str, request: Request) -> Result<Outgoing, HttpError> {
 /// is only returned when the sender is dropped, so the end of the connection is watched as well.
 async fn exchange(
     endpoint: &str,
-    mut connection: Idle,
+    mut connection: PooledConnection,
     request: Outgoing,
     deadline: Deadline,
-) -> Tried {
+) -> AttemptOutcome {
     let mut response = std::pin::pin!(connection.sender.try_send_request(request));
     let outcome = async {
         tokio::select! {
@@ -379,17 +386,19 @@ async fn exchange(
         }
     };
     let (mut failed, end) = match timeout_at(deadline.at, outcome).await {
-        Ok(Ok((answer, connection))) => return Tried::Answered(answer, connection),
+        Ok(Ok((answer, connection))) => return AttemptOutcome::Answered(answer, connection),
         Ok(Err(failure)) => failure,
-        Err(_) => return Tried::Failed(no_answer(endpoint, Cause::Timeout(deadline.of))),
+        Err(_) => {
+            return AttemptOutcome::Failed(no_answer(endpoint, Cause::Timeout(deadline.timeout)));
+        }
     };
     let unsent = failed.take_message();
     let error = end.filter(|_| unsent.is_some()).unwrap_or_else(|| failed.into_error());
     match (unsent, cause_of(error)) {
-        (Some(request), cause) => Tried::Unsent(request, cause),
+        (Some(request), cause) => AttemptOutcome::Unsent(request, cause),
         // The server sends this TLS alert during the handshake, before it reads any request.
-        (None, cause @ Cause::Refused(_)) => Tried::Failed(not_sent(endpoint, cause)),
-        (None, cause) => Tried::Failed(no_answer(endpoint, cause)),
+        (None, cause @ Cause::Refused(_)) => AttemptOutcome::Failed(not_sent(endpoint, cause)),
+        (None, cause) => AttemptOutcome::Failed(no_answer(endpoint, cause)),
     }
 }
 
@@ -410,7 +419,7 @@ async fn read_whole(
             };
             return Err(no_answer(endpoint, cause));
         }
-        Err(_) => return Err(no_answer(endpoint, Cause::Timeout(deadline.of))),
+        Err(_) => return Err(no_answer(endpoint, Cause::Timeout(deadline.timeout))),
     };
     Ok(Response { status: head.status, headers: head.headers, body })
 }

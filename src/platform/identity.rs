@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_reads_back_as_it_was_written() {
+    fn id_round_trips_through_text() {
         for class in Class::ALL {
             let id = SpiffeId::new("trading.example", "prod", class, "us-east-1", "n1").unwrap();
             assert_eq!(id.to_string().parse(), Ok(id));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_that_is_not_exactly_an_id_is_refused() {
+    fn malformed_ids_are_rejected() {
         for text in [
             "",
             "spiffe://td/cryptorun/prod/node/us-east-1",

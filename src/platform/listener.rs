@@ -31,7 +31,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::warn;
 
 pub use body::RequestBody;
-pub use serve::{Handler, HttpVersion, serve_draining, serve_http};
+pub use serve::{Handler, HttpVersion, serve_http, serve_http_with_drain_timeout};
 
 use crate::net::Peer;
 use crate::tls::{ServerStream, ServerTls};
@@ -49,27 +49,27 @@ const BACKLOG: u32 = 1024;
 /// Delay after `accept` fails, usually for lack of file descriptors, to let some connections close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 /// Interval between checks of open connections for expired certificates.
-const SWEEP_EVERY: Duration = Duration::from_secs(10);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ListenerLimits {
     pub connections: usize,
     /// Maximum connections per identity. Further connections are rejected.
-    pub of_one_identity: usize,
+    pub connections_per_identity: usize,
     pub handshakes: usize,
-    pub handshake: Duration,
+    pub handshake_timeout: Duration,
 }
 
-impl Default for Limits {
+impl Default for ListenerLimits {
     fn default() -> Self {
         // A connection needs about 100 KiB of buffers. A handshake takes about 1 ms of CPU and two round trips, so 5 s
         // is generous even across an ocean. Our clients keep a few dozen connections, so an identity that uses a
         // quarter of the limit is faulty or malicious.
         Self {
             connections: 1024,
-            of_one_identity: 256,
+            connections_per_identity: 256,
             handshakes: 128,
-            handshake: Duration::from_secs(5),
+            handshake_timeout: Duration::from_secs(5),
         }
     }
 }
@@ -105,7 +105,7 @@ pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
 async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), ListenError> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => {
-            let by = holder::of_port(addr.port());
+            let by = holder::describe_port_owner(addr.port());
             ListenError::Taken { addr, by: by.unwrap_or_else(|| "another process".to_owned()) }
         }
         io::ErrorKind::PermissionDenied => ListenError::Denied { addr, source },
@@ -119,7 +119,7 @@ async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), ListenError
 /// Accepts connections from peers whose certificate meets this port's requirements.
 pub struct MtlsListener {
     incoming: mpsc::Receiver<(MtlsIo, Peer)>,
-    own: Peer,
+    local: Peer,
     accepting: JoinHandle<()>,
 }
 
@@ -128,10 +128,10 @@ impl MtlsListener {
     pub async fn bind(
         addr: SocketAddr,
         tls: ServerTls,
-        limits: Limits,
+        limits: ListenerLimits,
     ) -> Result<Self, ListenError> {
         let (listener, bound) = bind(addr).await?;
-        let own = Peer::named(bound, tls.store().id());
+        let local = Peer::named(bound, tls.store().id());
         let (ready, incoming) = mpsc::channel(limits.handshakes);
         let acceptor = Acceptor {
             listener,
@@ -139,15 +139,15 @@ impl MtlsListener {
             limits,
             ready,
             slots: Arc::new(Semaphore::new(limits.connections)),
-            shaking: Arc::new(Semaphore::new(limits.handshakes)),
+            handshake_slots: Arc::new(Semaphore::new(limits.handshakes)),
             live: Arc::default(),
         };
-        Ok(Self { incoming, own, accepting: tokio::spawn(acceptor.run()) })
+        Ok(Self { incoming, local, accepting: tokio::spawn(acceptor.run()) })
     }
 
     /// Returns the bound address, including the assigned port if port 0 was requested.
     pub fn addr(&self) -> SocketAddr {
-        self.own.addr
+        self.local.addr
     }
 
     /// Waits for the next authenticated connection.
@@ -177,7 +177,7 @@ impl axum::serve::Listener for MtlsListener {
     }
 
     fn local_addr(&self) -> io::Result<Peer> {
-        Ok(self.own.clone())
+        Ok(self.local.clone())
     }
 }
 
@@ -190,37 +190,37 @@ impl Connected<IncomingStream<'_, MtlsListener>> for Peer {
 
 /// Open connections, keyed by order of arrival.
 #[derive(Default)]
-struct Live {
+struct ConnectionRegistry {
     next: u64,
-    connections: BTreeMap<u64, Known>,
+    connections: BTreeMap<u64, OpenConnection>,
 }
 
-struct Known {
+struct OpenConnection {
     peer: Peer,
     chain: Vec<CertificateDer<'static>>,
     not_after_unix_s: u64,
-    cut: Arc<Cut>,
+    abort_signal: Arc<AbortSignal>,
 }
 
 /// Signals that a connection's peer is no longer trusted. Every read and write checks it.
 #[derive(Default)]
-struct Cut {
-    is_cut: AtomicBool,
+struct AbortSignal {
+    is_aborted: AtomicBool,
     reader: AtomicWaker,
 }
 
-impl Cut {
-    fn cut(&self) {
-        self.is_cut.store(true, Ordering::Release);
+impl AbortSignal {
+    fn abort(&self) {
+        self.is_aborted.store(true, Ordering::Release);
         self.reader.wake();
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.is_cut.load(Ordering::Acquire) { Err(unwelcome()) } else { Ok(()) }
+        if self.is_aborted.load(Ordering::Acquire) { Err(untrusted_peer_error()) } else { Ok(()) }
     }
 }
 
-fn lock(live: &Mutex<Live>) -> MutexGuard<'_, Live> {
+fn lock(live: &Mutex<ConnectionRegistry>) -> MutexGuard<'_, ConnectionRegistry> {
     live.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -228,27 +228,27 @@ fn lock(live: &Mutex<Live>) -> MutexGuard<'_, Live> {
 struct Acceptor {
     listener: TcpListener,
     tls: Arc<ServerTls>,
-    limits: Limits,
+    limits: ListenerLimits,
     ready: mpsc::Sender<(MtlsIo, Peer)>,
     slots: Arc<Semaphore>,
-    shaking: Arc<Semaphore>,
-    live: Arc<Mutex<Live>>,
+    handshake_slots: Arc<Semaphore>,
+    live: Arc<Mutex<ConnectionRegistry>>,
 }
 
 impl Acceptor {
     async fn run(self) {
         let mut handshakes = JoinSet::new();
         let mut changes = self.tls.store().changes();
-        let mut sweep = tokio::time::interval(SWEEP_EVERY);
+        let mut sweep = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
         loop {
             tokio::select! {
                 (stream, addr, permits) = self.accept() => {
-                    handshakes.spawn(self.shake_hands(stream, addr, permits));
+                    handshakes.spawn(self.handshake(stream, addr, permits));
                 }
-                Ok(()) = changes.changed() => self.cut_unwelcome(|_| true),
+                Ok(()) = changes.changed() => self.abort_untrusted(|_| true),
                 _ = sweep.tick() => {
                     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    self.cut_unwelcome(|known| known.not_after_unix_s < now.as_secs());
+                    self.abort_untrusted(|known| known.not_after_unix_s < now.as_secs());
                 }
                 Some(_) = handshakes.join_next() => {}
             }
@@ -256,33 +256,34 @@ impl Acceptor {
     }
 
     async fn accept(&self) -> (TcpStream, SocketAddr, [OwnedSemaphorePermit; 2]) {
-        let permits = [permit(&self.slots).await, permit(&self.shaking).await];
+        let permits = [permit(&self.slots).await, permit(&self.handshake_slots).await];
         let (stream, addr) = accept(&self.listener).await;
         (stream, addr, permits)
     }
 
-    fn shake_hands(
+    fn handshake(
         &self,
         stream: TcpStream,
         addr: SocketAddr,
-        [slot, shaking]: [OwnedSemaphorePermit; 2],
+        [slot, handshake_slot]: [OwnedSemaphorePermit; 2],
     ) -> impl Future<Output = ()> + Send + 'static {
         let (tls, live) = (Arc::clone(&self.tls), Arc::clone(&self.live));
         let (ready, limits) = (self.ready.clone(), self.limits);
         async move {
-            let Some(accepted) = tls.accept(stream, addr, limits.handshake).await else {
+            let Some(accepted) = tls.accept(stream, addr, limits.handshake_timeout).await else {
                 return;
             };
-            drop(shaking);
-            let cut = Arc::<Cut>::default();
-            let known = Known {
+            drop(handshake_slot);
+            let abort_signal = Arc::<AbortSignal>::default();
+            let connection = OpenConnection {
                 peer: accepted.peer.clone(),
                 not_after_unix_s: accepted.not_after_unix_s,
                 chain: accepted.chain.clone(),
-                cut: Arc::clone(&cut),
+                abort_signal: Arc::clone(&abort_signal),
             };
-            let Some(entry) = Entry::new(live, known, limits.of_one_identity) else {
-                tls.refuse_one_more(&accepted.peer, limits.of_one_identity);
+            let Some(entry) = Registration::new(live, connection, limits.connections_per_identity)
+            else {
+                tls.record_connection_limit(&accepted.peer, limits.connections_per_identity);
                 return;
             };
             // Check after registering the connection, so that any later reload finds it in the registry.
@@ -291,16 +292,18 @@ impl Acceptor {
             {
                 return;
             }
-            let io = MtlsIo { stream: accepted.stream, cut, _entry: entry, _slot: slot };
+            let io = MtlsIo { stream: accepted.stream, abort_signal, _entry: entry, _slot: slot };
             // If the listener was dropped in the meantime, the connection is dropped too.
             let _ = ready.send((io, accepted.peer)).await;
         }
     }
 
-    fn cut_unwelcome(&self, suspect: impl Fn(&Known) -> bool) {
-        for known in lock(&self.live).connections.values().filter(|known| suspect(known)) {
-            if !self.tls.is_still_trusted(&known.peer, &known.chain) {
-                known.cut.cut();
+    fn abort_untrusted(&self, suspect: impl Fn(&OpenConnection) -> bool) {
+        for connection in
+            lock(&self.live).connections.values().filter(|connection| suspect(connection))
+        {
+            if !self.tls.is_still_trusted(&connection.peer, &connection.chain) {
+                connection.abort_signal.abort();
             }
         }
     }
@@ -329,28 +332,32 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 }
 
 /// Guard that removes a connection from the registry when dropped.
-struct Entry {
-    live: Arc<Mutex<Live>>,
+struct Registration {
+    live: Arc<Mutex<ConnectionRegistry>>,
     number: u64,
 }
 
-impl Entry {
+impl Registration {
     /// Registers a connection. Returns `None` if its peer already has `max` connections.
-    fn new(live: Arc<Mutex<Live>>, known: Known, most: usize) -> Option<Self> {
+    fn new(
+        live: Arc<Mutex<ConnectionRegistry>>,
+        connection: OpenConnection,
+        max: usize,
+    ) -> Option<Self> {
         let mut list = lock(&live);
-        let same = list.connections.values().filter(|other| other.peer.id == known.peer.id);
-        if same.count() >= most {
+        let same = list.connections.values().filter(|other| other.peer.id == connection.peer.id);
+        if same.count() >= max {
             return None;
         }
         let number = list.next;
         list.next += 1;
-        list.connections.insert(number, known);
+        list.connections.insert(number, connection);
         drop(list);
         Some(Self { live, number })
     }
 }
 
-impl Drop for Entry {
+impl Drop for Registration {
     fn drop(&mut self) {
         lock(&self.live).connections.remove(&self.number);
     }
@@ -359,8 +366,8 @@ impl Drop for Entry {
 /// A connection accepted by an [`MtlsListener`]. Reads and writes fail once its peer is no longer trusted.
 pub struct MtlsIo {
     stream: ServerStream,
-    cut: Arc<Cut>,
-    _entry: Entry,
+    abort_signal: Arc<AbortSignal>,
+    _entry: Registration,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -371,7 +378,7 @@ impl MtlsIo {
     }
 }
 
-fn unwelcome() -> io::Error {
+fn untrusted_peer_error() -> io::Error {
     io::Error::new(
         io::ErrorKind::ConnectionAborted,
         "closing a connection whose certificate is no longer valid",
@@ -385,8 +392,8 @@ impl AsyncRead for MtlsIo {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         // Register the waker before the check, so that a concurrent abort is not missed.
-        self.cut.reader.register(cx.waker());
-        self.cut.check()?;
+        self.abort_signal.reader.register(cx.waker());
+        self.abort_signal.check()?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
@@ -397,12 +404,12 @@ impl AsyncWrite for MtlsIo {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.cut.check()?;
+        self.abort_signal.check()?;
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.cut.check()?;
+        self.abort_signal.check()?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
@@ -415,7 +422,7 @@ impl AsyncWrite for MtlsIo {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.cut.check()?;
+        self.abort_signal.check()?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 
@@ -432,7 +439,7 @@ pub struct PlainListener {
 }
 
 impl PlainListener {
-    pub async fn bind(addr: SocketAddr, limits: Limits) -> Result<Self, ListenError> {
+    pub async fn bind(addr: SocketAddr, limits: ListenerLimits) -> Result<Self, ListenError> {
         let (listener, addr) = bind(addr).await?;
         Ok(Self { listener, slots: Arc::new(Semaphore::new(limits.connections)), addr })
     }

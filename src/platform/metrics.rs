@@ -371,8 +371,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_the_first_request_are_declared_with_their_labels() {
-        let asked: [(&str, &[&str]); 7] = [
+    fn required_metrics_are_declared_with_their_labels() {
+        let required: [(&str, &[&str]); 7] = [
             ("cryptorun_replication_lag_seconds", &["tier", "region", "source"]),
             ("cryptorun_replication_plan_steps_total", &["tier", "from", "to"]),
             ("cryptorun_replication_step_failures_total", &["tier", "from", "to", "reason"]),
@@ -381,7 +381,7 @@ mod tests {
             ("cryptorun_region_health_score", &["region"]),
             ("cryptorun_cross_region_rtt_seconds", &["from", "to"]),
         ];
-        for (name, labels) in asked {
+        for (name, labels) in required {
             let found = DECLARED.iter().find(|(declared, ..)| *declared == name);
             assert_eq!(found.map(|(_, _, labels)| *labels), Some(labels), "{name}");
         }

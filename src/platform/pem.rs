@@ -28,16 +28,16 @@ pub enum PemError {
 
 /// The blocks of a PEM file, grouped by kind in file order.
 #[derive(Debug, Default)]
-pub struct Blocks {
+pub struct PemBlocks {
     pub certificates: Vec<CertificateDer<'static>>,
     pub keys: Vec<PrivateKeyDer<'static>>,
     /// Whether the file contains a password-protected key.
     pub has_encrypted_key: bool,
-    pub lists: Vec<CertificateRevocationListDer<'static>>,
+    pub crls: Vec<CertificateRevocationListDer<'static>>,
     pub requests: Vec<CertificateSigningRequestDer<'static>>,
 }
 
-impl Blocks {
+impl PemBlocks {
     pub fn read(path: &Path) -> Result<Self, PemError> {
         let file = std::fs::read(path)
             .map_err(|source| PemError::Unreadable { path: path.to_owned(), source })?;
@@ -47,11 +47,11 @@ impl Blocks {
     /// # Errors
     /// Describes the defect, in words that follow the file's name in a message.
     pub fn parse(file: &[u8]) -> Result<Self, String> {
-        let text = text(file);
+        let text = decode_text(file);
         let mut blocks = Self::default();
         let mut rest = text.as_str();
         while let Some((before, block)) = rest.split_once(BEGIN) {
-            nothing_lost_in(before)?;
+            reject_damaged_delimiters(before)?;
             let label = block.split_once("-----").map(|(label, _)| label);
             let label = label
                 .filter(|label| label.chars().all(|c| c.is_ascii_alphanumeric() || c == ' '))
@@ -63,10 +63,10 @@ impl Blocks {
             if body.contains("-----") {
                 return Err(format!("a block {label} does not end before the next begins"));
             }
-            blocks.take(label, body)?;
+            blocks.add_block(label, body)?;
             rest = after;
         }
-        nothing_lost_in(rest)?;
+        reject_damaged_delimiters(rest)?;
         match file {
             // Every DER certificate, revocation list and PKCS#12 file starts with these bytes.
             [0x30, 0x80..=0xff, ..] if rest.len() == text.len() => Err(
@@ -78,7 +78,7 @@ impl Blocks {
         }
     }
 
-    fn take(&mut self, label: &str, body: &str) -> Result<(), String> {
+    fn add_block(&mut self, label: &str, body: &str) -> Result<(), String> {
         let damaged = |error: pem::Error| format!("a block {label} in it is damaged: {error}");
         let kind = match label {
             "X509 CERTIFICATE" => "CERTIFICATE",
@@ -104,21 +104,21 @@ impl Blocks {
         let read = <(SectionKind, Vec<u8>)>::from_pem_slice(section.as_bytes());
         match read {
             Ok((SectionKind::Certificate, der)) => self.certificates.push(der.into()),
-            Ok((SectionKind::Crl, der)) => self.lists.push(der.into()),
+            Ok((SectionKind::Crl, der)) => self.crls.push(der.into()),
             Ok((SectionKind::Csr, der)) => self.requests.push(der.into()),
             Ok((SectionKind::PublicKey, _)) => {}
             Ok((kind, der)) => match PrivateKeyDer::from_pem(kind, der) {
                 Some(key) => self.keys.push(key),
-                None => return Err(unknown(label)),
+                None => return Err(unsupported_block_message(label)),
             },
-            Err(pem::Error::NoItemsFound) => return Err(unknown(label)),
+            Err(pem::Error::NoItemsFound) => return Err(unsupported_block_message(label)),
             Err(error) => return Err(damaged(error)),
         }
         Ok(())
     }
 }
 
-fn unknown(label: &str) -> String {
+fn unsupported_block_message(label: &str) -> String {
     let instead = match label {
         "TRUSTED CERTIFICATE" => ": write it with `openssl x509 -in FILE`",
         "PKCS7" | "CMS" => ": take the certificates out with `openssl pkcs7 -print_certs -in FILE`",
@@ -130,13 +130,13 @@ fn unknown(label: &str) -> String {
 
 /// Decodes a file as text, dropping byte-order marks and zero bytes. This also handles ASCII encoded as UTF-16, even in
 /// only part of the file.
-pub fn text(file: &[u8]) -> String {
+pub fn decode_text(file: &[u8]) -> String {
     let letters: Vec<u8> = file.iter().copied().filter(|byte| *byte != 0).collect();
     String::from_utf8_lossy(&letters).replace('\u{feff}', "")
 }
 
 /// Fails if text outside a block contains a damaged BEGIN or END line. Any other text is allowed.
-fn nothing_lost_in(text: &str) -> Result<(), String> {
+fn reject_damaged_delimiters(text: &str) -> Result<(), String> {
     let remains = |line: &&str| {
         let (line, dashes) = (line.trim().to_uppercase(), ['-', '–', '—', '−']);
         let words = line.trim_matches(dashes);
@@ -157,12 +157,12 @@ fn nothing_lost_in(text: &str) -> Result<(), String> {
 mod tests {
     use super::*;
     use crate::pki::Authority;
-    use crate::testkit::{CLUSTER, DOMAIN, an_hour, id};
+    use crate::testkit::{CLUSTER, DOMAIN, id, one_hour_validity};
 
     fn two_lists() -> [String; 2] {
         [(); 2].map(|()| {
             let authority = Authority::new(DOMAIN, CLUSTER).unwrap();
-            authority.revoke(&[vec![7]], an_hour()).unwrap()
+            authority.revoke(&[vec![7]], one_hour_validity()).unwrap()
         })
     }
 
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn every_list_is_read_however_the_file_was_put_together() {
+    fn all_crls_are_read_despite_encoding_and_layout() {
         let [a, b] = two_lists();
         let (joined, windows) =
             (format!("{}{b}", a.trim_end()), |text: &str| text.replace('\n', "\r\n"));
@@ -197,16 +197,16 @@ mod tests {
             ("a bag's attributes", format!("Bag Attributes\n  x: 01\n{a}Key: <none>\n{b}").into()),
         ];
         for (form, file) in forms {
-            let read = Blocks::parse(&file).unwrap_or_else(|why| panic!("{form}: {why}"));
+            let read = PemBlocks::parse(&file).unwrap_or_else(|why| panic!("{form}: {why}"));
             let expected: Vec<_> = [&a, &b]
                 .map(|list| CertificateRevocationListDer::from_pem_slice(list.as_bytes()).unwrap())
                 .into();
-            assert_eq!(read.lists, expected, "{form}");
+            assert_eq!(read.crls, expected, "{form}");
         }
     }
 
     #[test]
-    fn a_file_with_a_block_that_cannot_be_read_is_refused_with_the_reason() {
+    fn malformed_block_rejects_the_file_with_a_reason() {
         let [a, b] = two_lists();
         let cut = &b[..b.len() / 2];
         for (file, why) in [
@@ -219,26 +219,28 @@ mod tests {
             (format!("{a}{}", b.replace("X509 CRL", "DELTA CRL")), "DELTA CRL, which is not"),
             (a.replace("X509 CRL", "TRUSTED CERTIFICATE"), "openssl x509"),
         ] {
-            let refused = Blocks::parse(file.as_bytes()).expect_err(why);
+            let refused = PemBlocks::parse(file.as_bytes()).expect_err(why);
             assert!(refused.contains(why), "{refused}");
         }
         let binary = CertificateRevocationListDer::from_pem_slice(a.as_bytes()).unwrap();
-        assert!(Blocks::parse(&binary).expect_err("no text").contains("it is binary"));
+        assert!(PemBlocks::parse(&binary).expect_err("no text").contains("it is binary"));
     }
 
     #[test]
-    fn a_key_comes_with_its_parameters_and_an_encrypted_one_is_known_as_such() {
+    fn key_parameters_are_skipped_and_encrypted_keys_are_detected() {
         let authority = Authority::new(DOMAIN, CLUSTER).unwrap();
-        let key =
-            authority.issue(&id(crate::identity::Class::Node, "n1"), an_hour()).unwrap().key_pem;
+        let key = authority
+            .issue(&id(crate::identity::Class::Node, "n1"), one_hour_validity())
+            .unwrap()
+            .key_pem;
         let parameters =
             "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
-        let read = Blocks::parse(format!("{parameters}{key}").as_bytes()).unwrap();
+        let read = PemBlocks::parse(format!("{parameters}{key}").as_bytes()).unwrap();
         assert_eq!((read.keys.len(), read.has_encrypted_key), (1, false));
         let modern = key.replace("PRIVATE", "ENCRYPTED PRIVATE");
         let headers = "PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,0A\n\n";
         for encrypted in [modern, key.replacen("PRIVATE KEY-----\n", headers, 1)] {
-            let read = Blocks::parse(encrypted.as_bytes()).unwrap();
+            let read = PemBlocks::parse(encrypted.as_bytes()).unwrap();
             assert_eq!((read.keys.len(), read.has_encrypted_key), (0, true));
         }
     }

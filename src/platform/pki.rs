@@ -23,7 +23,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::identity::{IdentityError, SpiffeId};
-use crate::pem::{Blocks, PemError};
+use crate::pem::{PemBlocks, PemError};
 
 /// Certificates are backdated by this much, because the verifier's clock may be behind ours.
 const BACKDATED: Duration = Duration::from_secs(300);
@@ -81,11 +81,11 @@ pub struct Validity {
 
 impl Validity {
     /// Returns a period that ends `lifetime` from now. Its start is backdated to allow for clock skew.
-    pub fn lasting(life: Duration) -> Self {
+    pub fn from_now(lifetime: Duration) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
             from_unix_s: now.saturating_sub(BACKDATED).as_secs(),
-            to_unix_s: now.saturating_add(life).as_secs(),
+            to_unix_s: now.saturating_add(lifetime).as_secs(),
         }
     }
 }
@@ -97,7 +97,7 @@ pub struct Leaf {
     pub cert_pem: String,
     pub key_pem: String,
     /// The serial number, which identifies the certificate in revocation lists.
-    pub serial: Vec<u8>,
+    pub generate_serial: Vec<u8>,
 }
 
 impl Leaf {
@@ -123,21 +123,21 @@ pub struct Authority {
 
 impl Authority {
     pub fn new(trust_domain: &str, cluster: &str) -> Result<Self, PkiError> {
-        Self::lasting(trust_domain, cluster, CA_LIFETIME)
+        Self::with_lifetime(trust_domain, cluster, CA_LIFETIME)
     }
 
     /// Creates a CA with the given lifetime.
-    pub fn lasting(
+    pub fn with_lifetime(
         trust_domain: &str,
         cluster: &str,
         lifetime: Duration,
     ) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
-        let (bytes, number) = serial()?;
+        let (bytes, number) = generate_serial()?;
         let mark: String = bytes.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
         let name = format!("cryptorun {cluster} authority {mark}");
         let mut params = authority_params(&name, trust_domain, cluster);
-        set_validity(&mut params, Validity::lasting(lifetime));
+        set_validity(&mut params, Validity::from_now(lifetime));
         params.serial_number = Some(number);
         let cert_pem = params.self_signed(&key)?.pem();
         Ok(Self::with_key(&name, trust_domain, cluster, cert_pem, key))
@@ -147,10 +147,10 @@ impl Authority {
     pub fn load(folder: &Path) -> Result<Self, PkiError> {
         let path = folder.join("ca.pem");
         let broken = |reason| PkiError::NotAuthority { path: path.clone(), reason };
-        let keys = Blocks::read(&folder.join("ca.key"))?.keys;
+        let keys = PemBlocks::read(&folder.join("ca.key"))?.keys;
         let key = keys.first().ok_or_else(|| broken("ca.key holds no key, or an encrypted one"))?;
         let key = KeyPair::try_from(key)?;
-        let held = Blocks::read(&path)?.certificates;
+        let held = PemBlocks::read(&path)?.certificates;
         let certs: Vec<_> =
             held.iter().filter_map(|der| X509Certificate::from_der(der).ok()).collect();
         let public = key.subject_public_key_info();
@@ -205,7 +205,7 @@ impl Authority {
     /// Writes `ca.pem`, `ca.key` and an empty `crl.pem` to `folder`. Creates the folder if needed, and fails if any
     /// file exists.
     pub fn write(&self, folder: &Path) -> Result<(), PkiError> {
-        let nothing = self.revoke(&[], Validity::lasting(CRL_LIFETIME))?;
+        let nothing = self.revoke(&[], Validity::from_now(CRL_LIFETIME))?;
         let key = ("ca.key", self.key_pem.as_str(), 0o600);
         let cert = ("ca.pem", self.cert_pem.as_str(), 0o644);
         write_new(folder, &[key, cert, ("crl.pem", &nothing, 0o644)])
@@ -234,14 +234,14 @@ impl Authority {
                 serials.push(serial.clone());
             }
         }
-        let list = self.revoke(&serials, Validity::lasting(lifetime))?;
+        let list = self.revoke(&serials, Validity::from_now(lifetime))?;
         replace(&folder.join("crl.pem"), &list, 0o644)?;
         Ok(serials.len())
     }
 
     /// Returns the serial numbers in the folder's `crl.pem`.
     pub fn revoked(&self, folder: &Path) -> Result<Vec<Vec<u8>>, PkiError> {
-        self.with_public_key(folder, |own| listed(&folder.join("crl.pem"), own))
+        self.with_public_key(folder, |own| read_revoked_serials(&folder.join("crl.pem"), own))
     }
 
     fn with_public_key<T>(
@@ -256,22 +256,22 @@ impl Authority {
     }
 
     pub fn issue(&self, id: &SpiffeId, validity: Validity) -> Result<Leaf, PkiError> {
-        self.issue_for(id, &[], validity)
+        self.issue_with_hosts(id, &[], validity)
     }
 
     /// Issues a certificate that also lists host names and IP addresses, for clients that verify them, such as
     /// browsers, curl and Prometheus.
-    pub fn issue_for(
+    pub fn issue_with_hosts(
         &self,
         id: &SpiffeId,
         hosts: &[&str],
         validity: Validity,
     ) -> Result<Leaf, PkiError> {
         let key = KeyPair::generate()?;
-        let mut params = leaf_params(id, names(hosts)?)?;
-        let serial = self.fill(&mut params, validity)?;
+        let mut params = leaf_params(id, subject_alt_names_for(hosts)?)?;
+        let generate_serial = self.finish_leaf_params(&mut params, validity)?;
         let cert_pem = params.signed_by(&key, &self.issuer)?.pem();
-        Ok(Leaf { id: id.clone(), cert_pem, key_pem: key.serialize_pem(), serial })
+        Ok(Leaf { id: id.clone(), cert_pem, key_pem: key.serialize_pem(), generate_serial })
     }
 
     /// Signs a certificate request from [`request`] or another tool, and returns the certificate in PEM. The request
@@ -282,16 +282,16 @@ impl Authority {
         id: &SpiffeId,
         validity: Validity,
     ) -> Result<String, PkiError> {
-        let requests = Blocks::parse(csr_pem.as_ref()).map_err(PkiError::Request)?.requests;
+        let requests = PemBlocks::parse(csr_pem.as_ref()).map_err(PkiError::Request)?.requests;
         let [request] = &requests[..] else {
             return Err(PkiError::Request(format!(
                 "it holds {} requests, not one",
                 requests.len()
             )));
         };
-        let mut asked = CertificateSigningRequestParams::from_der(request)?;
+        let mut csr = CertificateSigningRequestParams::from_der(request)?;
         let (uris, hosts): (Vec<_>, Vec<_>) =
-            asked.params.subject_alt_names.into_iter().partition(|n| matches!(n, SanType::URI(_)));
+            csr.params.subject_alt_names.into_iter().partition(|n| matches!(n, SanType::URI(_)));
         let found: Vec<String> = uris
             .iter()
             .filter_map(|name| match name {
@@ -303,19 +303,19 @@ impl Authority {
             return Err(PkiError::OtherRequest { expected: id.to_string(), found });
         }
         // Take only the key and names from the request; the CA sets the key usages.
-        asked.params = leaf_params(id, hosts)?;
-        self.fill(&mut asked.params, validity)?;
-        Ok(asked.signed_by(&self.issuer)?.pem())
+        csr.params = leaf_params(id, hosts)?;
+        self.finish_leaf_params(&mut csr.params, validity)?;
+        Ok(csr.signed_by(&self.issuer)?.pem())
     }
 
-    fn fill(
+    fn finish_leaf_params(
         &self,
         params: &mut CertificateParams,
         validity: Validity,
     ) -> Result<Vec<u8>, PkiError> {
         params.use_authority_key_identifier_extension = true;
         set_validity(params, validity);
-        let (serial, number) = serial()?;
+        let (serial, number) = generate_serial()?;
         params.serial_number = Some(number);
         Ok(serial)
     }
@@ -354,7 +354,7 @@ pub struct CertificateRequest {
 /// Generates a key and a signing request for `id`, which any CA can sign.
 pub fn request(id: &SpiffeId, hosts: &[&str]) -> Result<CertificateRequest, PkiError> {
     let key = KeyPair::generate()?;
-    let csr_pem = leaf_params(id, names(hosts)?)?.serialize_request(&key)?.pem()?;
+    let csr_pem = leaf_params(id, subject_alt_names_for(hosts)?)?.serialize_request(&key)?.pem()?;
     Ok(CertificateRequest { csr_pem, key_pem: key.serialize_pem() })
 }
 
@@ -366,7 +366,7 @@ impl CertificateRequest {
     }
 }
 
-fn names(hosts: &[&str]) -> Result<Vec<SanType>, PkiError> {
+fn subject_alt_names_for(hosts: &[&str]) -> Result<Vec<SanType>, PkiError> {
     let name = |host: &&str| match host.parse::<IpAddr>() {
         Ok(addr) => Ok(SanType::IpAddress(addr)),
         Err(_) => Ok(SanType::DnsName((*host).try_into()?)),
@@ -408,7 +408,7 @@ fn set_validity(params: &mut CertificateParams, validity: Validity) {
 }
 
 /// Generates a random positive serial number, both as bytes and in rcgen's type.
-fn serial() -> Result<(Vec<u8>, SerialNumber), PkiError> {
+fn generate_serial() -> Result<(Vec<u8>, SerialNumber), PkiError> {
     let mut bytes = [0; SERIAL_BYTES];
     getrandom::fill(&mut bytes).map_err(PkiError::Random)?;
     // Make the number positive, and avoid a leading zero that DER would strip.
@@ -418,7 +418,7 @@ fn serial() -> Result<(Vec<u8>, SerialNumber), PkiError> {
 
 /// Returns the serial numbers of the non-CA certificates in a file that the key `own` signed.
 fn serials_in(path: &Path, own: &SubjectPublicKeyInfo<'_>) -> Result<Vec<Vec<u8>>, PkiError> {
-    let held = Blocks::read(path)?.certificates;
+    let held = PemBlocks::read(path)?.certificates;
     let serials: Vec<_> = held
         .iter()
         .filter_map(|der| X509Certificate::from_der(der).ok())
@@ -429,12 +429,15 @@ fn serials_in(path: &Path, own: &SubjectPublicKeyInfo<'_>) -> Result<Vec<Vec<u8>
 }
 
 /// Returns the revoked serial numbers in a CRL file, or an empty list if the file does not exist.
-fn listed(path: &Path, own: &SubjectPublicKeyInfo<'_>) -> Result<Vec<Vec<u8>>, PkiError> {
-    let lists = match Blocks::read(path) {
+fn read_revoked_serials(
+    path: &Path,
+    own: &SubjectPublicKeyInfo<'_>,
+) -> Result<Vec<Vec<u8>>, PkiError> {
+    let lists = match PemBlocks::read(path) {
         Err(PemError::Unreadable { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
             return Ok(Vec::new());
         }
-        held => held?.lists,
+        held => held?.crls,
     };
     if lists.is_empty() {
         return Err(PemError::Empty { path: path.to_owned(), what: "revocation list" }.into());

@@ -63,11 +63,11 @@ use tokio::sync::watch;
 
 use crate::disk::{Disk, SyncMode};
 use crate::spawn::Spawn;
-use driver::{Completion, Shared};
-pub use error::{Failure, NoSpace, OpenError, ReadError};
+use driver::{Completion, SharedLogState};
+pub use error::{NoSpace, SegmentLogFailure, SegmentOpenError, SegmentReadError};
 pub use format::{MAX_KIND, Owner};
-pub use mend::{Mended, mend_closed};
-pub use writer::Batch;
+pub use mend::{RepairedSegment, repair_closed_log};
+pub use writer::BatchBuffer;
 
 /// A position in the log, in append order. The default precedes every record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,7 +78,7 @@ pub struct LogOffset {
 
 /// A record read from the log, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct SegmentRecord {
     pub at: LogOffset,
     /// The position from which to read the following records.
     pub next: LogOffset,
@@ -92,7 +92,7 @@ pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Like [`OnDurable`], but also receives the record's position.
 pub type OnDurableAt = Box<dyn FnOnce(io::Result<LogOffset>) + Send>;
 /// Hook that writes the owner's current state at the start of a segment. See [`Settings::at_segment_start`].
-pub type Restate = Arc<dyn Fn(&mut Batch) + Send + Sync>;
+pub type SegmentStartHook = Arc<dyn Fn(&mut BatchBuffer) + Send + Sync>;
 
 /// How much of the log is read when it is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,10 +108,10 @@ pub enum Replay {
 pub type SyncDelay = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// Maximum size of a record body in bytes. It exceeds the maximum size of a peer frame.
-pub const MAX_RECORD: usize = 64 << 20;
+pub const MAX_RECORD_BYTES: usize = 64 << 20;
 /// Limit on queued bytes. Exceeding it means that the disk has stalled, so the log fails rather than exhaust memory.
 /// Callers avoid this with [`SegmentedLog::wait_for_capacity`].
-pub const MAX_QUEUED: usize = 256 << 20;
+pub const MAX_QUEUED_BYTES: usize = 256 << 20;
 
 #[derive(Clone)]
 pub struct Settings {
@@ -125,7 +125,7 @@ pub struct Settings {
     /// first appended records, so the owner may delete older segments once [`SegmentedLog::current_segment`] returns
     /// the new one. The hook runs at write time, so its state may be newer than the records after it, but is never
     /// older than those before it.
-    pub at_segment_start: Option<Restate>,
+    pub at_segment_start: Option<SegmentStartHook>,
     pub replay: Replay,
 }
 
@@ -145,7 +145,7 @@ impl Settings {
 
 /// Selects whether the log's writer runs on threads or as a task.
 #[derive(Clone)]
-pub enum Driver {
+pub enum WriterMode {
     /// One thread writes, and another preallocates the next segment.
     Thread,
     /// For the simulator: a single task that blocks on each write, waits `sync_delay` before each sync, and
@@ -155,12 +155,12 @@ pub enum Driver {
 
 /// Handle to an open log, shared by clones. When the last clone is dropped, the writer flushes the queue and exits.
 #[derive(Clone)]
-pub struct Log {
+pub struct SegmentedLog {
     handle: Arc<Handle>,
 }
 
 /// Closes the log when the last clone of [`SegmentedLog`] is dropped.
-struct Handle(Arc<Shared>);
+struct Handle(Arc<SharedLogState>);
 
 impl Drop for Handle {
     fn drop(&mut self) {
@@ -168,14 +168,14 @@ impl Drop for Handle {
     }
 }
 
-impl Log {
+impl SegmentedLog {
     /// Opens or creates the log in `dir`, and returns the records selected by [`Settings::replay`].
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
         settings: Settings,
-        driver: Driver,
-    ) -> Result<(Self, Vec<Record>), OpenError> {
+        driver: WriterMode,
+    ) -> Result<(Self, Vec<SegmentRecord>), SegmentOpenError> {
         let mut records = Vec::new();
         let log = Self::open_with(disk, dir, settings, driver, |record| records.push(record))?;
         Ok((log, records))
@@ -187,9 +187,9 @@ impl Log {
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
         settings: Settings,
-        driver: Driver,
-        visit: impl FnMut(Record),
-    ) -> Result<Self, OpenError> {
+        driver: WriterMode,
+        visit: impl FnMut(SegmentRecord),
+    ) -> Result<Self, SegmentOpenError> {
         let recovered = recover::recover(disk, dir.into(), &settings, visit)?;
         let shared = driver::start(recovered, settings, driver)?;
         Ok(Self { handle: Arc::new(Handle(shared)) })
@@ -202,25 +202,30 @@ impl Log {
     }
 
     /// Like [`SegmentedLog::append`], but the callback receives the record's position.
-    pub fn append_placed(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), placed: OnDurableAt) {
-        self.shared().append(kind, fill, Some(Completion::Placed(placed)));
+    pub fn append_with_offset(
+        &self,
+        kind: u8,
+        fill: impl FnOnce(&mut Vec<u8>),
+        on_durable: OnDurableAt,
+    ) {
+        self.shared().append(kind, fill, Some(Completion::WithOffset(on_durable)));
     }
 
     /// Appends a record and waits until it is durable. Cancelling the wait does not cancel the append.
     #[boxed]
     pub async fn append_durable(&self, kind: u8, body: &[u8]) -> io::Result<LogOffset> {
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let placed: OnDurableAt = Box::new(move |result| drop(tell.send(result)));
-        self.append_placed(kind, |buf| buf.extend_from_slice(body), placed);
-        told.await.unwrap_or_else(|_| Err(self.shared().stopped()))
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let on_durable: OnDurableAt = Box::new(move |result| drop(sender.send(result)));
+        self.append_with_offset(kind, |buf| buf.extend_from_slice(body), on_durable);
+        receiver.await.unwrap_or_else(|_| Err(self.shared().stopped_error()))
     }
 
     /// Waits until all records appended so far, including lazy ones, are durable.
     #[boxed]
     pub async fn flush(&self) -> io::Result<()> {
-        let (tell, told) = tokio::sync::oneshot::channel();
-        self.shared().flush(Box::new(move |result| drop(tell.send(result))));
-        told.await.unwrap_or_else(|_| Err(self.shared().stopped()))
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.shared().flush(Box::new(move |result| drop(sender.send(result))));
+        receiver.await.unwrap_or_else(|_| Err(self.shared().stopped_error()))
     }
 
     /// Waits until the write queue is below its backpressure threshold.
@@ -239,36 +244,40 @@ impl Log {
 
     /// Resolves only if an I/O error stops the log.
     #[boxed]
-    pub async fn failed(&self) -> Failure {
+    pub async fn failed(&self) -> SegmentLogFailure {
         self.shared().failed().await
     }
 
     /// Returns the current lack of space for the next segment, if any. The rest of the current segment is still
     /// writable, so callers should reserve it for urgent records.
     pub fn no_space(&self) -> Option<NoSpace> {
-        self.space().borrow().clone()
+        self.watch_no_space().borrow().clone()
     }
 
     /// Returns a receiver that tracks [`SegmentedLog::no_space`].
-    pub fn space(&self) -> watch::Receiver<Option<NoSpace>> {
+    pub fn watch_no_space(&self) -> watch::Receiver<Option<NoSpace>> {
         self.shared().space.watch()
     }
 
     /// Reads durable records starting at `from`, up to about `max_bytes` of bodies but at least one if available.
     /// `from` must be [`LogOffset::default`], or a record's `at` or `next`. Blocks.
-    pub fn read(&self, from: LogOffset, max_bytes: usize) -> Result<Vec<Record>, ReadError> {
+    pub fn read(
+        &self,
+        from: LogOffset,
+        max_bytes: usize,
+    ) -> Result<Vec<SegmentRecord>, SegmentReadError> {
         read::read(self.shared(), from, max_bytes)
     }
 
     /// Reads one segment from the disk and verifies its checksums. Blocks.
-    pub fn verify(&self, segment: u64) -> Result<(), ReadError> {
+    pub fn verify(&self, segment: u64) -> Result<(), SegmentReadError> {
         read::verify(self.shared(), segment)
     }
 
     /// Replaces a segment's corrupt batches with a record of kind `filler`; other records keep their offsets. Returns
     /// `None` if nothing changed. Stops the log if the active segment's file was deleted or replaced. Blocks.
-    pub fn mend(&self, segment: u64, filler: u8) -> io::Result<Option<Mended>> {
-        self.shared().mend(segment, filler)
+    pub fn repair(&self, segment: u64, filler: u8) -> io::Result<Option<RepairedSegment>> {
+        self.shared().repair(segment, filler)
     }
 
     /// Deletes the segments numbered below `segment`, except the current one, and returns how many were deleted.
@@ -301,7 +310,7 @@ impl Log {
         self.shared().view().segments.values().map(|segment| segment.size).sum()
     }
 
-    fn shared(&self) -> &Arc<Shared> {
+    fn shared(&self) -> &Arc<SharedLogState> {
         &self.handle.0
     }
 }

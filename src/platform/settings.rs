@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use serde_yaml_ng::Value;
 
-use crate::telemetry::{self, Format};
+use crate::telemetry::{self, LogFormat};
 
 pub use address::{parse_address, parse_endpoint, parse_listen};
 pub use market::{read_listing, read_symbol_maps};
@@ -48,7 +48,7 @@ const SHOWN_CHARS_MAX: usize = 60;
 const STANDARD_INPUT: &str = "-";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct SettingsProblem {
     /// Path of the setting, such as `listen.api` or `regions[2].name`.
     pub key: String,
     /// The offending value, or empty if there is none.
@@ -57,7 +57,7 @@ pub struct Problem {
     pub example: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for SettingsProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.key)?;
         if !self.value.is_empty() {
@@ -73,20 +73,20 @@ impl fmt::Display for Problem {
 
 /// All validation errors in one settings file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problems {
+pub struct SettingsProblems {
     pub file: String,
-    pub list: Vec<Problem>,
+    pub list: Vec<SettingsProblem>,
 }
 
-impl Problems {
+impl SettingsProblems {
     /// Creates a single problem that concerns the whole file rather than one key.
-    pub fn of_all(file: &str, reason: String) -> Self {
+    pub fn whole_file(file: &str, reason: String) -> Self {
         let (key, value, example) = ("(the whole file)".into(), String::new(), String::new());
-        Self { file: file.to_owned(), list: vec![Problem { key, value, reason, example }] }
+        Self { file: file.to_owned(), list: vec![SettingsProblem { key, value, reason, example }] }
     }
 }
 
-impl fmt::Display for Problems {
+impl fmt::Display for SettingsProblems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.list.len();
         let noun = if count == 1 { "problem" } else { "problems" };
@@ -98,19 +98,19 @@ impl fmt::Display for Problems {
     }
 }
 
-impl std::error::Error for Problems {}
+impl std::error::Error for SettingsProblems {}
 
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error("cannot read settings {path}")]
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error("{0}")]
-    Wrong(Problems),
+    Invalid(SettingsProblems),
 }
 
-impl From<Problems> for SettingsError {
-    fn from(problems: Problems) -> Self {
-        Self::Wrong(problems)
+impl From<SettingsProblems> for SettingsError {
+    fn from(problems: SettingsProblems) -> Self {
+        Self::Invalid(problems)
     }
 }
 
@@ -119,7 +119,7 @@ impl From<Problems> for SettingsError {
 ///
 /// # Errors
 /// The file is unreadable, empty or longer than one line. The message includes its path.
-pub fn secret(path: &str) -> Result<String, String> {
+pub fn read_secret(path: &str) -> Result<String, String> {
     let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read {path}: {e}"))?;
     match text.trim() {
         line if line.is_empty() || line.contains('\n') => Err(format!("{path} must hold one line")),
@@ -128,12 +128,12 @@ pub fn secret(path: &str) -> Result<String, String> {
 }
 
 /// State shared by all readers of one file.
-struct Notes {
+struct ReaderState {
     file: String,
-    problems: Vec<Problem>,
+    problems: Vec<SettingsProblem>,
     /// Every requested key path. The value is `true` if its children are read individually and must be checked for
     /// unknown keys.
-    asked: BTreeMap<String, bool>,
+    requested: BTreeMap<String, bool>,
 }
 
 /// Reads the settings in one mapping of a YAML file.
@@ -141,7 +141,7 @@ pub struct Reader {
     /// `None` if the file lacks this mapping, in which case each required key is reported as missing.
     value: Option<Value>,
     path: String,
-    notes: Rc<RefCell<Notes>>,
+    state: Rc<RefCell<ReaderState>>,
 }
 
 impl Reader {
@@ -160,14 +160,15 @@ impl Reader {
     }
 
     /// Parses the contents of a file encoded in UTF-8 or UTF-16.
-    pub fn decode(file: &str, bytes: &[u8]) -> Result<Reader, Problems> {
-        let text = document::decode(bytes).map_err(|reason| Problems::of_all(file, reason))?;
+    pub fn decode(file: &str, bytes: &[u8]) -> Result<Reader, SettingsProblems> {
+        let text =
+            document::decode(bytes).map_err(|reason| SettingsProblems::whole_file(file, reason))?;
         Self::parse(file, &text)
     }
 
     /// Parses YAML text. `file` is the name used in error messages.
-    pub fn parse(file: &str, text: &str) -> Result<Reader, Problems> {
-        let broken = |reason: String| Problems::of_all(file, reason);
+    pub fn parse(file: &str, text: &str) -> Result<Reader, SettingsProblems> {
+        let broken = |reason: String| SettingsProblems::whole_file(file, reason);
         match document::parse(text).map_err(broken)? {
             value @ (Value::Mapping(_) | Value::Null) => Ok(Self::new(file, value)),
             _ => Err(broken("must be a mapping of keys to values".into())),
@@ -175,43 +176,47 @@ impl Reader {
     }
 
     pub fn new(file: &str, value: Value) -> Reader {
-        let notes =
-            Notes { file: file.to_owned(), problems: Vec::new(), asked: BTreeMap::default() };
-        Reader { value: Some(value), path: String::new(), notes: Rc::new(RefCell::new(notes)) }
+        let state = ReaderState {
+            file: file.to_owned(),
+            problems: Vec::new(),
+            requested: BTreeMap::default(),
+        };
+        Reader { value: Some(value), path: String::new(), state: Rc::new(RefCell::new(state)) }
     }
 
     /// Runs `read` and returns its result, or all problems found, including unknown keys.
-    pub fn build<T>(self, read: impl FnOnce(&Reader) -> Option<T>) -> Result<T, Problems> {
-        let made = read(&self);
+    pub fn build<T>(self, read: impl FnOnce(&Reader) -> Option<T>) -> Result<T, SettingsProblems> {
+        let parsed = read(&self);
         let mut unknown = Vec::new();
         if let Some(value) = &self.value {
-            unknown::unknown_keys(value, &self.path, &self.notes.borrow().asked, &mut unknown);
+            unknown::unknown_keys(value, &self.path, &self.state.borrow().requested, &mut unknown);
         }
-        let mut notes = self.notes.borrow_mut();
-        notes.problems.extend(unknown);
-        match made {
-            Some(made) if notes.problems.is_empty() => Ok(made),
-            _ => Err(Problems {
-                file: notes.file.clone(),
-                list: std::mem::take(&mut notes.problems),
+        let mut state = self.state.borrow_mut();
+        state.problems.extend(unknown);
+        match parsed {
+            Some(parsed) if state.problems.is_empty() => Ok(parsed),
+            _ => Err(SettingsProblems {
+                file: state.file.clone(),
+                list: std::mem::take(&mut state.problems),
             }),
         }
     }
 
     /// Returns whether `key` has a non-null value, and marks the key as known.
     pub fn has(&self, key: &str) -> bool {
-        self.ask(&self.join(key), false);
+        self.mark_requested(&self.join(key), false);
         self.peek(key).is_some()
     }
 
     /// Rejects `key` if it is present but empty. Use this where treating it as absent would drop a protection that the
     /// author intended; `consequence` describes the effect.
-    pub fn never_empty(&self, key: &str, lost: &str) {
+    pub fn reject_empty(&self, key: &str, consequence: &str) {
         let value = self.value.as_ref().and_then(|value| value.get(key));
         if value.is_some_and(Value::is_null) {
-            let reason =
-                format!("is empty, and {lost}: write a value, or remove the line if that is meant");
-            self.note(self.join(key), String::new(), reason, "");
+            let reason = format!(
+                "is empty, and {consequence}: write a value, or remove the line if that is meant"
+            );
+            self.record_problem(self.join(key), String::new(), reason, "");
         }
     }
 
@@ -253,8 +258,8 @@ impl Reader {
     pub fn log_settings(&self) -> (String, bool) {
         let filter = |reader: &Reader, key: &str| {
             let field = reader.string(key).example("info");
-            let field =
-                field.check(|filter| telemetry::targets(filter).err().map(|it| it.to_string()));
+            let field = field
+                .check(|filter| telemetry::parse_filter(filter).err().map(|it| it.to_string()));
             field.default("info".to_owned())
         };
         let is_json = self.bool("log_json").example("true").default(false);
@@ -262,8 +267,8 @@ impl Reader {
             return (filter(self, "log"), is_json);
         }
         let log = self.map("log");
-        let format = log.parsed::<Format>("format").example("text").optional();
-        (filter(&log, "level"), format.map_or(is_json, |format| format == Format::Json))
+        let format = log.parsed::<LogFormat>("format").example("text").optional();
+        (filter(&log, "level"), format.map_or(is_json, |format| format == LogFormat::Json))
     }
 
     pub fn bool(&self, key: &str) -> Field<'_, bool> {
@@ -313,9 +318,9 @@ impl Reader {
         self.items(key)
             .into_iter()
             .filter_map(|(path, value)| match fields::scalar::<T>(&value) {
-                Ok(made) => Some(made),
+                Ok(parsed) => Some(parsed),
                 Err(reason) => {
-                    self.note(path, shown(&value), reason, "");
+                    self.record_problem(path, display_value(&value), reason, "");
                     None
                 }
             })
@@ -329,16 +334,21 @@ impl Reader {
     /// Returns a reader for the mapping under `key`. If the mapping is absent, so are all of its keys.
     pub fn map(&self, key: &str) -> Reader {
         let path = self.join(key);
-        self.ask(&path, true);
+        self.mark_requested(&path, true);
         let value = match self.peek(key) {
             Some(value @ Value::Mapping(_)) => Some(value.clone()),
             Some(other) => {
-                self.note(path.clone(), shown(other), "must be a mapping of keys to values", "");
+                self.record_problem(
+                    path.clone(),
+                    display_value(other),
+                    "must be a mapping of keys to values",
+                    "",
+                );
                 None
             }
             None => None,
         };
-        Reader { value, path, notes: Rc::clone(&self.notes) }
+        Reader { value, path, state: Rc::clone(&self.state) }
     }
 
     /// Like [`Reader::map`], but returns `None` if the key is absent.
@@ -348,7 +358,7 @@ impl Reader {
 
     /// Returns a reader for each mapping in a list. An absent key yields an empty list.
     pub fn maps(&self, key: &str) -> Vec<Reader> {
-        self.items(key).into_iter().map(|(path, value)| self.inside(path, value)).collect()
+        self.items(key).into_iter().map(|(path, value)| self.child_reader(path, value)).collect()
     }
 
     /// Returns the name and a reader for each entry of a mapping with user-chosen keys, in file order.
@@ -356,8 +366,8 @@ impl Reader {
         let map = self.map(key);
         let section = |(name, value): (&str, &Value)| {
             let path = map.join(name);
-            map.ask(&path, true);
-            (name.to_owned(), map.inside(path, value.clone()))
+            map.mark_requested(&path, true);
+            (name.to_owned(), map.child_reader(path, value.clone()))
         };
         map.named_values().map(section).collect()
     }
@@ -371,7 +381,12 @@ impl Reader {
         let entries = self.value.as_ref().and_then(Value::as_mapping).into_iter().flatten();
         entries.filter_map(|(name, value)| {
             if !name.is_string() {
-                self.note(self.path.clone(), shown(name), "a key must be text", "");
+                self.record_problem(
+                    self.path.clone(),
+                    display_value(name),
+                    "a key must be text",
+                    "",
+                );
             }
             Some((name.as_str()?, value))
         })
@@ -384,30 +399,35 @@ impl Reader {
 
     /// Reports a problem with `key` that involves several settings.
     pub fn problem(&self, key: &str, reason: impl Into<String>, example: &str) {
-        let value = self.peek(key).map(shown).unwrap_or_default();
-        self.note(self.join(key), value, reason, example);
+        let value = self.peek(key).map(display_value).unwrap_or_default();
+        self.record_problem(self.join(key), value, reason, example);
     }
 
     /// Returns the file name used in error messages.
     pub fn file(&self) -> String {
-        self.notes.borrow().file.clone()
+        self.state.borrow().file.clone()
     }
 
-    fn inside(&self, path: String, value: Value) -> Reader {
+    fn child_reader(&self, path: String, value: Value) -> Reader {
         let value = match value {
             Value::Mapping(_) => Some(value),
             Value::Null => None,
             other => {
-                self.note(path.clone(), shown(&other), "must be a mapping of keys to values", "");
+                self.record_problem(
+                    path.clone(),
+                    display_value(&other),
+                    "must be a mapping of keys to values",
+                    "",
+                );
                 None
             }
         };
-        Reader { value, path, notes: Rc::clone(&self.notes) }
+        Reader { value, path, state: Rc::clone(&self.state) }
     }
 
     fn items(&self, key: &str) -> Vec<(String, Value)> {
         let path = self.join(key);
-        self.ask(&path, true);
+        self.mark_requested(&path, true);
         match self.peek(key) {
             None => Vec::new(),
             Some(Value::Sequence(items)) => items
@@ -415,12 +435,12 @@ impl Reader {
                 .enumerate()
                 .map(|(at, value)| {
                     let path = format!("{path}[{at}]");
-                    self.ask(&path, true);
+                    self.mark_requested(&path, true);
                     (path, value.clone())
                 })
                 .collect(),
             Some(other) => {
-                self.note(path, shown(other), "must be a list", "");
+                self.record_problem(path, display_value(other), "must be a list", "");
                 Vec::new()
             }
         }
@@ -432,13 +452,13 @@ impl Reader {
         parse: impl Fn(&Value) -> Result<T, String> + 'static,
     ) -> Field<'_, T> {
         let path = self.join(key);
-        self.ask(&path, false);
+        self.mark_requested(&path, false);
         Field {
             reader: self,
             value: self.peek(key).cloned(),
             path,
             example: String::new(),
-            secret: false,
+            read_secret: false,
             parse: Box::new(parse),
         }
     }
@@ -452,16 +472,17 @@ impl Reader {
         join(&self.path, key)
     }
 
-    fn ask(&self, path: &str, opened: bool) {
-        let mut notes = self.notes.borrow_mut();
-        *notes.asked.entry(path.to_owned()).or_default() |= opened;
+    fn mark_requested(&self, path: &str, opened: bool) {
+        let mut state = self.state.borrow_mut();
+        *state.requested.entry(path.to_owned()).or_default() |= opened;
     }
 
-    fn note(&self, key: String, value: String, reason: impl Into<String>, example: &str) {
-        let problem = Problem { key, value, reason: reason.into(), example: example.to_owned() };
-        let mut notes = self.notes.borrow_mut();
-        if !notes.problems.contains(&problem) {
-            notes.problems.push(problem);
+    fn record_problem(&self, key: String, value: String, reason: impl Into<String>, example: &str) {
+        let problem =
+            SettingsProblem { key, value, reason: reason.into(), example: example.to_owned() };
+        let mut state = self.state.borrow_mut();
+        if !state.problems.contains(&problem) {
+            state.problems.push(problem);
         }
     }
 }
@@ -476,7 +497,7 @@ pub struct Field<'r, T> {
     path: String,
     value: Option<Value>,
     example: String,
-    secret: bool,
+    read_secret: bool,
     parse: Parse<T>,
 }
 
@@ -488,8 +509,8 @@ impl<T: 'static> Field<'_, T> {
     }
 
     /// Hides the value in error messages.
-    pub fn secret(mut self) -> Self {
-        self.secret = true;
+    pub fn read_secret(mut self) -> Self {
+        self.read_secret = true;
         self
     }
 
@@ -504,22 +525,22 @@ impl<T: 'static> Field<'_, T> {
 
 impl<'r, T: 'static> Field<'r, T> {
     /// Converts the parsed value with a fallible function.
-    pub fn map<U>(self, turn: impl Fn(T) -> Result<U, String> + 'static) -> Field<'r, U> {
-        let Field { reader, path, value, example, secret, parse } = self;
+    pub fn map<U>(self, convert: impl Fn(T) -> Result<U, String> + 'static) -> Field<'r, U> {
+        let Field { reader, path, value, example, read_secret, parse } = self;
         Field {
             reader,
             path,
             value,
             example,
-            secret,
-            parse: Box::new(move |value| parse(value).and_then(&turn)),
+            read_secret,
+            parse: Box::new(move |value| parse(value).and_then(&convert)),
         }
     }
 
     /// Returns the value, or records a problem and returns `None` if it is missing or invalid.
     pub fn required(self) -> Option<T> {
         if self.value.is_none() {
-            self.reader.note(self.path, String::new(), "is missing", &self.example);
+            self.reader.record_problem(self.path, String::new(), "is missing", &self.example);
             return None;
         }
         self.optional()
@@ -529,10 +550,11 @@ impl<'r, T: 'static> Field<'r, T> {
     pub fn optional(self) -> Option<T> {
         let value = self.value.as_ref()?;
         match (self.parse)(value) {
-            Ok(made) => Some(made),
+            Ok(parsed) => Some(parsed),
             Err(reason) => {
-                let value = if self.secret { "(not shown)".to_owned() } else { shown(value) };
-                self.reader.note(self.path, value, reason, &self.example);
+                let value =
+                    if self.read_secret { "(not shown)".to_owned() } else { display_value(value) };
+                self.reader.record_problem(self.path, value, reason, &self.example);
                 None
             }
         }
@@ -552,7 +574,7 @@ fn join(path: &str, key: &str) -> String {
     }
 }
 
-fn shown(value: &Value) -> String {
+fn display_value(value: &Value) -> String {
     let text = match value {
         Value::String(text) => format!("'{text}'"),
         Value::Mapping(_) => "a mapping".into(),

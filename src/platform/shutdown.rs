@@ -23,14 +23,14 @@ impl Shutdown {
         let mut term = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let shutdown = Self::default();
-        let told = shutdown.clone();
+        let handle = shutdown.clone();
         tokio::spawn(async move {
             let signal = next(&mut term, &mut interrupt).await;
             info!(signal, "draining");
-            told.drain.cancel();
+            handle.drain.cancel();
             let signal = next(&mut term, &mut interrupt).await;
             warn!(signal, "stopping without draining");
-            told.stop_now();
+            handle.stop_now();
         });
         Ok(shutdown)
     }

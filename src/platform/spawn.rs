@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_aborted_task_did_not_end_by_itself() {
+    async fn join_returns_false_for_an_aborted_task() {
         let spawn = TokioSpawn;
         let stuck = spawn.spawn("stuck", Box::pin(std::future::pending()));
         assert!(!stuck.is_finished());

@@ -7,8 +7,8 @@ use std::io::{self, IsTerminal as _};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use output::Output;
-use repeats::Repeats;
+use output::LogOutput;
+use repeats::RepeatLimiter;
 use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
@@ -24,7 +24,7 @@ mod repeats;
 /// How long an exiting process waits for its queued log lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-static OUTPUT: OnceLock<Output> = OnceLock::new();
+static OUTPUT: OnceLock<LogOutput> = OnceLock::new();
 
 /// Crates that emit logs. Filters are checked against this list, because a misspelled target would silently match
 /// nothing.
@@ -32,13 +32,13 @@ const CRATES: [&str; 9] =
     ["archive", "cli", "control", "fanout", "ingest", "lab", "platform", "raft", "worker"];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Format {
+pub enum LogFormat {
     #[default]
     Text,
     Json,
 }
 
-impl std::str::FromStr for Format {
+impl std::str::FromStr for LogFormat {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -61,16 +61,17 @@ pub enum TelemetryError {
     #[error("cannot start the thread that writes the log")]
     Thread(#[source] io::Error),
     #[error("logs are set up already")]
-    Twice(#[source] tracing_subscriber::util::TryInitError),
+    AlreadyInitialized(#[source] tracing_subscriber::util::TryInitError),
 }
 
 /// Sends the process's logs to stderr from now on. Call [`flush`] before the process exits.
-pub fn start(format: Format, filter: &str) -> Result<(), TelemetryError> {
-    let targets = targets(filter)?;
+pub fn start(format: LogFormat, filter: &str) -> Result<(), TelemetryError> {
+    let targets = parse_filter(filter)?;
     let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let repeats = Repeats::default();
+    let repeats = RepeatLimiter::default();
     let limit = repeats.clone();
-    let output = Output::start(io::stderr(), output::stderr_is_journal(), move || repeats.report());
+    let output =
+        LogOutput::start(io::stderr(), output::stderr_is_journal(), move || repeats.report());
     let output = output.map_err(TelemetryError::Thread)?;
     let output = OUTPUT.get_or_init(|| output);
     tracing_subscriber::registry()
@@ -78,7 +79,7 @@ pub fn start(format: Format, filter: &str) -> Result<(), TelemetryError> {
         .with(limit)
         .with(targets)
         .try_init()
-        .map_err(TelemetryError::Twice)
+        .map_err(TelemetryError::AlreadyInitialized)
 }
 
 /// Writes an error's text to stderr, after the log lines that are queued.
@@ -98,20 +99,20 @@ pub fn flush() {
 ///
 /// # Errors
 /// The filter is empty, or names an unknown level or crate. Such a filter would log either nothing or everything.
-pub fn targets(filter: &str) -> Result<Targets, TelemetryError> {
+pub fn parse_filter(filter: &str) -> Result<Targets, TelemetryError> {
     let mut plain = Vec::new();
     for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let (target, word) = part.split_once('=').unwrap_or(("", part));
+        let (target, level_name) = part.split_once('=').unwrap_or(("", part));
         let unknown = || {
             let known = "error, warn, info, debug, trace and off";
-            TelemetryError::Level(format!("unknown log level '{word}'; known: {known}"))
+            TelemetryError::Level(format!("unknown log level '{level_name}'; known: {known}"))
         };
-        check_crate(if target.is_empty() { word } else { target.trim() })?;
-        plain.push(match (level(word.trim()), target.trim()) {
+        check_crate(if target.is_empty() { level_name } else { target.trim() })?;
+        plain.push(match (normalize_level(level_name.trim()), target.trim()) {
             (Some(level), "") => level.to_owned(),
             (Some(level), target) => format!("{target}={level}"),
             // A bare crate name enables all of that crate's logs.
-            (None, "") if word.starts_with("cryptorun") => word.to_owned(),
+            (None, "") if level_name.starts_with("cryptorun") => level_name.to_owned(),
             (None, _) => return Err(unknown()),
         });
     }
@@ -133,8 +134,8 @@ fn check_crate(target: &str) -> Result<(), TelemetryError> {
 }
 
 /// Maps a level name from syslog, Python, Java, .NET or Go to a `tracing` level, ignoring case.
-fn level(word: &str) -> Option<&'static str> {
-    Some(match word.to_ascii_lowercase().as_str() {
+fn normalize_level(level_name: &str) -> Option<&'static str> {
+    Some(match level_name.to_ascii_lowercase().as_str() {
         "error" | "err" | "fatal" | "critical" | "crit" | "alert" | "emerg" | "panic"
         | "severe" => "error",
         "warn" | "warning" => "warn",
@@ -146,14 +147,14 @@ fn level(word: &str) -> Option<&'static str> {
     })
 }
 
-fn layer<S, W>(format: Format, colour: bool, write: W) -> Box<dyn Layer<S> + Send + Sync>
+fn layer<S, W>(format: LogFormat, colour: bool, write: W) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
     W: Fn(Level, &str) + Send + Sync + 'static,
 {
     match format {
-        Format::Text => fmt::layer().with_ansi(colour).with_writer(TextLines(write)).boxed(),
-        Format::Json => json::Lines::new(write).boxed(),
+        LogFormat::Text => fmt::layer().with_ansi(colour).with_writer(TextLines(write)).boxed(),
+        LogFormat::Json => json::JsonLayer::new(write).boxed(),
     }
 }
 
@@ -191,13 +192,13 @@ mod tests {
 
     use super::*;
 
-    fn logged(format: Format, filter: &str, log: impl FnOnce()) -> String {
+    fn logged(format: LogFormat, filter: &str, log: impl FnOnce()) -> String {
         let text = Arc::new(Mutex::new(String::new()));
         let sink = Arc::clone(&text);
         let layer = layer(format, false, move |_, line| sink.lock().unwrap().push_str(line));
         let filter = filter.parse::<Targets>().unwrap();
         tracing::subscriber::with_default(
-            tracing_subscriber::registry().with(layer).with(Repeats::default()).with(filter),
+            tracing_subscriber::registry().with(layer).with(RepeatLimiter::default()).with(filter),
             log,
         );
         text.lock().unwrap().clone()
@@ -205,11 +206,11 @@ mod tests {
 
     #[test]
     fn repeated_lines_are_limited_except_at_level_debug() {
-        let text = logged(Format::Text, "debug", || (0..20).for_each(|_| talk()));
+        let text = logged(LogFormat::Text, "debug", || (0..20).for_each(|_| emit_sample_events()));
         assert_eq!(["sealed", "detail"].map(|word| text.matches(word).count()), [5, 20]);
     }
 
-    fn talk() {
+    fn emit_sample_events() {
         tracing::warn!(target: "cryptorun_raft", index = 7u64, by = %"n\"1", ok = true, "sealed");
         tracing::debug!(target: "cryptorun_raft", "detail");
         tracing::debug!(target: "hyper", "noise");
@@ -218,7 +219,7 @@ mod tests {
 
     #[test]
     fn the_filter_works_by_target_and_level() {
-        let text = logged(Format::Text, "error,cryptorun_raft=debug", talk);
+        let text = logged(LogFormat::Text, "error,cryptorun_raft=debug", emit_sample_events);
         let lines: Vec<&str> = text.lines().collect();
         assert!(text.contains("sealed") && text.contains("detail") && text.contains("broken"));
         assert!(!text.contains("noise"), "{lines:?}");
@@ -226,26 +227,26 @@ mod tests {
     }
 
     #[test]
-    fn levels_go_by_the_names_that_other_tools_have() {
-        for (written, meant) in [
+    fn level_names_of_other_tools_are_accepted() {
+        for (written, expected) in [
             ("warning", "warn"),
             ("ERR", "error"),
             ("Information, cryptorun_raft = Debug", "info,cryptorun_raft=debug"),
             ("info,cryptorun_raft", "info,cryptorun_raft"),
         ] {
-            let meant: Targets = meant.parse().unwrap();
-            assert_eq!(targets(written).unwrap(), meant, "{written}");
+            let expected: Targets = expected.parse().unwrap();
+            assert_eq!(parse_filter(written).unwrap(), expected, "{written}");
         }
         for wrong in
             ["inof", "info,cryptorun_raft=loud", "", "info,hyper", "cryptorun_wroker=debug"]
         {
-            assert!(targets(wrong).is_err(), "{wrong:?} would log nothing, or everything");
+            assert!(parse_filter(wrong).is_err(), "{wrong:?} would log nothing, or everything");
         }
     }
 
     #[test]
     fn each_json_line_is_one_object_with_its_fields() {
-        let text = logged(Format::Json, "info", talk);
+        let text = logged(LogFormat::Json, "info", emit_sample_events);
         let lines: Vec<serde_json::Value> =
             text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!(lines.len(), 2, "{text}");

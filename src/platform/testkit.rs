@@ -14,38 +14,38 @@ pub const CLUSTER: &str = "trial";
 pub const DOMAIN: &str = "test.example";
 
 /// Timeout that only detects hangs. Passing tests do not wait this long.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn id(class: Class, id: &str) -> SpiffeId {
     SpiffeId::new(DOMAIN, CLUSTER, class, "us-east-1", id).unwrap()
 }
 
-pub fn an_hour() -> Validity {
-    Validity::lasting(Duration::from_secs(3600))
+pub fn one_hour_validity() -> Validity {
+    Validity::from_now(Duration::from_secs(3600))
 }
 
-pub struct World {
+pub struct TestPki {
     pub dir: TempDir,
     pub authority: Authority,
 }
 
-impl World {
+impl TestPki {
     pub fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self { dir, authority: Authority::new(DOMAIN, CLUSTER).unwrap() }
     }
 
     pub fn leaf(&self, id: &SpiffeId) -> Leaf {
-        self.authority.issue_for(id, &["localhost"], an_hour()).unwrap()
+        self.authority.issue_with_hosts(id, &["localhost"], one_hour_validity()).unwrap()
     }
 
     /// Writes the leaf's credential files to the folder `name`, and returns its path.
     pub fn write(&self, name: &str, leaf: &Leaf) -> PathBuf {
-        self.write_of(&self.authority, name, leaf)
+        self.write_with_ca(&self.authority, name, leaf)
     }
 
     /// Like `write`, for a leaf issued by `authority`. Replaces existing files.
-    pub fn write_of(&self, authority: &Authority, name: &str, leaf: &Leaf) -> PathBuf {
+    pub fn write_with_ca(&self, authority: &Authority, name: &str, leaf: &Leaf) -> PathBuf {
         let folder = self.dir.path().join(name);
         for file in ["cert.pem", "key.pem", "ca.pem"] {
             let _ = std::fs::remove_file(folder.join(file));
@@ -54,21 +54,21 @@ impl World {
         folder
     }
 
-    pub fn store_of(&self, name: &str, leaf: &Leaf) -> Arc<TlsStore> {
+    pub fn store_with_leaf(&self, name: &str, leaf: &Leaf) -> Arc<TlsStore> {
         TlsStore::load(TlsFiles::in_folder(&self.write(name, leaf))).unwrap()
     }
 
     pub fn store(&self, class: Class, name: &str) -> Arc<TlsStore> {
-        self.store_of(name, &self.leaf(&id(class, name)))
+        self.store_with_leaf(name, &self.leaf(&id(class, name)))
     }
 }
 
 /// Yields until `condition` is true, and panics after `HANG_TIMEOUT`.
-pub async fn until(what: &str, holds: impl Fn() -> bool) {
+pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let wait = async {
-        while !holds() {
+        while !condition() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(HANG_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
 }

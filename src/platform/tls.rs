@@ -51,9 +51,9 @@ mod unusable;
 mod verify;
 
 /// Interval between checks for changed credential files. Certificates are renewed hours before they expire.
-const WATCH_EVERY: Duration = Duration::from_secs(10);
+const FILE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between repeated warnings about the same upcoming expiry.
-const WARN_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// Paths of this process's credential files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,27 +114,27 @@ pub struct TlsStore {
     files: TlsFiles,
     current: ArcSwap<Material>,
     generation: watch::Sender<u64>,
-    attempt: Mutex<Attempt>,
+    attempt: Mutex<LoadAttempt>,
     refusals: Arc<Refusals>,
     peers: credentials::PeerCertificates,
 }
 
 /// Outcome of the last attempt to load the credential files.
-struct Attempt {
-    seen: Fingerprint,
+struct LoadAttempt {
+    fingerprint: Fingerprint,
     /// The attempt's error, kept so that the same error is logged only once.
-    failed: Option<String>,
+    error: Option<String>,
 }
 
 impl TlsStore {
     pub fn load(files: TlsFiles) -> Result<Arc<TlsStore>, TlsError> {
-        let seen = Fingerprint::of(&files);
+        let fingerprint = Fingerprint::of(&files);
         let material = Material::load(&files)?;
         Ok(Arc::new(TlsStore {
             files,
             current: ArcSwap::from_pointee(material),
             generation: watch::Sender::new(0),
-            attempt: Mutex::new(Attempt { seen, failed: None }),
+            attempt: Mutex::new(LoadAttempt { fingerprint, error: None }),
             refusals: Arc::default(),
             peers: credentials::PeerCertificates::default(),
         }))
@@ -180,8 +180,8 @@ impl TlsStore {
     pub fn reload(&self) -> Result<(), TlsError> {
         let mut attempt = self.attempt();
         // Fingerprint the files first, so that a write during the read is detected next time.
-        attempt.seen = Fingerprint::of(&self.files);
-        self.take(&mut attempt)
+        attempt.fingerprint = Fingerprint::of(&self.files);
+        self.load_and_swap(&mut attempt)
     }
 
     /// Reloads if a file has changed or the last attempt failed. Returns whether it reloaded.
@@ -190,30 +190,30 @@ impl TlsStore {
         let now = Fingerprint::of(&self.files);
         // Always retry after a failure: a key is often written just after its certificate, and the fingerprint may not
         // show the change.
-        if now == attempt.seen && attempt.failed.is_none() {
+        if now == attempt.fingerprint && attempt.error.is_none() {
             return Ok(false);
         }
-        attempt.seen = now;
-        self.take(&mut attempt).map(|()| true)
+        attempt.fingerprint = now;
+        self.load_and_swap(&mut attempt).map(|()| true)
     }
 
-    fn take(&self, attempt: &mut Attempt) -> Result<(), TlsError> {
+    fn load_and_swap(&self, attempt: &mut LoadAttempt) -> Result<(), TlsError> {
         let current = self.current.load();
-        let taken = Material::load(&self.files).and_then(|new| new.replacing(&current));
-        match taken {
+        let loaded = Material::load(&self.files).and_then(|new| new.replacing(&current));
+        match loaded {
             Ok(new) => {
                 let (cert, not_after) = (&self.files.cert, new.not_after_unix_s);
                 info!(cert = %cert.display(), not_after, "tls material reloaded");
-                attempt.failed = None;
+                attempt.error = None;
                 self.current.store(Arc::new(new));
                 self.generation.send_modify(|generation| *generation += 1);
                 Ok(())
             }
             Err(error) => {
                 let text = error_chain(&error);
-                if attempt.failed.as_ref() != Some(&text) {
+                if attempt.error.as_ref() != Some(&text) {
                     warn!(error = %text, "cannot reload the TLS files; keeping the old ones");
-                    attempt.failed = Some(text);
+                    attempt.error = Some(text);
                 }
                 Err(error)
             }
@@ -235,13 +235,13 @@ impl TlsStore {
         let (mut warned, mut warned_at) = (Vec::new(), tokio::time::Instant::now());
         loop {
             let due = self.expiry_warnings();
-            if due != warned || warned_at.elapsed() >= WARN_EVERY {
+            if due != warned || warned_at.elapsed() >= EXPIRY_WARNING_INTERVAL {
                 for credential in &due {
                     warn!(credential, "renewal is due; run `cryptorun pki renew` or ask your CA");
                 }
                 (warned, warned_at) = (due, tokio::time::Instant::now());
             }
-            let asked = async {
+            let hangup_received = async {
                 match &mut hangup {
                     Some(signal) => signal.recv().await,
                     None => std::future::pending().await,
@@ -250,8 +250,8 @@ impl TlsStore {
             // Reload errors have already been logged.
             tokio::select! {
                 () = stop.cancelled() => return,
-                _ = asked => drop(self.reload()),
-                () = tokio::time::sleep(WATCH_EVERY) => drop(self.reload_if_changed()),
+                _ = hangup_received => drop(self.reload()),
+                () = tokio::time::sleep(FILE_POLL_INTERVAL) => drop(self.reload_if_changed()),
             }
         }
     }
@@ -267,11 +267,11 @@ impl TlsStore {
     }
 
     /// Returns whether the material that verified a peer is still the current material.
-    fn is_current(&self, judged_by: &Arc<Material>) -> bool {
-        Arc::ptr_eq(judged_by, &self.current.load())
+    fn is_current(&self, verified_with: &Arc<Material>) -> bool {
+        Arc::ptr_eq(verified_with, &self.current.load())
     }
 
-    fn attempt(&self) -> MutexGuard<'_, Attempt> {
+    fn attempt(&self) -> MutexGuard<'_, LoadAttempt> {
         self.attempt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -281,7 +281,7 @@ pub struct ServerTls {
     store: Arc<TlsStore>,
     expect: Expect,
     protocol: Protocol,
-    cached: ArcSwapOption<Built<ServerConfig>>,
+    cached: ArcSwapOption<CachedConfig<ServerConfig>>,
 }
 
 /// Client-side TLS for one kind of server. Always uses the store's latest credentials.
@@ -289,11 +289,11 @@ pub struct ClientTls {
     store: Arc<TlsStore>,
     expect: Expect,
     protocol: Protocol,
-    cached: ArcSwapOption<Built<ClientConfig>>,
+    cached: ArcSwapOption<CachedConfig<ClientConfig>>,
 }
 
 /// A cached rustls configuration and the material from which it was built.
-struct Built<C> {
+struct CachedConfig<C> {
     from: Arc<Material>,
     config: Arc<C>,
 }
@@ -303,8 +303,8 @@ impl ServerTls {
         &self.store
     }
 
-    fn config(&self) -> Result<Arc<Built<ServerConfig>>, TlsError> {
-        built(&self.store, &self.cached, |material| {
+    fn config(&self) -> Result<Arc<CachedConfig<ServerConfig>>, TlsError> {
+        get_or_build_config(&self.store, &self.cached, |material| {
             material.server_config(&self.expect, self.protocol, &self.store.refusals)
         })
     }
@@ -319,18 +319,18 @@ impl ClientTls {
         &self.expect
     }
 
-    fn config(&self) -> Result<Arc<Built<ClientConfig>>, TlsError> {
-        built(&self.store, &self.cached, |material| {
+    fn config(&self) -> Result<Arc<CachedConfig<ClientConfig>>, TlsError> {
+        get_or_build_config(&self.store, &self.cached, |material| {
             material.client_config(&self.expect, self.protocol)
         })
     }
 }
 
-fn built<C>(
+fn get_or_build_config<C>(
     store: &TlsStore,
-    cached: &ArcSwapOption<Built<C>>,
+    cached: &ArcSwapOption<CachedConfig<C>>,
     build: impl FnOnce(&Material) -> Result<C, TlsError>,
-) -> Result<Arc<Built<C>>, TlsError> {
+) -> Result<Arc<CachedConfig<C>>, TlsError> {
     let material = store.current.load_full();
     if let Some(built) = cached.load_full()
         && Arc::ptr_eq(&built.from, &material)
@@ -338,7 +338,7 @@ fn built<C>(
         return Ok(built);
     }
     let config = Arc::new(build(&material)?);
-    let built = Arc::new(Built { from: material, config });
+    let built = Arc::new(CachedConfig { from: material, config });
     cached.store(Some(Arc::clone(&built)));
     Ok(built)
 }

@@ -40,8 +40,8 @@ impl WebClient {
                 .redirect(reqwest::redirect::Policy::none())
                 .pool_idle_timeout(POOL_IDLE_MAX)
         };
-        let proxied = builder().build().map_err(failed)?;
-        Ok(Self { proxied, loopback: builder().no_proxy().build().map_err(failed)? })
+        let proxied = builder().build().map_err(to_io_error)?;
+        Ok(Self { proxied, loopback: builder().no_proxy().build().map_err(to_io_error)? })
     }
 }
 
@@ -50,10 +50,10 @@ impl Web for WebClient {
     async fn send(&self, request: Request<Bytes>, body_max: usize) -> io::Result<Response<Bytes>> {
         let is_loopback = Endpoint::of(&request.uri().to_string()).is_ok_and(|to| to.is_loopback());
         let client = if is_loopback { &self.loopback } else { &self.proxied };
-        let request = request.try_into().map_err(failed)?;
-        let mut received = client.execute(request).await.map_err(failed)?;
+        let request = request.try_into().map_err(to_io_error)?;
+        let mut received = client.execute(request).await.map_err(to_io_error)?;
         let mut body = Vec::new();
-        while let Some(chunk) = received.chunk().await.map_err(failed)? {
+        while let Some(chunk) = received.chunk().await.map_err(to_io_error)? {
             if body.len() + chunk.len() > body_max {
                 return Err(io::Error::other(format!("the response exceeds {body_max} bytes")));
             }
@@ -87,7 +87,7 @@ fn date(headers: &HeaderMap, name: &HeaderName) -> Option<WallTime> {
     Some(WallTime(time.duration_since(UNIX_EPOCH).ok()?.as_secs().checked_mul(1_000)?))
 }
 
-fn failed(error: reqwest::Error) -> io::Error {
+fn to_io_error(error: reqwest::Error) -> io::Error {
     io::Error::other(error_chain(&error.without_url()))
 }
 

@@ -81,7 +81,7 @@ pub struct ClientArgs {
 
 impl ClientArgs {
     /// Returns the connection options that differ from the environment, for inclusion in suggested commands.
-    pub fn typed(&self) -> String {
+    pub fn explicit_options(&self) -> String {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let endpoints = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
         let settings = [
@@ -93,14 +93,14 @@ impl ClientArgs {
         ];
         let typed = settings.into_iter().filter_map(|(option, variable, value)| {
             let value = value.filter(|value| std::env::var(variable).as_ref() != Ok(value))?;
-            Some(format!(" {option} {}", quoted(&value)))
+            Some(format!(" {option} {}", shell_quote(&value)))
         });
         typed.collect()
     }
 }
 
 /// Quotes a word for the shell, if necessary.
-pub fn quoted(word: &str) -> String {
+pub fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "-_./:,@%+=[]".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
         true => word.to_owned(),
@@ -153,7 +153,7 @@ impl Args for ScopeArgs {
 impl FromArgMatches for ScopeArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let TypedScope { tier, group } = TypedScope::from_arg_matches(matches)?;
-        let group = tier.with(group.as_deref()).map_err(|why| {
+        let group = tier.merge_group(group.as_deref()).map_err(|why| {
             clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, why + "\n")
         })?;
         Ok(Self { tier: tier.tier, group: group.unwrap_or_else(|| "global".to_owned()) })
@@ -174,7 +174,7 @@ pub struct TierOrScope {
 
 impl TierOrScope {
     /// Returns the group from this value or from `--group`. Fails if the two conflict.
-    fn with(&self, group: Option<&str>) -> Result<Option<String>, String> {
+    fn merge_group(&self, group: Option<&str>) -> Result<Option<String>, String> {
         match (&self.group, group) {
             (Some(own), Some(other)) if !own.eq_ignore_ascii_case(other) => {
                 Err(format!("--tier {}/{own} and --group {other} name two groups", self.tier))
@@ -209,7 +209,7 @@ pub struct ScopeFilter {
 
 impl ScopeFilter {
     /// Returns whether `scope` passes the filter.
-    pub fn takes(&self, scope: &ScopeId) -> bool {
+    pub fn matches(&self, scope: &ScopeId) -> bool {
         let within = |group: &String| group.eq_ignore_ascii_case(&scope.group);
         self.tier
             .as_ref()
@@ -221,11 +221,11 @@ impl ScopeFilter {
     ///
     /// # Errors
     /// Lists the known scopes if there are some and none matches.
-    pub fn knows<'a>(
+    pub fn require_match<'a>(
         &self,
         scopes: impl Iterator<Item = &'a ScopeId> + Clone,
     ) -> Result<(), Failure> {
-        if scopes.clone().next().is_none() || scopes.clone().any(|scope| self.takes(scope)) {
+        if scopes.clone().next().is_none() || scopes.clone().any(|scope| self.matches(scope)) {
             return Ok(());
         }
         let tier = self.tier.as_ref().map(|it| match &it.group {
@@ -278,21 +278,21 @@ pub struct WaitArgs {
 
 impl WaitArgs {
     /// Returns whether to wait for the end, which is the default in an interactive session.
-    pub fn waits(&self, interactive: bool) -> bool {
+    pub fn should_wait(&self, interactive: bool) -> bool {
         !self.no_wait && (self.wait || self.timeout.is_some() || interactive)
     }
 }
 
 /// The id of a request that users can approve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Proposal {
+pub enum ProposalId {
     /// A promotion, such as `P-7`.
     Promotion(PromotionId),
     /// A rule change, such as `R-7`.
     Rule(RuleId),
 }
 
-impl FromStr for Proposal {
+impl FromStr for ProposalId {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         if let Ok(id) = text.parse() {
@@ -306,12 +306,12 @@ impl FromStr for Proposal {
 
 /// A non-empty time range, written as `2025-01-01T00:00:00Z/2025-01-01T06:00:00Z`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Window {
+pub struct TimeWindow {
     pub start: WallTime,
     pub end: WallTime,
 }
 
-impl FromStr for Window {
+impl FromStr for TimeWindow {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let (start, end) = text.split_once('/').ok_or_else(|| {
@@ -328,7 +328,7 @@ impl FromStr for Window {
     }
 }
 
-impl std::fmt::Display for Window {
+impl std::fmt::Display for TimeWindow {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.start, self.end)
     }

@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::client::query;
 use crate::failure::Failure;
 use cryptorun_core::model::audit::verify;
-use cryptorun_core::model::audit::{AuditEntry, Filter};
+use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::AuditPage;
@@ -16,12 +16,12 @@ use std::pin::pin;
 
 /// An inclusive range of audit entries that the node could not supply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Gap {
+pub struct AuditGap {
     pub from: u64,
     pub to: u64,
 }
 
-impl std::fmt::Display for Gap {
+impl std::fmt::Display for AuditGap {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.from == self.to {
             true => write!(f, "entry {} is", self.from),
@@ -32,7 +32,7 @@ impl std::fmt::Display for Gap {
 
 /// The result of an audit search, and the range that it covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Matches {
+pub struct AuditMatches {
     /// Matching entries, oldest first.
     pub entries: Vec<AuditEntry>,
     /// Chain position before the oldest retained entry; see [`AuditPage`].
@@ -42,45 +42,45 @@ pub struct Matches {
     /// End of the chain that was searched.
     pub end: Position,
     /// Ranges of entries that were unavailable.
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<AuditGap>,
 }
 
 /// Returns the filter for a period. Refuses a reversed one, which would seem to have no entries.
-pub fn period(since: Option<WallTime>, until: Option<WallTime>) -> Result<Filter, Failure> {
+pub fn period(since: Option<WallTime>, until: Option<WallTime>) -> Result<AuditFilter, Failure> {
     match since.zip(until) {
         Some((since, until)) if since > until => {
             Err(Failure::usage(format!("the period's end, {until}, is before its start, {since}")))
         }
-        _ => Ok(Filter { since, until, ..Filter::default() }),
+        _ => Ok(AuditFilter { since, until, ..AuditFilter::default() }),
     }
 }
 
 /// Returns all entries that match `filter`, from sequence number `first` up to `to` or the end of the chain.
 pub async fn find(
-    filter: &Filter,
+    filter: &AuditFilter,
     first: u64,
     to: Option<u64>,
     client: &Client,
-) -> Result<Matches, Failure> {
-    let asked = asked(filter);
-    let mut found = Matches { first, ..Matches::default() };
+) -> Result<AuditMatches, Failure> {
+    let params = filter_query(filter);
+    let mut found = AuditMatches { first, ..AuditMatches::default() };
     let mut next = first;
     loop {
-        let path = format!("/v1/audit?from={next}&limit={PAGE_MAX}{asked}");
+        let path = format!("/v1/audit?from={next}&limit={PAGE_MAX}{params}");
         let page: AuditPage = client.get(&path).await?;
         (found.start, found.end) = (page.start, page.end);
         found.first = found.first.max(page.start.seq + 1);
         let last = to.unwrap_or(u64::MAX).min(page.end.seq);
         // Older nodes ignore the filter and do not report how far they searched.
-        let through = page.through.unwrap_or_else(|| without_gap(&page.entries, next));
+        let through = page.through.unwrap_or_else(|| last_contiguous(&page.entries, next));
         let seen = page.entries.into_iter().filter(|e| e.seq <= through.min(last));
-        found.entries.extend(seen.filter(|entry| filter.takes(entry)));
+        found.entries.extend(seen.filter(|entry| filter.matches(entry)));
         next = match through >= next {
             true => through + 1,
             false if next > last => return Ok(found),
             false => {
-                let after = after_gap(next, client).await?.unwrap_or(last + 1);
-                found.gaps.push(Gap { from: next, to: last.min(after - 1) });
+                let after = first_after_gap(next, client).await?.unwrap_or(last + 1);
+                found.gaps.push(AuditGap { from: next, to: last.min(after - 1) });
                 after
             }
         };
@@ -92,17 +92,17 @@ pub async fn find(
 
 /// Returns the last sequence number of the contiguous run that starts at `next`, or `next - 1` if that entry is
 /// missing.
-fn without_gap(entries: &[AuditEntry], next: u64) -> u64 {
+fn last_contiguous(entries: &[AuditEntry], next: u64) -> u64 {
     entries.iter().fold(next - 1, |at, entry| if entry.seq == at + 1 { at + 1 } else { at })
 }
 
 /// Returns the sequence number of the first available entry after the gap at `next`.
-async fn after_gap(next: u64, client: &Client) -> Result<Option<u64>, Failure> {
+async fn first_after_gap(next: u64, client: &Client) -> Result<Option<u64>, Failure> {
     let page: AuditPage = client.get(&format!("/v1/audit?from={next}&limit=1")).await?;
     Ok(page.entries.first().map(|entry| entry.seq).filter(|seq| *seq > next))
 }
 
-fn asked(filter: &Filter) -> String {
+fn filter_query(filter: &AuditFilter) -> String {
     let mut text = String::new();
     let mut add = |name: &str, value: Option<String>| {
         if let Some(value) = value {
@@ -118,7 +118,7 @@ fn asked(filter: &Filter) -> String {
 }
 
 /// Downloads the entries after `at` up to `end`, and returns the first one that does not verify.
-pub async fn follow_chain(
+pub async fn verify_chain(
     mut at: Position,
     end: Position,
     client: &Client,

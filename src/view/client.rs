@@ -17,7 +17,7 @@ pub type Client = cryptorun_client::api::Client<Failure>;
 /// How long a read waits for one node before it is also sent to the next.
 pub const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
 
-const WHERE_FROM: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
+const CREDENTIALS_HINT: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
 
 /// Builds a client from the options, the environment and the context.
 pub fn connect(args: &ClientArgs) -> Result<Client, Failure> {
@@ -32,14 +32,14 @@ pub fn credentials(args: &ClientArgs) -> Result<(Vec<String>, Arc<TlsStore>), Fa
     let args = &crate::contexts::resolve(args)?;
     let endpoints = endpoints(&args.endpoints)?;
     let files = TlsFiles {
-        ca: needed(&args.ca, "CRYPTORUN_CA", "--ca")?,
-        cert: needed(&args.cert, "CRYPTORUN_CERT", "--cert")?,
-        key: needed(&args.key, "CRYPTORUN_KEY", "--key")?,
+        ca: required_path(&args.ca, "CRYPTORUN_CA", "--ca")?,
+        cert: required_path(&args.cert, "CRYPTORUN_CERT", "--cert")?,
+        key: required_path(&args.key, "CRYPTORUN_KEY", "--key")?,
         crl: args.crl.clone().filter(|path| !path.as_os_str().is_empty()),
     };
     let tls = TlsStore::load(files).map_err(|e| {
         let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        Failure::usage_hint(format!("{e}{cause}"), WHERE_FROM)
+        Failure::usage_hint(format!("{e}{cause}"), CREDENTIALS_HINT)
     })?;
     for warning in tls.expiry_warnings() {
         eprintln!("warning: your {warning}; ask for a renewed bundle");
@@ -47,9 +47,9 @@ pub fn credentials(args: &ClientArgs) -> Result<(Vec<String>, Arc<TlsStore>), Fa
     Ok((endpoints, tls))
 }
 
-fn needed(path: &Option<PathBuf>, variable: &str, option: &str) -> Result<PathBuf, Failure> {
+fn required_path(path: &Option<PathBuf>, variable: &str, option: &str) -> Result<PathBuf, Failure> {
     let path = path.clone().filter(|p| !p.as_os_str().is_empty()).ok_or_else(|| {
-        Failure::usage_hint(format!("neither {option} nor {variable} is given"), WHERE_FROM)
+        Failure::usage_hint(format!("neither {option} nor {variable} is given"), CREDENTIALS_HINT)
     })?;
     if path.as_os_str().as_encoded_bytes().ends_with(b"\r") {
         return Err(Failure::usage_hint(
@@ -68,7 +68,7 @@ pub fn endpoints(given: &[String]) -> Result<Vec<String>, Failure> {
     if given.is_empty() {
         return Err(Failure::usage_hint(
             "neither --endpoints nor CRYPTORUN_ENDPOINTS is given",
-            WHERE_FROM,
+            CREDENTIALS_HINT,
         ));
     }
     let read = |endpoint: &&str| {
@@ -84,10 +84,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_from_a_file_with_windows_line_ends_are_named_as_that() {
+    fn carriage_return_is_trimmed_from_endpoints_and_reported_in_paths() {
         assert_eq!(endpoints(&["h:7400\r".to_owned()]).unwrap(), ["h:7400"]);
         let ca = Some(PathBuf::from("/etc/cryptorun/ca.pem\r"));
-        let failure = needed(&ca, "CRYPTORUN_CA", "--ca").unwrap_err();
+        let failure = required_path(&ca, "CRYPTORUN_CA", "--ca").unwrap_err();
         let text = format!("{failure:?}");
         assert!(text.contains("CRYPTORUN_CA") && text.contains("Windows line ends"), "{text}");
     }

@@ -5,7 +5,7 @@
 
 use crate::args::ClientArgs;
 use crate::failure::Failure;
-use crate::failure::problem;
+use crate::failure::settings_failure;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::settings::Reader;
 use serde::Serialize;
@@ -47,7 +47,7 @@ pub fn link(bundle: &Path, name: Option<String>) -> Result<String, Failure> {
 /// # Errors
 /// There is no such context, or the configuration folder is not writable.
 pub fn make_current(name: &str) -> Result<String, Failure> {
-    read(&existing(name)?)?;
+    read(&existing_context_path(name)?)?;
     let path = folder()?.join(CURRENT);
     private::write(&path, format!("{name}\n").as_bytes()).map_err(cannot_write(&path))?;
     Ok(format!("the current context is {name}"))
@@ -62,7 +62,7 @@ pub fn resolve(given: &ClientArgs) -> Result<ClientArgs, Failure> {
     let has_identity = given.cert.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
     let default = || (!has_identity).then(current)?.ok().flatten();
     let Some(name) = named.clone().or_else(default) else { return Ok(given.clone()) };
-    let profile = read(&existing(&name)?)?;
+    let profile = read(&existing_context_path(&name)?)?;
     let is_kept = |variable: &str, value: &str| {
         !value.is_empty() && (named.is_none() || std::env::var(variable).as_deref() != Ok(value))
     };
@@ -105,7 +105,7 @@ pub fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
 pub fn read(path: &Path) -> Result<Profile, Failure> {
     let real = path.canonicalize().unwrap_or_else(|_| path.read_link().unwrap_or(path.to_owned()));
     let base = real.parent().unwrap_or(Path::new(""));
-    let profile = Reader::open(&real).map_err(problem)?.build(|r| {
+    let profile = Reader::open(&real).map_err(settings_failure)?.build(|r| {
         let [ca, cert, key] =
             ["ca", "cert", "key"].map(|key| r.path(key).required().map(|it| base.join(it)));
         let crl = r.path("crl").optional().map(|it| base.join(it));
@@ -137,7 +137,7 @@ pub fn names() -> Result<Vec<String>, Failure> {
     Ok(names)
 }
 
-pub fn existing(name: &str) -> Result<PathBuf, Failure> {
+pub fn existing_context_path(name: &str) -> Result<PathBuf, Failure> {
     let names = names()?;
     if !names.iter().any(|known| known == name) {
         let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };

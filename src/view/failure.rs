@@ -60,7 +60,7 @@ impl Failure {
     pub fn exit(&self) -> Exit {
         match self {
             Self::Usage { .. } => Exit::Usage,
-            Self::Refused(problem) if is_mistake(problem) => Exit::Usage,
+            Self::Refused(problem) if is_usage_problem(problem) => Exit::Usage,
             Self::Refused(_) => Exit::Refused,
             Self::Unreachable { .. } => Exit::Unreachable,
             Self::Unknown { .. } => Exit::Unknown,
@@ -72,8 +72,8 @@ impl Failure {
 
     /// Returns the text for stderr: an `error:` or `refused:` line, any details, and the hint.
     pub fn text(&self) -> String {
-        let word = if self.exit() == Exit::Refused { "refused" } else { "error" };
-        let mut text = format!("{word}: {self}\n");
+        let prefix = if self.exit() == Exit::Refused { "refused" } else { "error" };
+        let mut text = format!("{prefix}: {self}\n");
         let mut hint = None;
         match self {
             Self::Usage { hint: h, .. } | Self::Check { hint: h, .. } => hint = h.clone(),
@@ -114,11 +114,11 @@ fn list(text: &mut String, tried: &[FailedEndpoint]) {
 }
 
 /// Problem types that mean the request is invalid, regardless of the caller and the cluster's state.
-const MISTAKES: [&str; 6] =
+const USAGE_PROBLEMS: [&str; 6] =
     ["unknown_region", "no_scope", "invalid", "malformed", "usage", "reason_missing"];
 
-fn is_mistake(problem: &Problem) -> bool {
-    problem.status == 400 || MISTAKES.contains(&problem.name())
+fn is_usage_problem(problem: &Problem) -> bool {
+    problem.status == 400 || USAGE_PROBLEMS.contains(&problem.name())
 }
 
 impl From<ApiError> for Failure {
@@ -141,7 +141,7 @@ impl From<std::io::Error> for Failure {
 }
 
 /// Converts an error in a settings file into a usage error.
-pub fn problem(error: SettingsError) -> Failure {
+pub fn settings_failure(error: SettingsError) -> Failure {
     let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
     Failure::usage(format!("{error}{cause}"))
 }

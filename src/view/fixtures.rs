@@ -145,7 +145,7 @@ pub fn status() -> Status {
 }
 
 /// Returns a status in which us-east-1 is lost and a failover waits for approval.
-pub fn lost() -> Status {
+pub fn region_lost_status() -> Status {
     let mut status = status();
     status.diagnoses = vec![
         Diagnosis {
@@ -382,9 +382,9 @@ pub fn done() -> Promotion {
     p
 }
 
-pub fn shown(promotion: Promotion) -> PromotionStatus {
+pub fn promotion_status(promotion: Promotion) -> PromotionStatus {
     PromotionStatus {
-        people_missing: promotion.people_missing(),
+        people_missing: promotion.approvals_missing(),
         approve_with: promotion
             .is_open()
             .then(|| format!("cryptorun replication approve {}", promotion.id)),

@@ -5,10 +5,10 @@ use crate::failure::Failure;
 use crate::render::status::tone;
 use crate::render::table::{Cell, Tone};
 use crate::render::text::{NONE, list};
-use crate::workers::{Answers, ask_members};
+use crate::workers::{RegionResponses, query_members};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::slo::Level;
-use cryptorun_core::model::slo::{Objective, Unit, share};
+use cryptorun_core::model::slo::{Objective, SloUnit, share};
 use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
@@ -19,10 +19,10 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// Minimum number of reads in five minutes for a cache's hit rate to be meaningful.
-const READS_MIN: u64 = 100;
+const MIN_CACHE_READS: u64 = 100;
 
 /// The worst value, in milliseconds or parts per million, and its location.
-type Found = Option<(u64, String)>;
+type WorstValue = Option<(u64, String)>;
 
 /// The data collected from all regions to evaluate the objectives.
 struct Observations {
@@ -34,7 +34,7 @@ struct Observations {
     caches: Vec<WarmCache>,
     samples: Vec<SloSample>,
     /// Regions that keep a scope but whose workers did not respond.
-    silent: Vec<RegionName>,
+    unavailable: Vec<RegionName>,
 }
 
 /// The state of one objective.
@@ -63,48 +63,48 @@ pub struct SloStatus {
 pub async fn measure(client: &Client) -> Result<[SloStatus; 8], Failure> {
     let (status, regions) = (client.get("/v1/status").await?, client.get("/v1/regions").await?);
     let (streams, caches, tables, samples) = tokio::join!(
-        ask_members("/v1/hot/streams", None, client),
-        ask_members("/v1/warm/cache", None, client),
-        ask_members("/v1/cold/tables", None, client),
-        ask_members("/v1/slo", None, client),
+        query_members("/v1/hot/streams", None, client),
+        query_members("/v1/warm/cache", None, client),
+        query_members("/v1/cold/tables", None, client),
+        query_members("/v1/slo", None, client),
     );
     // A user whose grant covers one tier is refused the others, which are then not measured.
-    let silent = streams.iter().flat_map(|it| it.silent.keys()).cloned().collect();
+    let unavailable = streams.iter().flat_map(|it| it.unavailable.keys()).cloned().collect();
     let (streams, caches, tables, samples) =
         (rows(streams), rows(caches), rows(tables), rows(samples));
-    let seen = Observations { status, regions, streams, tables, caches, samples, silent };
+    let seen = Observations { status, regions, streams, tables, caches, samples, unavailable };
     Ok(Objective::ALL.map(|objective| evaluate(objective, &seen)))
 }
 
-fn rows<T>(answers: Result<Answers<T>, Failure>) -> Vec<T> {
+fn rows<T>(answers: Result<RegionResponses<T>, Failure>) -> Vec<T> {
     answers.map(|answers| answers.rows).unwrap_or_default()
 }
 
 fn evaluate(objective: Objective, seen: &Observations) -> SloStatus {
     let thresholds = objective.thresholds();
     let (value, mut at) = match objective {
-        Objective::HotLag => slowest(seen),
-        Objective::HotGaps => gaps(seen),
-        Objective::WarmLag => oldest(seen, Tier::Warm),
-        Objective::CacheHits => hits(seen),
-        Objective::ColdLag => oldest(seen, Tier::Cold),
-        Objective::Integrity => damaged(seen),
-        Objective::RoundTrip => longest_way(seen),
-        Objective::ClockSkew => widest_clock(seen),
+        Objective::HotLag => worst_hot_lag(seen),
+        Objective::HotGaps => worst_gap_share(seen),
+        Objective::WarmLag => oldest_copy(seen, Tier::Warm),
+        Objective::CacheHits => worst_hit_rate(seen),
+        Objective::ColdLag => oldest_copy(seen, Tier::Cold),
+        Objective::Integrity => worst_damage_share(seen),
+        Objective::RoundTrip => worst_round_trip(seen),
+        Objective::ClockSkew => worst_clock_skew(seen),
     }
     .unzip();
     let mut level = value.map(|value| thresholds.level(value));
     if objective == Objective::CacheHits && value.is_none() && !seen.caches.is_empty() {
-        (level, at) = (Some(Level::Ok), Some(format!("fewer than {READS_MIN} reads")));
+        (level, at) = (Some(Level::Ok), Some(format!("fewer than {MIN_CACHE_READS} reads")));
     }
     let unmeasured = match objective {
         Objective::WarmLag => unreported(seen, Tier::Warm),
         Objective::ColdLag => unreported(seen, Tier::Cold),
         Objective::RoundTrip => Vec::new(),
-        _ => seen.silent.clone(),
+        _ => seen.unavailable.clone(),
     };
     let samples = || seen.samples.iter().filter(|sample| sample.objective == objective);
-    let is_time = thresholds.unit == Unit::Millis;
+    let is_time = thresholds.unit == SloUnit::Millis;
     let text = |value: u64| if is_time { Millis(value).to_string() } else { percent(value) };
     SloStatus {
         objective,
@@ -118,14 +118,14 @@ fn evaluate(objective: Objective, seen: &Observations) -> SloStatus {
         target: text(thresholds.target),
         warning: text(thresholds.warning),
         critical: text(thresholds.critical),
-        recovery: thresholds.recovery.map_or(NONE.to_owned(), limit),
+        recovery: thresholds.recovery.map_or(NONE.to_owned(), format_limit),
         breached_for_ms: samples().filter_map(|sample| sample.breached_for).max().map(|it| it.0),
         last_recovery_ms: samples().filter_map(|sample| sample.last_recovery).max().map(|it| it.0),
     }
 }
 
 /// Formats a recovery limit in seconds, minutes or hours, as the SLO table states it.
-fn limit(span: Millis) -> String {
+fn format_limit(span: Millis) -> String {
     match span.0 / 1000 {
         seconds @ ..=300 => format!("{seconds} s"),
         seconds @ ..=3_600 => format!("{} min", seconds / 60),
@@ -159,23 +159,23 @@ impl SloStatus {
     /// Returns a cell that compares the duration of the current or last breach with the recovery limit.
     pub fn breach(&self) -> Option<Cell> {
         let current = self.breached_for_ms.map(|ms| ("breached for", ms));
-        let (word, ms) = current.or(self.last_recovery_ms.map(|ms| ("took", ms)))?;
+        let (label, ms) = current.or(self.last_recovery_ms.map(|ms| ("took", ms)))?;
         Some(match ms > self.objective.thresholds().recovery?.0 {
             true => {
-                Cell::toned(format!("{word} {}, OVER {}", Millis(ms), self.recovery), Tone::Bad)
+                Cell::toned(format!("{label} {}, OVER {}", Millis(ms), self.recovery), Tone::Bad)
             }
-            false => format!("{word} {} of {}", Millis(ms), self.recovery).into(),
+            false => format!("{label} {} of {}", Millis(ms), self.recovery).into(),
         })
     }
 }
 
 /// Returns the largest lag of a hot stream.
-fn slowest(seen: &Observations) -> Found {
+fn worst_hot_lag(seen: &Observations) -> WorstValue {
     seen.streams.iter().map(|it| (it.lag.0, format!("{} in {}", it.symbol, it.region))).max()
 }
 
 /// Returns the largest share of missing trades in a hot stream.
-fn gaps(seen: &Observations) -> Found {
+fn worst_gap_share(seen: &Observations) -> WorstValue {
     let of = |it: &HotStream| {
         let count = |spans: &[IdSpan]| -> u64 {
             spans.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum()
@@ -191,7 +191,7 @@ fn gaps(seen: &Observations) -> Found {
 }
 
 /// Returns the largest share of missing or recently damaged files in a table.
-fn damaged(seen: &Observations) -> Found {
+fn worst_damage_share(seen: &Observations) -> WorstValue {
     let of = |it: &ColdTable| {
         (
             share(it.missing.max(it.damaged), it.files),
@@ -202,13 +202,13 @@ fn damaged(seen: &Observations) -> Found {
 }
 
 /// Returns the lowest hit rate among the caches with enough reads.
-fn hits(seen: &Observations) -> Found {
-    let asked = seen.caches.iter().filter(|it| it.reads >= READS_MIN);
-    asked.map(|it| (share(it.hits, it.reads), format!("{} in {}", it.scope, it.region))).min()
+fn worst_hit_rate(seen: &Observations) -> WorstValue {
+    let active = seen.caches.iter().filter(|it| it.reads >= MIN_CACHE_READS);
+    active.map(|it| (share(it.hits, it.reads), format!("{} in {}", it.scope, it.region))).min()
 }
 
 /// Returns the age of the oldest copy of a tier's data.
-fn oldest(seen: &Observations, tier: Tier) -> Found {
+fn oldest_copy(seen: &Observations, tier: Tier) -> WorstValue {
     let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
     let copies = scopes.flat_map(|scope| {
         let copy = |(region, sink): (&_, &cryptorun_core::wire::SinkStatus)| {
@@ -229,8 +229,8 @@ fn unreported(seen: &Observations, tier: Tier) -> Vec<RegionName> {
 }
 
 /// Returns the longest round-trip time between two nodes.
-fn longest_way(seen: &Observations) -> Found {
-    let ways = seen.regions.iter().flat_map(|region| {
+fn worst_round_trip(seen: &Observations) -> WorstValue {
+    let links = seen.regions.iter().flat_map(|region| {
         let reports = region.report.iter().flat_map(|report| &report.control);
         reports.filter_map(|(to, path)| match path.reach {
             Reach::Up { rtt_us } => {
@@ -239,19 +239,19 @@ fn longest_way(seen: &Observations) -> Found {
             _ => None,
         })
     });
-    ways.max()
+    links.max()
 }
 
 /// Returns the largest clock offset, net of measurement uncertainty. A node that disagrees with all others is named
 /// alone.
-fn widest_clock(seen: &Observations) -> Found {
+fn worst_clock_skew(seen: &Observations) -> WorstValue {
     let reports =
         || seen.regions.iter().filter_map(|it| Some((&it.region, &it.report.as_ref()?.offsets)));
     let target = Objective::ClockSkew.thresholds().target;
     let is_outlier = |region: &RegionName| {
         let measured: Vec<_> = reports().filter_map(|(_, offsets)| offsets.get(region)).collect();
         let agree =
-            |sign| measured.iter().all(|it| it.certain_ms() > target && it.ms.signum() == sign);
+            |sign| measured.iter().all(|it| it.lower_bound_ms() > target && it.ms.signum() == sign);
         measured.len() > 1 && (agree(1) || agree(-1))
     };
     let pairs = reports().flat_map(|(region, offsets)| {
@@ -261,7 +261,7 @@ fn widest_clock(seen: &Observations) -> Found {
                 (false, true) => format!("the node in {other}"),
                 _ => format!("{region} and {other}"),
             };
-            (offset.certain_ms(), at)
+            (offset.lower_bound_ms(), at)
         })
     });
     let workers = seen.samples.iter().filter(|sample| sample.objective == Objective::ClockSkew);
@@ -285,7 +285,7 @@ mod tests {
             tables: vec![],
             caches: vec![],
             samples: vec![],
-            silent: vec![],
+            unavailable: vec![],
         };
         assert_eq!(evaluate(Objective::WarmLag, &seen).level, Some(Level::Ok));
 
@@ -293,12 +293,12 @@ mod tests {
         let (region, sink) = warm.regions.iter_mut().next().unwrap();
         (sink.age, sink.reported) = (None, None);
         let region = region.clone();
-        let standing = evaluate(Objective::WarmLag, &seen);
-        assert_eq!((standing.level, standing.unmeasured), (None, vec![region]));
+        let slo = evaluate(Objective::WarmLag, &seen);
+        assert_eq!((slo.level, slo.unmeasured), (None, vec![region]));
     }
 
     #[test]
-    fn of_cache_hits_fewer_are_worse_and_a_handful_of_reads_is_none() {
+    fn lowest_hit_rate_counts_and_rarely_read_caches_are_ignored() {
         let judged = |reads: &[(u64, u64)]| {
             let cache = |(reads, hits): &(u64, u64)| WarmCache {
                 scope: ScopeId::new(Tier::Warm, "global"),
@@ -315,10 +315,10 @@ mod tests {
                 tables: vec![],
                 caches,
                 samples: vec![],
-                silent: vec![],
+                unavailable: vec![],
             };
-            let standing = evaluate(Objective::CacheHits, &seen);
-            (standing.now_ppm, standing.level)
+            let slo = evaluate(Objective::CacheHits, &seen);
+            (slo.now_ppm, slo.level)
         };
         assert_eq!(judged(&[]), (None, None));
         assert_eq!(judged(&[(2, 1), (0, 0)]), (None, Some(Level::Ok)));

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a lookup waits for a quorum before it falls back to a stale read.
-const QUORUM_WITHIN: Duration = Duration::from_secs(3);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Clients of the workers that together keep all of a region's scopes.
 pub struct Workers {
@@ -23,7 +23,7 @@ pub struct Workers {
 impl Workers {
     /// Queries every worker and concatenates the rows. Each worker knows only its own scopes, so a refusal is returned
     /// only if all refuse.
-    pub async fn ask<T>(
+    pub async fn query_all<T>(
         &self,
         ask: impl AsyncFn(&Client) -> Result<Vec<T>, Failure>,
     ) -> Result<Vec<T>, Failure> {
@@ -54,7 +54,7 @@ impl Workers {
 
 /// Reads cluster metadata that locates data. Falls back to a stale read, because workers serve data without a quorum.
 pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<T, Failure> {
-    match tokio::time::timeout(QUORUM_WITHIN, client.get(path)).await {
+    match tokio::time::timeout(QUORUM_TIMEOUT, client.get(path)).await {
         Ok(Err(Failure::Unreachable { .. })) | Err(_) => {
             client.get(&format!("{path}?consistency=stale")).await
         }
@@ -63,7 +63,7 @@ pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<
 }
 
 /// Resolves a scope as typed to its canonical name.
-pub async fn scope_named(
+pub async fn resolve_scope(
     asked: &ScopeId,
     sessions: &[SessionStatus],
     client: &Client,
@@ -77,7 +77,7 @@ pub async fn scope_named(
 }
 
 /// Resolves a region name or alias to its canonical name.
-pub async fn named(
+pub async fn resolve_region(
     typed: Option<&RegionName>,
     client: &Client,
 ) -> Result<Option<RegionName>, Failure> {
@@ -92,7 +92,7 @@ pub async fn workers(
     region: Option<&RegionName>,
     client: &Client,
 ) -> Result<Vec<Workers>, Failure> {
-    let region = named(region, client).await?;
+    let region = resolve_region(region, client).await?;
     let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", client).await?;
     sessions.retain(|s| !s.barred && region.as_ref().is_none_or(|region| s.region == *region));
     if sessions.is_empty() {
@@ -106,7 +106,7 @@ pub async fn workers(
 
 /// Returns, for each region, clients of the fewest workers that together keep all its scopes.
 pub fn by_region(sessions: &[SessionStatus], client: &Client) -> Vec<Workers> {
-    let all = needed(sessions).into_iter().map(|(region, sessions)| Workers {
+    let all = covering_sessions(sessions).into_iter().map(|(region, sessions)| Workers {
         region: region.clone(),
         all: sessions.iter().map(|it| client.at(&it.addresses.api)).collect(),
     });
@@ -114,17 +114,17 @@ pub fn by_region(sessions: &[SessionStatus], client: &Client) -> Vec<Workers> {
 }
 
 /// The combined responses of the regions that keep scopes.
-pub struct Answers<T> {
+pub struct RegionResponses<T> {
     pub rows: Vec<T>,
     /// The regions that did not respond, each with the cause. Nothing is known about their data.
-    pub silent: BTreeMap<RegionName, String>,
+    pub unavailable: BTreeMap<RegionName, String>,
 }
 
-impl<T> Answers<T> {
+impl<T> RegionResponses<T> {
     /// Fails if any region did not respond.
     pub fn require_all(&self) -> Result<(), Failure> {
         let silent: Vec<String> =
-            self.silent.iter().map(|(region, why)| format!("{region} ({why})")).collect();
+            self.unavailable.iter().map(|(region, why)| format!("{region} ({why})")).collect();
         if silent.is_empty() {
             return Ok(());
         }
@@ -134,17 +134,19 @@ impl<T> Answers<T> {
 }
 
 /// Queries the workers of every region that keeps a scope, or only of `region`.
-pub async fn ask_members<T: DeserializeOwned>(
+pub async fn query_members<T: DeserializeOwned>(
     path: &str,
     region: Option<&RegionName>,
     client: &Client,
-) -> Result<Answers<T>, Failure> {
+) -> Result<RegionResponses<T>, Failure> {
     let reached = match workers(region, client).await {
         Err(Failure::Check { .. }) => Vec::new(),
         reached => reached?,
     };
-    let mut answers =
-        Answers { rows: Vec::new(), silent: without_worker(&reached, region, client).await? };
+    let mut answers = RegionResponses {
+        rows: Vec::new(),
+        unavailable: regions_without_worker(&reached, region, client).await?,
+    };
     let asked: Vec<_> = reached.iter().map(|workers| workers.get(path)).collect();
     for (workers, answer) in reached.iter().zip(join_all(asked).await) {
         match answer {
@@ -153,11 +155,11 @@ pub async fn ask_members<T: DeserializeOwned>(
                 return Err(Failure::Refused(problem));
             }
             Err(Failure::Refused(problem)) => {
-                drop(answers.silent.insert(workers.region.clone(), problem.detail))
+                drop(answers.unavailable.insert(workers.region.clone(), problem.detail))
             }
             Err(_) => drop(
                 answers
-                    .silent
+                    .unavailable
                     .insert(workers.region.clone(), "its worker does not answer".to_owned()),
             ),
         }
@@ -166,13 +168,13 @@ pub async fn ask_members<T: DeserializeOwned>(
 }
 
 /// Returns the regions that keep a scope and are not among `reached`.
-pub async fn without_worker(
+pub async fn regions_without_worker(
     reached: &[Workers],
     only: Option<&RegionName>,
     client: &Client,
 ) -> Result<BTreeMap<RegionName, String>, Failure> {
     let (only, status) =
-        (named(only, client).await?, lookup::<Status>("/v1/status", client).await?);
+        (resolve_region(only, client).await?, lookup::<Status>("/v1/status", client).await?);
     let data = status.scopes.into_iter().filter(|it| !it.scope.is_application());
     let members = data.flat_map(|scope| scope.regions.into_keys());
     let absent = members.filter(|region| {
@@ -184,7 +186,7 @@ pub async fn without_worker(
 
 /// Selects a small set of workers that covers all scopes of each region. Among equals, prefers the most recently
 /// renewed session.
-fn needed(sessions: &[SessionStatus]) -> BTreeMap<&RegionName, Vec<&SessionStatus>> {
+fn covering_sessions(sessions: &[SessionStatus]) -> BTreeMap<&RegionName, Vec<&SessionStatus>> {
     // Ignore hot scopes: they only select a feed, and every worker may list them.
     let data = |session: &SessionStatus| -> BTreeSet<ScopeId> {
         session.scopes.iter().filter(|scope| scope.tier != Tier::Hot).cloned().collect()
@@ -211,7 +213,7 @@ mod tests {
     use cryptorun_core::types::time::Millis;
 
     #[test]
-    fn each_scope_of_a_region_is_asked_of_one_worker() {
+    fn each_scope_of_a_region_is_read_from_one_worker() {
         let mut sessions = sessions();
         let one = sessions.remove(0);
         let of = |renewed: u64, scopes: &[&str]| SessionStatus {
@@ -220,7 +222,11 @@ mod tests {
             ..one.clone()
         };
         let asked = |all: &[SessionStatus]| -> Vec<u64> {
-            needed(all).into_values().flatten().map(|session| session.renewed.0).collect()
+            covering_sessions(all)
+                .into_values()
+                .flatten()
+                .map(|session| session.renewed.0)
+                .collect()
         };
         let (majors, alts) = ("warm/majors", "warm/alts");
         let share = [of(7, &["hot/us-east-1", majors]), of(3, &["hot/us-east-1", alts])];

@@ -17,10 +17,10 @@ mod stream;
 mod warm;
 
 use crate::ingest::model::{Source, Symbol, VenueId};
-use crate::query::worker_state::Shared;
+use crate::query::worker_state::WorkerState;
 use crate::storage::fenced_log::fence::SinkView;
-use crate::tiers::handle::{Rows, ScopeHandle};
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::handle::{ScopeData, ScopeHandle};
+use crate::tiers::warm::candles::CandleStoreHandle;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::Uri;
@@ -32,10 +32,10 @@ use cryptorun_core::model::scope::{Role, ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Credentials, PartitionState};
-use cryptorun_platform::listener::{HttpVersion, serve_draining};
+use cryptorun_platform::listener::{HttpVersion, serve_http_with_drain_timeout};
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::tls::TlsStore;
-use errors::{Refusal, problem};
+use errors::{ErrorResponse, problem};
 use serde::Deserialize;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -47,18 +47,18 @@ const OPENAPI: &str = include_str!("../../docs/openapi-worker.json");
 
 /// Maximum rows in one response: almost a week of one-minute candles.
 const ROWS_MAX: usize = 10_000;
-const ROWS: usize = 500;
+const DEFAULT_ROW_LIMIT: usize = 500;
 /// Maximum time that a request may wait for `min_position`.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// How long shutdown waits for in-flight requests before the worker's files are closed.
-const DRAIN_WITHIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ScopeHandle {
-    fn candles(&self) -> Result<&Candles, Refusal> {
+    fn candles(&self) -> Result<&CandleStoreHandle, ErrorResponse> {
         match &self.rows {
-            Rows::Candles(candles) => Ok(candles),
-            Rows::Tables(_) | Rows::None => {
+            ScopeData::Candles(candles) => Ok(candles),
+            ScopeData::Tables(_) | ScopeData::None => {
                 let text = format!("{} has no candles", self.sink.scope());
                 Err(problem(400, "no_candles", &text))
             }
@@ -67,16 +67,16 @@ impl ScopeHandle {
 }
 
 #[derive(Clone)]
-pub struct Api {
-    pub worker: Shared,
+pub struct WorkerApi {
+    pub worker: WorkerState,
     pub tls: Arc<TlsStore>,
-    reads: Arc<reads::Reads>,
+    reads: Arc<reads::ReadApiState>,
 }
 
-impl Deref for Api {
-    type Target = Shared;
+impl Deref for WorkerApi {
+    type Target = WorkerState;
 
-    fn deref(&self) -> &Shared {
+    fn deref(&self) -> &WorkerState {
         &self.worker
     }
 }
@@ -87,18 +87,18 @@ where
     L: Listener<Io: HttpVersion>,
     L::Addr: Clone + Send + Sync + 'static,
 {
-    serve_draining(port, routes, stop, DRAIN_WITHIN).await;
+    serve_http_with_drain_timeout(port, routes, stop, DRAIN_TIMEOUT).await;
 }
 
 /// Returns the routes that are served under mutual TLS.
-pub fn api(api: Api) -> Router {
+pub fn api(api: WorkerApi) -> Router {
     let health =
         health::routes().route_layer(middleware::from_fn_with_state(api.clone(), health::guard));
     routes::router(&api).merge(health).fallback(no_route).with_state(api)
 }
 
 /// Responds with 404 and points to the admin API, for which unknown paths are usually meant.
-async fn no_route(State(api): State<Api>, uri: Uri) -> Refusal {
+async fn no_route(State(api): State<WorkerApi>, uri: Uri) -> ErrorResponse {
     let text = format!(
         "no route {}: this is the worker of {}; the admin API is served by the nodes, by default on port 7400",
         uri.path(),
@@ -108,7 +108,7 @@ async fn no_route(State(api): State<Api>, uri: Uri) -> Refusal {
 }
 
 /// Returns the health routes, which are served in plain HTTP, on loopback by default.
-pub fn health(api: Api) -> Router {
+pub fn health(api: WorkerApi) -> Router {
     health::routes().fallback(no_route).with_state(api)
 }
 
@@ -119,7 +119,7 @@ struct ScopeQuery {
 }
 
 /// Returns the periods in which this process held each lease.
-async fn lease_history(State(api): State<Api>) -> Json<Vec<LeaseSpan>> {
+async fn lease_history(State(api): State<WorkerApi>) -> Json<Vec<LeaseSpan>> {
     Json(api.session.lease_history())
 }
 
@@ -127,7 +127,7 @@ async fn openapi() -> ([(&'static str, &'static str); 1], &'static str) {
     ([("content-type", "application/json")], OPENAPI)
 }
 
-async fn certs(State(api): State<Api>) -> Json<Credentials> {
+async fn certs(State(api): State<WorkerApi>) -> Json<Credentials> {
     Json(api.tls.credentials())
 }
 
@@ -139,8 +139,8 @@ pub struct Provenance {
     pub watermark: WallTime,
 }
 
-impl Shared {
-    pub fn facts(&self, handle: &ScopeHandle) -> Provenance {
+impl WorkerState {
+    pub fn provenance(&self, handle: &ScopeHandle) -> Provenance {
         let view: SinkView = handle.sink.view();
         let last = view.last;
         let token = last.map(|last| last.token).unwrap_or_default();
@@ -148,10 +148,10 @@ impl Shared {
             held.token == token && handle.status.borrow().role == Role::Primary
         });
         let is_read_only = handle.read_only(self.platform.clock.boot()).is_some();
-        let doubtful = view.degraded.is_some()
+        let is_degraded = view.degraded.is_some()
             || self.session.is_cut_off()
             || self.is_quarantined(handle, &self.region);
-        let authority = match (held, doubtful) {
+        let authority = match (held, is_degraded) {
             _ if is_read_only => "degraded",
             (true, _) => "primary",
             (false, true) => "degraded",
@@ -166,40 +166,44 @@ impl Shared {
     }
 }
 
-impl Api {
-    pub fn new(worker: Shared, tls: Arc<TlsStore>) -> Self {
+impl WorkerApi {
+    pub fn new(worker: WorkerState, tls: Arc<TlsStore>) -> Self {
         Self { worker, tls, reads: Arc::default() }
     }
 
     /// Returns a scope's handle if the peer may read the scope and residency allows its rows in the peer's region.
-    fn handle(
+    fn scope_for_rows(
         &self,
         peer: &Peer,
         scope: Option<&str>,
         group: Option<&str>,
-    ) -> Result<&ScopeHandle, Refusal> {
-        let handle = self.counted(peer, scope, group)?;
-        self.access.leaves(handle.sink.scope(), &peer.id.region)?;
+    ) -> Result<&ScopeHandle, ErrorResponse> {
+        let handle = self.scope_for_metadata(peer, scope, group)?;
+        self.access.check_residency(handle.sink.scope(), &peer.id.region)?;
         Ok(handle)
     }
 
     /// Returns a scope's handle if the peer may read the scope. Skips the residency check, because counts and hashes
     /// may leave the region.
-    fn counted(
+    fn scope_for_metadata(
         &self,
         peer: &Peer,
         scope: Option<&str>,
         group: Option<&str>,
-    ) -> Result<&ScopeHandle, Refusal> {
-        let handle = self.kept(scope, group)?;
-        self.access.reads(&peer.id, Some(handle.sink.scope()))?;
+    ) -> Result<&ScopeHandle, ErrorResponse> {
+        let handle = self.find_scope(scope, group)?;
+        self.access.check_read(&peer.id, Some(handle.sink.scope()))?;
         Ok(handle)
     }
 
-    fn kept(&self, scope: Option<&str>, group: Option<&str>) -> Result<&ScopeHandle, Refusal> {
+    fn find_scope(
+        &self,
+        scope: Option<&str>,
+        group: Option<&str>,
+    ) -> Result<&ScopeHandle, ErrorResponse> {
         let scope = match (scope, group) {
             (Some(scope), _) => {
-                scope.parse().map_err(|why: String| problem(400, "malformed_scope", &why))?
+                scope.parse().map_err(|reason: String| problem(400, "malformed_scope", &reason))?
             }
             (None, group) => ScopeId::new(Tier::Warm, group.unwrap_or("global")),
         };
@@ -213,11 +217,11 @@ impl Api {
     }
 
     /// Returns the provenance for readers in this region, who also get the candles written during isolation.
-    fn facts_here(&self, handle: &ScopeHandle) -> Provenance {
-        let facts = self.facts(handle);
+    fn local_provenance(&self, handle: &ScopeHandle) -> Provenance {
+        let facts = self.provenance(handle);
         let isolated = match &handle.rows {
-            Rows::Candles(candles) => candles.isolated().freshness(),
-            Rows::Tables(_) | Rows::None => None,
+            ScopeData::Candles(candles) => candles.isolated().freshness(),
+            ScopeData::Tables(_) | ScopeData::None => None,
         };
         match isolated {
             Some((proofs, watermark)) => {
@@ -244,16 +248,16 @@ impl Api {
 }
 
 /// Returns a request's query, or a 400 response.
-fn asked<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Refusal> {
+fn parse_query<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, ErrorResponse> {
     let Query(asked) = query.map_err(|e| problem(400, "malformed_query", &e.body_text()))?;
     Ok(asked)
 }
 
-fn source(venue: Option<&str>, symbol: &str) -> Result<Source, Refusal> {
+fn source(venue: Option<&str>, symbol: &str) -> Result<Source, ErrorResponse> {
     let symbol: Symbol =
         symbol.parse().map_err(|e| problem(400, "malformed_symbol", &format!("{e}")))?;
     let venue = venue.map_or(Ok(VenueId::Kraken), str::parse);
-    let venue = venue.map_err(|why: String| problem(400, "unknown_venue", &why))?;
+    let venue = venue.map_err(|reason: String| problem(400, "unknown_venue", &reason))?;
     Ok(Source { venue, symbol })
 }
 

@@ -16,7 +16,7 @@ use crate::storage::fenced_log::store::StoreError;
 use cryptorun_archive::file::FileError;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum QueryError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(

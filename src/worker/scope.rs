@@ -16,12 +16,12 @@ pub mod scrubber;
 pub mod tier;
 pub mod validation;
 
-use crate::replication::follower::{Blobs, Follower, Step};
+use crate::replication::follower::{BlobCopier, FollowStep, Follower};
 use crate::replication::peers::Regions;
 use crate::scope::primary_writer::{EpochEnd, PrimaryWriter};
-use crate::scope::tier::{Tier, next_input, take_input};
+use crate::scope::tier::{TierWriter, next_input, process_input};
 use crate::storage::fenced_log::fence::Sink;
-use crate::storage::fenced_log::record::Kind;
+use crate::storage::fenced_log::record::BatchKind;
 use cryptorun_client::session::client::{ReleaseOutcome, SessionClient};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};
@@ -40,17 +40,17 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// The longest wait for a directive or lease change before the current directive is run again.
-const WAIT: Duration = Duration::from_millis(500);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before a failed step is retried.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Delay before a failed write is retried. Each attempt reloads the tier's state.
-const WRITE_RETRY: Duration = Duration::from_secs(1);
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A replica that lags its source by at most this many records counts as caught up.
-const LEVEL_WITHIN: u64 = 1;
+const CAUGHT_UP_LAG_MAX: u64 = 1;
 
 /// The state that a worker reports for a scope, in addition to the sink's view.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct ScopeWorkerStatus {
     pub role: Role,
     /// The revision of the directive being carried out.
     pub rev: u64,
@@ -58,36 +58,36 @@ pub struct Status {
     pub token: Token,
     pub barrier: Option<Position>,
     /// The holder's token, and its deadline for writing the next batch.
-    pub due: Option<(Token, BootTime)>,
+    pub write_deadline: Option<(Token, BootTime)>,
     /// Lag behind the last source that responded.
     pub records_behind: u64,
     /// The result of the last order to merge forks.
-    pub carried: Option<ReconcileResult>,
+    pub last_merge: Option<ReconcileResult>,
     /// The number of rows written while this region's clock was quarantined.
-    pub misdated: u64,
+    pub misdated_rows: u64,
     /// When the holder's writes started to fail, and the latest error.
-    pub failing: Option<(BootTime, String)>,
+    pub write_failure: Option<(BootTime, String)>,
     /// How long the newest record took from its writer to this replica.
-    pub delivery: Option<Millis>,
+    pub delivery_latency: Option<Millis>,
 }
 
 /// The dependencies shared by all operations on one scope.
-pub struct ScopeParts {
+pub struct ScopeContext {
     pub platform: Platform,
     pub sink: Sink,
     pub session: Arc<SessionState>,
     pub client: Arc<SessionClient>,
     pub regions: Arc<Regions>,
-    pub status: watch::Sender<Status>,
+    pub status: watch::Sender<ScopeWorkerStatus>,
     pub seal_every: Duration,
     /// Copies the files that the scope's records refer to.
-    pub blobs: Option<Arc<dyn Blobs>>,
+    pub blobs: Option<Arc<dyn BlobCopier>>,
 }
 
 /// The first cluster version whose binaries can open a batch log without its oldest segments.
-const SHORTENED_SINCE: u32 = 3;
+const LOG_SHORTENING_SINCE: u32 = 3;
 
-impl ScopeParts {
+impl ScopeContext {
     pub fn set_rev(&self, rev: u64) {
         set_rev(&self.status, rev);
     }
@@ -107,15 +107,15 @@ impl ScopeParts {
         };
         let view = self.sink.view();
         let behind =
-            view.last.is_some_and(|last| last.kind == Kind::Barrier && last.token == token);
+            view.last.is_some_and(|last| last.kind == BatchKind::Barrier && last.token == token);
         let holds = self.session.holds(self.sink.scope()).is_some_and(|held| held.token == token);
         if view.end != end || !behind || !holds {
             report.await;
             return None;
         }
         // Send the handover first, so that the lease is already released when the leader learns of the last seal.
-        let given = self.client.hand_over(self.sink.scope(), promotion, token, end);
-        Some(tokio::join!(given, report).0)
+        let handover = self.client.hand_over(self.sink.scope(), promotion, token, end);
+        Some(tokio::join!(handover, report).0)
     }
 
     /// Seals the sink under `token`. Returns false if it was already sealed under that token, or if sealing failed.
@@ -138,36 +138,39 @@ impl ScopeParts {
 }
 
 pub struct ScopeWorker<T> {
-    parts: ScopeParts,
+    context: ScopeContext,
     tier: T,
     follower: Follower,
     /// Set when records are cut from the chain, and cleared once the replica has caught up.
     rejoining: bool,
     /// The error from acknowledging the epochs, for which the sink is marked as degraded.
-    unacknowledged: Option<String>,
+    acknowledge_error: Option<String>,
 }
 
-impl<T: Tier> ScopeWorker<T> {
-    pub fn new(parts: ScopeParts, tier: T) -> Self {
-        let follower =
-            Follower::new(parts.sink.clone(), Arc::clone(&parts.regions), parts.blobs.clone());
-        Self { parts, tier, follower, rejoining: false, unacknowledged: None }
+impl<T: TierWriter> ScopeWorker<T> {
+    pub fn new(context: ScopeContext, tier: T) -> Self {
+        let follower = Follower::new(
+            context.sink.clone(),
+            Arc::clone(&context.regions),
+            context.blobs.clone(),
+        );
+        Self { context, tier, follower, rejoining: false, acknowledge_error: None }
     }
 
     #[boxed]
     pub async fn run(mut self, stop: CancellationToken) {
         // Resume isolated writing if the previous process stopped without ending it.
-        if self.parts.sink.is_isolated().await {
-            self.tier.go_on_isolated(&self.parts, &stop).await;
+        if self.context.sink.is_isolated().await {
+            self.tier.run_isolated(&self.context, &stop).await;
         }
         while !stop.is_cancelled() {
-            let session = Arc::clone(&self.parts.session);
-            let scope = self.parts.sink.scope().clone();
+            let session = Arc::clone(&self.context.session);
+            let scope = self.context.sink.scope().clone();
             match session.directive(&scope) {
                 Some(directive) => {
-                    let status = self.parts.status.clone();
-                    let news = news(&session, &status, &directive, &stop);
-                    self.act(directive.clone(), &stop, news).await;
+                    let status = self.context.status.clone();
+                    let news = directive_or_lease_changed(&session, &status, &directive, &stop);
+                    self.run_directive(directive.clone(), &stop, news).await;
                 }
                 None => {
                     let mut directives = session.watch_directives();
@@ -180,80 +183,80 @@ impl<T: Tier> ScopeWorker<T> {
         }
     }
 
-    async fn act(
+    async fn run_directive(
         &mut self,
         directive: Directive,
         stop: &CancellationToken,
         news: impl Future<Output = ()>,
     ) {
-        self.parts.regions.learn(&directive);
-        self.parts.set_rev(directive.rev);
+        self.context.regions.register_peers(&directive);
+        self.context.set_rev(directive.rev);
         if !matches!(directive.want, Want::Primary { .. } | Want::Drain { .. }) {
-            self.parts.status.send_if_modified(|status| status.failing.take().is_some());
+            self.context.status.send_if_modified(|status| status.write_failure.take().is_some());
         }
-        if directive.cluster_version >= SHORTENED_SINCE {
-            self.parts.sink.may_shorten();
+        if directive.cluster_version >= LOG_SHORTENING_SINCE {
+            self.context.sink.enable_log_shortening();
         }
-        match self.parts.sink.acknowledge(directive.epochs.clone()).await {
+        match self.context.sink.acknowledge(directive.epochs.clone()).await {
             Ok(cut) => {
-                if let Some(why) = self.unacknowledged.take() {
-                    self.parts.sink.clear_degraded(&why);
+                if let Some(why) = self.acknowledge_error.take() {
+                    self.context.sink.clear_degraded(&why);
                 }
                 if cut {
                     self.rejoining = true;
-                    let token = self.parts.status.borrow().token; // Release the borrow before `set_role` writes.
+                    let token = self.context.status.borrow().token; // Release the borrow before `set_role` writes.
                     self.set_role(Role::Rejoining, token);
-                    self.parts.session.renew_now();
+                    self.context.session.renew_now();
                 }
             }
             // The sink is sealed under a token above the last grant. The directive determines the next action.
             Err(crate::storage::fenced_log::fence::SinkError::Fenced { .. }) => {}
             Err(error) => {
                 tracing::error!(scope = %directive.scope, %error, "epochs not acknowledged");
-                self.unacknowledged = Some(error.to_string());
-                self.parts.sink.set_degraded(self.unacknowledged.clone());
-                return wait(news).await;
+                self.acknowledge_error = Some(error.to_string());
+                self.context.sink.set_degraded(self.acknowledge_error.clone());
+                return wait_for_change(news).await;
             }
         }
-        let held = self.parts.session.holds(&directive.scope);
+        let held = self.context.session.holds(&directive.scope);
         match &directive.want {
             Want::Idle => {
                 self.set_role(Role::CatchingUp, Token::NONE);
-                wait(news).await;
+                wait_for_change(news).await;
             }
             Want::Primary { token, start } => match held {
                 Some(held) if held.token == *token => {
-                    self.epoch(&directive, *token, *start, stop, news).await;
+                    self.run_epoch(&directive, *token, *start, stop, news).await;
                 }
-                _ if self.goes_on(&directive, *token) => {
-                    self.tier.go_on_isolated(&self.parts, stop).await;
+                _ if self.should_write_isolated(&directive, *token) => {
+                    self.tier.run_isolated(&self.context, stop).await;
                 }
                 _ => {
-                    self.parts.session.renew_now();
-                    wait(news).await;
+                    self.context.session.renew_now();
+                    wait_for_change(news).await;
                 }
             },
             Want::Drain { token, .. } => match held {
                 Some(held) if held.token == *token => {
-                    self.epoch(&directive, *token, held.start, stop, news).await;
+                    self.run_epoch(&directive, *token, held.start, stop, news).await;
                 }
-                _ => wait(news).await,
+                _ => wait_for_change(news).await,
             },
             Want::HandOver(over) => {
-                self.parts.hand_over(over).await;
-                wait(news).await;
+                self.context.hand_over(over).await;
+                wait_for_change(news).await;
             }
             Want::Replica { upstream, token } => {
                 if let Some(held) = held.filter(|held| held.token <= *token) {
                     // Writing has stopped, so release the lease: the next holder need not wait for it to expire.
-                    let end = self.parts.sink.view().end;
-                    self.parts.client.release(&directive.scope, held.token, end, None).await;
+                    let end = self.context.sink.view().end;
+                    self.context.client.release(&directive.scope, held.token, end, None).await;
                 }
                 self.follow(&directive, upstream.as_ref(), *token, news).await;
             }
             Want::Seal { token } => {
                 self.seal(*token).await;
-                wait(news).await;
+                wait_for_change(news).await;
             }
             Want::FetchTail { token, to, from } => {
                 self.fetch_tail(*token, *to, from, news).await;
@@ -263,13 +266,13 @@ impl<T: Tier> ScopeWorker<T> {
 
     /// Returns whether to continue in isolation: the policy allows forks, the last record has `token`, and the worker
     /// is cut off from the cluster.
-    fn goes_on(&self, directive: &Directive, token: Token) -> bool {
-        let wrote = self.parts.sink.view().last.is_some_and(|last| last.token == token);
+    fn should_write_isolated(&self, directive: &Directive, token: Token) -> bool {
+        let wrote = self.context.sink.view().last.is_some_and(|last| last.token == token);
         let may = directive.partition_writes == PartitionWrites::Fork;
-        may && wrote && self.parts.session.is_cut_off()
+        may && wrote && self.context.session.is_cut_off()
     }
 
-    async fn epoch(
+    async fn run_epoch(
         &mut self,
         directive: &Directive,
         token: Token,
@@ -277,50 +280,50 @@ impl<T: Tier> ScopeWorker<T> {
         stop: &CancellationToken,
         news: impl Future<Output = ()>,
     ) {
-        let view = self.parts.sink.view();
+        let view = self.context.sink.view();
         let goes_on = view.last.is_some_and(|last| last.token == token);
         if !goes_on && view.end != start {
             // The grant assumes a chain that ends at `start`. Fetch any missing records from other regions first.
             return self.follow(directive, None, token, news).await;
         }
         // Bring the store up to date first, or the tier would write the newest records' rows again.
-        let end = match self.parts.sink.ensure_stored().await {
-            Ok(()) => PrimaryWriter::new(&self.parts, &mut self.tier, token).run(stop).await,
+        let end = match self.context.sink.ensure_stored().await {
+            Ok(()) => PrimaryWriter::new(&self.context, &mut self.tier, token).run(stop).await,
             Err(error) => EpochEnd::Failed(error.to_string()),
         };
         let role = match end {
             EpochEnd::Fenced => Role::Fenced,
             // After a write failure, the worker keeps the lease and serves its existing data.
-            EpochEnd::Failed(_) => self.parts.status.borrow().role,
+            EpochEnd::Failed(_) => self.context.status.borrow().role,
             _ => Role::CatchingUp,
         };
-        self.parts.status.send_modify(|status| status.role = role);
+        self.context.status.send_modify(|status| status.role = role);
         if let EpochEnd::Failed(why) = &end {
-            self.write_failed(why);
-            drop(tokio::time::timeout(WRITE_RETRY, news).await);
+            self.record_write_failure(why);
+            drop(tokio::time::timeout(WRITE_RETRY_DELAY, news).await);
         }
         // After a new directive, leave the renewal to the next action, so that it reports the result, especially a
         // seal. A renewal already in flight would delay that report by a round trip and a commit.
-        if end != EpochEnd::Directed {
-            self.parts.session.renew_now();
+        if end != EpochEnd::DirectiveChanged {
+            self.context.session.renew_now();
         }
     }
 
-    fn write_failed(&self, why: &str) {
-        let now = self.parts.platform.clock.boot();
-        self.parts.status.send_modify(|status| {
-            let (since, known) = status.failing.take().unwrap_or((now, String::new()));
+    fn record_write_failure(&self, why: &str) {
+        let now = self.context.platform.clock.boot();
+        self.context.status.send_modify(|status| {
+            let (since, known) = status.write_failure.take().unwrap_or((now, String::new()));
             if known != why {
-                let scope = self.parts.sink.scope();
+                let scope = self.context.sink.scope();
                 tracing::error!(%scope, why, "cannot write; the scope is read-only until this passes or it is moved");
             }
-            status.failing = Some((since, why.to_owned()));
+            status.write_failure = Some((since, why.to_owned()));
         });
     }
 
     async fn seal(&mut self, token: Token) {
-        if self.parts.seal(token).await {
-            self.parts.session.renew_now();
+        if self.context.seal(token).await {
+            self.context.session.renew_now();
         }
     }
 
@@ -332,18 +335,18 @@ impl<T: Tier> ScopeWorker<T> {
         news: impl Future<Output = ()>,
     ) {
         self.seal(token).await;
-        if self.parts.sink.view().end == to {
-            return wait(news).await;
+        if self.context.sink.view().end == to {
+            return wait_for_change(news).await;
         }
         tokio::select! {
-            fetched = self.follower.tail(token, to, from) => match fetched {
+            fetched = self.follower.fetch_tail(token, to, from) => match fetched {
                 Ok(()) => {
-                    tracing::info!(scope = %self.parts.sink.scope(), %token, end = to.seq, "tail fetched");
-                    self.parts.session.renew_now();
+                    tracing::info!(scope = %self.context.sink.scope(), %token, end = to.seq, "tail fetched");
+                    self.context.session.renew_now();
                 }
                 Err(why) => {
-                    tracing::warn!(scope = %self.parts.sink.scope(), why, "cannot fetch the missing records");
-                    tokio::time::sleep(PAUSE).await;
+                    tracing::warn!(scope = %self.context.sink.scope(), why, "cannot fetch the missing records");
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             },
             () = news => {}
@@ -358,7 +361,7 @@ impl<T: Tier> ScopeWorker<T> {
         token: Token,
         news: impl Future<Output = ()>,
     ) {
-        if self.parts.status.borrow().token != token {
+        if self.context.status.borrow().token != token {
             let role = if self.rejoining { Role::Rejoining } else { Role::CatchingUp };
             self.set_role(role, token);
         }
@@ -374,74 +377,74 @@ impl<T: Tier> ScopeWorker<T> {
                         input = next_input(&mut self.tier) => {
                             // An unreadable event log stops the worker through another task.
                             match input {
-                                Ok(input) => drop(take_input(&mut self.tier, input).await),
-                                Err(_) => tokio::time::sleep(PAUSE).await,
+                                Ok(input) => drop(process_input(&mut self.tier, input).await),
+                                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                             }
                         }
                         () = &mut news => return,
                     }
                 }
             };
-            self.stepped(step, token).await;
+            self.handle_follow_step(step, token).await;
         }
     }
 
-    async fn stepped(&mut self, step: Step, token: Token) {
-        let view = self.parts.sink.view();
+    async fn handle_follow_step(&mut self, step: FollowStep, token: Token) {
+        let view = self.context.sink.view();
         let behind = self.follower.source_end.seq.saturating_sub(view.end.seq);
-        self.parts.status.send_if_modified(|status| {
+        self.context.status.send_if_modified(|status| {
             std::mem::replace(&mut status.records_behind, behind) != behind
         });
         match step {
-            Step::Applied { turning, .. } => {
-                let was = self.parts.status.borrow().role;
-                let now = self.parts.session.cluster_time();
+            FollowStep::Applied { crosses_epoch, .. } => {
+                let was = self.context.status.borrow().role;
+                let now = self.context.session.cluster_time();
                 // A record fetched while catching up does not measure the link's latency.
                 let delivery =
                     view.last.filter(|_| was == Role::Replica).map(|it| now.since(it.sealed_at));
-                self.parts.status.send_modify(|status| status.delivery = delivery);
-                self.level(behind, token);
-                if turning || was != self.parts.status.borrow().role {
-                    self.parts.session.renew_now();
+                self.context.status.send_modify(|status| status.delivery_latency = delivery);
+                self.update_replica_role(behind, token);
+                if crosses_epoch || was != self.context.status.borrow().role {
+                    self.context.session.renew_now();
                 }
-                if let Some(reader) = self.tier.reader().filter(|_| !turning)
-                    && let Err(error) = reader.followed().await
+                if let Some(reader) = self.tier.reader().filter(|_| !crosses_epoch)
+                    && let Err(error) = reader.acknowledge_replicated().await
                 {
-                    tracing::warn!(scope = %self.parts.sink.scope(), %error, "events not acknowledged");
+                    tracing::warn!(scope = %self.context.sink.scope(), %error, "events not acknowledged");
                 }
             }
-            Step::Level => self.level(behind, token),
-            Step::Copied => {}
-            Step::NotGranted => {
-                self.parts.session.renew_now();
-                tokio::time::sleep(PAUSE).await;
+            FollowStep::CaughtUp => self.update_replica_role(behind, token),
+            FollowStep::Copied => {}
+            FollowStep::NotGranted => {
+                self.context.session.renew_now();
+                tokio::time::sleep(RETRY_DELAY).await;
             }
-            Step::Sealed => tokio::time::sleep(PAUSE).await,
-            Step::Failed(why) => {
-                tracing::debug!(scope = %self.parts.sink.scope(), why, "source left");
-                tokio::time::sleep(PAUSE / 5).await;
+            FollowStep::Sealed => tokio::time::sleep(RETRY_DELAY).await,
+            FollowStep::Failed(why) => {
+                tracing::debug!(scope = %self.context.sink.scope(), why, "source left");
+                tokio::time::sleep(RETRY_DELAY / 5).await;
             }
-            Step::Diverged(seq) => {
+            FollowStep::Diverged(seq) => {
                 let why = format!("histories differ at record {seq}");
-                tracing::error!(scope = %self.parts.sink.scope(), why, "divergence");
-                self.parts.sink.set_degraded(Some(why));
-                tokio::time::sleep(PAUSE).await;
+                tracing::error!(scope = %self.context.sink.scope(), why, "divergence");
+                self.context.sink.set_degraded(Some(why));
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    fn level(&mut self, behind: u64, token: Token) {
-        if behind <= LEVEL_WITHIN {
+    fn update_replica_role(&mut self, behind: u64, token: Token) {
+        if behind <= CAUGHT_UP_LAG_MAX {
             self.rejoining = false;
-            self.parts.sink.set_degraded(None);
+            self.context.sink.set_degraded(None);
             self.set_role(Role::Replica, token);
-        } else if self.parts.status.borrow().role == Role::Replica {
+        } else if self.context.status.borrow().role == Role::Replica {
             self.set_role(Role::CatchingUp, token);
         }
     }
 
     fn set_role(&self, role: Role, token: Token) {
-        self.parts.status.send_if_modified(|status| {
+        self.context.status.send_if_modified(|status| {
             let changed = status.role != role || status.token != token;
             (status.role, status.token) = (role, token);
             if role != Role::Primary && changed {
@@ -454,9 +457,9 @@ impl<T: Tier> ScopeWorker<T> {
 
 /// Returns when the directive's content or the held token changes, or on shutdown. A new revision with the same content
 /// only updates the status, so that a request in flight is not restarted.
-async fn news(
+async fn directive_or_lease_changed(
     session: &SessionState,
-    status: &watch::Sender<Status>,
+    status: &watch::Sender<ScopeWorkerStatus>,
     acted_on: &Directive,
     stop: &CancellationToken,
 ) {
@@ -467,11 +470,11 @@ async fn news(
     loop {
         directives.borrow_and_update();
         changes.borrow_and_update();
-        let said = session.directive(scope).filter(|said| said.same_content(acted_on));
-        let Some(said) = said.filter(|_| session.holds(scope).map(|h| h.token) == held) else {
+        let latest = session.directive(scope).filter(|latest| latest.same_content(acted_on));
+        let Some(latest) = latest.filter(|_| session.holds(scope).map(|h| h.token) == held) else {
             return;
         };
-        set_rev(status, said.rev);
+        set_rev(status, latest.rev);
         tokio::select! {
             _ = directives.changed() => {}
             _ = changes.changed() => {}
@@ -480,13 +483,13 @@ async fn news(
     }
 }
 
-fn set_rev(status: &watch::Sender<Status>, rev: u64) {
+fn set_rev(status: &watch::Sender<ScopeWorkerStatus>, rev: u64) {
     status.send_if_modified(|status| std::mem::replace(&mut status.rev, rev) != rev);
 }
 
 /// Waits for a directive or lease change, for at most `RECHECK_INTERVAL`.
-async fn wait(news: impl Future<Output = ()>) {
-    let _ = tokio::time::timeout(WAIT, news).await;
+async fn wait_for_change(news: impl Future<Output = ()>) {
+    let _ = tokio::time::timeout(RECHECK_INTERVAL, news).await;
 }
 
 #[cfg(test)]
@@ -503,12 +506,13 @@ mod tests {
     }
 
     #[test]
-    fn the_same_words_under_a_later_number_interrupt_nothing_and_are_reported() {
+    fn unchanged_directive_updates_the_revision_without_interrupting() {
         let session = SessionState::new(Arc::new(ManualClock::new(WallTime(0))));
-        let (status, stop) = (watch::Sender::new(Status::default()), CancellationToken::new());
+        let (status, stop) =
+            (watch::Sender::new(ScopeWorkerStatus::default()), CancellationToken::new());
         let first = replica(1, Token::NONE);
         session.direct(vec![first.clone()]);
-        let mut news = Box::pin(news(&session, &status, &first, &stop));
+        let mut news = Box::pin(directive_or_lease_changed(&session, &status, &first, &stop));
         assert_eq!(news.as_mut().now_or_never(), None);
         session.direct(vec![replica(2, Token::NONE)]);
         assert_eq!(news.as_mut().now_or_never(), None);

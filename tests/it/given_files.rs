@@ -4,7 +4,7 @@ use crate::program::run;
 use std::path::Path;
 
 /// Each case has the files to check, the expected exit code, and phrases that the output must contain.
-const FILES: [(&[&str], i32, &[&str]); 14] = [
+const CASES: [(&[&str], i32, &[&str]); 14] = [
     (&["cluster-ok.yaml"], 0, &["cluster.yaml"]),
     (&["cluster-bom.yaml"], 0, &["cluster.yaml"]),
     (&["cluster-number-quoted.yaml"], 0, &["cluster.yaml"]),
@@ -31,19 +31,19 @@ const FILES: [(&[&str], i32, &[&str]); 14] = [
 
 #[test]
 #[ignore = "needs external files: settings in CRYPTORUN_INPUTS"]
-fn files_that_went_wrong_give_what_is_right() {
+fn user_settings_files_get_the_expected_check_results() {
     let root = std::env::var_os("CRYPTORUN_INPUTS").expect("CRYPTORUN_INPUTS names a folder");
     let folder = Path::new(&root).join("config");
-    for (files, code, words) in FILES {
+    for (files, code, words) in CASES {
         let paths: Vec<String> =
             files.iter().map(|file| folder.join(file).display().to_string()).collect();
         let mut line = vec!["config", "check"];
         line.extend(paths.iter().map(String::as_str));
-        let ran = run(&line);
-        let said = format!("{}{}", ran.out, ran.err);
-        assert_eq!(ran.code, code, "{files:?}: {said}");
+        let output = run(&line);
+        let text = format!("{}{}", output.stdout, output.stderr);
+        assert_eq!(output.code, code, "{files:?}: {text}");
         for word in words {
-            assert!(said.contains(word), "{files:?}: '{word}' is not in {said}");
+            assert!(text.contains(word), "{files:?}: '{word}' is not in {text}");
         }
     }
 }

@@ -8,7 +8,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 #[test]
 fn the_command_reference_is_current() {
     let stored = std::fs::read_to_string(Path::new(ROOT).join("docs/cli-reference.md")).unwrap();
-    assert!(run(&["manual"]).out == stored, "run: cargo run -- manual > docs/cli-reference.md");
+    assert!(run(&["manual"]).stdout == stored, "run: cargo run -- manual > docs/cli-reference.md");
 }
 
 fn pages() -> Vec<PathBuf> {

@@ -6,18 +6,18 @@ use std::os::unix::fs::PermissionsExt;
 const ANA: &str = "spiffe://trial.cryptorun/cryptorun/trial/person/us-east-1/ana";
 
 #[test]
-fn an_authority_issues_a_certificate_that_checks() {
+fn issued_certificate_passes_the_check() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).display().to_string();
     assert_eq!(run(&["pki", "init", &at("ca"), "--cluster", "trial"]).code, 0);
     assert_eq!(run(&["pki", "issue", &at("ca"), ANA, &at("ana")]).code, 0);
     let checked = run(&["pki", "check", &at("ana")]);
-    assert_eq!(checked.code, 0, "{}", checked.err);
-    assert!(checked.out.starts_with(ANA), "{}", checked.out);
+    assert_eq!(checked.code, 0, "{}", checked.stderr);
+    assert!(checked.stdout.starts_with(ANA), "{}", checked.stdout);
 }
 
 #[test]
-fn a_key_that_others_may_read_is_refused_by_name() {
+fn world_readable_key_is_rejected_by_name() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).display().to_string();
     run(&["pki", "init", &at("ca"), "--cluster", "trial"]);
@@ -26,50 +26,52 @@ fn a_key_that_others_may_read_is_refused_by_name() {
     std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
     let checked = run(&["pki", "check", &at("ana")]);
     assert_eq!(checked.code, 1);
-    assert!(checked.err.contains("key.pem"), "{}", checked.err);
+    assert!(checked.stderr.contains("key.pem"), "{}", checked.stderr);
 }
 
 #[test]
-fn a_name_that_is_no_identity_is_a_usage_error() {
-    let ran = run(&["pki", "issue", "ca", "https://ana", "out"]);
-    assert_eq!(ran.code, 2, "{}", ran.err);
+fn invalid_spiffe_id_is_a_usage_error() {
+    let output = run(&["pki", "issue", "ca", "https://ana", "out"]);
+    assert_eq!(output.code, 2, "{}", output.stderr);
 }
 
 /// Returns the contents of each file in a folder, by name.
-fn held(folder: &std::path::Path) -> std::collections::BTreeMap<std::ffi::OsString, Vec<u8>> {
+fn folder_contents(
+    folder: &std::path::Path,
+) -> std::collections::BTreeMap<std::ffi::OsString, Vec<u8>> {
     let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
     entries.map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap())).collect()
 }
 
 #[test]
-fn no_command_takes_another_files_place() {
+fn no_command_overwrites_an_existing_file() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).display().to_string();
-    let (ca, ana, asked, cert) = (at("ca"), at("ana"), at("asked"), at("asked/cert.pem"));
+    let (ca, ana, request_folder, cert) = (at("ca"), at("ana"), at("asked"), at("asked/cert.pem"));
     let request = at("asked/request.pem");
     for (words, changes) in [
         (&["pki", "init", &ca, "--cluster", "trial"][..], "ca"),
         (&["pki", "issue", &ca, ANA, &ana], "ana"),
-        (&["pki", "request", ANA, &asked], "asked"),
+        (&["pki", "request", ANA, &request_folder], "asked"),
         (&["pki", "sign", &ca, ANA, &request, &cert], "asked"),
     ] {
         let first = run(words);
-        assert_eq!(first.code, 0, "{}", first.err);
-        let before = held(&folder.path().join(changes));
+        assert_eq!(first.code, 0, "{}", first.stderr);
+        let before = folder_contents(&folder.path().join(changes));
         let again = run(words);
-        assert_eq!(again.code, 3, "{words:?}: {}", again.err);
-        assert!(again.err.contains("already exists"), "{}", again.err);
-        assert_eq!(held(&folder.path().join(changes)), before, "{words:?}");
+        assert_eq!(again.code, 3, "{words:?}: {}", again.stderr);
+        assert!(again.stderr.contains("already exists"), "{}", again.stderr);
+        assert_eq!(folder_contents(&folder.path().join(changes)), before, "{words:?}");
     }
     // A single existing file causes the refusal, and none of the other files is created.
     std::fs::create_dir(at("ben")).unwrap();
     std::fs::write(at("ben/ca.pem"), "mine").unwrap();
     assert_eq!(run(&["pki", "issue", &ca, ANA, &at("ben")]).code, 3);
-    assert_eq!(held(&folder.path().join("ben")).len(), 1);
+    assert_eq!(folder_contents(&folder.path().join("ben")).len(), 1);
 }
 
 #[test]
-fn a_check_says_what_is_wrong_and_what_to_do() {
+fn check_reports_a_revoked_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).display().to_string();
     run(&["pki", "init", &at("ca"), "--cluster", "trial"]);
@@ -79,5 +81,5 @@ fn a_check_says_what_is_wrong_and_what_to_do() {
     std::fs::copy(at("ca/crl.pem"), at("ana/crl.pem")).unwrap();
     let checked = run(&["pki", "check", &at("ana")]);
     assert_eq!(checked.code, 1);
-    assert!(checked.err.contains("is revoked"), "{}", checked.err);
+    assert!(checked.stderr.contains("is revoked"), "{}", checked.stderr);
 }

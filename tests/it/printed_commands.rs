@@ -32,17 +32,18 @@ enum Grammar {
 
 #[test]
 fn every_printed_command_parses() {
-    let (help, mut grammar) = (run(&["--help"]).out, Grammar::command());
+    let (help, mut grammar) = (run(&["--help"]).stdout, Grammar::command());
     let is_verb = |word: &str| help.lines().any(|line| line.starts_with(&format!("  {word} ")));
     let (mut count, mut wrong) = (0, Vec::new());
-    for file in sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
-        for words in commands(&std::fs::read_to_string(&file).unwrap()) {
+    for file in source_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
+        for words in extract_commands(&std::fs::read_to_string(&file).unwrap()) {
             if words.first().is_some_and(|word| is_verb(word))
                 && !FORMAT_TAGS.contains(&words.join(" ").as_str())
             {
                 count += 1;
                 let error = parse(&mut grammar, &words).err();
-                wrong.extend(error.map(|why| format!("{}: {words:?}: {why}", file.display())));
+                wrong
+                    .extend(error.map(|reason| format!("{}: {words:?}: {reason}", file.display())));
             }
         }
     }
@@ -51,8 +52,9 @@ fn every_printed_command_parses() {
 }
 
 #[test]
-fn wrong_advice_is_found() {
-    let accepts = |source: &str| parse(&mut Grammar::command(), &commands(source)[0]).is_ok();
+fn invalid_advice_is_detected() {
+    let accepts =
+        |source: &str| parse(&mut Grammar::command(), &extract_commands(source)[0]).is_ok();
     assert!(accepts("\"move it: cryptorun replication failover --tier {scope} \\\n --to REGION\""));
     for wrong in [
         "\"move it: cryptorun replication failover --tier {scope} \\\n --target REGION\"",
@@ -63,15 +65,15 @@ fn wrong_advice_is_found() {
     }
 }
 
-fn sources(folder: &Path) -> Vec<PathBuf> {
+fn source_files(folder: &Path) -> Vec<PathBuf> {
     let paths = folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let product = paths.filter(|path| path.file_stem().is_some_and(|it| it != "tests"));
-    let all = product.flat_map(|path| if path.is_dir() { sources(&path) } else { vec![path] });
+    let all = product.flat_map(|path| if path.is_dir() { source_files(&path) } else { vec![path] });
     all.filter(|path| path.extension().is_some_and(|it| it == "rs")).collect()
 }
 
 /// Returns the words after each `cryptorun` that follows a colon, a comma or a backtick, or begins a literal.
-fn commands(source: &str) -> Vec<Vec<String>> {
+fn extract_commands(source: &str) -> Vec<Vec<String>> {
     let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let lines = product.lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
     let joined = lines.map(|line| line.strip_suffix('\\').map_or(format!("{line}\n"), Into::into));
@@ -81,14 +83,14 @@ fn commands(source: &str) -> Vec<Vec<String>> {
         let is_advice = before.ends_with([':', ',', '`', '"']) || before.ends_with("see");
         let rest = text[at + name.len()..].split(['"', '`', ',', ';', '\\', '>', '·']).next()?;
         (is_advice && !before.ends_with("warning:"))
-            .then(|| rest.split_whitespace().map(word).collect())
+            .then(|| rest.split_whitespace().map(normalize_word).collect())
     };
     text.match_indices("cryptorun ").filter_map(command).collect()
 }
 
 /// Replaces a value such as `{scope}` or `REGION` with the placeholder. Strips a `{…}` suffix from a word, since it
 /// stands for optional arguments.
-fn word(written: &str) -> String {
+fn normalize_word(written: &str) -> String {
     let is_value = written.starts_with(|c: char| c == '{' || c.is_ascii_uppercase());
     if is_value { PLACEHOLDER } else { written.split('{').next().unwrap() }.to_owned()
 }
@@ -97,8 +99,8 @@ fn parse(grammar: &mut clap::Command, words: &[String]) -> Result<(), String> {
     if grammar.find_subcommand(&words[0]).is_none() {
         // Only the binary can parse this subcommand. `--help` makes it exit after parsing.
         let words: Vec<&str> = words.iter().map(String::as_str).chain(["--help"]).collect();
-        let ran = run(&words);
-        return if ran.code == 0 { Ok(()) } else { Err(ran.err) };
+        let output = run(&words);
+        return if output.code == 0 { Ok(()) } else { Err(output.stderr) };
     }
     let mut line: Vec<&str> =
         ["cryptorun"].into_iter().chain(words.iter().map(String::as_str)).collect();

@@ -3,42 +3,42 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-pub struct Ran {
+pub struct ProgramOutput {
     pub code: i32,
-    pub out: String,
-    pub err: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
-impl From<Output> for Ran {
+impl From<Output> for ProgramOutput {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
-            out: String::from_utf8_lossy(&output.stdout).into_owned(),
-            err: String::from_utf8_lossy(&output.stderr).into_owned(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         }
     }
 }
 
 /// Returns a command for the program under test, without the caller's `CRYPTORUN_*` variables or configuration.
-pub fn cryptorun(words: &[&str]) -> Command {
+pub fn cryptorun(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cryptorun"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CRYPTORUN_")) {
         command.env_remove(name);
     }
     command
-        .args(words)
+        .args(args)
         .env("NO_COLOR", "1")
         .env("XDG_CONFIG_HOME", "/nonexistent")
         .stdin(Stdio::null());
     command
 }
 
-pub fn run(words: &[&str]) -> Ran {
-    cryptorun(words).output().expect("the program can be run").into()
+pub fn run(args: &[&str]) -> ProgramOutput {
+    cryptorun(args).output().expect("the program can be run").into()
 }
 
 /// Writes a text file into `folder` and returns its path.
-pub fn file(folder: &Path, name: &str, text: &str) -> String {
+pub fn write_file(folder: &Path, name: &str, text: &str) -> String {
     let path = folder.join(name);
     std::fs::write(&path, text).expect("a temporary file can be written");
     path.display().to_string()

@@ -1,6 +1,6 @@
 //! Tests that a worker reaches a venue through `HTTPS_PROXY`, with a private CA, over TLS 1.2.
 
-use crate::program::{cryptorun, file, run};
+use crate::program::{cryptorun, run, write_file};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -79,12 +79,12 @@ fn stream_and_rest_use_the_proxy_a_private_ca_and_tls_1_2() {
         no_node.local_addr().unwrap()
     );
     let mut command =
-        cryptorun(&["worker", "--config", &file(folder.path(), "worker.yaml", &config)]);
+        cryptorun(&["worker", "--config", &write_file(folder.path(), "worker.yaml", &config)]);
     for name in ["NO_PROXY", "no_proxy", "https_proxy", "ALL_PROXY", "all_proxy", "SSL_CERT_DIR"] {
         command.env_remove(name);
     }
     command.env("HTTPS_PROXY", format!("http://ana:secret@{}", proxy.local_addr().unwrap()));
-    command.env("SSL_CERT_FILE", file(folder.path(), "private-ca.pem", &ca));
+    command.env("SSL_CERT_FILE", write_file(folder.path(), "private-ca.pem", &ca));
     let (sender, seen) = mpsc::channel();
     std::thread::spawn(move || {
         for socket in proxy.incoming().flatten() {

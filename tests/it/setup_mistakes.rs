@@ -1,6 +1,6 @@
 //! Tests that `config check` or `doctor` names the cause of each common setup mistake.
 
-use crate::site::{EAST, Site};
+use crate::site::{DeploymentFolder, EAST_BUNDLE};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 
@@ -12,11 +12,11 @@ const CHECK: &str = "config check deploy.yaml deploy/cluster.yaml deploy/hosts/u
 const DOCTOR: &str = "doctor deploy/hosts/us-east-1";
 
 /// A function that makes the mistake, the command that detects it, and the expected exit code and message.
-type Mistake = (fn(&Site), &'static str, i32, &'static str);
+type Mistake = (fn(&DeploymentFolder), &'static str, i32, &'static str);
 
-fn use_for_the_node(site: &Site, folder: &str) {
+fn copy_certificate_to_node(site: &DeploymentFolder, folder: &str) {
     for name in ["cert.pem", "key.pem"] {
-        site.copy(&format!("deploy/hosts/{folder}/{name}"), &format!("{EAST}/node/{name}"));
+        site.copy(&format!("deploy/hosts/{folder}/{name}"), &format!("{EAST_BUNDLE}/node/{name}"));
     }
 }
 
@@ -75,19 +75,24 @@ const MISTAKES: &[Mistake] = &[
     ),
     (|site| site.append(WORKER, "log: cryptorun_wroker=debug\n"), CHECK, 1, "cryptorun_wroker"),
     (
-        |site| use_for_the_node(site, "us-west-2/node"),
+        |site| copy_certificate_to_node(site, "us-west-2/node"),
         CHECK,
         1,
         "node/us-west-2/2, not for node 1 in us-east-1",
     ),
     (
-        |site| use_for_the_node(site, "us-east-1/worker"),
+        |site| copy_certificate_to_node(site, "us-east-1/worker"),
         CHECK,
         1,
         "w-us-east-1, not for node 1 in us-east-1",
     ),
     (
-        |site| site.copy(&format!("{EAST}/worker/key.pem"), &format!("{EAST}/node/key.pem")),
+        |site| {
+            site.copy(
+                &format!("{EAST_BUNDLE}/worker/key.pem"),
+                &format!("{EAST_BUNDLE}/node/key.pem"),
+            )
+        },
         CHECK,
         1,
         "node/key.pem",
@@ -96,9 +101,9 @@ const MISTAKES: &[Mistake] = &[
     (|site| site.edit(NODE, "node/cert.pem", "node.pem"), DOCTOR, 1, "tls.cert: cannot read"),
     (
         |site| {
-            site.ok("pki init other --cluster prod");
-            site.copy("other/ca.pem", &format!("{EAST}/ca.pem"));
-            site.copy("other/crl.pem", &format!("{EAST}/crl.pem"));
+            site.run_ok("pki init other --cluster prod");
+            site.copy("other/ca.pem", &format!("{EAST_BUNDLE}/ca.pem"));
+            site.copy("other/crl.pem", &format!("{EAST_BUNDLE}/crl.pem"));
         },
         CHECK,
         1,
@@ -107,7 +112,8 @@ const MISTAKES: &[Mistake] = &[
     (
         |site| {
             let readable = std::fs::Permissions::from_mode(0o644);
-            std::fs::set_permissions(site.path(&format!("{EAST}/node/key.pem")), readable).unwrap();
+            std::fs::set_permissions(site.path(&format!("{EAST_BUNDLE}/node/key.pem")), readable)
+                .unwrap();
         },
         CHECK,
         1,
@@ -121,13 +127,13 @@ const MISTAKES: &[Mistake] = &[
 fn each_mistake_is_named() {
     let mut missed = String::new();
     for (mistake, command, code, cause) in MISTAKES {
-        let site = Site::rendered();
+        let site = DeploymentFolder::rendered();
         mistake(&site);
-        let ran = site.run(command);
-        if ran.code != *code || !ran.out.contains(cause) {
+        let output = site.run(command);
+        if output.code != *code || !output.stdout.contains(cause) {
             missed += &format!(
                 "expected exit {code} and {cause:?}, got exit {}:\n{}{}\n",
-                ran.code, ran.out, ran.err
+                output.code, output.stdout, output.stderr
             );
         }
     }
@@ -135,15 +141,15 @@ fn each_mistake_is_named() {
 }
 
 #[test]
-fn a_port_in_use_is_named_with_a_way_to_find_its_user() {
-    let site = Site::rendered();
+fn busy_port_error_suggests_how_to_find_the_process() {
+    let site = DeploymentFolder::rendered();
     let other_program = TcpListener::bind(format!("{}1:0", site.network)).unwrap();
     let address = other_program.local_addr().unwrap();
     site.edit(NODE, "1:7401", &format!("1:{}", address.port()));
-    let said = site.exits(1, DOCTOR);
+    let output = site.run_expecting(1, DOCTOR);
     assert!(
-        said.contains(&format!("listen.raft: cannot listen on {address}"))
-            && said.contains("ss -ltnp"),
-        "{said}"
+        output.contains(&format!("listen.raft: cannot listen on {address}"))
+            && output.contains("ss -ltnp"),
+        "{output}"
     );
 }

@@ -1,38 +1,38 @@
 //! Tests that the files shipped in `config/` are valid and consistent with the code and the manual.
 
-use crate::program::{file, run};
+use crate::program::{run, write_file};
 use cryptorun_platform::metrics::DECLARED;
 use std::collections::BTreeSet;
 use std::path::Path;
 
 #[test]
-fn the_shipped_files_are_valid_and_fit_together() {
+fn shipped_files_are_valid_and_consistent() {
     let paths = ["node", "worker", "cluster", "data_sources"]
         .map(|name| format!("{}/config/{name}.yaml", env!("CARGO_MANIFEST_DIR")));
-    let ran = run(&[&["config", "check"], &paths.each_ref().map(String::as_str)[..]].concat());
-    assert_eq!(ran.code, 0, "{}{}", ran.out, ran.err);
+    let output = run(&[&["config", "check"], &paths.each_ref().map(String::as_str)[..]].concat());
+    assert_eq!(output.code, 0, "{}{}", output.stdout, output.stderr);
     // The example certificates do not exist here.
     assert!(
-        ran.out.lines().all(|line| !line.contains("note:") || line.contains("tls.")),
+        output.stdout.lines().all(|line| !line.contains("note:") || line.contains("tls.")),
         "{}",
-        ran.out
+        output.stdout
     );
 }
 
 #[test]
-fn all_problems_of_a_file_are_told_at_once_with_examples() {
+fn all_problems_in_a_file_are_reported_together() {
     let folder = tempfile::tempdir().unwrap();
-    let path = file(folder.path(), "node.yaml", "node: 0\nregoin: us-east-1\ndata: /tmp/x\n");
-    let ran = run(&["config", "check", &path]);
-    assert_eq!(ran.code, 1, "{}{}", ran.out, ran.err);
-    let said = format!("{}{}", ran.out, ran.err);
+    let path = write_file(folder.path(), "node.yaml", "node: 0\nregoin: us-east-1\ndata: /tmp/x\n");
+    let output = run(&["config", "check", &path]);
+    assert_eq!(output.code, 1, "{}{}", output.stdout, output.stderr);
+    let text = format!("{}{}", output.stdout, output.stderr);
     for key in ["node", "regoin", "region", "tls"] {
-        assert!(said.contains(key), "{key} is not named in: {said}");
+        assert!(text.contains(key), "{key} is not named in: {text}");
     }
 }
 
 /// Returns a shipped file, after checking that every metric in it is declared.
-fn with_declared_metrics(path: &str) -> String {
+fn read_and_check_metrics(path: &str) -> String {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
     let declared: Vec<&str> = DECLARED.iter().map(|(name, ..)| *name).collect();
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
@@ -47,14 +47,14 @@ fn with_declared_metrics(path: &str) -> String {
 
 #[test]
 fn the_dashboard_is_json_and_uses_declared_metrics() {
-    let text = with_declared_metrics("config/grafana/dashboard.json");
+    let text = read_and_check_metrics("config/grafana/dashboard.json");
     serde_json::from_str::<serde_json::Value>(&text).unwrap();
 }
 
 #[test]
 fn alerts_use_declared_metrics_and_existing_runbooks() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let rules = with_declared_metrics("config/prometheus/alerts.yaml");
+    let rules = read_and_check_metrics("config/prometheus/alerts.yaml");
     let links: Vec<&str> =
         rules.lines().filter_map(|l| l.trim().strip_prefix("runbook: ")).collect();
     assert!(links.len() > 15, "{links:?}");
@@ -64,7 +64,7 @@ fn alerts_use_declared_metrics_and_existing_runbooks() {
 }
 
 #[test]
-fn the_documented_alertmanager_routes_match_every_severity_that_needs_an_operator() {
+fn documented_alertmanager_routes_cover_every_actionable_severity() {
     let read = |path: &str| {
         std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
     };

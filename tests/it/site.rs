@@ -1,19 +1,19 @@
 //! A test fixture: a temporary operator's folder with a deployment file.
 
-use crate::program::{Ran, cryptorun};
+use crate::program::{ProgramOutput, cryptorun};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 
-pub const EAST: &str = "deploy/hosts/us-east-1";
+pub const EAST_BUNDLE: &str = "deploy/hosts/us-east-1";
 
-pub struct Site {
+pub struct DeploymentFolder {
     folder: tempfile::TempDir,
     /// The address prefix of the hosts, which append 1, 2 and 3. Each fixture has its own loopback addresses.
     pub network: String,
 }
 
-impl Site {
+impl DeploymentFolder {
     /// Runs `deploy init` and fills in the hosts.
     pub fn new() -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(1);
@@ -23,7 +23,7 @@ impl Site {
             NEXT.fetch_add(1, Ordering::Relaxed)
         );
         let site = Self { folder: tempfile::tempdir().unwrap(), network };
-        site.ok("deploy init");
+        site.run_ok("deploy init");
         for host in 1..=3 {
             site.edit(
                 "deploy.yaml",
@@ -39,7 +39,7 @@ impl Site {
 
     pub fn rendered() -> Self {
         let site = Self::new();
-        site.ok("deploy render");
+        site.run_ok("deploy render");
         site
     }
 
@@ -65,21 +65,21 @@ impl Site {
         std::fs::copy(self.path(from), self.path(to)).unwrap();
     }
 
-    pub fn run(&self, line: &str) -> Ran {
+    pub fn run(&self, line: &str) -> ProgramOutput {
         let mut command = cryptorun(&line.split(' ').collect::<Vec<_>>());
         command.current_dir(self.folder.path()).env("XDG_CONFIG_HOME", self.path("config"));
         command.output().unwrap().into()
     }
 
-    pub fn ok(&self, line: &str) -> String {
-        self.exits(0, line)
+    pub fn run_ok(&self, line: &str) -> String {
+        self.run_expecting(0, line)
     }
 
     /// Runs a command, asserts its exit code, and returns stdout followed by stderr.
-    pub fn exits(&self, code: i32, line: &str) -> String {
-        let ran = self.run(line);
-        assert_eq!(ran.code, code, "{line}: {}{}", ran.out, ran.err);
-        ran.out + &ran.err
+    pub fn run_expecting(&self, code: i32, line: &str) -> String {
+        let output = self.run(line);
+        assert_eq!(output.code, code, "{line}: {}{}", output.stdout, output.stderr);
+        output.stdout + &output.stderr
     }
 
     /// Returns every rendered file with its content.

@@ -15,7 +15,7 @@ fn the_version_names_the_release_the_commit_and_the_cluster_versions() {
     };
     let (release, Versions { min, max }) = (env!("CARGO_PKG_VERSION"), Versions::OWN);
     assert_eq!(
-        run(&["--version"]).out,
+        run(&["--version"]).stdout,
         format!("cryptorun {release} (commit {commit}, cluster versions {min} to {max})\n")
     );
     let read = |page: &str| std::fs::read_to_string(root.join(page)).unwrap();

@@ -3,13 +3,13 @@
 //! One cluster of three regions, with workers and a venue, is measured, given ten times the history, and measured
 //! again. The history is generated through the API, from cancelled switchover requests and pauses.
 
-use super::{Grows, Options, Row, SIZES, Size};
+use super::{AllowedGrowth, HistorySize, Options, Row, SIZES};
 use crate::BenchError;
 use crate::machine::resident_mib;
 use crate::ours;
 use crate::report::median;
-use cryptorun_control::api::simulate_elsewhere;
-use cryptorun_control::history::{History, Line, LineBody, Records};
+use cryptorun_control::api::simulate_offline;
+use cryptorun_control::history::{HistoryLine, LineBody, Records, ReportHistory};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{LogTime, Millis, WallTime};
@@ -37,31 +37,31 @@ const MEMORY: &str = "a node's memory, MB";
 const SIMULATE: &str = "simulate a day, ms";
 const VERIFY: &str = "audit verify, ms";
 /// Each row's label and allowed growth.
-const ROWS: [(&str, Grows); 7] = [
-    (PAUSE, Grows::Not),
-    (COMMAND, Grows::Not),
-    (STATUS, Grows::Not),
-    (START, Grows::Not),
-    (MEMORY, Grows::Not),
-    (SIMULATE, Grows::Linearly),
-    (VERIFY, Grows::Linearly),
+const ROWS: [(&str, AllowedGrowth); 7] = [
+    (PAUSE, AllowedGrowth::Constant),
+    (COMMAND, AllowedGrowth::Constant),
+    (STATUS, AllowedGrowth::Constant),
+    (START, AllowedGrowth::Constant),
+    (MEMORY, AllowedGrowth::Constant),
+    (SIMULATE, AllowedGrowth::Linear),
+    (VERIFY, AllowedGrowth::Linear),
 ];
 
 /// Number of commands in flight while history is generated.
-const AT_ONCE: usize = 32;
-const WITHIN: Duration = Duration::from_secs(60);
+const CONCURRENCY: usize = 32;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Wait after generating history, because snapshots and history files are still being written after the last response.
-const SETTLED_AFTER: Duration = Duration::from_secs(10);
+const SETTLE_DELAY: Duration = Duration::from_secs(10);
 /// Wait after a restart until the node has freed the memory that it needed only for startup.
-const STARTED_AFTER: Duration = Duration::from_secs(3);
+const STARTUP_DELAY: Duration = Duration::from_secs(3);
 
 /// Measures each selected row at both [`SIZES`].
-pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
-    let wanted: Vec<_> = ROWS.into_iter().filter(|(what, _)| options.wants(what)).collect();
+pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
+    let wanted: Vec<_> = ROWS.into_iter().filter(|(label, _)| options.selects_row(label)).collect();
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let lab = ours::at_work(options.place.lab("growth")).await?;
+    let lab = ours::start_full_lab(options.place.lab("growth")).await?;
     let measured = measure(&lab, options, &wanted).await;
     lab.stop().await;
     measured
@@ -70,22 +70,23 @@ pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
 async fn measure(
     lab: &Lab,
     options: &Options,
-    wanted: &[(&'static str, Grows)],
+    wanted: &[(&'static str, AllowedGrowth)],
 ) -> Result<Vec<Row>, BenchError> {
-    let people = People { lab, ana: Operator::new(lab, "ana")?, ben: Operator::new(lab, "ben")? };
+    let driver =
+        ClusterDriver { lab, ana: Operator::new(lab, "ana")?, ben: Operator::new(lab, "ben")? };
     let mut rows: Vec<Row> = Vec::new();
-    for (what, grows) in wanted {
-        rows.push(Row { what, figures: [0.0; 2], grows: *grows });
+    for (label, grows) in wanted {
+        rows.push(Row { label, values: [0.0; 2], allowed_growth: *grows });
     }
     for (at, size) in SIZES.iter().enumerate() {
-        people.live_through(size).await?;
-        tokio::time::sleep(SETTLED_AFTER).await;
+        driver.generate_history(size).await?;
+        tokio::time::sleep(SETTLE_DELAY).await;
         for row in &mut rows {
             let mut figures = Vec::new();
             for _ in 0..options.rounds {
-                figures.push(people.figure(row.what).await?);
+                figures.push(driver.measure_row(row.label).await?);
             }
-            row.figures[at] = median(figures);
+            row.values[at] = median(figures);
         }
     }
     Ok(rows)
@@ -98,36 +99,40 @@ fn other_region(scope: &ScopeStatus) -> &'static str {
 }
 
 /// Drives the lab's cluster as two users, enough to approve a switchover.
-struct People<'l> {
+struct ClusterDriver<'l> {
     lab: &'l Lab,
     ana: Operator,
     ben: Operator,
 }
 
-impl People<'_> {
+impl ClusterDriver<'_> {
     /// Adds promotions and audit entries until the cluster's history reaches `size`.
-    async fn live_through(&self, size: &Size) -> Result<(), BenchError> {
-        let had = self.ana.promotions().await.map_err(|e| BenchError::answer("promotions", e))?;
+    async fn generate_history(&self, size: &HistorySize) -> Result<(), BenchError> {
+        let existing =
+            self.ana.promotions().await.map_err(|e| BenchError::bad_response("promotions", e))?;
         let to = other_region(&self.scope().await?);
-        for _ in had.len()..size.promotions {
-            let id = self.ask(to).await?;
-            let word = ReasonRequest { reason: Some("not now".to_owned()) };
+        for _ in existing.len()..size.promotions {
+            let id = self.request_switchover(to).await?;
+            let body = ReasonRequest { reason: Some("not now".to_owned()) };
             let _: Accepted =
-                post(&self.ana, &format!("/v1/promotions/{id}/cancel"), &word).await?;
+                post(&self.ana, &format!("/v1/promotions/{id}/cancel"), &body).await?;
         }
         let page: AuditPage = get(&self.ana, "/v1/audit?from=1&limit=1").await?;
         let missing = (size.audit as u64).saturating_sub(page.end.seq);
         let pauses = stream::iter(0..missing).map(|_| self.pause());
-        pauses.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        pauses.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
         Ok(())
     }
 
     /// Runs a CLI command and returns an error unless it exits with 0.
-    async fn types(&self, words: &[&str]) -> Result<(), BenchError> {
-        let said = self.ana.types(words).await?;
-        match said.code {
+    async fn run_cli(&self, words: &[&str]) -> Result<(), BenchError> {
+        let output = self.ana.run_cli(words).await?;
+        match output.code {
             0 => Ok(()),
-            code => Err(BenchError::answer(words.join(" "), format!("exit {code}: {}", said.err))),
+            code => Err(BenchError::bad_response(
+                words.join(" "),
+                format!("exit {code}: {}", output.stderr),
+            )),
         }
     }
 
@@ -142,7 +147,7 @@ impl People<'_> {
     }
 
     /// Requests a switchover and returns the promotion id.
-    async fn ask(&self, to: &str) -> Result<String, BenchError> {
+    async fn request_switchover(&self, to: &str) -> Result<String, BenchError> {
         let request = PromotionRequest {
             kind: None,
             tier: Tier::Warm,
@@ -157,20 +162,22 @@ impl People<'_> {
         let accepted: Accepted = post(&self.ana, "/v1/promotions", &request).await?;
         match accepted.outcome {
             Outcome::Promotion { id, .. } => Ok(id.to_string()),
-            other => Err(BenchError::answer("a request", format!("{other:?}"))),
+            other => Err(BenchError::bad_response("a request", format!("{other:?}"))),
         }
     }
 
     /// Takes one measurement of the row in [`ROWS`] with the given label.
-    async fn figure(&self, what: &str) -> Result<f64, BenchError> {
-        match what {
+    async fn measure_row(&self, label: &str) -> Result<f64, BenchError> {
+        match label {
             PAUSE => self.switchover().await,
-            COMMAND => often(async || timed(self.pause()).await).await,
-            STATUS => often(async || timed(get::<Status>(&self.ana, "/v1/status")).await).await,
+            COMMAND => median_of_runs(async || timed(self.pause()).await).await,
+            STATUS => {
+                median_of_runs(async || timed(get::<Status>(&self.ana, "/v1/status")).await).await
+            }
             START => self.restart().await,
             MEMORY => self.memory().await,
             SIMULATE => self.simulate().await,
-            _ => timed(self.types(&["audit", "verify"])).await,
+            _ => timed(self.run_cli(&["audit", "verify"])).await,
         }
     }
 
@@ -182,20 +189,23 @@ impl People<'_> {
     async fn switchover(&self) -> Result<f64, BenchError> {
         let scope = self.scope().await?;
         if scope.pause.is_some() {
-            self.types(&["replication", "resume", "--tier", "warm"]).await?;
+            self.run_cli(&["replication", "resume", "--tier", "warm"]).await?;
         }
-        let id = self.ask(other_region(&scope)).await?;
+        let id = self.request_switchover(other_region(&scope)).await?;
         let path = format!("/v1/promotions/{id}");
-        let word = ReasonRequest::default();
-        let _: Accepted = post(&self.ben, &format!("{path}/approve"), &word).await?;
+        let body = ReasonRequest::default();
+        let _: Accepted = post(&self.ben, &format!("{path}/approve"), &body).await?;
         let begun = SystemClock.boot();
         loop {
             let now: PromotionStatus = get(&self.ana, &path).await?;
             let pause = now.promotion.measured.write_pause_ms;
             match pause.filter(|_| now.promotion.ended.is_some()) {
                 Some(pause) => return Ok(pause as f64),
-                None if SystemClock.boot() - begun > WITHIN => {
-                    return Err(BenchError::answer(path, "the scope did not move in a minute"));
+                None if SystemClock.boot() - begun > WAIT_TIMEOUT => {
+                    return Err(BenchError::bad_response(
+                        path,
+                        "the scope did not move in a minute",
+                    ));
                 }
                 None => tokio::time::sleep(Duration::from_millis(100)).await,
             }
@@ -204,16 +214,16 @@ impl People<'_> {
 
     /// Kills a follower node, restarts it, and returns the ms until it responds again.
     async fn restart(&self) -> Result<f64, BenchError> {
-        let broken = |e| BenchError::cannot("a node", e);
-        let process = self.lab.sites[2].node_process();
-        self.lab.supervisor.kill(&process, KillSignal::Kill, true).map_err(broken)?;
+        let to_error = |e| BenchError::failed("a node", e);
+        let process = self.lab.sites[2].node_process_name();
+        self.lab.supervisor.kill(&process, KillSignal::Kill, true).map_err(to_error)?;
         let down = |now: &cryptorun_lab::protocol::ProcessStatus| now.pid.is_none();
-        self.lab.supervisor.until(&process, down).await.map_err(broken)?;
+        self.lab.supervisor.wait_until(&process, down).await.map_err(to_error)?;
         let begun = SystemClock.boot();
-        self.lab.supervisor.start_again(&process).map_err(broken)?;
-        while self.ana.get_at::<Status>(2, "/v1/status?consistency=stale").await.is_err() {
-            if SystemClock.boot() - begun > WITHIN {
-                return Err(BenchError::answer(process, "it does not answer after a minute"));
+        self.lab.supervisor.start_again(&process).map_err(to_error)?;
+        while self.ana.get_from_node::<Status>(2, "/v1/status?consistency=stale").await.is_err() {
+            if SystemClock.boot() - begun > WAIT_TIMEOUT {
+                return Err(BenchError::bad_response(process, "it does not answer after a minute"));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -224,11 +234,12 @@ impl People<'_> {
     /// commands.
     async fn memory(&self) -> Result<f64, BenchError> {
         self.restart().await?;
-        tokio::time::sleep(STARTED_AFTER).await;
-        let process = self.lab.sites[2].node_process();
+        tokio::time::sleep(STARTUP_DELAY).await;
+        let process = self.lab.sites[2].node_process_name();
         let children = self.lab.supervisor.status();
         let pid = children.into_iter().find(|child| child.name == process).and_then(|it| it.pid);
-        pid.and_then(resident_mib).ok_or_else(|| BenchError::answer(process, "it is not there"))
+        pid.and_then(resident_mib)
+            .ok_or_else(|| BenchError::bad_response(process, "it is not there"))
     }
 
     /// Returns the ms that this process takes to simulate an idle day, starting from the cluster's full state.
@@ -237,17 +248,18 @@ impl People<'_> {
         let window = format!("since={}&until={now}", now - Millis::secs(2));
         let found: Incident = get(&self.ana, &format!("/v1/incident?{window}")).await?;
         let lines = found.days.values().flatten();
-        let mut lines = lines.filter_map(|line| serde_json::from_str::<Line>(line).ok());
+        let mut lines = lines.filter_map(|line| serde_json::from_str::<HistoryLine>(line).ok());
         let whole = lines.find_map(|line| match line.what {
             LineBody::Records(records) if records.whole && records.cluster.is_some() => {
                 Some(*records)
             }
             _ => None,
         });
-        let whole = whole.ok_or_else(|| BenchError::answer("an incident", "it has no records"))?;
+        let whole =
+            whole.ok_or_else(|| BenchError::bad_response("an incident", "it has no records"))?;
         let folder = self.lab.folder.join("a-day");
-        let wrong = |e| BenchError::cannot("a day of history", e);
-        let (start, end) = a_quiet_day(&folder, whole).map_err(wrong)?;
+        let to_error = |e| BenchError::failed("a day of history", e);
+        let (start, end) = write_idle_day(&folder, whole).map_err(to_error)?;
         let request = SimulationRequest {
             tier: Tier::Warm,
             group: "global".to_owned(),
@@ -258,25 +270,25 @@ impl People<'_> {
             policy: None,
         };
         let begun = SystemClock.boot();
-        let found = simulate_elsewhere(&folder, &request);
+        let found = simulate_offline(&folder, &request);
         let took = SystemClock.boot() - begun;
-        found.map(|_| millis(took)).map_err(|why| BenchError::answer("simulate", why))
+        found.map(|_| millis(took)).map_err(|cause| BenchError::bad_response("simulate", cause))
     }
 }
 
 /// Writes one day of history that has only reports and renewals, and returns its time range.
-fn a_quiet_day(folder: &Path, mut records: Records) -> std::io::Result<(WallTime, WallTime)> {
-    const EVERY: u64 = 5_000;
-    const A_DAY: u64 = 86_400_000;
+fn write_idle_day(folder: &Path, mut records: Records) -> std::io::Result<(WallTime, WallTime)> {
+    const INTERVAL_MS: u64 = 5_000;
+    const DAY_MS: u64 = 86_400_000;
     if folder.exists() {
         std::fs::remove_dir_all(folder)?;
     }
     std::fs::create_dir_all(folder)?;
-    let history = History::open(Arc::new(RealDisk::new(folder.to_owned())), u64::MAX)?;
-    let start = WallTime(records.clock.now.wall.0 / A_DAY * A_DAY);
-    for passed in (0..A_DAY).step_by(EVERY as usize) {
+    let history = ReportHistory::open(Arc::new(RealDisk::new(folder.to_owned())), u64::MAX)?;
+    let start = WallTime(records.clock.now.wall.0 / DAY_MS * DAY_MS);
+    for passed in (0..DAY_MS).step_by(INTERVAL_MS as usize) {
         let at = start + Millis(passed);
-        let line = Line { at, what: LineBody::Records(Box::new(records.clone())) };
+        let line = HistoryLine { at, what: LineBody::Records(Box::new(records.clone())) };
         history.append(&line)?;
         if records.whole {
             (records.whole, records.cluster) = (false, None);
@@ -284,18 +296,18 @@ fn a_quiet_day(folder: &Path, mut records: Records) -> std::io::Result<(WallTime
             records.promotions.clear();
         }
         records.index += 100;
-        records.clock.now.log = later(records.clock.now.log, EVERY);
+        records.clock.now.log = later(records.clock.now.log, INTERVAL_MS);
         records.clock.now.wall = at;
         for region in &mut records.regions {
             region.report.wall = at;
-            region.reported_at = region.reported_at.map(|last| later(last, EVERY));
+            region.reported_at = region.reported_at.map(|last| later(last, INTERVAL_MS));
         }
         for session in &mut records.sessions {
             session.renew_seq += 10;
-            session.renewed_at = later(session.renewed_at, EVERY);
+            session.renewed_at = later(session.renewed_at, INTERVAL_MS);
         }
     }
-    Ok((start + Millis(1), start + Millis(A_DAY - 1)))
+    Ok((start + Millis(1), start + Millis(DAY_MS - 1)))
 }
 
 fn later(at: LogTime, span: u64) -> LogTime {
@@ -313,7 +325,9 @@ async fn timed<T>(work: impl Future<Output = Result<T, BenchError>>) -> Result<f
 }
 
 /// Returns the median of 25 runs, because a measurement of about a millisecond varies by as much.
-async fn often(work: impl AsyncFn() -> Result<f64, BenchError>) -> Result<f64, BenchError> {
+async fn median_of_runs(
+    work: impl AsyncFn() -> Result<f64, BenchError>,
+) -> Result<f64, BenchError> {
     let mut figures = Vec::new();
     for _ in 0..25 {
         figures.push(work().await?);
@@ -321,22 +335,22 @@ async fn often(work: impl AsyncFn() -> Result<f64, BenchError>) -> Result<f64, B
     Ok(median(figures))
 }
 
-async fn get<A: DeserializeOwned>(who: &Operator, path: &str) -> Result<A, BenchError> {
-    who.get_at(0, path).await.map_err(|e| BenchError::answer(path, e))
+async fn get<A: DeserializeOwned>(operator: &Operator, path: &str) -> Result<A, BenchError> {
+    operator.get_from_node(0, path).await.map_err(|e| BenchError::bad_response(path, e))
 }
 
 async fn post<A: DeserializeOwned>(
-    who: &Operator,
+    operator: &Operator,
     path: &str,
     body: &impl Serialize,
 ) -> Result<A, BenchError> {
-    let wrong = |why: String| BenchError::answer(path, why);
+    let to_error = |cause: String| BenchError::bad_response(path, cause);
     let key = format!("{:032x}", rand());
-    let body = serde_json::to_vec(body).map_err(|e| wrong(e.to_string()))?;
-    let (code, answer) = who.post(0, path, &key, body).await.map_err(wrong)?;
+    let body = serde_json::to_vec(body).map_err(|e| to_error(e.to_string()))?;
+    let (code, response) = operator.post(0, path, &key, body).await.map_err(to_error)?;
     match code {
-        200..300 => serde_json::from_slice(&answer).map_err(|e| wrong(e.to_string())),
-        _ => Err(wrong(format!("{code} {}", String::from_utf8_lossy(&answer)))),
+        200..300 => serde_json::from_slice(&response).map_err(|e| to_error(e.to_string())),
+        _ => Err(to_error(format!("{code} {}", String::from_utf8_lossy(&response)))),
     }
 }
 

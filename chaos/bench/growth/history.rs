@@ -3,8 +3,8 @@
 //!
 //! As in `worker.rs`, the measurements run in a different process from the one that wrote the table.
 
-use super::worker::{empty_folder, grant, look_in_turns, since};
-use super::{Grows, Options, Row};
+use super::worker::{elapsed_ms, empty_folder, grant, measure_interleaved};
+use super::{AllowedGrowth, Options, Row};
 use crate::BenchError;
 use crate::machine::resident_mib;
 use crate::report::median;
@@ -18,18 +18,18 @@ use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::net::NoPeers;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_worker::ingest::feed::{FeedEvent, Via};
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
 use cryptorun_worker::replication::peers::Regions;
-use cryptorun_worker::scope::tier::{EventReader as _, PendingWrite, Tier as _};
+use cryptorun_worker::scope::tier::{EventReader as _, PendingWrite, TierWriter as _};
 use cryptorun_worker::storage::event_log::{EventLog, EventLogSettings};
 use cryptorun_worker::storage::fenced_log::fence::Sink;
-use cryptorun_worker::storage::fenced_log::record::{Header, Kind, Record};
+use cryptorun_worker::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
 use cryptorun_worker::tiers::cold::TRADES;
 use cryptorun_worker::tiers::cold::copier::Copier;
 use cryptorun_worker::tiers::cold::folder::Folder;
-use cryptorun_worker::tiers::cold::versions::{Entry, Versions};
+use cryptorun_worker::tiers::cold::versions::{SharedVersionStore, VersionEntry};
 use cryptorun_worker::tiers::cold::writer::TableWriter;
 use cryptorun_worker::tiers::store::{self, TierStore};
 use serde::{Deserialize, Serialize};
@@ -40,34 +40,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Directory name of the cold scope.
-pub const FOLDER: &str = "cold-global";
+pub const SCOPE_DIR: &str = "cold-global";
 /// The two history lengths in days: ten weeks and two years.
 const DAYS: [u64; 2] = [73, 730];
-const A_DAY: u64 = 480;
-const SINGLE: u64 = 3 * A_DAY;
-const EVERY_MS: u64 = 180_000;
-const MERGED_TOGETHER: u64 = 32;
-const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const VERSIONS_PER_DAY: u64 = 480;
+const UNBATCHED_VERSIONS: u64 = 3 * VERSIONS_PER_DAY;
+const VERSION_INTERVAL_MS: u64 = 180_000;
+const COMPACTION_GROUP_SIZE: u64 = 32;
+const RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The results of one measurement process.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Figures {
+pub struct TableMetrics {
     start_ms: f64,
     memory_mib: f64,
     version_ms: f64,
 }
 
-type Of = fn(&Figures) -> f64;
+type MetricGetter = fn(&TableMetrics) -> f64;
 
-const ROWS: [(&str, Of); 3] = [
+const ROWS: [(&str, MetricGetter); 3] = [
     ("a worker opens a table's versions, ms", |it| it.start_ms),
     ("memory of a worker that has opened them, MiB", |it| it.memory_mib),
     ("a new holder's first version, ms", |it| it.version_ms),
 ];
 
 /// Measures each selected row at both history lengths in [`DAYS`].
-pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
-    let wanted: Vec<_> = ROWS.into_iter().filter(|(what, _)| options.wants(what)).collect();
+pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
+    let wanted: Vec<_> = ROWS.into_iter().filter(|(label, _)| options.selects_row(label)).collect();
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
@@ -77,53 +77,53 @@ pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
         fill(&folder, days).await?;
         folders.push(folder);
     }
-    let looks: Vec<Vec<Figures>> = look_in_turns(&folders, options.rounds)?;
-    let row = |(what, of)| Row {
-        what,
-        figures: [0, 1].map(|size: usize| median(looks[size].iter().map(of).collect())),
-        grows: Grows::Not,
+    let samples: Vec<Vec<TableMetrics>> = measure_interleaved(&folders, options.rounds)?;
+    let row = |(label, of)| Row {
+        label,
+        values: [0, 1].map(|size: usize| median(samples[size].iter().map(of).collect())),
+        allowed_growth: AllowedGrowth::Constant,
     };
     Ok(wanted.into_iter().map(row).collect())
 }
 
 /// Measures opening the table in `folder` and writing one version, in the current process.
-pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
+pub async fn measure_folder(folder: &Path) -> Result<TableMetrics, BenchError> {
     let begun = SystemClock.boot();
     let (sink, versions, tables) = open(folder)?;
-    let start_ms = since(begun);
+    let start_ms = elapsed_ms(begun);
     let own = i32::try_from(std::process::id()).ok();
     let memory_mib = own.and_then(resident_mib).unwrap_or(f64::NAN);
 
     let platform = Platform::real(folder.to_owned());
     let settings = EventLogSettings::new("queue", Owner::new(1, 1));
     let (clock, disk) = (Arc::clone(&platform.clock), Arc::clone(&platform.disk));
-    let queue = EventLog::open(clock, disk, settings, Arc::new(|| Driver::Thread));
-    let queue = queue.map_err(|error| cannot(&error))?;
+    let event_log = EventLog::open(clock, disk, settings, Arc::new(|| WriterMode::Thread));
+    let event_log = event_log.map_err(|error| history_error(&error))?;
     let at_us = platform.clock.wall().0 * 1_000;
     // The trade is newer than any in the table, so each measurement writes one more version.
     let trade = FeedEvent::Trade(trade(at_us, at_us)?, Via::Feed);
-    queue.append(&[trade]).await.map_err(|error| cannot(&error))?;
-    let consumer = queue.consumer(FOLDER).map_err(|error| cannot(&error))?;
+    event_log.append(&[trade]).await.map_err(|error| history_error(&error))?;
+    let consumer = event_log.consumer(SCOPE_DIR).map_err(|error| history_error(&error))?;
     let clock = Arc::clone(&platform.clock);
     let regions =
         Regions::new(Arc::new(NoPeers), Arc::clone(&clock), BTreeMap::new(), Box::new(|_, _| {}));
     let copier = Arc::new(Copier::new(scope(), tables, versions, regions));
-    let mut writer = TableWriter::new(consumer, [source()?].into(), copier, clock, None, KEEP);
+    let mut writer = TableWriter::new(consumer, [source()?].into(), copier, clock, None, RETENTION);
 
     let begun = SystemClock.boot();
-    let token = Token { incarnation: 0, epoch: sink.view().highest.epoch + 1 };
+    let token = Token { incarnation: 0, epoch: sink.view().highest_token.epoch + 1 };
     grant(&sink, token).await?;
-    writer.begin().await.map_err(|error| cannot(&error))?;
-    writer.drain_input().await.map_err(|error| cannot(&error))?;
-    let ready = writer.drain(WallTime(0), token).await.map_err(|error| cannot(&error))?;
+    writer.begin().await.map_err(|error| history_error(&error))?;
+    writer.drain_input().await.map_err(|error| history_error(&error))?;
+    let ready = writer.drain(WallTime(0), token).await.map_err(|error| history_error(&error))?;
     if ready.count != 1 {
-        return Err(cannot(&"no version was made"));
+        return Err(history_error(&"no version was made"));
     }
-    write(&sink, token, Kind::EpochStart, SystemClock.wall(), ready).await?;
-    let version_ms = since(begun);
-    sink.close().await.map_err(|error| cannot(&error))?;
-    queue.close().await.map_err(|error| cannot(&error))?;
-    Ok(Figures { start_ms, memory_mib, version_ms })
+    write(&sink, token, BatchKind::EpochStart, SystemClock.wall(), ready).await?;
+    let version_ms = elapsed_ms(begun);
+    sink.close().await.map_err(|error| history_error(&error))?;
+    event_log.close().await.map_err(|error| history_error(&error))?;
+    Ok(TableMetrics { start_ms, memory_mib, version_ms })
 }
 
 /// Writes `days` of table versions as a holder would: one file each, compacted in small groups and again a day later.
@@ -132,18 +132,19 @@ pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
 /// day, so that filling takes only minutes.
 async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
     let (sink, _, _) = open(folder)?;
-    sink.may_shorten();
+    sink.enable_log_shortening();
     let token = Token { incarnation: 0, epoch: 1 };
     grant(&sink, token).await?;
-    let begins = SystemClock.wall().0 - (days + 1) * A_DAY * EVERY_MS;
+    let begins = SystemClock.wall().0 - (days + 1) * VERSIONS_PER_DAY * VERSION_INTERVAL_MS;
     let (mut previous, mut small, mut merged) = (Hash::ZERO, Vec::new(), Vec::new());
-    let (mut next, all) = (0, days * A_DAY);
+    let (mut next, all) = (0, days * VERSIONS_PER_DAY);
     while next < all {
-        let (first, count) = (next, if next < all - SINGLE { A_DAY } else { 1 });
+        let (first, count) =
+            (next, if next < all - UNBATCHED_VERSIONS { VERSIONS_PER_DAY } else { 1 });
         next += count;
         let mut rows = Vec::new();
         for number in first..next {
-            let at = WallTime(begins + number * EVERY_MS);
+            let at = WallTime(begins + number * VERSION_INTERVAL_MS);
             let file = DataFile {
                 date: at.to_string()[..10].to_owned(),
                 hash: Hash::of(&number.to_le_bytes()),
@@ -153,9 +154,9 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
                 last_us: at.0 * 1_000 + 1,
                 ..DataFile::default()
             };
-            let replaced = match number % A_DAY {
+            let replaced = match number % VERSIONS_PER_DAY {
                 0 => std::mem::take(&mut merged),
-                at if at % MERGED_TOGETHER == MERGED_TOGETHER - 1 => {
+                at if at % COMPACTION_GROUP_SIZE == COMPACTION_GROUP_SIZE - 1 => {
                     merged.push(file.clone());
                     std::mem::take(&mut small)
                 }
@@ -167,7 +168,7 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
                 let span = IdSpan { first: number * 1_000, last: number * 1_000 + 999 };
                 ids.insert(source()?.to_string(), vec![span]);
             }
-            let settings = TableSettings { created: at, keep_s: KEEP.as_secs() };
+            let settings = TableSettings { created: at, retention_s: RETENTION.as_secs() };
             let settings = Some(settings).filter(|_| number == 0);
             let files = vec![file];
             let version = Version {
@@ -181,27 +182,27 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
                 replaced,
                 ids,
             };
-            let entry = Entry::new(TRADES, version);
+            let entry = VersionEntry::new(TRADES, version);
             previous = entry.head();
             rows.extend(entry.encode());
         }
         let count = u32::try_from(count).unwrap_or(u32::MAX);
-        let kind = if first == 0 { Kind::EpochStart } else { Kind::Data };
+        let kind = if first == 0 { BatchKind::EpochStart } else { BatchKind::Data };
         // Log retention depends on each record's timestamp.
-        let at = WallTime(begins + next * EVERY_MS);
+        let at = WallTime(begins + next * VERSION_INTERVAL_MS);
         write(&sink, token, kind, at, PendingWrite { rows, count, ..PendingWrite::default() })
             .await?;
     }
-    sink.close().await.map_err(|error| cannot(&error))
+    sink.close().await.map_err(|error| history_error(&error))
 }
 
-fn open(folder: &Path) -> Result<(Sink, Versions, Arc<Folder>), BenchError> {
+fn open(folder: &Path) -> Result<(Sink, SharedVersionStore, Arc<Folder>), BenchError> {
     let platform = Platform::real(folder.to_owned());
     let region = RegionName::from("us-east-1");
     let opened = store::open(&platform, folder, None, &scope(), &region, Owner::new(1, 1));
-    match opened.map_err(|error| cannot(&error))? {
+    match opened.map_err(|error| history_error(&error))? {
         (sink, TierStore::Tables(versions, tables)) => Ok((sink, versions, tables)),
-        _ => Err(cannot(&"there are none")),
+        _ => Err(history_error(&"there are none")),
     }
 }
 
@@ -212,23 +213,23 @@ fn scope() -> ScopeId {
 async fn write(
     sink: &Sink,
     token: Token,
-    kind: Kind,
+    kind: BatchKind,
     at: WallTime,
     ready: PendingWrite,
 ) -> Result<(), BenchError> {
     let make = move |prev: Position| {
         let (opened_at, sealed_at, watermark, rows) = (at, at, ready.watermark, ready.count);
-        let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows };
-        Record { header, proofs: Vec::new(), rows: ready.rows }
+        let header = BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows };
+        BatchRecord { header, proofs: Vec::new(), rows: ready.rows }
     };
     let written = sink.write(token, make, Arc::new(|| true)).await;
-    written.map(drop).map_err(|error| cannot(&error))
+    written.map(drop).map_err(|error| history_error(&error))
 }
 
 fn source() -> Result<Source, BenchError> {
     let symbol = "BTC/USD"
         .parse()
-        .map_err(|error: cryptorun_core::types::symbol::SymbolError| cannot(&error))?;
+        .map_err(|error: cryptorun_core::types::symbol::SymbolError| history_error(&error))?;
     Ok(Source { venue: VenueId::Kraken, symbol })
 }
 
@@ -237,6 +238,6 @@ fn trade(id: u64, at_us: u64) -> Result<Trade, BenchError> {
     Ok(Trade { source: source()?, id, at_us, price, qty, price_scale, qty_scale, taker })
 }
 
-fn cannot(why: &dyn Display) -> BenchError {
-    BenchError::cannot("the history", why)
+fn history_error(cause: &dyn Display) -> BenchError {
+    BenchError::failed("the history", cause)
 }

@@ -4,7 +4,7 @@
 //! The measurements run in a different process from the one that wrote the candles, so that memory use is that of a
 //! newly started worker.
 
-use super::{Grows, Options, Row, SIZES, Size};
+use super::{AllowedGrowth, HistorySize, Options, Row, SIZES};
 use crate::BenchError;
 use crate::machine::resident_mib;
 use crate::report::median;
@@ -15,13 +15,13 @@ use cryptorun_core::types::time::{Stamp, WallTime};
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_worker::ingest::model::{Source, Symbol, VenueId};
-use cryptorun_worker::storage::fenced_log::fence::{SEGMENT_BYTES, Sink, SinkLocation};
-use cryptorun_worker::storage::fenced_log::record::{Header, Kind, ROWS_MAX};
-use cryptorun_worker::tiers::warm::batch::{self, Batch};
+use cryptorun_worker::storage::fenced_log::fence::{SEGMENT_BYTES, Sink, SinkConfig};
+use cryptorun_worker::storage::fenced_log::record::{BatchHeader, BatchKind, ROWS_MAX};
+use cryptorun_worker::tiers::warm::batch::{self, CandleBatch};
 use cryptorun_worker::tiers::warm::candle::{Aggregator, Candle, CandleSettings, CandleState};
-use cryptorun_worker::tiers::warm::candles::Candles;
+use cryptorun_worker::tiers::warm::candles::CandleStoreHandle;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ pub const MINUTE_US: u64 = 60_000_000;
 
 /// The results of one measurement process.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Figures {
+pub struct CandleMetrics {
     start_ms: f64,
     memory_mib: f64,
     first_write_ms: f64,
@@ -39,182 +39,189 @@ pub struct Figures {
     write_beside_ms: f64,
 }
 
-type Of = fn(&Figures) -> f64;
+type MetricGetter = fn(&CandleMetrics) -> f64;
 
 /// Each row's label, allowed growth and metric.
-const ROWS: [(&str, Grows, Of); 5] = [
-    ("a worker opens its candles, ms", Grows::Not, |f| f.start_ms),
-    ("memory of a worker that has opened them, MiB", Grows::Not, |f| f.memory_mib),
-    ("a new holder's first candles, ms", Grows::Not, |f| f.first_write_ms),
-    ("a write while a digest is read, ms", Grows::Not, |f| f.write_beside_ms),
-    ("`warm digest`, ms", Grows::Linearly, |f| f.digest_ms),
+const ROWS: [(&str, AllowedGrowth, MetricGetter); 5] = [
+    ("a worker opens its candles, ms", AllowedGrowth::Constant, |f| f.start_ms),
+    ("memory of a worker that has opened them, MiB", AllowedGrowth::Constant, |f| f.memory_mib),
+    ("a new holder's first candles, ms", AllowedGrowth::Constant, |f| f.first_write_ms),
+    ("a write while a digest is read, ms", AllowedGrowth::Constant, |f| f.write_beside_ms),
+    ("`warm digest`, ms", AllowedGrowth::Linear, |f| f.digest_ms),
 ];
 
 /// Measures each selected row at both [`super::SIZES`].
-pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
-    let wanted: Vec<_> = ROWS.into_iter().filter(|(what, ..)| options.wants(what)).collect();
+pub async fn measure_rows(options: &Options) -> Result<Vec<Row>, BenchError> {
+    let wanted: Vec<_> =
+        ROWS.into_iter().filter(|(label, ..)| options.selects_row(label)).collect();
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let looks = measure(options, &SIZES).await?;
-    let row = |(what, grows, of)| Row {
-        what,
-        figures: [0, 1].map(|size: usize| median(looks[size].iter().map(of).collect())),
-        grows,
+    let samples = measure(options, &SIZES).await?;
+    let row = |(label, allowed_growth, of)| Row {
+        label,
+        values: [0, 1].map(|size: usize| median(samples[size].iter().map(of).collect())),
+        allowed_growth,
     };
     Ok(wanted.into_iter().map(row).collect())
 }
 
 /// Prints the time and memory needed to open the candles after each `--batch-gb` amount of batches. Returns false if
 /// opening takes over 2 s, or over 50 MB more than with an empty store.
-pub async fn opening(options: &Options) -> Result<bool, BenchError> {
+pub async fn measure_startup(options: &Options) -> Result<bool, BenchError> {
     const START_MS_MAX: f64 = 2_000.0;
-    const MORE_MIB_MAX: f64 = 50e6 / (1 << 20) as f64;
+    const EXTRA_MIB_MAX: f64 = 50e6 / (1 << 20) as f64;
     let day_bytes = batch::encode_rows(&minute(SIZES[0].symbols, 1)).len() * 24 * 60;
     let (mut empty_mib, mut holds) = (None, true);
     println!("| batches written, GB | days | opens in, ms | memory, MiB |\n|---|---|---|---|");
     for gb in [&0].into_iter().chain(&options.batch_gb) {
         let days = (usize::from(*gb) * 1_000_000_000).div_ceil(day_bytes);
-        let looks = measure(options, &[Size { days, ..SIZES[0] }]).await?.concat();
-        let middle = |of: Of| median(looks.iter().map(of).collect());
+        let samples = measure(options, &[HistorySize { days, ..SIZES[0] }]).await?.concat();
+        let middle = |of: MetricGetter| median(samples.iter().map(of).collect());
         let (start_ms, mib) = (middle(|f| f.start_ms), middle(|f| f.memory_mib));
         println!("| {gb} | {days} | {start_ms:.0} | {mib:.0} |");
-        holds &= start_ms <= START_MS_MAX && mib - *empty_mib.get_or_insert(mib) <= MORE_MIB_MAX;
+        holds &= start_ms <= START_MS_MAX && mib - *empty_mib.get_or_insert(mib) <= EXTRA_MIB_MAX;
     }
     Ok(holds)
 }
 
 /// Fills a directory for each size and returns the measurements of each.
-async fn measure(options: &Options, sizes: &[Size]) -> Result<Vec<Vec<Figures>>, BenchError> {
+async fn measure(
+    options: &Options,
+    sizes: &[HistorySize],
+) -> Result<Vec<Vec<CandleMetrics>>, BenchError> {
     let mut folders = Vec::new();
     for size in sizes {
         let folder = empty_folder(options, &format!("worker-{}", size.days))?;
         fill(&folder, *size).await?;
         folders.push(folder);
     }
-    look_in_turns(&folders, options.rounds)
+    measure_interleaved(&folders, options.rounds)
 }
 
 pub(super) fn empty_folder(options: &Options, name: &str) -> Result<PathBuf, BenchError> {
     let folder = options.place.data.join(name);
     drop(std::fs::remove_dir_all(&folder)); // Left over from an earlier run, if any.
-    std::fs::create_dir_all(&folder).map_err(|error| BenchError::cannot("the folder", error))?;
+    std::fs::create_dir_all(&folder).map_err(|error| BenchError::failed("the folder", error))?;
     Ok(folder)
 }
 
 /// Measures every directory in each round, so that a slow period on the host affects all equally. Then removes the
 /// directories.
-pub(super) fn look_in_turns<F: DeserializeOwned>(
+pub(super) fn measure_interleaved<F: DeserializeOwned>(
     folders: &[PathBuf],
     rounds: usize,
 ) -> Result<Vec<Vec<F>>, BenchError> {
     // Flush the page cache first, or a measured write could wait for gigabytes of earlier writes.
     let written = std::process::Command::new("sync").status();
-    written.map_err(|error| BenchError::cannot("the disk", error))?;
-    let mut looks: Vec<Vec<F>> = folders.iter().map(|_| Vec::new()).collect();
+    written.map_err(|error| BenchError::failed("the disk", error))?;
+    let mut samples: Vec<Vec<F>> = folders.iter().map(|_| Vec::new()).collect();
     let taken = (0..rounds).try_for_each(|_| {
-        let mut turns = folders.iter().zip(&mut looks);
-        turns.try_for_each(|(folder, looks)| look_from_outside(folder).map(|it| looks.push(it)))
+        let mut turns = folders.iter().zip(&mut samples);
+        turns.try_for_each(|(folder, samples)| {
+            measure_in_subprocess(folder).map(|it| samples.push(it))
+        })
     });
     folders.iter().for_each(|folder| drop(std::fs::remove_dir_all(folder)));
-    taken.map(|()| looks)
+    taken.map(|()| samples)
 }
 
 /// Measures `folder` in a new process of this program.
-fn look_from_outside<F: DeserializeOwned>(folder: &Path) -> Result<F, BenchError> {
-    let cannot = |why: &dyn std::fmt::Display| BenchError::cannot("measuring the stored data", why);
-    let own = std::env::current_exe().map_err(|error| cannot(&error))?;
+fn measure_in_subprocess<F: DeserializeOwned>(folder: &Path) -> Result<F, BenchError> {
+    let to_error =
+        |cause: &dyn std::fmt::Display| BenchError::failed("measuring the stored data", cause);
+    let own = std::env::current_exe().map_err(|error| to_error(&error))?;
     let ended = std::process::Command::new(own)
         .args(["growth", "--look"])
         .arg(folder)
         .output()
-        .map_err(|error| cannot(&error))?;
+        .map_err(|error| to_error(&error))?;
     serde_json::from_slice(&ended.stdout)
-        .map_err(|_| cannot(&String::from_utf8_lossy(&ended.stderr)))
+        .map_err(|_| to_error(&String::from_utf8_lossy(&ended.stderr)))
 }
 
 /// Measures opening, writing and digesting the candles in `folder`, in the current process.
-pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
-    let cannot = |error: &dyn std::fmt::Display| BenchError::cannot("the candles", error);
+pub async fn measure_folder(folder: &Path) -> Result<CandleMetrics, BenchError> {
+    let to_error = |error: &dyn std::fmt::Display| BenchError::failed("the candles", error);
     let begun = SystemClock.boot();
     let (sink, candles) = open(folder)?;
-    sink.may_shorten();
-    let start_ms = since(begun);
+    sink.enable_log_shortening();
+    let start_ms = elapsed_ms(begun);
     let memory_mib =
         i32::try_from(std::process::id()).ok().and_then(resident_mib).unwrap_or(f64::NAN);
 
     let begun = SystemClock.boot();
     let view = sink.view();
-    let token = Token { incarnation: 0, epoch: view.highest.epoch + 1 };
+    let token = Token { incarnation: 0, epoch: view.highest_token.epoch + 1 };
     grant(&sink, token).await?;
-    write(&sink, token, Kind::EpochStart, Vec::new()).await?;
+    write(&sink, token, BatchKind::EpochStart, Vec::new()).await?;
     let keep = CandleSettings::default().keep;
-    let stored = candles.ask(move |store| store.newest(keep)).await.map_err(|e| cannot(&e))?;
+    let stored = candles.query(move |store| store.newest(keep)).await.map_err(|e| to_error(&e))?;
     let next = stored.iter().map(|candle| candle.open_us).max().unwrap_or(0) / MINUTE_US + 1;
     let symbols = stored.iter().filter(|c| c.open_us / MINUTE_US + 1 == next).count();
-    Aggregator::new(CandleSettings::default()).seed(stored).map_err(|error| cannot(&error))?;
-    write(&sink, token, Kind::Data, minute(symbols, next)).await?;
-    let first_write_ms = since(begun);
+    Aggregator::new(CandleSettings::default()).seed(stored).map_err(|error| to_error(&error))?;
+    write(&sink, token, BatchKind::Data, minute(symbols, next)).await?;
+    let first_write_ms = elapsed_ms(begun);
 
     let begun = SystemClock.boot();
     let digest = async {
-        let digest = candles.digest().await.map_err(|error| cannot(&error));
-        digest.map(|_| since(begun))
+        let digest = candles.digest().await.map_err(|error| to_error(&error));
+        digest.map(|_| elapsed_ms(begun))
     };
-    let beside = async {
+    let concurrent_writes = async {
         let mut slowest = 0.0_f64;
         for later in 1..=20 {
             let begun = SystemClock.boot();
-            write(&sink, token, Kind::Data, minute(symbols, next + later)).await?;
-            slowest = slowest.max(since(begun));
+            write(&sink, token, BatchKind::Data, minute(symbols, next + later)).await?;
+            slowest = slowest.max(elapsed_ms(begun));
         }
         Ok::<_, BenchError>(slowest)
     };
-    let (digest_ms, write_beside_ms) = tokio::try_join!(digest, beside)?;
-    sink.close().await.map_err(|error| cannot(&error))?;
-    Ok(Figures { start_ms, memory_mib, first_write_ms, digest_ms, write_beside_ms })
+    let (digest_ms, write_beside_ms) = tokio::try_join!(digest, concurrent_writes)?;
+    sink.close().await.map_err(|error| to_error(&error))?;
+    Ok(CandleMetrics { start_ms, memory_mib, first_write_ms, digest_ms, write_beside_ms })
 }
 
 /// Number of final minutes written as one batch each, as a holder would: half a day, which is more than a log keeps in
 /// memory.
-const MINUTES_APART: u64 = 720;
+const UNBATCHED_MINUTES: u64 = 720;
 
 /// Writes `size.days` of candles. All but the last hours go in large batches, because one batch per minute would take
 /// an hour.
-async fn fill(folder: &Path, size: Size) -> Result<(), BenchError> {
+async fn fill(folder: &Path, size: HistorySize) -> Result<(), BenchError> {
     let (sink, _) = open(folder)?;
-    sink.may_shorten();
+    sink.enable_log_shortening();
     let token = Token { incarnation: 0, epoch: 1 };
     grant(&sink, token).await?;
-    write(&sink, token, Kind::EpochStart, Vec::new()).await?;
+    write(&sink, token, BatchKind::EpochStart, Vec::new()).await?;
     let minutes = size.days as u64 * 24 * 60;
-    let apart = minutes.saturating_sub(MINUTES_APART);
+    let apart = minutes.saturating_sub(UNBATCHED_MINUTES);
     let at_once = (ROWS_MAX / size.symbols) as u64;
     let mut at = 1;
     while at <= minutes {
         let to = if at <= apart { (at + at_once - 1).min(apart) } else { at };
         let of = |symbol| (at..=to).filter_map(move |minute| candle(symbol, minute));
-        write(&sink, token, Kind::Data, (0..size.symbols).flat_map(of).collect()).await?;
+        write(&sink, token, BatchKind::Data, (0..size.symbols).flat_map(of).collect()).await?;
         at = to + 1;
     }
-    sink.close().await.map_err(|error| BenchError::cannot("the candles", error))
+    sink.close().await.map_err(|error| BenchError::failed("the candles", error))
 }
 
-fn open(folder: &Path) -> Result<(Sink, Candles), BenchError> {
-    let cannot = |error: &dyn std::fmt::Display| BenchError::cannot("the candles", error);
+fn open(folder: &Path) -> Result<(Sink, CandleStoreHandle), BenchError> {
+    let to_error = |error: &dyn std::fmt::Display| BenchError::failed("the candles", error);
     let platform = Platform::real(folder.to_owned());
-    let candles = Candles::open(&platform.spawn, Some(&folder.join("candles.sqlite")))
-        .map_err(|error| cannot(&error))?;
-    let place = SinkLocation {
+    let candles = CandleStoreHandle::open(&platform.spawn, Some(&folder.join("candles.sqlite")))
+        .map_err(|error| to_error(&error))?;
+    let place = SinkConfig {
         dir: Path::new("warm-global"),
         store: candles.store(),
-        check: batch::check,
+        validate_record: batch::check,
         owner: Owner::new(1, 1),
         segment_bytes: SEGMENT_BYTES,
     };
     let (scope, region) = (ScopeId::new(Tier::Warm, "global"), RegionName::from("us-east-1"));
-    let sink = Sink::open(&platform, place, &scope, &region, Driver::Thread)
-        .map_err(|error| cannot(&error))?;
+    let sink = Sink::open(&platform, place, &scope, &region, WriterMode::Thread)
+        .map_err(|error| to_error(&error))?;
     Ok((sink, candles))
 }
 
@@ -223,20 +230,26 @@ pub(super) async fn grant(sink: &Sink, token: Token) -> Result<(), BenchError> {
     let region = sink.region().clone();
     let epoch = Epoch { token, region, start, at: Stamp::default(), promotion: None };
     let known = sink.acknowledge(vec![epoch]).await;
-    known.map(drop).map_err(|error| BenchError::cannot("a grant", error))
+    known.map(drop).map_err(|error| BenchError::failed("a grant", error))
 }
 
-async fn write(sink: &Sink, token: Token, kind: Kind, rows: Vec<Candle>) -> Result<(), BenchError> {
+async fn write(
+    sink: &Sink,
+    token: Token,
+    kind: BatchKind,
+    rows: Vec<Candle>,
+) -> Result<(), BenchError> {
     let make = move |prev: Position| {
         let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
         let last = rows.iter().map(|row| row.open_us + MINUTE_US).max().unwrap_or(0);
         let now = WallTime(last / 1000);
         let (opened_at, sealed_at, watermark) = (now, now, now);
-        let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
-        Batch { header, proofs: Vec::new(), rows }
+        let header =
+            BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
+        CandleBatch { header, proofs: Vec::new(), rows }
     };
     let written = sink.write(token, make, Arc::new(|| true)).await;
-    written.map(drop).map_err(|error| BenchError::cannot("a write", error))
+    written.map(drop).map_err(|error| BenchError::failed("a write", error))
 }
 
 /// Returns one closed candle with ten trades for each symbol.
@@ -273,6 +286,6 @@ pub fn candle(number: usize, minute: u64) -> Option<Candle> {
     })
 }
 
-pub(super) fn since(begun: cryptorun_platform::clock::BootTime) -> f64 {
+pub(super) fn elapsed_ms(begun: cryptorun_platform::clock::BootTime) -> f64 {
     (SystemClock.boot() - begun).as_secs_f64() * 1e3
 }

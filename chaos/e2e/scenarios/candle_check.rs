@@ -1,8 +1,8 @@
 //! Compares candles with the venue's own list of trades, minute by minute.
 
-use crate::venue::{Venue, units};
+use crate::venue::{Venue, parse_units};
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, World};
+use crate::world::{ScenarioError, World};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::CandleRow;
 use cryptorun_lab::demo::layout::REGIONS;
@@ -14,47 +14,47 @@ pub const MINUTE_MS: u64 = 60_000;
 const CLOSED_WITHIN: Millis = Millis::secs(60);
 
 /// Trade count and total quantity (in units of 10^-8), keyed by minute.
-type Counted = BTreeMap<u64, (u64, u128)>;
+type MinuteTotals = BTreeMap<u64, (u64, u128)>;
 
 /// Checks that each region's candles for `minutes` count every trade exactly once. `read(region, count)` returns the
 /// region's latest `count` candles.
-pub async fn counted_once(
+pub async fn check_trades_counted_once(
     world: &World,
     symbol: &str,
     minutes: RangeInclusive<u64>,
     read: impl AsyncFn(&str, usize) -> Result<Vec<CandleRow>, String>,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
+) -> Result<(), ScenarioError> {
     let venue = Venue::of(world)?;
     for region in REGIONS {
         let last = *minutes.end();
         let within = Millis(CLOSED_WITHIN.0 + MINUTE_MS);
-        let served: Counted = world
-            .until("the last minute's candle is closed", within, async |_| {
+        let served: MinuteTotals = world
+            .wait_for("the last minute's candle is closed", within, async |_| {
                 let rows = read(region, minutes.clone().count() + 2).await?;
                 let closed = |row: &CandleRow| minute(row.open_time) == last && row.state != "open";
                 match rows.iter().any(closed) {
-                    true => Ok(Some(counted(&rows)?)),
+                    true => Ok(Some(candle_totals(&rows)?)),
                     false => Err(format!("{symbol} in {region} up to {:?}", rows.last())),
                 }
             })
             .await?;
-        let there_were = history(&venue, symbol, *minutes.start()).await?;
-        let within = |all: &Counted| -> Counted {
+        let expected = venue_totals(&venue, symbol, *minutes.start()).await?;
+        let within = |all: &MinuteTotals| -> MinuteTotals {
             all.range(minutes.clone()).map(|(minute, count)| (*minute, *count)).collect()
         };
-        let (served, there_were) = (within(&served), within(&there_were));
-        let trades: u64 = there_were.values().map(|(trades, _)| trades).sum();
-        let wrong: Vec<_> = minutes
+        let (served, expected) = (within(&served), within(&expected));
+        let trades: u64 = expected.values().map(|(trades, _)| trades).sum();
+        let mismatches: Vec<_> = minutes
             .clone()
-            .filter(|minute| served.get(minute) != there_were.get(minute))
-            .map(|minute| (minute, served.get(&minute), there_were.get(&minute)))
+            .filter(|minute| served.get(minute) != expected.get(minute))
+            .map(|minute| (minute, served.get(&minute), expected.get(&minute)))
             .collect();
-        let text = match wrong.is_empty() {
-            true => format!("{region}: {trades} trades in {} minutes", there_were.len()),
-            false => format!("{region}: minute, served, traded: {wrong:?}"),
+        let text = match mismatches.is_empty() {
+            true => format!("{region}: {trades} trades in {} minutes", expected.len()),
+            false => format!("{region}: minute, served, traded: {mismatches:?}"),
         };
-        let all = wrong.is_empty() && trades > 0;
+        let all = mismatches.is_empty() && trades > 0;
         verdicts.check(&format!("every trade of {symbol} is counted once"), all, text);
     }
     Ok(())
@@ -64,17 +64,22 @@ pub fn minute(at: WallTime) -> u64 {
     at.0 / MINUTE_MS
 }
 
-fn counted(rows: &[CandleRow]) -> Result<Counted, String> {
-    let count = |row: &CandleRow| Ok((minute(row.open_time), (row.trades, units(&row.volume)?)));
+fn candle_totals(rows: &[CandleRow]) -> Result<MinuteTotals, String> {
+    let count =
+        |row: &CandleRow| Ok((minute(row.open_time), (row.trades, parse_units(&row.volume)?)));
     rows.iter().map(count).collect()
 }
 
 /// Returns the totals of the venue's own trades, starting at minute `from`.
-async fn history(venue: &Venue, symbol: &str, from: u64) -> Result<Counted, Trouble> {
-    let mut found = Counted::new();
+async fn venue_totals(
+    venue: &Venue,
+    symbol: &str,
+    from: u64,
+) -> Result<MinuteTotals, ScenarioError> {
+    let mut totals = MinuteTotals::new();
     for trade in venue.trades(symbol, from * MINUTE_MS).await? {
-        let entry = found.entry(trade.second / 60).or_default();
+        let entry = totals.entry(trade.second / 60).or_default();
         *entry = (entry.0 + 1, entry.1 + trade.quantity);
     }
-    Ok(found)
+    Ok(totals)
 }

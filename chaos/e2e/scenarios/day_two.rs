@@ -16,18 +16,18 @@ use crate::Arguments;
 use crate::judge;
 use crate::runbook::Runbook;
 use crate::verdict::Verdicts;
-use crate::world::{Before, LEVEL_WITHIN, Trouble, Wish, World};
-use crate::writes::{Acknowledged, Pace, all_there, write};
-use cryptorun_lab::demo::stages::{scope_of, warm};
+use crate::world::{Baseline, LabConfig, RECOVERY_TIMEOUT, ScenarioError, World};
+use crate::writes::{AcknowledgedWrites, Pace, check_writes_durable, run_writers};
+use cryptorun_lab::demo::stages::{scope_of, warm_scope};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 /// Pause between background writes. At this rate a user's idempotency keys are retained for several minutes.
-const PACE: Pace = Pace::Every(Duration::from_millis(300));
+const WRITE_PACE: Pace = Pace::Every(Duration::from_millis(300));
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     configuration::run(arguments, verdicts).await?;
     incidents::run(arguments, verdicts).await?;
     playbooks::run(arguments, verdicts).await?;
@@ -42,13 +42,13 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
 }
 
 /// A runbook and the shell variables that its commands need in a lab.
-struct Book<'a> {
+struct RunbookRunner<'a> {
     name: &'static str,
     text: &'static str,
     variables: BTreeMap<&'a str, String>,
 }
 
-impl<'a> Book<'a> {
+impl<'a> RunbookRunner<'a> {
     fn new(name: &'static str, text: &'static str) -> Self {
         Self { name, text, variables: BTreeMap::new() }
     }
@@ -67,64 +67,65 @@ impl<'a> Book<'a> {
         heading: &str,
         world: &World,
         verdicts: &mut Verdicts,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ScenarioError> {
         let section = Runbook::section(self.name, self.text, heading)?;
         section.follow(world, &self.variables, verdicts).await
     }
 }
 
-async fn case(
+async fn run_default_case(
     name: &str,
     arguments: &Arguments,
     verdicts: &mut Verdicts,
-    act: impl AsyncFnOnce(&World, &mut Verdicts) -> Result<(), Trouble>,
-) -> Result<(), Trouble> {
-    judge::case(&Wish::default(), name, arguments, verdicts, act).await
+    act: impl AsyncFnOnce(&World, &mut Verdicts) -> Result<(), ScenarioError>,
+) -> Result<(), ScenarioError> {
+    judge::run_case(&LabConfig::default(), name, arguments, verdicts, act).await
 }
 
 /// Runs `act` while a client writes continuously. Returns the acknowledged writes.
 async fn under_load(
     world: &World,
     name: &str,
-    act: impl Future<Output = Result<(), Trouble>>,
-) -> Result<Acknowledged, Trouble> {
-    let over = Cell::new(false);
+    act: impl Future<Output = Result<(), ScenarioError>>,
+) -> Result<AcknowledgedWrites, ScenarioError> {
+    let finished = Cell::new(false);
     let act = async {
         let done = act.await;
-        over.set(true);
+        finished.set(true);
         done
     };
-    let (told, done) = tokio::join!(write(world.ana(), name, PACE, &over), act);
+    let (acknowledged, done) =
+        tokio::join!(run_writers(world.ana(), name, WRITE_PACE, &finished), act);
     done?;
-    told
+    acknowledged
 }
 
 /// Waits for the cluster to recover, and checks that all three nodes have every acknowledged write.
-async fn nothing_is_lost(
+async fn check_no_write_lost(
     world: &World,
-    before: &Before,
-    told: &Acknowledged,
+    before: &Baseline,
+    acknowledged: &AcknowledgedWrites,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let level = world.level_again(before, LEVEL_WITHIN).await?;
-    verdicts.note(format!("recovered after {level}"));
-    all_there(world, told, verdicts).await
+) -> Result<(), ScenarioError> {
+    let recovery_time = world.wait_until_healthy(before, RECOVERY_TIMEOUT).await?;
+    verdicts.note(format!("recovered after {recovery_time}"));
+    check_writes_durable(world, acknowledged, verdicts).await
 }
 
 /// Checks that no lease has ended and no promotion was created since `before`.
-async fn no_lease_moved(
+async fn check_no_lease_moved(
     world: &World,
-    before: &Before,
+    before: &Baseline,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let ended = world.audited(before.audit).await?;
+) -> Result<(), ScenarioError> {
+    let ended = world.audit_entries_after(before.audit_seq).await?;
     let ended = ended.iter().filter(|entry| entry.action == "vacant").count();
     let status = world.status().await?;
-    let token = scope_of(&status, &warm()).map(|scope| scope.token).unwrap_or_default();
+    let token = scope_of(&status, &warm_scope()).map(|scope| scope.token).unwrap_or_default();
     let promotions = world.promotions().await?.len() - before.promotions.len();
     let text =
         format!("warm/global at {token} as before, {ended} leases ended, {promotions} promotions");
-    let same = token == before.token(&warm()) && ended == 0 && promotions == 0;
+    let same = token == before.token(&warm_scope()) && ended == 0 && promotions == 0;
     verdicts.check("no lease moved", same, text);
     Ok(())
 }

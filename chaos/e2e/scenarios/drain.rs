@@ -5,40 +5,45 @@ use crate::Arguments;
 use crate::judge;
 use crate::runbook::Runbook;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, Wish, World};
+use crate::world::{LabConfig, ScenarioError, World};
 use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::NoticeSent;
 use std::collections::BTreeMap;
 
 const NAME: &str = "drain";
-const TEXT: &str = include_str!("../../../docs/runbooks/drain-region.md");
+const RUNBOOK: &str = include_str!("../../../docs/runbooks/drain-region.md");
 /// The region to drain: the warm scope's primary, where the runbook's commands run.
 const REGION: &str = "us-east-1";
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     let rounds = if arguments.quick { 2 } else { 20 };
-    let act = async |world: &World, verdicts: &mut Verdicts| case(world, rounds, verdicts).await;
-    judge::case(&Wish::default(), NAME, arguments, verdicts, act).await
+    let act =
+        async |world: &World, verdicts: &mut Verdicts| case_body(world, rounds, verdicts).await;
+    judge::run_case(&LabConfig::default(), NAME, arguments, verdicts, act).await
 }
 
-async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+async fn case_body(
+    world: &World,
+    rounds: usize,
+    verdicts: &mut Verdicts,
+) -> Result<(), ScenarioError> {
     // Stay down for longer than it takes to declare a region lost and request a failover.
-    let away = Millis(world.options.detection().0 + 5_000);
+    let downtime = Millis(world.options.detection().0 + 5_000);
     for round in 1..=rounds {
         let variables =
             BTreeMap::from([("REGION", REGION.to_owned()), ("RULE", format!("R-{round}"))]);
         for heading in ["Procedure", "When the machines are back", "Verification"] {
-            let section = Runbook::section(&format!("{NAME} {round}"), TEXT, heading)?;
+            let section = Runbook::section(&format!("{NAME} {round}"), RUNBOOK, heading)?;
             section.follow(world, &variables, verdicts).await?;
             if heading == "Procedure" {
-                tokio::time::sleep(away.to_duration()).await;
+                tokio::time::sleep(downtime.to_duration()).await;
             }
         }
     }
     // The scope has moved back, but the last promotion may still be running its remaining steps.
     let promotions = world
-        .until("the end of the last promotion", Millis::secs(30), async |world| {
+        .wait_for("the end of the last promotion", Millis::secs(30), async |world| {
             let promotions = world.ana().promotions().await?;
             let all_ended = promotions.iter().all(|p| matches!(p.promotion.state, State::Ended(_)));
             Ok(all_ended.then_some(promotions))
@@ -46,7 +51,7 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
         .await?;
     let (own, others): (Vec<_>, Vec<_>) =
         promotions.iter().map(|status| &status.promotion).partition(|promotion| {
-            promotion.was_agreed_before() && promotion.state == State::Ended(Outcome::Done)
+            promotion.is_preapproved() && promotion.state == State::Ended(Outcome::Done)
         });
     let text =
         format!("{} of {} are completed switchovers of a drain", own.len(), promotions.len());
@@ -56,19 +61,21 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
         others.is_empty() && own.len() == 2 * rounds,
         text,
     );
-    let pages = std::fs::read_to_string(world.lab.pages()).unwrap_or_default();
-    let mut woken = Vec::new();
+    let pages = std::fs::read_to_string(world.lab.pager_log()).unwrap_or_default();
+    let mut unexpected_pages = Vec::new();
     for line in pages.lines() {
         let notice: NoticeSent = serde_json::from_str(line)
-            .map_err(|error| Trouble::new(format!("the pager received '{line}': {error}")))?;
+            .map_err(|error| ScenarioError::new(format!("the pager received '{line}': {error}")))?;
         if !notice.subject.starts_with("R-") {
-            woken.push(notice.text);
+            unexpected_pages.push(notice.text);
         }
     }
     let calls = pages.lines().count();
-    let text =
-        format!("{} of {calls} notifications are not approval requests for a drain", woken.len());
-    verdicts.check("no user is paged", woken.is_empty(), text);
-    woken.iter().for_each(|text| verdicts.note(text.clone()));
+    let text = format!(
+        "{} of {calls} notifications are not approval requests for a drain",
+        unexpected_pages.len()
+    );
+    verdicts.check("no user is paged", unexpected_pages.is_empty(), text);
+    unexpected_pages.iter().for_each(|text| verdicts.note(text.clone()));
     Ok(())
 }

@@ -12,13 +12,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-const WITHIN: Duration = Duration::from_secs(5);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts every server certificate, because only the server's verification is under test.
 #[derive(Debug)]
-struct Credulous;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Credulous {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -54,12 +54,12 @@ impl ServerCertVerifier for Credulous {
 }
 
 /// Connects without a client certificate and sends a request. Returns the number of bytes received, or the failure.
-pub async fn without_certificate(to: SocketAddr, protocol: &[u8]) -> Result<usize, String> {
+pub async fn connect_without_certificate(to: SocketAddr, protocol: &[u8]) -> Result<usize, String> {
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Credulous))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
         .with_no_client_auth();
     let mut config = config;
     config.alpn_protocols = vec![protocol.to_vec()];
@@ -72,10 +72,10 @@ pub async fn without_certificate(to: SocketAddr, protocol: &[u8]) -> Result<usiz
             .map_err(|error| error.to_string())?;
         let request = b"GET /v1/status HTTP/1.1\r\nhost: x\r\n\r\n";
         stream.write_all(request).await.map_err(|error| error.to_string())?;
-        let mut answer = [0; 256];
-        stream.read(&mut answer).await.map_err(|error| error.to_string())
+        let mut response = [0; 256];
+        stream.read(&mut response).await.map_err(|error| error.to_string())
     };
-    match timeout(WITHIN, exchange).await {
+    match timeout(EXCHANGE_TIMEOUT, exchange).await {
         Ok(Ok(0)) => Err("closed".to_owned()),
         Ok(done) => done,
         Err(_) => Err("no response".to_owned()),
@@ -83,7 +83,7 @@ pub async fn without_certificate(to: SocketAddr, protocol: &[u8]) -> Result<usiz
 }
 
 /// Sends a hand-built TLS 1.2 `ClientHello`. Returns the level and code of the server's alert.
-pub async fn tls12(to: SocketAddr) -> Result<(u8, u8), String> {
+pub async fn connect_with_tls12(to: SocketAddr) -> Result<(u8, u8), String> {
     let exchange = async {
         let mut stream = TcpStream::connect(to).await.map_err(|error| error.to_string())?;
         stream.write_all(&client_hello_12()).await.map_err(|error| error.to_string())?;
@@ -94,7 +94,7 @@ pub async fn tls12(to: SocketAddr) -> Result<(u8, u8), String> {
             other => Err(format!("expected an alert record, got: {other:?}")),
         }
     };
-    timeout(WITHIN, exchange).await.unwrap_or_else(|_| Err("no response".to_owned()))
+    timeout(EXCHANGE_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("no response".to_owned()))
 }
 
 /// Builds a TLS 1.2 `ClientHello` (RFC 5246 §7.4.1.2). It omits `supported_versions`, which would offer TLS 1.3.

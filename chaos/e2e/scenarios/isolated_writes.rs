@@ -5,46 +5,55 @@ use crate::Arguments;
 use crate::judge;
 use crate::reader::Reader;
 use crate::verdict::Verdicts;
-use crate::world::{Before, LEVEL_WITHIN, Trouble, Wish, World, now};
+use crate::world::{Baseline, LabConfig, RECOVERY_TIMEOUT, ScenarioError, World, now};
 use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Candles;
 use cryptorun_lab::demo::layout::{Lab, REGIONS};
-use cryptorun_lab::demo::stages::{scope_of, warm};
-use cryptorun_lab::protocol::{Direction, LinkAct};
+use cryptorun_lab::demo::stages::{scope_of, warm_scope};
+use cryptorun_lab::protocol::{Direction, LinkCommand};
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The region to isolate. It holds the scope initially, and the lab's users belong to it.
-const CUT: &str = REGIONS[0];
-const ELSEWHERE: &str = REGIONS[1];
+const ISOLATED_REGION: &str = REGIONS[0];
+const OTHER_REGION: &str = REGIONS[1];
 /// Covers the lease's expiry, the time to confirm the isolation, and one poll.
-const FORK_WITHIN: Millis = Millis::secs(20);
+const FORK_TIMEOUT: Millis = Millis::secs(20);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     let goes_on = |lab: &mut Lab| {
         let path = lab.folder.join("cluster.yaml");
         let text = std::fs::read_to_string(&path)?;
         let scope = "  warm/global:\n";
-        let ruled = text.replace(scope, &format!("{scope}    partition_writes: fork\n"));
-        Ok(std::fs::write(path, ruled)?)
+        let updated = text.replace(scope, &format!("{scope}    partition_writes: fork\n"));
+        Ok(std::fs::write(path, updated)?)
     };
-    let wish = Wish { equip: Some(Rc::new(goes_on)), ..Wish::default() };
-    let act = async |world: &World, verdicts: &mut Verdicts| case(world, arguments, verdicts).await;
-    judge::case(&wish, "apart", arguments, verdicts, act).await
+    let config = LabConfig { setup: Some(Rc::new(goes_on)), ..LabConfig::default() };
+    let act =
+        async |world: &World, verdicts: &mut Verdicts| case_body(world, arguments, verdicts).await;
+    judge::run_case(&config, "isolated-writes", arguments, verdicts, act).await
 }
 
-async fn case(
+async fn case_body(
     world: &World,
     arguments: &Arguments,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let before = world.before().await?;
-    let inside = Reader::new(world, CUT)?;
-    let outside = Reader::of(world, CUT, &world.site(ELSEWHERE)?.worker_process())?;
-    world.lab.links.act(&LinkAct::Cut { a: CUT.into(), b: None, direction: Direction::Both })?;
+) -> Result<(), ScenarioError> {
+    let before = world.baseline().await?;
+    let inside = Reader::new(world, ISOLATED_REGION)?;
+    let outside = Reader::with_identity(
+        world,
+        ISOLATED_REGION,
+        &world.site(OTHER_REGION)?.worker_process_name(),
+    )?;
+    world.lab.links.apply(&LinkCommand::Cut {
+        a: ISOLATED_REGION.into(),
+        b: None,
+        direction: Direction::Both,
+    })?;
     let forked = world
-        .until("local readers are served a fork", FORK_WITHIN, async |_| {
+        .wait_for("local readers are served a fork", FORK_TIMEOUT, async |_| {
             let candles = inside.candles().await?;
             match candles.authority.as_str() {
                 "fork" => Ok(Some(candles)),
@@ -55,44 +64,50 @@ async fn case(
     let span = if arguments.quick { 6 } else { 90 };
     tokio::time::sleep(Duration::from_secs(span)).await;
 
-    let here = inside.candles().await.map_err(Trouble::new)?;
-    let there = outside.candles().await.map_err(Trouble::new)?;
-    let told = |candles: &Candles| {
+    let here = inside.candles().await.map_err(ScenarioError::new)?;
+    let there = outside.candles().await.map_err(ScenarioError::new)?;
+    let describe = |candles: &Candles| {
         let Candles { authority, position, staleness, watermark, .. } = candles;
         format!("{authority}, {staleness} old, complete to {watermark}, position {}", position.seq)
     };
     let goes_on = here.watermark > forked.watermark && here.staleness < Millis::secs(3);
-    verdicts.check("local readers keep getting new trades", goes_on, told(&here));
-    let nothing = there.authority == "degraded" && there.watermark < forked.watermark;
-    verdicts.check("readers from other regions get no forked data", nothing, told(&there));
-    let same = (here.position, here.token) == (forked.position, before.token(&warm()));
-    verdicts.check("nothing is written without a lease", same, told(&here));
+    verdicts.check("local readers keep getting new trades", goes_on, describe(&here));
+    let is_withheld = there.authority == "degraded" && there.watermark < forked.watermark;
+    verdicts.check("readers from other regions get no forked data", is_withheld, describe(&there));
+    let same = (here.position, here.token) == (forked.position, before.token(&warm_scope()));
+    verdicts.check("nothing is written without a lease", same, describe(&here));
 
-    world.lab.links.act(&LinkAct::Heal { a: None, b: None, direction: Direction::Both })?;
-    let level = world.level_again(&Before { at: now(), ..before }, LEVEL_WITHIN).await;
-    if let Some(level) = verdicts.result("the cluster recovers within 60 s of healing", level) {
-        verdicts.check("the cluster recovers within 60 s of healing", true, level);
+    world.lab.links.apply(&LinkCommand::Heal { a: None, b: None, direction: Direction::Both })?;
+    let recovery_time =
+        world.wait_until_healthy(&Baseline { at: now(), ..before }, RECOVERY_TIMEOUT).await;
+    if let Some(recovery_time) =
+        verdicts.ok_or_fail("the cluster recovers within 60 s of healing", recovery_time)
+    {
+        verdicts.check("the cluster recovers within 60 s of healing", true, recovery_time);
     }
-    settled(world, verdicts).await
+    check_fork_reconciled(world, verdicts).await
 }
 
 /// Checks that `status` lists the fork, and that `reconcile` finds all of its rows in the primary's data.
-async fn settled(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+async fn check_fork_reconciled(
+    world: &World,
+    verdicts: &mut Verdicts,
+) -> Result<(), ScenarioError> {
     let status = world.status().await?;
-    let forks = scope_of(&status, &warm()).map(|scope| &scope.forks[..]).unwrap_or_default();
-    let apart = forks.iter().find(|kept| kept.fork.is_isolated());
-    let text = apart.map_or("no such fork".to_owned(), |kept| {
+    let forks = scope_of(&status, &warm_scope()).map(|scope| &scope.forks[..]).unwrap_or_default();
+    let isolated_fork = forks.iter().find(|kept| kept.fork.is_isolated());
+    let text = isolated_fork.map_or("no such fork".to_owned(), |kept| {
         format!("{} of {} rows in {}", kept.fork.name, kept.fork.rows, kept.region)
     });
     verdicts.check(
         "the rows served during the isolation are kept as a fork",
-        apart.is_some_and(|kept| kept.fork.rows > 0),
+        isolated_fork.is_some_and(|kept| kept.fork.rows > 0),
         text,
     );
-    let words =
+    let args =
         ["reconcile", "apply", "--tier", "warm", "--yes", "--reason", "scenario", "-o", "json"];
-    let said = world.types(world.ana(), &words, &[0]).await?;
-    let known: Reconciliation = serde_json::from_str(&said.out)?;
+    let output = world.run_cli(world.ana(), &args, &[0]).await?;
+    let known: Reconciliation = serde_json::from_str(&output.stdout)?;
     let holds = matches!(&known.ended, Some((End::Settled { fates, trades: 0, .. }, _))
         if fates.quarantined == 0 && fates.rows() > 0);
     let text = known

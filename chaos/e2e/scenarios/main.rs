@@ -42,7 +42,7 @@ use cryptorun_platform::shutdown::Shutdown;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use verdict::Verdicts;
-use world::Trouble;
+use world::ScenarioError;
 
 /// Run the built program in three regions and inject faults
 #[derive(Clone, Debug, Parser)]
@@ -129,13 +129,13 @@ enum Scenario {
     /// Clients follow the writer through a real HAProxy and a real DNS server
     Traffic,
     /// Isolate the holder's region, which keeps serving its local readers from a fork
-    Apart,
+    IsolatedWrites,
     /// Inject one fault at a time, and check its diagnosis
     Diagnosis,
     /// Each SLO row, validation check and error label fires under its fault and clears afterwards
     Indicators,
     /// Check that unauthenticated and unauthorized clients are rejected
-    Strangers,
+    Unauthenticated,
     /// Follow the runbooks for upgrades, certificates, node replacement, restores and a lost quorum
     DayTwo,
     /// Inject random faults for a given time, with each region in its own network namespace
@@ -155,9 +155,9 @@ enum Scenario {
 }
 
 impl Scenario {
-    const EACH: [Self; 17] = [
+    const INCLUDED_IN_ALL: [Self; 17] = [
         Self::Operators,
-        Self::Strangers,
+        Self::Unauthenticated,
         Self::BackAndForth,
         Self::Drain,
         Self::Feeds,
@@ -168,23 +168,27 @@ impl Scenario {
         Self::Traffic,
         Self::KilledNodes,
         Self::Overload,
-        Self::Apart,
+        Self::IsolatedWrites,
         Self::Diagnosis,
         Self::StoppedPrimary,
         Self::RegionLost,
         Self::DayTwo,
     ];
 
-    async fn run(self, arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    async fn run(
+        self,
+        arguments: &Arguments,
+        verdicts: &mut Verdicts,
+    ) -> Result<(), ScenarioError> {
         match self {
             Self::KilledNodes => killed_nodes::run(arguments, verdicts).await,
             Self::Overload => overload::run(arguments, verdicts).await,
             Self::RegionLost => region_lost::run(arguments, verdicts).await,
             Self::StoppedPrimary => stopped_primary::run(arguments, verdicts).await,
-            Self::Apart => isolated_writes::run(arguments, verdicts).await,
+            Self::IsolatedWrites => isolated_writes::run(arguments, verdicts).await,
             Self::Diagnosis => diagnosis::run(arguments, verdicts).await,
             Self::Indicators => indicators::run(arguments, verdicts).await,
-            Self::Strangers => unauthenticated::run(arguments, verdicts).await,
+            Self::Unauthenticated => unauthenticated::run(arguments, verdicts).await,
             Self::BackAndForth => switchovers::run(arguments, verdicts).await,
             Self::Drain => drain::run(arguments, verdicts).await,
             Self::Feeds => feeds::run(arguments, verdicts).await,
@@ -197,11 +201,11 @@ impl Scenario {
             Self::Chaos => random_faults::run(arguments, verdicts).await,
             Self::Operators => operators::run(arguments, verdicts).await,
             Self::Recorded => recorded::run(arguments, verdicts).await,
-            Self::Soak => soak::quiet(arguments, verdicts).await,
+            Self::Soak => soak::run_without_faults(arguments, verdicts).await,
             Self::SoakFaults => soak::faults::run(arguments, verdicts).await,
             Self::SoakFailover => soak::failover::run(arguments, verdicts).await,
             Self::All => {
-                for one in Self::EACH {
+                for one in Self::INCLUDED_IN_ALL {
                     Box::pin(one.run(arguments, verdicts)).await?;
                 }
                 Ok(())
@@ -212,7 +216,7 @@ impl Scenario {
 
 impl Arguments {
     /// Returns whether `--only` selects the case.
-    pub fn wants(&self, case: &str) -> bool {
+    pub fn selects(&self, case: &str) -> bool {
         self.only.as_ref().is_none_or(|only| only.split('|').any(|text| case.contains(text)))
     }
 }
@@ -238,7 +242,7 @@ fn main() -> ExitCode {
         let ended = tokio::select! {
             ended = arguments.scenario.run(&arguments, &mut verdicts) => ended,
             // Cancelling the run drops its labs, which kills their processes.
-            () = shutdown.draining() => Err(Trouble::new("stopped by a signal")),
+            () = shutdown.draining() => Err(ScenarioError::new("stopped by a signal")),
         };
         let (passed, failed) = verdicts.count();
         println!("\n{passed} of {} checks passed", passed + failed);

@@ -3,47 +3,50 @@
 
 use crate::Arguments;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, Wish, World};
+use crate::world::{LabConfig, ScenarioError, World};
 use cryptorun_core::model::config::CLUSTER_VERSION;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{ClusterStatus, Status};
-use cryptorun_lab::demo::stages::{scope_of, warm};
+use cryptorun_lab::demo::stages::{scope_of, warm_scope};
 use cryptorun_lab::protocol::KillSignal;
 
 const WORKER: &str = "worker-us-east-1";
-const WITHIN: Millis = Millis::secs(60);
+const WAIT_TIMEOUT: Millis = Millis::secs(60);
 /// The default of `limits.regrant_max`.
 const REGRANTS_MAX: u32 = 3;
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     verdicts.case("operators");
     // The controller must not request a failover while the worker is down.
-    let wish = Wish { limits: &[("detection", "10m")], ..Wish::default() };
-    let world = World::up(arguments, "operators", &wish).await?;
-    let ran = async {
+    let config = LabConfig { limits: &[("detection", "10m")], ..LabConfig::default() };
+    let world = World::start(arguments, "operators", &config).await?;
+    let result = async {
         let cluster: ClusterStatus =
-            world.ana().get_at(0, "/v1/cluster").await.map_err(Trouble::new)?;
+            world.ana().get_from_node(0, "/v1/cluster").await.map_err(ScenarioError::new)?;
         let version = format!("cluster version {}", cluster.version);
         verdicts.check(
             "init works with running workers",
             cluster.version == CLUSTER_VERSION,
             version,
         );
-        duplicate(&world, verdicts).await?;
-        clean_restarts(&world, verdicts).await?;
-        stopped_worker(&world, verdicts).await?;
-        crashes(&world, verdicts).await
+        check_duplicate_worker(&world, verdicts).await?;
+        check_clean_restarts(&world, verdicts).await?;
+        check_stopped_worker(&world, verdicts).await?;
+        check_crash_loop(&world, verdicts).await
     };
-    let ran = ran.await;
-    verdicts.result("the case completes", ran);
-    world.down(verdicts).await;
+    let result = result.await;
+    verdicts.ok_or_fail("the case completes", result);
+    world.stop(verdicts).await;
     Ok(())
 }
 
 /// Starts a second worker with the same certificate, another folder and other ports.
-async fn duplicate(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let (site, before) = (world.site("us-east-1")?, token(&world.status().await?));
+async fn check_duplicate_worker(
+    world: &World,
+    verdicts: &mut Verdicts,
+) -> Result<(), ScenarioError> {
+    let (site, before) = (world.site("us-east-1")?, held_token(&world.status().await?));
     let mut text = std::fs::read_to_string(world.lab.folder.join(format!("{WORKER}.yaml")))?;
     let data = format!("data: {}", world.lab.folder.join(WORKER).display());
     text = text.replacen(&data, &format!("{data}-copy"), 1);
@@ -54,14 +57,19 @@ async fn duplicate(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble
     }
     let file = world.lab.folder.join("copy.yaml");
     std::fs::write(&file, text.replace("client=us-east-1", "client=copy"))?;
-    let said = world.ana().types(&["worker", "--config", &file.display().to_string()]).await?;
-    let (first, error) = (site.worker_api.to_string(), said.err.lines().last().unwrap_or_default());
-    let evidence = format!("exit {}: {error}", said.code);
-    verdicts.check("the second process exits", said.code == 8 && error.contains(&first), evidence);
+    let output = world.ana().run_cli(&["worker", "--config", &file.display().to_string()]).await?;
+    let (first, error) =
+        (site.worker_api.to_string(), output.stderr.lines().last().unwrap_or_default());
+    let evidence = format!("exit {}: {error}", output.code);
+    verdicts.check(
+        "the second process exits",
+        output.code == 8 && error.contains(&first),
+        evidence,
+    );
     let shown = status_text(world).await?;
     let line = shown.lines().find(|line| line.contains(&first) && line.contains(&second(60)));
     verdicts.check("status names both addresses", line.is_some(), line.unwrap_or(&shown));
-    let after = token(&world.status().await?);
+    let after = held_token(&world.status().await?);
     verdicts.check(
         "the first worker keeps its lease",
         after.is_some() && after == before,
@@ -70,7 +78,7 @@ async fn duplicate(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble
     Ok(())
 }
 
-async fn clean_restarts(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+async fn check_clean_restarts(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     let restarts = 2 * REGRANTS_MAX;
     for _ in 0..restarts {
         restart(world, KillSignal::Term).await?;
@@ -81,9 +89,9 @@ async fn clean_restarts(world: &World, verdicts: &mut Verdicts) -> Result<(), Tr
     Ok(())
 }
 
-async fn stopped_worker(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+async fn check_stopped_worker(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     world.lab.supervisor.kill("worker-us-west-2", KillSignal::Kill, true)?;
-    let shown = until_shown(world, "worker_down us-west-2").await?;
+    let shown = wait_for_status_text(world, "worker_down us-west-2").await?;
     let is_right = !shown.contains("link") && shown.contains("systemctl start cryptorun-worker");
     verdicts.check(
         "status reports a stopped worker as worker_down",
@@ -95,14 +103,15 @@ async fn stopped_worker(world: &World, verdicts: &mut Verdicts) -> Result<(), Tr
 }
 
 /// Crashes the worker past the regrant limit, and runs the command that `status` names.
-async fn crashes(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+async fn check_crash_loop(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     for _ in 0..REGRANTS_MAX {
         restart(world, KillSignal::Kill).await?;
     }
-    let before = token(&world.status().await?);
+    let before = held_token(&world.status().await?);
     world.lab.supervisor.kill(WORKER, KillSignal::Kill, false)?;
     let shown =
-        until_shown(world, "(limits.regrant_max); run: cryptorun replication failover").await?;
+        wait_for_status_text(world, "(limits.regrant_max); run: cryptorun replication failover")
+            .await?;
     let command = shown.lines().find_map(|line| line.split_once("run: cryptorun ")).map(|it| it.1);
     let command = command.unwrap_or_default();
     verdicts.check(
@@ -110,13 +119,13 @@ async fn crashes(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> 
         !shown.contains("nothing to do"),
         command,
     );
-    let words: Vec<&str> = command.split(' ').chain(["--reason", "repaired"]).collect();
-    world.types(world.ana(), &words, &[6]).await?;
+    let args: Vec<&str> = command.split(' ').chain(["--reason", "repaired"]).collect();
+    world.run_cli(world.ana(), &args, &[6]).await?;
     let id = world.promotions().await?.last().map(|it| it.promotion.id);
-    let id = id.ok_or(Trouble::new("no request was opened"))?;
-    world.approve(&world.people.ben, id).await?;
-    let done = world.ended(id, WITHIN).await?.promotion;
-    let after = token(&world.status().await?);
+    let id = id.ok_or(ScenarioError::new("no request was opened"))?;
+    world.approve(&world.users.ben, id).await?;
+    let done = world.wait_for_promotion_end(id, WAIT_TIMEOUT).await?.promotion;
+    let after = held_token(&world.status().await?);
     let is_granted = after > before && done.to.as_str() == "us-east-1";
     verdicts.check(
         "the scope is granted to the same region",
@@ -126,29 +135,29 @@ async fn crashes(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> 
     Ok(())
 }
 
-async fn restart(world: &World, signal: KillSignal) -> Result<(), Trouble> {
-    let before = token(&world.status().await?);
+async fn restart(world: &World, signal: KillSignal) -> Result<(), ScenarioError> {
+    let before = held_token(&world.status().await?);
     world.lab.supervisor.kill(WORKER, signal, false)?;
     let is_back = async |world: &World| {
         let status = world.ana().status().await?;
-        if token(&status) > before { Ok(Some(())) } else { Err(status.todo.join("; ")) }
+        if held_token(&status) > before { Ok(Some(())) } else { Err(status.todo.join("; ")) }
     };
-    world.until("a new lease", WITHIN, is_back).await
+    world.wait_for("a new lease", WAIT_TIMEOUT, is_back).await
 }
 
 /// Returns the warm scope's token while it has a holder.
-fn token(status: &Status) -> Option<Token> {
-    scope_of(status, &warm()).filter(|scope| scope.holder.is_some()).map(|scope| scope.token)
+fn held_token(status: &Status) -> Option<Token> {
+    scope_of(status, &warm_scope()).filter(|scope| scope.holder.is_some()).map(|scope| scope.token)
 }
 
-async fn status_text(world: &World) -> Result<String, Trouble> {
-    Ok(world.types(world.ana(), &["replication", "status"], &[0]).await?.out)
+async fn status_text(world: &World) -> Result<String, ScenarioError> {
+    Ok(world.run_cli(world.ana(), &["replication", "status"], &[0]).await?.stdout)
 }
 
-async fn until_shown(world: &World, wanted: &str) -> Result<String, Trouble> {
-    let look = async |world: &World| {
+async fn wait_for_status_text(world: &World, wanted: &str) -> Result<String, ScenarioError> {
+    let poll = async |world: &World| {
         let shown = status_text(world).await.map_err(|error| error.to_string())?;
         if shown.contains(wanted) { Ok(Some(shown)) } else { Err(shown) }
     };
-    world.until(wanted, WITHIN, look).await
+    world.wait_for(wanted, WAIT_TIMEOUT, poll).await
 }

@@ -5,7 +5,7 @@ use crate::Arguments;
 use crate::judge;
 use crate::venue::Venue;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, Wish, World, now, since};
+use crate::world::{LabConfig, ScenarioError, World, now, since};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::HotQuote;
 use cryptorun_lab::demo::layout::REGIONS;
@@ -13,70 +13,97 @@ use cryptorun_lab::protocol::VenueFault;
 use cryptorun_platform::clock::{Clock, SystemClock};
 
 const NAME: &str = "prices";
-const HERE: &str = REGIONS[1];
-const PATH: &str = "/v1/hot/quotes?symbol=BTC/USD";
+const READER_REGION: &str = REGIONS[1];
+const QUOTES_PATH: &str = "/v1/hot/quotes?symbol=BTC/USD";
 /// How long to wait for a quote. Exceeds the minute after which an unchanged price is always stale.
-const WITHIN: Millis = Millis::secs(100);
-const OLD: Millis = Millis::secs(62);
+const QUOTE_TIMEOUT: Millis = Millis::secs(100);
+const STALE_AGE: Millis = Millis::secs(62);
 /// Long enough for every region to detect that a venue is silent.
-const SILENT: Millis = Millis::secs(45);
+const STALL_DURATION: Millis = Millis::secs(45);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let wish = Wish { feeds: true, venues: true, ..Wish::default() };
-    judge::case(&wish, NAME, arguments, verdicts, case).await
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+    let config = LabConfig { feeds: true, all_venues: true, ..LabConfig::default() };
+    judge::run_case(&config, NAME, arguments, verdicts, case_body).await
 }
 
-async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+async fn case_body(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     let venue = Venue::of(world)?;
-    let here = |of: &str| Some(format!("{HERE}/{of}"));
-    let heard = |first: &HotQuote| !first.stale && via(first) == "feed";
-    let first = shown(world, "the region's own feed", PATH, verdicts, heard).await;
+    let local_client = |of: &str| Some(format!("{READER_REGION}/{of}"));
+    let is_from_own_feed = |first: &HotQuote| !first.stale && quote_source(first) == "feed";
+    let first =
+        expect_quote(world, "the region's own feed", QUOTES_PATH, verdicts, is_from_own_feed).await;
 
-    let lies = VenueFault::CorruptChecksum { frames: u32::MAX, client: here("kraken") };
-    venue.fault(&lies).await?;
-    let (of_kraken, old) = (format!("{PATH}&venue=kraken"), |first: &HotQuote| first.stale);
-    shown(world, "a stale mark on a price with a bad checksum", &of_kraken, verdicts, old).await;
+    let bad_checksums =
+        VenueFault::CorruptChecksum { frames: u32::MAX, client: local_client("kraken") };
+    venue.inject_fault(&bad_checksums).await?;
+    let (of_kraken, old) = (format!("{QUOTES_PATH}&venue=kraken"), |first: &HotQuote| first.stale);
+    expect_quote(world, "a stale mark on a price with a bad checksum", &of_kraken, verdicts, old)
+        .await;
 
     let silent = first.map(|first| first.venue).unwrap_or_default();
-    venue.fault(&VenueFault::Stall { ms: SILENT.0, client: here(&silent) }).await?;
-    let another = |first: &HotQuote| heard(first) && first.venue != silent;
-    shown(world, "the next venue's price when one venue is silent", PATH, verdicts, another).await;
+    venue
+        .inject_fault(&VenueFault::Stall { ms: STALL_DURATION.0, client: local_client(&silent) })
+        .await?;
+    let another = |first: &HotQuote| is_from_own_feed(first) && first.venue != silent;
+    expect_quote(
+        world,
+        "the next venue's price when one venue is silent",
+        QUOTES_PATH,
+        verdicts,
+        another,
+    )
+    .await;
 
-    let deaf = Some(HERE.to_owned());
-    venue.fault(&VenueFault::Stall { ms: SILENT.0, client: deaf }).await?;
-    let others = |first: &HotQuote| !first.stale && REGIONS.contains(&via(first));
-    shown(world, "another region's price when all local feeds are silent", PATH, verdicts, others)
-        .await;
+    let stalled_client = Some(READER_REGION.to_owned());
+    venue.inject_fault(&VenueFault::Stall { ms: STALL_DURATION.0, client: stalled_client }).await?;
+    let others = |first: &HotQuote| !first.stale && REGIONS.contains(&quote_source(first));
+    expect_quote(
+        world,
+        "another region's price when all local feeds are silent",
+        QUOTES_PATH,
+        verdicts,
+        others,
+    )
+    .await;
 
-    venue.fault(&VenueFault::Stall { ms: OLD.0, client: None }).await?;
-    shown(world, "the last price, marked stale, when all feeds are silent", PATH, verdicts, old)
+    venue.inject_fault(&VenueFault::Stall { ms: STALE_AGE.0, client: None }).await?;
+    expect_quote(
+        world,
+        "the last price, marked stale, when all feeds are silent",
+        QUOTES_PATH,
+        verdicts,
+        old,
+    )
+    .await;
+    expect_quote(world, "the region's own feed again", QUOTES_PATH, verdicts, is_from_own_feed)
         .await;
-    shown(world, "the region's own feed again", PATH, verdicts, heard).await;
     Ok(())
 }
 
-fn via(quote: &HotQuote) -> &str {
+fn quote_source(quote: &HotQuote) -> &str {
     quote.best.as_ref().map_or("", |best| &best.via)
 }
 
 /// Waits until the first quote satisfies `wanted`. Fails if a quote is outdated but unmarked, or stale without a
 /// reason.
-async fn shown(
+async fn expect_quote(
     world: &World,
-    what: &str,
+    description: &str,
     path: &str,
     verdicts: &mut Verdicts,
     wanted: impl Fn(&HotQuote) -> bool,
 ) -> Option<HotQuote> {
     let begun = now();
-    let found = world.until(what, WITHIN, async |world| {
-        let worker = world.site(HERE).map_err(|trouble| trouble.to_string())?;
+    let found = world.wait_for(description, QUOTE_TIMEOUT, async |world| {
+        let worker = world.site(READER_REGION).map_err(|error| error.to_string())?;
         let worker = worker.worker_api.to_string();
-        let quotes: Vec<HotQuote> = world.ana().of_worker(&worker, path).await?;
+        let quotes: Vec<HotQuote> = world.ana().get_from_worker(&worker, path).await?;
         let first = quotes.into_iter().next().ok_or("no price at all")?;
         let at = first.best.as_ref().and_then(|best| best.at);
         let age = at.map(|at| SystemClock.wall().since(at));
-        if first.stale != first.why.is_some() || (!first.stale && age.is_none_or(|age| age > OLD)) {
+        if first.stale != first.why.is_some()
+            || (!first.stale && age.is_none_or(|age| age > STALE_AGE))
+        {
             return Ok(Some(Err(first)));
         }
         if wanted(&first) { Ok(Some(Ok(first))) } else { Err(format!("{first:?}")) }
@@ -84,13 +111,19 @@ async fn shown(
     let found = found.await;
     let (holds, text) = match &found {
         Ok(Ok(first)) => {
-            let why = first.why.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
-            let text = format!("{} via {} after {}{why}", first.venue, via(first), since(begun));
+            let reason =
+                first.why.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
+            let text = format!(
+                "{} via {} after {}{reason}",
+                first.venue,
+                quote_source(first),
+                since(begun)
+            );
             (true, text)
         }
         Ok(Err(first)) => (false, format!("a quote that misreports its staleness: {first:?}")),
-        Err(trouble) => (false, trouble.to_string()),
+        Err(error) => (false, error.to_string()),
     };
-    verdicts.check(&format!("readers get {what}"), holds, text);
+    verdicts.check(&format!("readers get {description}"), holds, text);
     found.ok()?.ok()
 }

@@ -17,146 +17,154 @@ pub mod time_shim;
 use crate::Arguments;
 use crate::judge;
 use crate::verdict::Verdicts;
-use crate::world::{Before, Equip, LEVEL_WITHIN, Trouble, Wish, World, now, since};
-use approvers::Asked;
-use clients::Told;
+use crate::world::{
+    Baseline, LabConfig, RECOVERY_TIMEOUT, ScenarioError, SetupHook, World, now, since,
+};
+use approvers::ControllerRequests;
+use clients::ClientLog;
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::{Lab, REGIONS};
 use cryptorun_lab::netns::{self, Namespaces};
 use cryptorun_platform::random::{Random, SeededRandom};
 use disks::Disks;
 use futures_util::future::join_all;
-use holders::Holders;
-use inject::{Actor, Done};
-use kind::{Kind, Needs};
-use outages::Truth;
+use holders::LeaseObserver;
+use inject::{InjectionResult, Injector};
+use kind::{FaultKind, Requirement};
+use outages::OutageLog;
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use time_shim::Bends;
+use time_shim::TimeShim;
 
 /// A short batch interval, so that every injection overlaps some batches.
 const SEAL_EVERY: &str = "2000ms";
-const LASTS: Millis = Millis::secs(180);
+const DEFAULT_DURATION: Millis = Millis::secs(180);
 
 /// How often a fault kind was injected, and how often it had an observable effect.
 #[derive(Clone, Copy, Debug, Default)]
-struct Count {
+struct InjectionCount {
     tried: u32,
     effective: u32,
 }
 
-type Counts = BTreeMap<Kind, Count>;
+type InjectionCounts = BTreeMap<FaultKind, InjectionCount>;
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let ground = match netns::step_inside() {
-        Ok(()) => Some(Namespaces::make(&REGIONS)?),
-        Err(why) => {
-            crate::verdict::skip(format!("faults that need network namespaces: {why}"));
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+    let namespaces = match netns::reexec_in_namespace() {
+        Ok(()) => Some(Namespaces::create(&REGIONS)?),
+        Err(error) => {
+            crate::verdict::skip(format!("faults that need network namespaces: {error}"));
             None
         }
     };
-    let bends = Bends::of_this_run();
-    let kinds: Vec<Kind> = Kind::ALL
+    let shim = TimeShim::build_or_skip();
+    let kinds: Vec<FaultKind> = FaultKind::ALL
         .into_iter()
-        .filter(|kind| arguments.wants(kind.name()))
-        .filter(|kind| match kind.needs() {
-            Needs::Nothing => true,
-            Needs::Namespaces => ground.is_some(),
-            Needs::Compiler => bends.is_some(),
+        .filter(|kind| arguments.selects(kind.name()))
+        .filter(|kind| match kind.requirement() {
+            Requirement::Nothing => true,
+            Requirement::Namespaces => namespaces.is_some(),
+            Requirement::Compiler => shim.is_some(),
         })
         .collect();
     if kinds.is_empty() {
-        return Err(Trouble::new("no runnable fault kind matches --only"));
+        return Err(ScenarioError::new("no runnable fault kind matches --only"));
     }
     verdicts.case("chaos");
-    let span = arguments.span.unwrap_or(LASTS);
+    let span = arguments.span.unwrap_or(DEFAULT_DURATION);
     let random = SeededRandom::new(arguments.seed);
     let disks = Rc::new(OnceCell::new());
-    let wish = Wish {
+    let config = LabConfig {
         // Holders fail repeatedly, so relax the limits that protect against a flapping primary.
         limits: &[("regrant_max", "1000"), ("cooldown", "10s"), ("daily_budget", "1000")],
-        namespaces: ground.clone(),
+        namespaces: namespaces.clone(),
         seal_every: Some(SEAL_EVERY),
         tables: true,
-        equip: Some(equip(ground.is_some(), bends.clone(), disks.clone(), random.below(3))),
-        ..Wish::default()
+        setup: Some(setup_hook(namespaces.is_some(), shim.clone(), disks.clone(), random.below(3))),
+        ..LabConfig::default()
     };
-    let world = World::up(arguments, "chaos", &wish).await?;
+    let world = World::start(arguments, "chaos", &config).await?;
     println!(
         "seed {}, {} for {}, {} kinds, regions in {}",
         arguments.seed,
-        world.options.profile_word(),
+        world.options.profile_name(),
         span,
         kinds.len(),
-        if ground.is_some() { "namespaces" } else { "one namespace" },
+        if namespaces.is_some() { "namespaces" } else { "one namespace" },
     );
-    let (truth, told, asked, over) =
-        (Truth::default(), Told::default(), Asked::default(), Cell::new(false));
-    let holders = Holders::default();
-    let actor = Actor {
+    let (outages, client_log, requests, finished) = (
+        OutageLog::default(),
+        ClientLog::default(),
+        ControllerRequests::default(),
+        Cell::new(false),
+    );
+    let holders = LeaseObserver::default();
+    let injector = Injector {
         world: &world,
-        truth: &truth,
+        outages: &outages,
         holders: &holders,
         random: &random,
-        namespaces: ground.as_ref(),
-        bends: bends.as_deref(),
+        namespaces: namespaces.as_ref(),
+        shim: shim.as_deref(),
         disks: disks.get(),
     };
-    let acting = async {
-        let counts = inject(&actor, &kinds, span, &told, verdicts).await;
-        over.set(true);
+    let injecting = async {
+        let counts = inject_faults(&injector, &kinds, span, &client_log, verdicts).await;
+        finished.set(true);
         counts
     };
-    let clients = join_all((0..clients::CLIENTS).map(|n| clients::client(&world, n, &told, &over)));
+    let clients = join_all(
+        (0..clients::CLIENTS).map(|n| clients::run_client(&world, n, &client_log, &finished)),
+    );
     let (counts, _, (), ()) = tokio::join!(
-        acting,
+        injecting,
         clients,
-        approvers::on_call(&world, &truth, &asked, &over),
-        holders.watch(&world, &over)
+        approvers::approve_all(&world, &outages, &requests, &finished),
+        holders.watch(&world, &finished)
     );
     print_counts(&counts);
-    let looked_up = clients::look_up(&world, &told).await;
-    verdicts.result("the final lookup of writes completes", looked_up);
-    final_checks::effective(&counts, verdicts);
-    final_checks::answers(&told, verdicts);
-    final_checks::linearizable(&told, verdicts);
-    let promotions = final_checks::promotions(&world, &asked, verdicts).await;
-    verdicts.result("the promotion checks complete", promotions);
-    if let Some(bends) = &bends {
-        holders.right(bends);
+    let looked_up = clients::verify_writes(&world, &client_log).await;
+    verdicts.ok_or_fail("the final lookup of writes completes", looked_up);
+    final_checks::check_faults_effective(&counts, verdicts);
+    final_checks::check_acknowledged_writes(&client_log, verdicts);
+    final_checks::check_linearizable(&client_log, verdicts);
+    let promotions = final_checks::check_promotions(&world, &requests, verdicts).await;
+    verdicts.ok_or_fail("the promotion checks complete", promotions);
+    if let Some(shim) = &shim {
+        holders.convert_to_true_time(shim);
     }
-    let gaps = holders.judge(&world, verdicts).await;
-    verdicts.result("the lease gap checks complete", gaps);
-    judge::history(&world, verdicts).await;
-    let one_chain = final_checks::one_chain(&world, verdicts).await;
-    verdicts.result("all regions have the same chain", one_chain);
-    let right = |region: &str, shown: u64| match &bends {
-        Some(bends) => bends.true_time(&format!("worker-{region}"), shown),
+    let gaps = holders.check_gaps(&world, verdicts).await;
+    verdicts.ok_or_fail("the lease gap checks complete", gaps);
+    judge::check_cold_tables(&world, verdicts).await;
+    let one_chain = final_checks::check_chains_match(&world, verdicts).await;
+    verdicts.ok_or_fail("all regions have the same chain", one_chain);
+    let to_true_time = |region: &str, shown: u64| match &shim {
+        Some(shim) => shim.true_time(&format!("worker-{region}"), shown),
         None => shown,
     };
-    let end = judge::the_end_with(&world, &right, verdicts).await;
-    verdicts.result("the final checks complete", end);
+    let end = judge::check_invariants_with_clock(&world, &to_true_time, verdicts).await;
+    verdicts.ok_or_fail("the final checks complete", end);
     if let Some(disks) = disks.get() {
         disks.unmount()?;
     }
-    world.down(verdicts).await;
-    if let Some(bends) = &bends {
-        bends.remove();
+    world.stop(verdicts).await;
+    if let Some(shim) = &shim {
+        shim.remove();
     }
     Ok(())
 }
 
 /// Returns a setup hook that preloads the time shim into all processes, and gives one node and one worker a small disk.
-fn equip(
+fn setup_hook(
     small_disks: bool,
-    bends: Option<Rc<Bends>>,
+    shim: Option<Rc<TimeShim>>,
     disks: Rc<OnceCell<Disks>>,
     first: u64,
-) -> Equip {
+) -> SetupHook {
     Rc::new(move |lab: &mut Lab| {
-        if let Some(bends) = &bends {
-            bends.equip(lab)?;
+        if let Some(shim) = &shim {
+            shim.preload_into(lab)?;
         }
         if small_disks {
             let first = usize::try_from(first).unwrap_or(0);
@@ -168,43 +176,43 @@ fn equip(
 }
 
 /// Injects one fault at a time until `span` has elapsed.
-async fn inject(
-    actor: &Actor<'_>,
-    kinds: &[Kind],
+async fn inject_faults(
+    injector: &Injector<'_>,
+    kinds: &[FaultKind],
     span: Millis,
-    told: &Told,
+    client_log: &ClientLog,
     verdicts: &mut Verdicts,
-) -> Counts {
-    let mut counts = Counts::new();
-    let (begun, mut bag) = (now(), Vec::new());
+) -> InjectionCounts {
+    let mut counts = InjectionCounts::new();
+    let (begun, mut remaining) = (now(), Vec::new());
     for number in 1.. {
         if since(begun) >= span {
             break;
         }
-        if bag.is_empty() {
-            bag = shuffled(kinds, actor.random);
+        if remaining.is_empty() {
+            remaining = shuffled(kinds, injector.random);
         }
-        let Some(kind) = bag.pop() else { break };
+        let Some(kind) = remaining.pop() else { break };
         let at = since(begun);
-        let done = one(actor, kind, told).await;
+        let done = inject_one(injector, kind, client_log).await;
         let count = counts.entry(kind).or_default();
         count.tried += 1;
         match done {
-            Ok((Done { target, effect }, level)) => {
+            Ok((InjectionResult { target, effect }, recovery_time)) => {
                 count.effective += u32::from(effect.is_ok());
-                let (word, evidence) = match &effect {
+                let (label, evidence) = match &effect {
                     Ok(evidence) => ("effective", evidence),
                     Err(evidence) => ("NOT EFFECTIVE", evidence),
                 };
                 println!(
-                    "{number:>4} {:>7} {:<34} {target:<22} {word}: {evidence}; recovered after {level}",
+                    "{number:>4} {:>7} {:<34} {target:<22} {label}: {evidence}; recovered after {recovery_time}",
                     at.to_string(),
                     kind.name(),
                 );
             }
-            Err(trouble) => {
+            Err(error) => {
                 let name = format!("injection {number}, {}, is followed by recovery", kind.name());
-                verdicts.check(&name, false, trouble);
+                verdicts.check(&name, false, error);
             }
         }
     }
@@ -212,32 +220,36 @@ async fn inject(
 }
 
 /// Injects one fault and waits for the cluster to recover. Returns the result and the recovery time.
-async fn one(actor: &Actor<'_>, kind: Kind, told: &Told) -> Result<(Done, Millis), Trouble> {
-    let world = actor.world;
+async fn inject_one(
+    injector: &Injector<'_>,
+    kind: FaultKind,
+    client_log: &ClientLog,
+) -> Result<(InjectionResult, Millis), ScenarioError> {
+    let world = injector.world;
     let status = world.status().await?;
-    let done = actor.carry_out(kind).await;
-    let before = Before { at: now(), status, promotions: Vec::new(), audit: 0 };
-    let level = world.level_again(&before, LEVEL_WITHIN).await;
-    actor.truth.all_back();
-    let (done, level) = (done?, level?);
-    clients::look_up(world, told).await?;
-    Ok((done, level))
+    let done = injector.inject(kind).await;
+    let before = Baseline { at: now(), status, promotions: Vec::new(), audit_seq: 0 };
+    let recovery_time = world.wait_until_healthy(&before, RECOVERY_TIMEOUT).await;
+    injector.outages.end_all();
+    let (done, recovery_time) = (done?, recovery_time?);
+    clients::verify_writes(world, client_log).await?;
+    Ok((done, recovery_time))
 }
 
-fn shuffled(kinds: &[Kind], random: &SeededRandom) -> Vec<Kind> {
-    let mut bag = kinds.to_vec();
-    for at in (1..bag.len()).rev() {
+fn shuffled(kinds: &[FaultKind], random: &SeededRandom) -> Vec<FaultKind> {
+    let mut remaining = kinds.to_vec();
+    for at in (1..remaining.len()).rev() {
         let other = usize::try_from(random.below(at as u64 + 1)).unwrap_or(0);
-        bag.swap(at, other);
+        remaining.swap(at, other);
     }
-    bag
+    remaining
 }
 
-fn print_counts(counts: &Counts) {
+fn print_counts(counts: &InjectionCounts) {
     println!("\n{:<34} {:>9} {:>9}", "kind", "injected", "effective");
     for (kind, count) in counts {
         println!("{:<34} {:>9} {:>9}", kind.name(), count.tried, count.effective);
     }
-    let sum = |of: fn(&Count) -> u32| counts.values().map(of).sum::<u32>();
+    let sum = |of: fn(&InjectionCount) -> u32| counts.values().map(of).sum::<u32>();
     println!("{:<34} {:>9} {:>9}\n", "all", sum(|c| c.tried), sum(|c| c.effective));
 }

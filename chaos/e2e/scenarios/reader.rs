@@ -1,6 +1,6 @@
 //! A client that reads candles from one worker, and trusts the authority that the worker reports.
 
-use crate::world::{Trouble, World};
+use crate::world::{ScenarioError, World};
 use cryptorun_core::wire::{CandleRow, Candles};
 use cryptorun_lab::demo::layout::CLUSTER;
 use cryptorun_platform::https::{HttpsClient, Request};
@@ -9,7 +9,7 @@ use cryptorun_platform::tls::{Expect, TlsFiles, TlsStore};
 use std::time::Duration;
 
 /// Longer than it takes to resume a frozen worker.
-const WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Reader {
     client: HttpsClient,
@@ -17,13 +17,17 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn new(world: &World, region: &str) -> Result<Self, Trouble> {
-        Self::of(world, region, "ana")
+    pub fn new(world: &World, region: &str) -> Result<Self, ScenarioError> {
+        Self::with_identity(world, region, "ana")
     }
 
     /// Creates a reader with the certificate of `identity`, which determines the region that the reader belongs to.
-    pub fn of(world: &World, region: &str, who: &str) -> Result<Self, Trouble> {
-        let tls = TlsStore::load(TlsFiles::in_folder(&world.lab.identity(who)))?;
+    pub fn with_identity(
+        world: &World,
+        region: &str,
+        identity: &str,
+    ) -> Result<Self, ScenarioError> {
+        let tls = TlsStore::load(TlsFiles::in_folder(&world.lab.identity_folder(identity)))?;
         let client = HttpsClient::new(&tls, Expect::any_of(CLUSTER, &[Class::Worker]));
         Ok(Self { client, endpoint: world.site(region)?.worker_api.to_string() })
     }
@@ -39,8 +43,8 @@ impl Reader {
 
     async fn latest(&self, symbol: &str, count: usize) -> Result<Candles, String> {
         let request = Request::get(format!("/v1/warm/candles?symbol={symbol}&limit={count}"));
-        let answer = self.client.send(&self.endpoint, request, WITHIN).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        serde_json::from_slice(&answer.body).map_err(|_| format!("status {}", answer.status))
+        let response = self.client.send(&self.endpoint, request, REQUEST_TIMEOUT).await;
+        let response = response.map_err(|error| error.to_string())?;
+        serde_json::from_slice(&response.body).map_err(|_| format!("status {}", response.status))
     }
 }

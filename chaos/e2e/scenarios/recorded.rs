@@ -7,10 +7,10 @@ mod recording;
 mod replay;
 
 use crate::Arguments;
-use crate::soak::as_shipped;
+use crate::soak::use_production_options;
 use crate::soak::watch::Watch;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, Wish, World};
+use crate::world::{LabConfig, ScenarioError, World};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotFeed, HotStream};
 use cryptorun_lab::demo::Lab;
@@ -22,9 +22,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// The number of checksums and of trades in a recording, according to its README.
-type Counts = (u64, u64);
+type ExpectedCounts = (u64, u64);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     let samples = Samples(&arguments.samples);
     let deep = vec![
         (samples.kraken_deep()?, (4_269, 0)),
@@ -40,44 +40,49 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     for (name, depth, recordings) in
         [("recorded deep", 1_000, deep), ("recorded shallow", 10, shallow)]
     {
-        if arguments.wants(name) {
+        if arguments.selects(name) {
             verdicts.case(name);
-            play(arguments, name, depth, recordings, verdicts).await?;
+            replay_in_lab(arguments, name, depth, recordings, verdicts).await?;
         }
     }
     Ok(())
 }
 
-async fn play(
+async fn replay_in_lab(
     arguments: &Arguments,
     name: &str,
     depth: u32,
-    recordings: Vec<(Recording, Counts)>,
+    recordings: Vec<(Recording, ExpectedCounts)>,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let (recordings, expected): (Vec<Recording>, Vec<Counts>) = recordings.into_iter().unzip();
+) -> Result<(), ScenarioError> {
+    let (recordings, expected): (Vec<Recording>, Vec<ExpectedCounts>) =
+        recordings.into_iter().unzip();
     let (replay, _servers) = Replay::serve(recordings).await?;
     let followed = Arc::clone(&replay);
-    let equip = Rc::new(move |lab: &mut Lab| follow(lab, &followed, depth));
-    let wish = Wish { options: Some(as_shipped), equip: Some(equip), ..Wish::default() };
-    let world = World::up(arguments, name, &wish).await?;
-    let ran = async {
-        let mut watch = Watch::without_alerts(&world).await?;
-        watch.during(Millis(replay.time_left().0 + 2_000)).await;
-        watch.judge_silence(verdicts);
-        for (recording, counts) in replay.recordings.iter().zip(expected) {
-            judge(&world, &replay, recording, counts, verdicts).await?;
-        }
-        Ok::<_, Trouble>(())
+    let equip = Rc::new(move |lab: &mut Lab| configure_workers(lab, &followed, depth));
+    let config = LabConfig {
+        options: Some(use_production_options),
+        setup: Some(equip),
+        ..LabConfig::default()
     };
-    let ran = ran.await;
-    verdicts.result("the case completes", ran);
-    world.down(verdicts).await;
+    let world = World::start(arguments, name, &config).await?;
+    let result = async {
+        let mut watch = Watch::without_alerts(&world).await?;
+        watch.sample_for(Millis(replay.time_left().0 + 2_000)).await;
+        watch.check_no_alarms(verdicts);
+        for (recording, counts) in replay.recordings.iter().zip(expected) {
+            check_recording(&world, &replay, recording, counts, verdicts).await?;
+        }
+        Ok::<_, ScenarioError>(())
+    };
+    let result = result.await;
+    verdicts.ok_or_fail("the case completes", result);
+    world.stop(verdicts).await;
     Ok(())
 }
 
 /// Configures every worker to connect to the replay server and to subscribe to the recorded pairs.
-fn follow(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), Trouble> {
+fn configure_workers(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), ScenarioError> {
     let symbols = |it: &Recording| it.symbols.clone();
     let all: BTreeSet<String> = replay.recordings.iter().flat_map(symbols).collect();
     let venues: Vec<&str> = replay.recordings.iter().map(|it| it.exchange.name()).collect();
@@ -86,7 +91,7 @@ fn follow(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), Trouble> {
         Vec::from_iter(all).join(", "),
         venues.join(", ")
     );
-    let of_kraken = replay.recordings[0].symbols.first().ok_or(Trouble::new("no pair"))?;
+    let of_kraken = replay.recordings[0].symbols.first().ok_or(ScenarioError::new("no pair"))?;
     for site in &lab.sites {
         let mut text = String::from("venues:\n");
         for exchange in replay.recordings.iter().map(|it| it.exchange) {
@@ -101,24 +106,24 @@ fn follow(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), Trouble> {
             text += &format!("  warm/eu: {{ symbols: [{of_kraken}], residency: eu-west-1 }}\n");
         }
         lab.sites.iter().for_each(|it| text += &format!("  hot/{}: {{}}\n", it.name));
-        let path = lab.folder.join(format!("{}.yaml", site.worker_process()));
+        let path = lab.folder.join(format!("{}.yaml", site.worker_process_name()));
         let file = std::fs::read_to_string(&path)?;
         let (head, _) =
-            file.split_once("venues:\n").ok_or(Trouble::new("the file has no venues"))?;
+            file.split_once("venues:\n").ok_or(ScenarioError::new("the file has no venues"))?;
         std::fs::write(path, format!("{head}{text}"))?;
     }
     Ok(())
 }
 
-async fn judge(
+async fn check_recording(
     world: &World,
     replay: &Replay,
     recording: &Recording,
-    (checksums, trades): Counts,
+    (checksums, trades): ExpectedCounts,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
+) -> Result<(), ScenarioError> {
     let (exchange, venue) = (recording.exchange, recording.exchange.name());
-    let regions = world.ana().regions().await.map_err(Trouble::new)?;
+    let regions = world.ana().regions().await.map_err(ScenarioError::new)?;
     for site in &world.lab.sites {
         let worker = site.worker_api.to_string();
         let report = regions
@@ -126,11 +131,11 @@ async fn judge(
             .find(|it| it.region.as_str() == site.name)
             .and_then(|it| it.report.as_ref());
         let reported =
-            report.and_then(|it| it.feeds.get(venue)).ok_or(Trouble::new("no report"))?;
+            report.and_then(|it| it.feeds.get(venue)).ok_or(ScenarioError::new("no report"))?;
         // A worker resubscribes to a quiet book, which replays the book's frames. Subtract those repeats.
         let counted = async |world: &World| {
             let repeated = replay.repeated_checksums(site.name, exchange);
-            let feeds: Vec<HotFeed> = world.ana().of_worker(&worker, "/v1/hot/feeds").await?;
+            let feeds: Vec<HotFeed> = world.ana().get_from_worker(&worker, "/v1/hot/feeds").await?;
             let feed = feeds.into_iter().find(|it| it.venue == venue).ok_or("no such feed")?;
             match feed.checksums_passed.checked_sub(repeated) {
                 Some(passed) if passed == checksums => Ok(Some((passed, feed.checksums_failed))),
@@ -138,11 +143,13 @@ async fn judge(
             }
         };
         let counted =
-            world.until(&format!("{checksums} checksums"), Millis::secs(10), counted).await;
+            world.wait_for(&format!("{checksums} checksums"), Millis::secs(10), counted).await;
         let name = format!("{venue} in {}", site.name);
-        let Some((passed, failed)) = verdicts.result(&name, counted) else { continue };
-        let streams = world.ana().of_worker::<Vec<HotStream>>(&worker, "/v1/hot/streams").await;
-        let streams = streams.map_err(Trouble::new)?.into_iter().filter(|it| it.venue == venue);
+        let Some((passed, failed)) = verdicts.ok_or_fail(&name, counted) else { continue };
+        let streams =
+            world.ana().get_from_worker::<Vec<HotStream>>(&worker, "/v1/hot/streams").await;
+        let streams =
+            streams.map_err(ScenarioError::new)?.into_iter().filter(|it| it.venue == venue);
         let (stored, missing) = streams
             .fold((0, 0), |(all, missing), it| (all + it.trades, missing + it.missing.len()));
         let faults = failed + reported.gaps + reported.quarantined + missing as u64;

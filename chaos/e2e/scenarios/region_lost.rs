@@ -9,34 +9,37 @@
 use crate::Arguments;
 use crate::judge;
 use crate::verdict::Verdicts;
-use crate::world::{LEVEL_WITHIN, Trouble, Wish, World, now, since, until_after};
+use crate::world::{
+    LabConfig, RECOVERY_TIMEOUT, ScenarioError, World, now, since, sleep_until_elapsed,
+};
 use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_lab::demo::layout::REGIONS;
-use cryptorun_lab::demo::stages::{scope_of, warm};
+use cryptorun_lab::demo::stages::{scope_of, warm_scope};
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::BootTime;
 use std::cell::Cell;
 use std::time::Duration;
 
-const LOST: &str = REGIONS[0];
-const MOVE_WITHIN: Millis = Millis::secs(10);
-const EVERY: Duration = Duration::from_secs(1);
+const LOST_REGION: &str = REGIONS[0];
+const MAX_FAILOVER_TIME: Millis = Millis::secs(10);
+const EXPLAIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The time allowed from detection until `explain` names a command: one report and one polling interval.
-const SAY_WITHIN: Millis = Millis::secs(3);
+const MAX_EXPLAIN_DELAY: Millis = Millis::secs(3);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     let seconds: &[u64] = match (arguments.real_times, arguments.quick) {
         (true, _) => &[0, 120, 180, 360],
         (false, true) => &[0, 10, 40],
         (false, false) => &[0, 20, 40, 90],
     };
-    let wish = match arguments.real_times {
-        true => Wish::default(),
-        false => {
-            Wish { limits: &[("emergency_age", "30s"), ("behind_max", "10s")], ..Wish::default() }
-        }
+    let config = match arguments.real_times {
+        true => LabConfig::default(),
+        false => LabConfig {
+            limits: &[("emergency_age", "30s"), ("behind_max", "10s")],
+            ..LabConfig::default()
+        },
     };
     for seconds in seconds {
         let name = match seconds {
@@ -44,74 +47,82 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
             late => format!("region-lost approved-after-{late}s"),
         };
         let delay = Millis::secs(*seconds);
-        let act = async |world: &World, verdicts: &mut Verdicts| case(world, delay, verdicts).await;
-        judge::case(&wish, &name, arguments, verdicts, act).await?;
+        let act =
+            async |world: &World, verdicts: &mut Verdicts| case_body(world, delay, verdicts).await;
+        judge::run_case(&config, &name, arguments, verdicts, act).await?;
     }
     Ok(())
 }
 
-async fn case(world: &World, delay: Millis, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let before = world.before().await?;
-    let lost = now();
-    world.lab.supervisor.kill(LOST, KillSignal::Kill, true)?;
-    let over = Cell::new(false);
-    let (explained, moved) = tokio::join!(explain_all_the_while(world, lost, &over), async {
-        let moved = move_it(world, lost, delay, verdicts).await;
-        over.set(true);
+async fn case_body(
+    world: &World,
+    delay: Millis,
+    verdicts: &mut Verdicts,
+) -> Result<(), ScenarioError> {
+    let before = world.baseline().await?;
+    let lost_at = now();
+    world.lab.supervisor.kill(LOST_REGION, KillSignal::Kill, true)?;
+    let finished = Cell::new(false);
+    let (explained, moved) = tokio::join!(poll_explain(world, lost_at, &finished), async {
+        let moved = approve_failover(world, lost_at, delay, verdicts).await;
+        finished.set(true);
         moved
     });
     let detection = world.options.detection();
-    let text = match explained.first {
+    let text = match explained.first_command_after {
         Some(first) => format!(
             "first after {first}, then {} of {} polls; polls without a command: {}",
-            explained.named,
-            explained.looks,
+            explained.polls_with_command,
+            explained.polls,
             if explained.gaps.is_empty() { "none".into() } else { explained.gaps.join("; ") },
         ),
         None => format!(
             "the scope moved before explain named a command, after {} polls",
-            explained.looks
+            explained.polls
         ),
     };
     // The approvers may start the failover before any poll has seen the allowed command.
-    let first = explained.first.or(explained.moving);
+    let first = explained.first_command_after.or(explained.running_after);
     // Compare whole seconds, because each poll starts just after a whole second.
-    let timely = first.is_some_and(|first| first.0 / 1000 <= (detection.0 + SAY_WITHIN.0) / 1000);
+    let timely =
+        first.is_some_and(|first| first.0 / 1000 <= (detection.0 + MAX_EXPLAIN_DELAY.0) / 1000);
     let holds = timely && explained.gaps.is_empty();
     verdicts.check("explain names an allowed command once the loss is detected", holds, text);
     moved?;
 
-    world.lab.supervisor.start_again(LOST)?;
-    let back = crate::world::Before { at: now(), ..before };
-    let level = world.level_again(&back, LEVEL_WITHIN).await;
-    if let Some(level) = verdicts.result("the lost region catches up within 60 s", level) {
-        verdicts.check("the lost region catches up within 60 s", true, level);
+    world.lab.supervisor.start_again(LOST_REGION)?;
+    let back = crate::world::Baseline { at: now(), ..before };
+    let recovery_time = world.wait_until_healthy(&back, RECOVERY_TIMEOUT).await;
+    if let Some(recovery_time) =
+        verdicts.ok_or_fail("the lost region catches up within 60 s", recovery_time)
+    {
+        verdicts.check("the lost region catches up within 60 s", true, recovery_time);
     }
     Ok(())
 }
 
-async fn move_it(
+async fn approve_failover(
     world: &World,
-    lost: BootTime,
+    lost_at: BootTime,
     delay: Millis,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let patience = Millis(world.options.detection().0 + 60_000);
-    let asked = world
-        .until("the controller's failover request", patience, async |world| {
-            Ok(waiting(world).await?.into_iter().next())
+) -> Result<(), ScenarioError> {
+    let timeout = Millis(world.options.detection().0 + 60_000);
+    let request = world
+        .wait_for("the controller's failover request", timeout, async |world| {
+            Ok(waiting_promotions(world).await?.into_iter().next())
         })
         .await;
-    let Some(asked) = verdicts.result("the controller requests a failover", asked) else {
-        return Err(Trouble::new("nothing to approve"));
+    let Some(request) = verdicts.ok_or_fail("the controller requests a failover", request) else {
+        return Err(ScenarioError::new("nothing to approve"));
     };
-    let (mut id, mut to) = (asked.promotion.id, asked.promotion.to.to_string());
-    let text = format!("{id} {} to {to} after {}", asked.promotion.kind, since(lost));
+    let (mut id, mut to) = (request.promotion.id, request.promotion.to.to_string());
+    let text = format!("{id} {} to {to} after {}", request.promotion.kind, since(lost_at));
     verdicts.check("the controller requests a failover", true, text);
-    world.approve(&world.people.ben, id).await?;
-    until_after(lost, delay).await;
+    world.approve(&world.users.ben, id).await?;
+    sleep_until_elapsed(lost_at, delay).await;
     // If the facts changed, a new request has replaced the first one, without its approvals.
-    if let Some(other) = waiting_now(world).await?
+    if let Some(other) = newest_waiting_promotion(world).await?
         && other.promotion.id != id
     {
         (id, to) = (other.promotion.id, other.promotion.to.to_string());
@@ -119,30 +130,37 @@ async fn move_it(
     }
     if !world.promotion(id).await?.promotion.approvals.contains_key(&"ben".into()) {
         verdicts.note("the first approval has to be given again");
-        world.approve(&world.people.ben, id).await?;
+        world.approve(&world.users.ben, id).await?;
     }
     let second = now();
-    let said = world.approve(&world.people.eve, id).await?;
-    verdicts.note(format!("second approval {} after the loss: exit {}", since(lost), said.code));
+    let output = world.approve(&world.users.eve, id).await?;
+    verdicts.note(format!(
+        "second approval {} after the loss: exit {}",
+        since(lost_at),
+        output.code
+    ));
     let holder = world
-        .until("a new holder", Millis::secs(60), async |world| {
+        .wait_for("a new holder", Millis::secs(60), async |world| {
             let status = world.ana().status().await?;
-            let scope = scope_of(&status, &warm()).ok_or("no scope")?;
+            let scope = scope_of(&status, &warm_scope()).ok_or("no scope")?;
             match &scope.holder {
-                Some(holder) if holder.as_str() != LOST => Ok(Some(holder.to_string())),
-                _ => Err(format!("{} {}: {}{}", scope.scope, scope.phase, said.out, said.err)),
+                Some(holder) if holder.as_str() != LOST_REGION => Ok(Some(holder.to_string())),
+                _ => Err(format!(
+                    "{} {}: {}{}",
+                    scope.scope, scope.phase, output.stdout, output.stderr
+                )),
             }
         })
         .await;
     if let Some(holder) =
-        verdicts.result("the scope moves within 10 s of the second approval", holder)
+        verdicts.ok_or_fail("the scope moves within 10 s of the second approval", holder)
     {
         let took = since(second);
-        let holds = took <= MOVE_WITHIN && holder == to;
+        let holds = took <= MAX_FAILOVER_TIME && holder == to;
         let text = format!("{holder} holds the scope {took} after the second approval");
         verdicts.check("the scope moves within 10 s of the second approval", holds, text);
     }
-    let ended = world.ended(id, Millis::secs(120)).await?;
+    let ended = world.wait_for_promotion_end(id, Millis::secs(120)).await?;
     let p = &ended.promotion;
     let done = p.state == State::Ended(Outcome::Done);
     let text = format!("{id} {} {:?}, loss {}", p.kind, p.state, p.loss);
@@ -150,76 +168,83 @@ async fn move_it(
     Ok(())
 }
 
-async fn waiting(world: &World) -> Result<Vec<PromotionStatus>, String> {
+async fn waiting_promotions(world: &World) -> Result<Vec<PromotionStatus>, String> {
     let all = world.ana().promotions().await?;
-    let is =
-        |p: &PromotionStatus| p.promotion.state == State::Waiting && p.promotion.scope == warm();
+    let is = |p: &PromotionStatus| {
+        p.promotion.state == State::Waiting && p.promotion.scope == warm_scope()
+    };
     Ok(all.into_iter().filter(is).collect())
 }
 
-async fn waiting_now(world: &World) -> Result<Option<PromotionStatus>, Trouble> {
+async fn newest_waiting_promotion(world: &World) -> Result<Option<PromotionStatus>, ScenarioError> {
     let all = world
-        .until("the requests", Millis::secs(20), async |world| waiting(world).await.map(Some))
+        .wait_for("the requests", Millis::secs(20), async |world| {
+            waiting_promotions(world).await.map(Some)
+        })
         .await?;
     Ok(all.into_iter().max_by_key(|p| p.promotion.id))
 }
 
 #[derive(Default)]
-struct Explained {
+struct ExplainSamples {
     /// Time from the loss until `explain` first named a command.
-    first: Option<Millis>,
+    first_command_after: Option<Millis>,
     /// Time from the loss until a promotion was first seen running.
-    moving: Option<Millis>,
-    looks: u32,
-    named: u32,
+    running_after: Option<Millis>,
+    polls: u32,
+    polls_with_command: u32,
     gaps: Vec<String>,
 }
 
 /// Calls `explain` every second for both surviving regions, until `finished` is set.
-async fn explain_all_the_while(world: &World, lost: BootTime, over: &Cell<bool>) -> Explained {
-    let mut found = Explained::default();
-    let mut look = 0;
+async fn poll_explain(world: &World, lost_at: BootTime, finished: &Cell<bool>) -> ExplainSamples {
+    let mut found = ExplainSamples::default();
+    let mut poll = 0;
     loop {
-        look += 1;
-        until_after(lost, Millis(look * u64::try_from(EVERY.as_millis()).unwrap_or(1000))).await;
+        poll += 1;
+        sleep_until_elapsed(
+            lost_at,
+            Millis(poll * u64::try_from(EXPLAIN_INTERVAL.as_millis()).unwrap_or(1000)),
+        )
+        .await;
         // Check before calling `explain`, because a running promotion may finish during the call.
-        if over.get() || moving(world).await {
-            if over.get() {
+        if finished.get() || is_promotion_running(world).await {
+            if finished.get() {
                 return found;
             }
-            found.moving = found.moving.or(Some(since(lost)));
+            found.running_after = found.running_after.or(Some(since(lost_at)));
             continue; // The failover is approved and running.
         }
-        let at = since(lost);
+        let at = since(lost_at);
         if at < world.options.detection() {
             continue; // A switchover may be offered until the lease expires.
         }
-        let mut why = Vec::new();
+        let mut reasons = Vec::new();
         let (mut named, mut opens) = (false, false);
         for to in &REGIONS[1..] {
             match world.ana().explain("warm", to).await {
                 Ok(explained) => match (explained.command, explained.opens_in) {
                     (Some(_), _) => named = true,
                     (None, Some(_)) => opens = true,
-                    (None, None) => why.push(format!("{to}: {:?}", explained.decision.choice)),
+                    (None, None) => reasons.push(format!("{to}: {:?}", explained.decision.choice)),
                 },
-                Err(error) => why.push(format!("{to}: {error}")),
+                Err(error) => reasons.push(format!("{to}: {error}")),
             }
         }
-        if !named && (moving(world).await || over.get()) {
+        if !named && (is_promotion_running(world).await || finished.get()) {
             continue;
         }
-        found.looks += 1;
+        found.polls += 1;
         if named {
-            found.first = found.first.or(Some(at));
-            found.named += 1;
-        } else if found.first.is_some() || !opens {
-            found.gaps.push(format!("at {at} {}", why.join(", ")));
+            found.first_command_after = found.first_command_after.or(Some(at));
+            found.polls_with_command += 1;
+        } else if found.first_command_after.is_some() || !opens {
+            found.gaps.push(format!("at {at} {}", reasons.join(", ")));
         }
     }
 }
 
-async fn moving(world: &World) -> bool {
+async fn is_promotion_running(world: &World) -> bool {
     let all = world.ana().promotions().await.unwrap_or_default();
-    all.iter().any(|p| p.promotion.scope == warm() && p.promotion.state == State::Running)
+    all.iter().any(|p| p.promotion.scope == warm_scope() && p.promotion.state == State::Running)
 }

@@ -11,7 +11,7 @@ use crate::Arguments;
 use crate::stored;
 use crate::venue::Venue;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, Wish, World};
+use crate::world::{LabConfig, ScenarioError, World};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_lab::demo::DemoOptions;
@@ -24,23 +24,27 @@ const PAIRS: u16 = 100;
 
 /// Runs the soak without faults. No alarm may fire, and candles must become complete in time. `--for` must be at least
 /// three minutes, so that at least one minute of candles is checked.
-pub async fn quiet(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run_without_faults(
+    arguments: &Arguments,
+    verdicts: &mut Verdicts,
+) -> Result<(), ScenarioError> {
     let span = arguments.span.unwrap_or(Millis::mins(30));
     Soak::run("soak", arguments, verdicts, async |soak, verdicts| {
         let mut watch = soak.watch().await?;
-        let ((), timeliness) = tokio::join!(watch.during(span), Timeliness::measure(soak, span));
-        watch.judge_silence(verdicts);
-        timeliness?.judge(verdicts);
-        stored::judge_event_logs(&soak.world, &(soak.begun..SystemClock.wall()), verdicts).await
+        let ((), timeliness) =
+            tokio::join!(watch.sample_for(span), Timeliness::measure(soak, span));
+        watch.check_no_alarms(verdicts);
+        timeliness?.check(verdicts);
+        stored::check_event_logs(&soak.world, &(soak.begun..SystemClock.wall()), verdicts).await
     })
     .await
 }
 
 /// Selects production timers, all tiers and venues, and mode `auto` for every scope that can move.
-pub fn as_shipped(options: &mut DemoOptions) {
+pub fn use_production_options(options: &mut DemoOptions) {
     (options.fast, options.shipped_timers) = (false, true);
     (options.tables, options.feeds, options.all_venues) = (true, true, true);
-    options.automatic = vec![Tier::Warm, Tier::Cold];
+    options.auto_tiers = vec![Tier::Warm, Tier::Cold];
 }
 
 struct Soak {
@@ -56,18 +60,18 @@ impl Soak {
         name: &str,
         arguments: &Arguments,
         verdicts: &mut Verdicts,
-        body: impl AsyncFnOnce(&Self, &mut Verdicts) -> Result<(), Trouble>,
-    ) -> Result<(), Trouble> {
+        body: impl AsyncFnOnce(&Self, &mut Verdicts) -> Result<(), ScenarioError>,
+    ) -> Result<(), ScenarioError> {
         verdicts.case(name);
         let options = |options: &mut DemoOptions| {
-            as_shipped(options);
+            use_production_options(options);
             options.pairs = PAIRS;
         };
-        let wish = Wish { options: Some(options), ..Wish::default() };
-        let world = World::up(arguments, name, &wish).await?;
+        let config = LabConfig { options: Some(options), ..LabConfig::default() };
+        let world = World::start(arguments, name, &config).await?;
         let (venue, begun) = (Venue::of(&world)?, SystemClock.wall());
         let mut soak = Self { world, venue, prometheus: None, begun };
-        let ran = async {
+        let result = async {
             if !arguments.no_prometheus {
                 soak.prometheus = Some(Prometheus::start(&soak.world).await?);
             }
@@ -75,16 +79,20 @@ impl Soak {
             verdicts.part(format!("{name}, at the end"));
             let exceeded = soak.venue.status().await?.limits_exceeded;
             let exceeded = exceeded.iter().map(|(limit, count)| format!("{limit}: {count} times"));
-            verdicts.none("no venue's rate limit is exceeded", exceeded, "none was exceeded");
-            Ok::<_, Trouble>(())
+            verdicts.check_empty(
+                "no venue's rate limit is exceeded",
+                exceeded,
+                "none was exceeded",
+            );
+            Ok::<_, ScenarioError>(())
         };
-        let ran = ran.await;
-        verdicts.result("the case completes", ran);
-        soak.world.down(verdicts).await;
+        let result = result.await;
+        verdicts.ok_or_fail("the case completes", result);
+        soak.world.stop(verdicts).await;
         Ok(())
     }
 
-    async fn watch(&self) -> Result<Watch<'_>, Trouble> {
+    async fn watch(&self) -> Result<Watch<'_>, ScenarioError> {
         Watch::begin(&self.world, self.prometheus.as_ref()).await
     }
 }

@@ -1,8 +1,8 @@
 //! Compares what each region has stored with the venues' own lists.
 
-use crate::venue::{Venue, units};
+use crate::venue::{Venue, parse_units};
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, World, now, since};
+use crate::world::{ScenarioError, World, now, since};
 use cryptorun_archive::trades;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::HotStream;
@@ -27,36 +27,36 @@ type Row = (u64, u128, u128);
 type Trades = BTreeMap<(String, String), Vec<Row>>;
 
 /// Checks that every listed trade of the span is in each region's event log exactly once.
-pub async fn judge_event_logs(
+pub async fn check_event_logs(
     world: &World,
     span: &Range<WallTime>,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let listed = listed(world, span).await?;
-    let read = async |site: &Site| event_log(world, site, &listed).await;
-    judge("event log", world, &listed, REPAIRED_WITHIN, read, verdicts).await;
+) -> Result<(), ScenarioError> {
+    let listed = venue_trades(world, span).await?;
+    let read = async |site: &Site| read_event_log(world, site, &listed).await;
+    check_store("event log", world, &listed, REPAIRED_WITHIN, read, verdicts).await;
     Ok(())
 }
 
 /// Checks that every listed trade of the span is in each region's `trades` table exactly once, by reading its files.
-pub async fn judge_tables(
+pub async fn check_tables(
     world: &World,
     span: &Range<WallTime>,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let listed = listed(world, span).await?;
-    let read = async |site: &Site| table(world, site).await;
+) -> Result<(), ScenarioError> {
+    let listed = venue_trades(world, span).await?;
+    let read = async |site: &Site| read_table(world, site).await;
     let within = if world.options.shipped_timers { COMMITTED_WITHIN } else { REPAIRED_WITHIN };
-    judge("trades table", world, &listed, within, read, verdicts).await;
+    check_store("trades table", world, &listed, within, read, verdicts).await;
     Ok(())
 }
 
-async fn judge(
+async fn check_store(
     store: &str,
     world: &World,
     listed: &Trades,
     within: Millis,
-    read: impl AsyncFn(&Site) -> Result<Trades, Trouble>,
+    read: impl AsyncFn(&Site) -> Result<Trades, ScenarioError>,
     verdicts: &mut Verdicts,
 ) {
     let (begun, count) = (now(), listed.values().map(Vec::len).sum::<usize>());
@@ -73,7 +73,11 @@ async fn judge(
             tokio::time::sleep(RETRY_AFTER).await;
         };
         let name = format!("every trade is exactly once in the {store} of {}", site.name);
-        verdicts.none(&name, problems, format!("{count} trades of {} sources", listed.len()));
+        verdicts.check_empty(
+            &name,
+            problems,
+            format!("{count} trades of {} sources", listed.len()),
+        );
     }
 }
 
@@ -97,15 +101,15 @@ fn differences(listed: &Trades, stored: &Trades) -> Vec<String> {
 }
 
 /// Returns the venues' own trades in `span`, without the rows that a fault has made unreadable.
-async fn listed(world: &World, span: &Range<WallTime>) -> Result<Trades, Trouble> {
+async fn venue_trades(world: &World, span: &Range<WallTime>) -> Result<Trades, ScenarioError> {
     tokio::time::sleep(Duration::from_secs(1)).await; // Venues publish with a delay.
     let mut all = Trades::new();
     let lists = Venue::of(world)?;
     let venues = if world.options.all_venues { &Exchange::ALL[..] } else { &[Exchange::Kraken] };
     for venue in venues.iter().map(|venue| venue.name()) {
         for symbol in world.options.symbols() {
-            for trade in lists.listed((venue, symbol), span).await? {
-                let row = row(trade.id, &trade.price, &trade.quantity)?;
+            for trade in lists.listed_trades((venue, symbol), span).await? {
+                let row = parse_row(trade.id, &trade.price, &trade.quantity)?;
                 let rows = all.entry((venue.to_owned(), symbol.to_owned())).or_default();
                 rows.extend((!trade.unreadable).then_some(row));
             }
@@ -114,11 +118,19 @@ async fn listed(world: &World, span: &Range<WallTime>) -> Result<Trades, Trouble
     Ok(all)
 }
 
-fn row(id: u64, price: &str, quantity: &str) -> Result<Row, Trouble> {
-    Ok((id, units(price).map_err(Trouble::new)?, units(quantity).map_err(Trouble::new)?))
+fn parse_row(id: u64, price: &str, quantity: &str) -> Result<Row, ScenarioError> {
+    Ok((
+        id,
+        parse_units(price).map_err(ScenarioError::new)?,
+        parse_units(quantity).map_err(ScenarioError::new)?,
+    ))
 }
 
-async fn event_log(world: &World, site: &Site, listed: &Trades) -> Result<Trades, Trouble> {
+async fn read_event_log(
+    world: &World,
+    site: &Site,
+    listed: &Trades,
+) -> Result<Trades, ScenarioError> {
     let (worker, mut all) = (site.worker_api.to_string(), Trades::new());
     for ((venue, symbol), wanted) in listed {
         let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { continue };
@@ -128,9 +140,9 @@ async fn event_log(world: &World, site: &Site, listed: &Trades) -> Result<Trades
             let path =
                 format!("/v1/hot/trades?venue={venue}&symbol={symbol}&after={after}&limit=5000");
             let page: HotStream =
-                world.ana().of_worker(&worker, &path).await.map_err(Trouble::new)?;
+                world.ana().get_from_worker(&worker, &path).await.map_err(ScenarioError::new)?;
             for trade in &page.rows {
-                rows.push(row(trade.id, &trade.price, &trade.quantity)?);
+                rows.push(parse_row(trade.id, &trade.price, &trade.quantity)?);
             }
             after = page.rows.last().map_or(u64::MAX, |trade| trade.id);
         }
@@ -138,12 +150,13 @@ async fn event_log(world: &World, site: &Site, listed: &Trades) -> Result<Trades
     Ok(all)
 }
 
-async fn table(world: &World, site: &Site) -> Result<Trades, Trouble> {
-    let tables = tiers::tables_of_trades(&world.lab, world.ana()).await;
-    let mut tables = tables.map_err(Trouble::new)?.into_iter();
+async fn read_table(world: &World, site: &Site) -> Result<Trades, ScenarioError> {
+    let tables = tiers::trades_tables(&world.lab, world.ana()).await;
+    let mut tables = tables.map_err(ScenarioError::new)?.into_iter();
     let table = tables.find(|table| table.region.as_str() == site.name);
     let mut all = Trades::new();
-    for (file, hash) in tiers::files(Path::new(&table.ok_or(Trouble::new("no table yet"))?.folder))?
+    for (file, hash) in
+        tiers::table_files(Path::new(&table.ok_or(ScenarioError::new("no table yet"))?.folder))?
     {
         for trade in trades::read(std::fs::read(file)?.into(), hash)? {
             let [price, quantity] =

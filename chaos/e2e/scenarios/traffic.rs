@@ -5,7 +5,7 @@ use crate::Arguments;
 use crate::judge;
 use crate::runbook::Runbook;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, Wish, World, now, page, since};
+use crate::world::{LabConfig, ScenarioError, World, fetch_page, now, since};
 use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::REGIONS;
@@ -16,132 +16,139 @@ use std::process::Stdio;
 use tokio::process::{Child, Command};
 
 const NAME: &str = "traffic";
-const TEXT: &str = include_str!("../../../docs/runbooks/traffic.md");
-const NEEDS: [&str; 6] = ["haproxy", "socat", "knotd", "keymgr", "nsupdate", "dig"];
+const RUNBOOK: &str = include_str!("../../../docs/runbooks/traffic.md");
+const REQUIRED_PROGRAMS: [&str; 6] = ["haproxy", "socat", "knotd", "keymgr", "nsupdate", "dig"];
 const ALIAS: &str = "warm.trading.test";
-const ENDS_WITHIN: Millis = Millis::secs(60);
+const PROMOTION_TIMEOUT: Millis = Millis::secs(60);
 /// Covers one call of a traffic driver and the polling delay.
-const FOLLOWS_WITHIN: Millis = Millis::secs(5);
+const REDIRECT_TIMEOUT: Millis = Millis::secs(5);
 /// Covers a traffic driver's longest retry or refresh interval, and one call.
-const MENDED_WITHIN: Millis = Millis::secs(70);
+const DRIVER_RETRY_TIMEOUT: Millis = Millis::secs(70);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let lacking: Vec<&str> = NEEDS.into_iter().filter(|program| !is_there(program)).collect();
-    if arguments.wants(NAME) && !lacking.is_empty() {
-        crate::verdict::skip(format!("{NAME}: not installed: {}", lacking.join(", ")));
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+    let missing: Vec<&str> =
+        REQUIRED_PROGRAMS.into_iter().filter(|program| !is_installed(program)).collect();
+    if arguments.selects(NAME) && !missing.is_empty() {
+        crate::verdict::skip(format!("{NAME}: not installed: {}", missing.join(", ")));
         return Ok(());
     }
-    let act = async |world: &World, verdicts: &mut Verdicts| case(world, verdicts).await;
-    judge::case(&Wish::default(), NAME, arguments, verdicts, act).await
+    let act = async |world: &World, verdicts: &mut Verdicts| case_body(world, verdicts).await;
+    judge::run_case(&LabConfig::default(), NAME, arguments, verdicts, act).await
 }
 
-fn is_there(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|folder| folder.join(program).exists())
 }
 
-async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let mut outside = Outside::start(world).await?;
+async fn case_body(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+    let mut external = ExternalServers::start(world).await?;
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../config/traffic");
     let path = |path: &Path| path.display().to_string();
     let variables = BTreeMap::from([
-        ("FILE", path(&outside.folder.join("edited.yaml"))),
+        ("FILE", path(&external.folder.join("edited.yaml"))),
         ("TRAFFIC", path(&scripts.canonicalize()?)),
-        ("SOCKET", path(&outside.folder.join("haproxy.sock"))),
-        ("HOLD", path(&outside.folder.join("hold"))),
-        ("KEY", path(&outside.folder.join("update.key"))),
-        ("DNS", outside.dns.to_string()),
+        ("SOCKET", path(&external.folder.join("haproxy.sock"))),
+        ("HOLD", path(&external.folder.join("hold"))),
+        ("KEY", path(&external.folder.join("update.key"))),
+        ("DNS", external.dns.to_string()),
         ("RULE", "R-1".to_owned()),
     ]);
     for heading in ["Procedure", "Verification"] {
-        Runbook::section(NAME, TEXT, heading)?.follow(world, &variables, verdicts).await?;
+        Runbook::section(NAME, RUNBOOK, heading)?.follow(world, &variables, verdicts).await?;
     }
-    outside.leads_to(REGIONS[0], FOLLOWS_WITHIN, world, verdicts).await?;
-    let kept = Runbook::section(NAME, TEXT, "Block moves")?;
+    external.check_routes_to(REGIONS[0], REDIRECT_TIMEOUT, world, verdicts).await?;
+    let kept = Runbook::section(NAME, RUNBOOK, "Block moves")?;
     kept.follow(world, &variables, verdicts).await?;
     for round in 0..4 {
         let to = REGIONS[(round + 1) % 3];
-        moved(world, to).await?;
-        outside.leads_to(to, FOLLOWS_WITHIN, world, verdicts).await?;
+        switch_over(world, to).await?;
+        external.check_routes_to(to, REDIRECT_TIMEOUT, world, verdicts).await?;
     }
     // The balancer is down during the move, so after its restart it routes wrongly until the driver retries.
-    outside.balancer.kill().await?;
+    external.haproxy_process.kill().await?;
     let to = REGIONS[2];
-    moved(world, to).await?;
-    outside.balancer = balancer(&outside.folder)?;
-    outside.leads_to(to, MENDED_WITHIN, world, verdicts).await?;
-    outside.balancer.kill().await?;
-    outside.balancer = balancer(&outside.folder)?;
-    outside.alone(to, world).await
+    switch_over(world, to).await?;
+    external.haproxy_process = start_haproxy(&external.folder)?;
+    external.check_routes_to(to, DRIVER_RETRY_TIMEOUT, world, verdicts).await?;
+    external.haproxy_process.kill().await?;
+    external.haproxy_process = start_haproxy(&external.folder)?;
+    external.wait_for_sole_server(to, world).await
 }
 
-async fn moved(world: &World, to: &str) -> Result<(), Trouble> {
-    let id = world.ask_switchover(to).await?;
-    world.approve(&world.people.ben, id).await?;
-    let state = world.ended(id, ENDS_WITHIN).await?.promotion.state;
+async fn switch_over(world: &World, to: &str) -> Result<(), ScenarioError> {
+    let id = world.request_switchover(to).await?;
+    world.approve(&world.users.ben, id).await?;
+    let state = world.wait_for_promotion_end(id, PROMOTION_TIMEOUT).await?.promotion.state;
     match state == State::Ended(Outcome::Done) {
         true => Ok(()),
-        false => Err(Trouble::new(format!("{id} to {to}: {state:?}"))),
+        false => Err(ScenarioError::new(format!("{id} to {to}: {state:?}"))),
     }
 }
 
 /// The third-party servers between clients and regions: HAProxy and Knot DNS.
-struct Outside {
+struct ExternalServers {
     folder: PathBuf,
-    front: SocketAddr,
+    frontend: SocketAddr,
     dns: SocketAddr,
-    balancer: Child,
-    _names: Child,
+    haproxy_process: Child,
+    _dns_server: Child,
 }
 
-impl Outside {
-    async fn start(world: &World) -> Result<Self, Trouble> {
+impl ExternalServers {
+    async fn start(world: &World) -> Result<Self, ScenarioError> {
         let folder = world.lab.folder.join("outside");
         for name in ["run", "db"] {
             std::fs::create_dir_all(folder.join(name))?;
         }
         let local = |port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
         // Use ports at the end of the lab's block, which the lab leaves free.
-        let (front, dns) =
+        let (frontend, dns) =
             (local(world.options.base_port + 62), local(world.options.base_port + 63));
-        std::fs::write(folder.join("haproxy.cfg"), haproxy(world, &folder, front))?;
+        std::fs::write(folder.join("haproxy.cfg"), haproxy_config(world, &folder, frontend))?;
         let key = Command::new("keymgr").args(["-t", "traffic", "hmac-sha256"]).output().await?;
         let key = String::from_utf8_lossy(&key.stdout).into_owned();
         let secret = key.lines().find_map(|line| line.trim().strip_prefix("secret: "));
-        let secret =
-            secret.ok_or_else(|| Trouble::new(format!("keymgr printed no secret: '{key}'")))?;
+        let secret = secret
+            .ok_or_else(|| ScenarioError::new(format!("keymgr printed no secret: '{key}'")))?;
         std::fs::write(
             folder.join("update.key"),
             format!("key \"traffic\" {{ algorithm hmac-sha256; secret \"{secret}\"; }};\n"),
         )?;
-        std::fs::write(folder.join("knot.conf"), knot(&folder, dns, secret))?;
+        std::fs::write(folder.join("knot.conf"), knot_config(&folder, dns, secret))?;
         std::fs::write(folder.join("zone"), ZONE)?;
-        let names = child("knotd", &["-c".into(), folder.join("knot.conf")])?;
-        Ok(Self { front, dns, balancer: balancer(&folder)?, _names: names, folder })
+        let names = spawn_quietly("knotd", &["-c".into(), folder.join("knot.conf")])?;
+        Ok(Self {
+            frontend,
+            dns,
+            haproxy_process: start_haproxy(&folder)?,
+            _dns_server: names,
+            folder,
+        })
     }
 
     /// Waits until HAProxy routes a request to the holder, and the DNS alias points to `region`.
-    async fn leads_to(
+    async fn check_routes_to(
         &self,
         region: &str,
         within: Millis,
         world: &World,
         verdicts: &mut Verdicts,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ScenarioError> {
         let begun = now();
         world
-            .until("HAProxy routes to the holder", within, async |_| {
-                let said = page(self.front, "/holder?scope=warm/global").await?;
-                let head = said.lines().next().unwrap_or_default().to_owned();
+            .wait_for("HAProxy routes to the holder", within, async |_| {
+                let output = fetch_page(self.frontend, "/holder?scope=warm/global").await?;
+                let head = output.lines().next().unwrap_or_default().to_owned();
                 head.contains(" 200 ").then_some(Some(())).ok_or(head)
             })
             .await?;
         let balancer = since(begun);
         let wanted = format!("{region}.{ALIAS}.");
         world
-            .until("the DNS alias points to the holder", within, async |_| {
-                let said = self.asked().await.map_err(|error| error.to_string())?;
-                (said == wanted).then_some(Some(())).ok_or(said)
+            .wait_for("the DNS alias points to the holder", within, async |_| {
+                let output = self.resolve_alias().await.map_err(|error| error.to_string())?;
+                (output == wanted).then_some(Some(())).ok_or(output)
             })
             .await?;
         let text = format!("HAProxy after {balancer}, DNS after {}", since(begun));
@@ -150,42 +157,44 @@ impl Outside {
     }
 
     /// Waits until HAProxy has every server except `region` in maintenance. A single successful request could be luck.
-    async fn alone(&self, region: &str, world: &World) -> Result<(), Trouble> {
+    async fn wait_for_sole_server(&self, region: &str, world: &World) -> Result<(), ScenarioError> {
         let socket = format!("UNIX-CONNECT:{}", self.folder.join("haproxy.sock").display());
         let states = async |_: &World| {
-            let ask = format!("echo show servers state warm | socat -t 2 STDIO {socket}");
-            let said = Command::new("sh").args(["-c", &ask]).output().await;
-            let said = said.map_err(|error| error.to_string())?;
-            let said = String::from_utf8_lossy(&said.stdout).into_owned();
-            let fields = said.lines().map(|line| line.split(' ').collect::<Vec<_>>());
+            let query = format!("echo show servers state warm | socat -t 2 STDIO {socket}");
+            let output = Command::new("sh").args(["-c", &query]).output().await;
+            let output = output.map_err(|error| error.to_string())?;
+            let output = String::from_utf8_lossy(&output.stdout).into_owned();
+            let fields = output.lines().map(|line| line.split(' ').collect::<Vec<_>>());
             let open: Vec<&str> = fields
                 .filter(|fields| fields.len() > 6 && fields[6] == "0")
                 .map(|fields| fields[3])
                 .collect();
             (open == [region]).then_some(Some(())).ok_or_else(|| open.join(", "))
         };
-        world.until("a single enabled server after a restart", MENDED_WITHIN, states).await
+        world
+            .wait_for("a single enabled server after a restart", DRIVER_RETRY_TIMEOUT, states)
+            .await
     }
 
-    async fn asked(&self) -> std::io::Result<String> {
+    async fn resolve_alias(&self) -> std::io::Result<String> {
         let (server, port) = (format!("@{}", self.dns.ip()), self.dns.port().to_string());
-        let words = ["+short", "+time=1", "+tries=1", &server, "-p", &port, ALIAS, "CNAME"];
-        let said = Command::new("dig").args(words).output().await?;
-        Ok(String::from_utf8_lossy(&said.stdout).trim().to_owned())
+        let args = ["+short", "+time=1", "+tries=1", &server, "-p", &port, ALIAS, "CNAME"];
+        let output = Command::new("dig").args(args).output().await?;
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 }
 
-fn child(program: &str, args: &[PathBuf]) -> std::io::Result<Child> {
+fn spawn_quietly(program: &str, args: &[PathBuf]) -> std::io::Result<Child> {
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.kill_on_drop(true).spawn()
 }
 
-fn balancer(folder: &Path) -> std::io::Result<Child> {
-    child("haproxy", &["-db".into(), "-f".into(), folder.join("haproxy.cfg")])
+fn start_haproxy(folder: &Path) -> std::io::Result<Child> {
+    spawn_quietly("haproxy", &["-db".into(), "-f".into(), folder.join("haproxy.cfg")])
 }
 
-fn haproxy(world: &World, folder: &Path, front: SocketAddr) -> String {
+fn haproxy_config(world: &World, folder: &Path, front: SocketAddr) -> String {
     let socket = folder.join("haproxy.sock");
     let servers = world
         .lab
@@ -202,7 +211,7 @@ fn haproxy(world: &World, folder: &Path, front: SocketAddr) -> String {
     )
 }
 
-fn knot(folder: &Path, at: SocketAddr, secret: &str) -> String {
+fn knot_config(folder: &Path, at: SocketAddr, secret: &str) -> String {
     let folder = folder.display();
     format!(
         "server:\n  listen: {}@{}\n  rundir: {folder}/run\ndatabase:\n  storage: {folder}/db\nkey:\n  - id: \

@@ -1,21 +1,21 @@
 //! A client for the lab's simulated venue. It injects faults and reads the venue's own trade list, the source of truth.
 
-use crate::world::{Trouble, World};
+use crate::world::{ScenarioError, World};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_lab::http;
-use cryptorun_lab::protocol::{ListedTrade, VenueFault, VenueFaultAnswer, VenueStatus};
+use cryptorun_lab::protocol::{ListedTrade, VenueFault, VenueFaultResponse, VenueStatus};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-const WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The offset added to a venue's trade ids for each restart of its numbering, to form the stored ids.
-const SERIES_SPAN: u64 = 1_000_000_000_000_000;
+const SERIES_ID_OFFSET: u64 = 1_000_000_000_000_000;
 
 /// A trade from the venue's REST history.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listed {
+pub struct RestTrade {
     pub id: u64,
     /// The price in units of 10^-8.
     pub price: u128,
@@ -30,70 +30,77 @@ pub struct Venue {
 }
 
 impl Venue {
-    pub fn of(world: &World) -> Result<Self, Trouble> {
+    pub fn of(world: &World) -> Result<Self, ScenarioError> {
         let status = world.lab.supervisor.status();
         let venue = status.iter().find(|process| process.role == "venue");
         let rest = venue.and_then(|process| process.addresses.get("rest").copied());
         match (rest, world.lab.venue_control) {
             (Some(rest), Some(control)) => Ok(Self { rest, control }),
-            _ => Err(Trouble::new("the lab has no simulated venue")),
+            _ => Err(ScenarioError::new("the lab has no simulated venue")),
         }
     }
 
-    pub async fn fault(&self, fault: &VenueFault) -> Result<(), Trouble> {
-        let _: VenueFaultAnswer = http::post(self.control, "/fault", fault, WITHIN).await?;
+    pub async fn inject_fault(&self, fault: &VenueFault) -> Result<(), ScenarioError> {
+        let _: VenueFaultResponse =
+            http::post(self.control, "/fault", fault, REQUEST_TIMEOUT).await?;
         Ok(())
     }
 
-    pub async fn status(&self) -> Result<VenueStatus, Trouble> {
-        Ok(http::get(self.control, "/status", WITHIN).await?)
+    pub async fn status(&self) -> Result<VenueStatus, ScenarioError> {
+        Ok(http::get(self.control, "/status", REQUEST_TIMEOUT).await?)
     }
 
     /// Returns a venue's own list of a pair's trades within `span`, with the ids converted to stored ids.
-    pub async fn listed(
+    pub async fn listed_trades(
         &self,
         (venue, symbol): (&str, &str),
         span: &Range<WallTime>,
-    ) -> Result<Vec<ListedTrade>, Trouble> {
+    ) -> Result<Vec<ListedTrade>, ScenarioError> {
         let (from, to) = (span.start.0 * 1_000, span.end.0 * 1_000);
         let path = format!("/trades?venue={venue}&symbol={symbol}&from_us={from}&to_us={to}");
-        let mut listed: Vec<ListedTrade> = http::get(self.control, &path, WITHIN).await?;
-        listed.iter_mut().for_each(|trade| trade.id += u64::from(trade.series) * SERIES_SPAN);
+        let mut listed: Vec<ListedTrade> = http::get(self.control, &path, REQUEST_TIMEOUT).await?;
+        listed.iter_mut().for_each(|trade| trade.id += u64::from(trade.series) * SERIES_ID_OFFSET);
         Ok(listed)
     }
 
     /// Returns all trades of a symbol since `from_ms`, by paging through the venue's REST history.
-    pub async fn trades(&self, symbol: &str, from_ms: u64) -> Result<Vec<Listed>, Trouble> {
-        let wrong = |what: &str| Trouble::new(format!("the venue's history has {what}"));
+    pub async fn trades(
+        &self,
+        symbol: &str,
+        from_ms: u64,
+    ) -> Result<Vec<RestTrade>, ScenarioError> {
+        let malformed = |what: &str| ScenarioError::new(format!("the venue's history has {what}"));
         let mut found = Vec::new();
         let mut since = format!("{}", u128::from(from_ms) * 1_000_000 - 1);
         loop {
             let path = format!("/0/public/Trades?pair={symbol}&since={since}&count=1000");
-            let page: Value = http::get(self.rest, &path, WITHIN).await?;
-            let result = page["result"].as_object().ok_or_else(|| wrong("no result"))?;
+            let page: Value = http::get(self.rest, &path, REQUEST_TIMEOUT).await?;
+            let result = page["result"].as_object().ok_or_else(|| malformed("no result"))?;
             let rows = result.values().find_map(Value::as_array);
-            let rows = rows.ok_or_else(|| wrong("no trades"))?;
+            let rows = rows.ok_or_else(|| malformed("no trades"))?;
             for row in rows {
                 let listed = || {
-                    Some(Listed {
+                    Some(RestTrade {
                         id: row[6].as_u64()?,
-                        price: units(row[0].as_str()?).ok()?,
-                        quantity: units(row[1].as_str()?).ok()?,
+                        price: parse_units(row[0].as_str()?).ok()?,
+                        quantity: parse_units(row[1].as_str()?).ok()?,
                         second: row[2].as_f64()? as u64, // An `f64` represents whole seconds exactly.
                     })
                 };
-                found.push(listed().ok_or_else(|| wrong("a trade without a time, id or price"))?);
+                found.push(
+                    listed().ok_or_else(|| malformed("a trade without a time, id or price"))?,
+                );
             }
             if rows.is_empty() {
                 return Ok(found);
             }
-            since = result["last"].as_str().ok_or_else(|| wrong("no cursor"))?.to_owned();
+            since = result["last"].as_str().ok_or_else(|| malformed("no cursor"))?.to_owned();
         }
     }
 }
 
 /// Parses a decimal with at most eight places into units of 10^-8.
-pub fn units(text: &str) -> Result<u128, String> {
+pub fn parse_units(text: &str) -> Result<u128, String> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = format!("{whole}{fraction:0<8}");
     match digits.parse() {

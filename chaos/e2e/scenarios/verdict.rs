@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 static SKIPPED: AtomicBool = AtomicBool::new(false);
 
 /// Reports checks that cannot run here. The run then does not count as passed.
-pub fn skip(why: impl Display) {
-    println!("SKIPPED: {why}");
+pub fn skip(reason: impl Display) {
+    println!("SKIPPED: {reason}");
     SKIPPED.store(true, Ordering::Relaxed);
 }
 
@@ -44,20 +44,20 @@ impl Verdicts {
     }
 
     /// Records and prints the result of one check.
-    pub fn check(&mut self, name: &str, holds: bool, evidence: impl Display) {
-        let word = if holds { "pass" } else { "FAIL" };
-        match holds {
+    pub fn check(&mut self, name: &str, passed: bool, evidence: impl Display) {
+        let label = if passed { "pass" } else { "FAIL" };
+        match passed {
             true => self.passed += 1,
             false => {
                 self.failed += 1;
                 self.failed_in_case += 1;
             }
         }
-        println!("{word}  {}: {name}: {evidence}", self.case);
+        println!("{label}  {}: {name}: {evidence}", self.case);
     }
 
     /// Checks that `problems` is empty. Prints the first five problems, or `otherwise` if there are none.
-    pub fn none<T: Display>(
+    pub fn check_empty<T: Display>(
         &mut self,
         name: &str,
         problems: impl IntoIterator<Item = T>,
@@ -73,11 +73,11 @@ impl Verdicts {
     }
 
     /// Returns the `Ok` value, or records the error as a failed check. A check that could not run has failed.
-    pub fn result<T>(&mut self, name: &str, found: Result<T, impl Display>) -> Option<T> {
+    pub fn ok_or_fail<T>(&mut self, name: &str, found: Result<T, impl Display>) -> Option<T> {
         match found {
             Ok(found) => Some(found),
-            Err(why) => {
-                self.check(name, false, why);
+            Err(reason) => {
+                self.check(name, false, reason);
                 None
             }
         }

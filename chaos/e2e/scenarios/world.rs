@@ -11,7 +11,7 @@ use cryptorun_core::wire::{Consistency, Journal, PartitionState, PromotionStatus
 use cryptorun_lab::demo::layout::{Lab, RELEASED_PAIRS, Site};
 use cryptorun_lab::demo::operator::{CommandOutput, Operator};
 use cryptorun_lab::demo::report::StagePrinter;
-use cryptorun_lab::demo::stages::{self, People, diagnostics, is_in_sync, warm};
+use cryptorun_lab::demo::stages::{self, DemoUsers, diagnostics, is_in_sync, warm_scope};
 use cryptorun_lab::demo::{DemoOptions, REQUESTS_PER_SECOND};
 use cryptorun_lab::http;
 use cryptorun_lab::netns::Namespaces;
@@ -27,33 +27,33 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-pub const LOOK: Duration = Duration::from_millis(100);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the cluster may take to become healthy again after a fault.
-pub const LEVEL_WITHIN: Millis = Millis::secs(60);
+pub const RECOVERY_TIMEOUT: Millis = Millis::secs(60);
 /// A short timeout is enough, because health endpoints respond from memory.
-const HEALTH_WITHIN: Duration = Duration::from_millis(1500);
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Sinks count as caught up if their positions differ by at most this many records, which may be in flight.
-const RECORDS_APART: u64 = 3;
+const MAX_RECORD_LAG: u64 = 3;
 /// Reports are sent at most once a second, and every five seconds if nothing changes.
 const REPORT_AGE_MAX: Millis = Millis::secs(6);
 
 /// An error that prevents a scenario from continuing.
 #[derive(Debug)]
-pub struct Trouble(String);
+pub struct ScenarioError(String);
 
-impl Trouble {
+impl ScenarioError {
     pub fn new(what: impl Into<String>) -> Self {
         Self(what.into())
     }
 }
 
-impl Display for Trouble {
+impl Display for ScenarioError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl<E: std::error::Error> From<E> for Trouble {
+impl<E: std::error::Error> From<E> for ScenarioError {
     fn from(error: E) -> Self {
         let mut text = error.to_string();
         let mut cause = error.source();
@@ -73,13 +73,13 @@ pub fn since(then: BootTime) -> Millis {
     (now() - then).into()
 }
 
-pub async fn until_after(then: BootTime, span: Millis) {
+pub async fn sleep_until_elapsed(then: BootTime, span: Millis) {
     tokio::time::sleep(span.to_duration().saturating_sub(now() - then)).await;
 }
 
 /// The settings in which a scenario's lab differs from the demo.
 #[derive(Clone, Default)]
-pub struct Wish {
+pub struct LabConfig {
     /// Keys and values to set under `limits:` in `cluster.yaml`.
     pub limits: &'static [(&'static str, &'static str)],
     /// The rate limit per user. Defaults to the demo's limit.
@@ -92,34 +92,34 @@ pub struct Wish {
     pub tables: bool,
     pub feeds: bool,
     /// Whether to simulate all four venues instead of only Kraken.
-    pub venues: bool,
+    pub all_venues: bool,
     /// Adjusts the lab's options before the lab is prepared.
     pub options: Option<fn(&mut DemoOptions)>,
     /// A hook that modifies the prepared lab before any process starts.
-    pub equip: Option<Equip>,
+    pub setup: Option<SetupHook>,
 }
 
-pub type Equip = Rc<dyn Fn(&mut Lab) -> Result<(), Trouble>>;
+pub type SetupHook = Rc<dyn Fn(&mut Lab) -> Result<(), ScenarioError>>;
 
 pub struct World {
     pub lab: Lab,
-    pub people: People,
+    pub users: DemoUsers,
     pub options: DemoOptions,
     /// When every region was in sync for the first time.
     pub ready_at: WallTime,
-    keep: bool,
+    keep_folder: bool,
 }
 
 /// A snapshot of the cluster before an action, for comparison afterwards.
 #[derive(Clone, Debug)]
-pub struct Before {
+pub struct Baseline {
     pub at: BootTime,
     pub status: Status,
     pub promotions: Vec<PromotionId>,
-    pub audit: u64,
+    pub audit_seq: u64,
 }
 
-impl Before {
+impl Baseline {
     pub fn token(&self, scope: &ScopeId) -> Token {
         stages::scope_of(&self.status, scope).map(|s| s.token).unwrap_or_default()
     }
@@ -128,12 +128,15 @@ impl Before {
         stages::scope_of(&self.status, scope)?.holder.as_ref().map(ToString::to_string)
     }
 
-    fn newest(&self, scope: &ScopeId) -> u64 {
-        ends(&self.status, scope).map(|end| end.seq).max().unwrap_or(0)
+    fn highest_seq(&self, scope: &ScopeId) -> u64 {
+        sink_positions(&self.status, scope).map(|end| end.seq).max().unwrap_or(0)
     }
 }
 
-fn ends<'a>(status: &'a Status, scope: &ScopeId) -> impl Iterator<Item = Position> + use<'a> {
+fn sink_positions<'a>(
+    status: &'a Status,
+    scope: &ScopeId,
+) -> impl Iterator<Item = Position> + use<'a> {
     stages::scope_of(status, scope).into_iter().flat_map(|s| s.regions.values().map(|r| r.end))
 }
 
@@ -147,7 +150,11 @@ pub fn cold() -> ScopeId {
 
 impl World {
     /// Starts a new lab, and waits until all regions are in sync.
-    pub async fn up(arguments: &Arguments, name: &str, wish: &Wish) -> Result<Self, Trouble> {
+    pub async fn start(
+        arguments: &Arguments,
+        name: &str,
+        config: &LabConfig,
+    ) -> Result<Self, ScenarioError> {
         let name: String =
             name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
         let data = match &arguments.data {
@@ -157,60 +164,60 @@ impl World {
                 .join(&name),
         };
         let program = arguments.program.canonicalize().map_err(|error| {
-            Trouble::new(format!("cannot find {}: {error}", arguments.program.display()))
+            ScenarioError::new(format!("cannot find {}: {error}", arguments.program.display()))
         })?;
         let mut options = DemoOptions {
             fast: !arguments.real_times,
             hold: true,
             rtt: None,
             json: true,
-            requests_per_second: wish.requests_per_second.unwrap_or(REQUESTS_PER_SECOND),
-            tables: wish.tables,
-            feeds: wish.feeds,
-            all_venues: wish.venues,
-            namespaces: wish.namespaces.clone(),
+            requests_per_second: config.requests_per_second.unwrap_or(REQUESTS_PER_SECOND),
+            tables: config.tables,
+            feeds: config.feeds,
+            all_venues: config.all_venues,
+            namespaces: config.namespaces.clone(),
             ..DemoOptions::lab(program, data, arguments.base_port)
         };
         if arguments.is_released {
-            (options.is_released, options.pairs) = (true, RELEASED_PAIRS);
+            (options.is_old_release, options.pairs) = (true, RELEASED_PAIRS);
         }
-        wish.options.iter().for_each(|change| change(&mut options));
+        config.options.iter().for_each(|change| change(&mut options));
         let mut lab = Lab::prepare(&options).await?;
-        if !wish.limits.is_empty() {
-            adjust(&lab.folder.join("cluster.yaml"), wish)?;
+        if !config.limits.is_empty() {
+            apply_limits(&lab.folder.join("cluster.yaml"), config)?;
         }
-        if let Some(every) = wish.seal_every {
+        if let Some(every) = config.seal_every {
             for site in &lab.sites {
-                let path = lab.folder.join(format!("{}.yaml", site.worker_process()));
+                let path = lab.folder.join(format!("{}.yaml", site.worker_process_name()));
                 let usual = format!("seal_every: {}ms", options.seal_every().0);
                 let text = std::fs::read_to_string(&path)?;
                 std::fs::write(path, text.replace(&usual, &format!("seal_every: {every}")))?;
             }
         }
-        if let Some(equip) = &wish.equip {
+        if let Some(equip) = &config.setup {
             equip(&mut lab)?;
         }
-        let mut teller = StagePrinter::new(true, String::new(), Vec::new());
-        match stages::bring_up(&lab, &options, &mut teller).await {
-            Ok(people) => Ok(Self {
+        let mut printer = StagePrinter::new(true, String::new(), Vec::new());
+        match stages::bring_up(&lab, &options, &mut printer).await {
+            Ok(users) => Ok(Self {
                 lab,
-                people,
+                users,
                 options,
                 ready_at: SystemClock.wall(),
-                keep: arguments.keep,
+                keep_folder: arguments.keep,
             }),
             Err(error) => {
                 let logs = lab.folder.join("logs");
                 lab.stop().await;
-                let Trouble(error) = error.into();
-                Err(Trouble::new(format!("{error}; logs: {}", logs.display())))
+                let ScenarioError(error) = error.into();
+                Err(ScenarioError::new(format!("{error}; logs: {}", logs.display())))
             }
         }
     }
 
     /// Stops the lab and checks that no process survives. Deletes the lab's folder if the case passed, unless `--keep`
     /// is set.
-    pub async fn down(self, verdicts: &mut Verdicts) {
+    pub async fn stop(self, verdicts: &mut Verdicts) {
         let pids: Vec<(String, i32)> = self
             .lab
             .supervisor
@@ -231,7 +238,7 @@ impl World {
             false => format!("still running: {}", alive.join(", ")),
         };
         verdicts.check("no process is left behind", alive.is_empty(), text);
-        if verdicts.case_is_clean() && !self.keep {
+        if verdicts.case_is_clean() && !self.keep_folder {
             let _ = std::fs::remove_dir_all(&self.lab.folder);
         } else {
             verdicts.note(format!("logs: {}", self.lab.folder.join("logs").display()));
@@ -239,82 +246,91 @@ impl World {
     }
 
     pub fn ana(&self) -> &Operator {
-        &self.people.ana
+        &self.users.ana
     }
 
-    pub fn site(&self, region: &str) -> Result<&Site, Trouble> {
-        self.lab.site(region).ok_or_else(|| Trouble::new(format!("no region {region}")))
+    pub fn site(&self, region: &str) -> Result<&Site, ScenarioError> {
+        self.lab.site(region).ok_or_else(|| ScenarioError::new(format!("no region {region}")))
     }
 
     /// Polls `probe` until it returns a value. The timeout error includes the probe's last error.
-    pub async fn until<T>(
+    pub async fn wait_for<T>(
         &self,
         what: &str,
         within: Millis,
-        mut see: impl AsyncFnMut(&Self) -> Result<Option<T>, String>,
-    ) -> Result<T, Trouble> {
+        mut probe: impl AsyncFnMut(&Self) -> Result<Option<T>, String>,
+    ) -> Result<T, ScenarioError> {
         let begun = now();
-        let mut seen = String::from("nothing");
+        let mut last_error = String::from("nothing");
         loop {
-            match see(self).await {
+            match probe(self).await {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) => {}
-                Err(why) => seen = why,
+                Err(error) => last_error = error,
             }
             if since(begun) > within {
-                return Err(Trouble::new(format!(
-                    "{what}: not within {within}; last seen: {seen}"
+                return Err(ScenarioError::new(format!(
+                    "{what}: not within {within}; last seen: {last_error}"
                 )));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns a quorum-confirmed status from any node.
-    pub async fn status(&self) -> Result<Status, Trouble> {
-        self.until("a status", Millis::secs(20), async |world| world.ana().status().await.map(Some))
-            .await
+    pub async fn status(&self) -> Result<Status, ScenarioError> {
+        self.wait_for("a status", Millis::secs(20), async |world| {
+            world.ana().status().await.map(Some)
+        })
+        .await
     }
 
-    pub async fn before(&self) -> Result<Before, Trouble> {
+    pub async fn baseline(&self) -> Result<Baseline, ScenarioError> {
         let status = self.status().await?;
         let promotions = self.promotions().await?.iter().map(|p| p.promotion.id).collect();
-        let audit = self.audit_end().await?;
-        Ok(Before { at: now(), status, promotions, audit })
+        let audit_seq = self.audit_end().await?;
+        Ok(Baseline { at: now(), status, promotions, audit_seq })
     }
 
-    pub async fn promotions(&self) -> Result<Vec<PromotionStatus>, Trouble> {
-        self.until("the promotions", Millis::secs(20), async |world| {
+    pub async fn promotions(&self) -> Result<Vec<PromotionStatus>, ScenarioError> {
+        self.wait_for("the promotions", Millis::secs(20), async |world| {
             world.ana().promotions().await.map(Some)
         })
         .await
     }
 
-    pub async fn promotion(&self, id: PromotionId) -> Result<PromotionStatus, Trouble> {
+    pub async fn promotion(&self, id: PromotionId) -> Result<PromotionStatus, ScenarioError> {
         let found = self.promotions().await?.into_iter().find(|p| p.promotion.id == id);
-        found.ok_or_else(|| Trouble::new(format!("promotion {id} does not exist")))
+        found.ok_or_else(|| ScenarioError::new(format!("promotion {id} does not exist")))
     }
 
-    pub async fn audit_end(&self) -> Result<u64, Trouble> {
+    pub async fn audit_end(&self) -> Result<u64, ScenarioError> {
         let page = self
-            .until("the audit", Millis::secs(20), async |world| world.ana().audit().await.map(Some))
+            .wait_for("the audit", Millis::secs(20), async |world| {
+                world.ana().audit().await.map(Some)
+            })
             .await?;
         Ok(page.end.seq)
     }
 
     /// Returns the audit entries with a sequence number above `after`.
-    pub async fn audited(
+    pub async fn audit_entries_after(
         &self,
         after: u64,
-    ) -> Result<Vec<cryptorun_core::model::audit::AuditEntry>, Trouble> {
+    ) -> Result<Vec<cryptorun_core::model::audit::AuditEntry>, ScenarioError> {
         let page = self
-            .until("the audit", Millis::secs(20), async |world| world.ana().audit().await.map(Some))
+            .wait_for("the audit", Millis::secs(20), async |world| {
+                world.ana().audit().await.map(Some)
+            })
             .await?;
         Ok(page.entries.into_iter().filter(|entry| entry.seq > after).collect())
     }
 
     /// Returns the journals of a scope's sinks, by region.
-    pub async fn journals(&self, scope: &ScopeId) -> Result<BTreeMap<String, Journal>, Trouble> {
+    pub async fn journals(
+        &self,
+        scope: &ScopeId,
+    ) -> Result<BTreeMap<String, Journal>, ScenarioError> {
         let mut journals = BTreeMap::new();
         for site in &self.lab.sites {
             if *scope == warm_eu() && site.name != "eu-west-1" {
@@ -322,7 +338,7 @@ impl World {
             }
             let worker = site.worker_api.to_string();
             let journal = self
-                .until("a journal", Millis::secs(20), async |world| {
+                .wait_for("a journal", Millis::secs(20), async |world| {
                     world.ana().journal(&worker, scope).await.map(Some)
                 })
                 .await?;
@@ -333,12 +349,12 @@ impl World {
 
     /// Returns the partition state that a node or worker reports on its health port.
     pub async fn partition(&self, health: SocketAddr) -> Result<PartitionState, String> {
-        http::get(health, "/partition", HEALTH_WITHIN).await.map_err(|e| e.to_string())
+        http::get(health, "/partition", HEALTH_TIMEOUT).await.map_err(|e| e.to_string())
     }
 
     /// Returns the status if the cluster is healthy: all processes respond, all feeds are live, and every sink is
     /// caught up and has advanced since `before`. Only reports made after `before` count.
-    pub async fn look(&self, before: &Before) -> Result<Status, String> {
+    pub async fn check_healthy(&self, before: &Baseline) -> Result<Status, String> {
         for process in self.lab.supervisor.status() {
             if process.pid.is_none() {
                 return Err(format!("{} is not running", process.name));
@@ -358,26 +374,26 @@ impl World {
                     return Err(format!("no fresh report of {} in {region}", scope.scope));
                 }
             }
-            let seqs: Vec<u64> = ends(&status, &scope.scope).map(|end| end.seq).collect();
+            let seqs: Vec<u64> = sink_positions(&status, &scope.scope).map(|end| end.seq).collect();
             let (least, most) = (seqs.iter().min(), seqs.iter().max());
-            let apart = most.zip(least).map_or(0, |(most, least)| most - least);
-            if apart > RECORDS_APART {
-                return Err(format!("{} sinks {apart} records apart", scope.scope));
+            let lag = most.zip(least).map_or(0, |(most, least)| most - least);
+            if lag > MAX_RECORD_LAG {
+                return Err(format!("{} sinks {lag} records apart", scope.scope));
             }
-            let was = before.newest(&scope.scope);
-            if least.is_none_or(|least| *least <= was) {
-                return Err(format!("{} at {seqs:?}, was at {was}", scope.scope));
+            let previous_seq = before.highest_seq(&scope.scope);
+            if least.is_none_or(|least| *least <= previous_seq) {
+                return Err(format!("{} at {seqs:?}, was at {previous_seq}", scope.scope));
             }
-            if let Some(seq) = diverged(ends(&status, &scope.scope)) {
+            if let Some(seq) = find_divergence(sink_positions(&status, &scope.scope)) {
                 return Err(format!("{} DIVERGED at record {seq}", scope.scope));
             }
         }
-        self.feeds_live().await?;
-        self.everyone_answers().await?;
+        self.check_feeds_live().await?;
+        self.check_processes_respond().await?;
         Ok(status)
     }
 
-    async fn feeds_live(&self) -> Result<(), String> {
+    async fn check_feeds_live(&self) -> Result<(), String> {
         for region in self.ana().regions().await? {
             let live = region.report.as_ref().is_some_and(|report| {
                 !report.feeds.is_empty() && report.feeds.values().all(|feed| feed.live)
@@ -389,7 +405,7 @@ impl World {
         Ok(())
     }
 
-    async fn everyone_answers(&self) -> Result<(), String> {
+    async fn check_processes_respond(&self) -> Result<(), String> {
         for site in &self.lab.sites {
             let at = |what: &str| format!("{what} of {}", site.name);
             let api = site.node_api.to_string();
@@ -397,21 +413,21 @@ impl World {
                 .cluster_at(&api, Consistency::Stale)
                 .await
                 .map_err(|e| format!("{}: {e}", at("node")))?;
-            for (who, health) in [("node", site.node_health), ("worker", site.worker_health)] {
+            for (user, health) in [("node", site.node_health), ("worker", site.worker_health)] {
                 let state =
-                    self.partition(health).await.map_err(|e| format!("{}: {e}", at(who)))?;
+                    self.partition(health).await.map_err(|e| format!("{}: {e}", at(user)))?;
                 if state.partition_mode {
-                    return Err(format!("{} is in partition mode", at(who)));
+                    return Err(format!("{} is in partition mode", at(user)));
                 }
             }
             let api = site.worker_api.to_string();
             self.ana()
-                .journal(&api, &warm())
+                .journal(&api, &warm_scope())
                 .await
                 .map_err(|e| format!("{}: {e}", at("worker")))?;
         }
         if let Some(venue) = self.lab.venue_control {
-            http::get::<VenueStatus>(venue, "/status", HEALTH_WITHIN)
+            http::get::<VenueStatus>(venue, "/status", HEALTH_TIMEOUT)
                 .await
                 .map_err(|e| format!("venue: {e}"))?;
         }
@@ -419,17 +435,23 @@ impl World {
     }
 
     /// Waits until the cluster is healthy. Returns the time elapsed since `before`.
-    pub async fn level_again(&self, before: &Before, within: Millis) -> Result<Millis, Trouble> {
-        self.until("a healthy cluster", within, async |world| world.look(before).await.map(Some))
-            .await?;
+    pub async fn wait_until_healthy(
+        &self,
+        before: &Baseline,
+        within: Millis,
+    ) -> Result<Millis, ScenarioError> {
+        self.wait_for("a healthy cluster", within, async |world| {
+            world.check_healthy(before).await.map(Some)
+        })
+        .await?;
         Ok(since(before.at))
     }
 
     /// Requests a switchover of the warm scope as ana, and returns its id without waiting for a second approval.
     /// Retries while the cluster has no leader.
-    pub async fn ask_switchover(&self, to: &str) -> Result<PromotionId, Trouble> {
+    pub async fn request_switchover(&self, to: &str) -> Result<PromotionId, ScenarioError> {
         let known: Vec<_> = self.promotions().await?.iter().map(|p| p.promotion.id).collect();
-        let words = [
+        let args = [
             "replication",
             "switchover",
             "--tier",
@@ -440,52 +462,64 @@ impl World {
             "--reason",
             "scenario",
         ];
-        let said = self.types(self.ana(), &words, &[6]).await?;
+        let output = self.run_cli(self.ana(), &args, &[6]).await?;
         let newest = self.promotions().await?.into_iter().map(|p| p.promotion.id).max();
         newest.filter(|id| !known.contains(id)).ok_or_else(|| {
-            Trouble::new(format!("no promotion was created: {}{}", said.out, said.err))
+            ScenarioError::new(format!(
+                "no promotion was created: {}{}",
+                output.stdout, output.stderr
+            ))
         })
     }
 
     /// Runs a CLI command as `user`, and expects one of the exit `codes`. Retries on 4 (unreachable) and 5 (outcome
     /// unknown).
-    pub async fn types(
+    pub async fn run_cli(
         &self,
-        who: &Operator,
-        words: &[&str],
+        user: &Operator,
+        args: &[&str],
         codes: &[i32],
-    ) -> Result<CommandOutput, Trouble> {
+    ) -> Result<CommandOutput, ScenarioError> {
         const TRIES: usize = 10;
         for _ in 0..TRIES {
-            let said = who.types(words).await?;
-            match said.code {
-                code if codes.contains(&code) => return Ok(said),
-                4 | 5 => tokio::time::sleep(LOOK * 5).await,
+            let output = user.run_cli(args).await?;
+            match output.code {
+                code if codes.contains(&code) => return Ok(output),
+                4 | 5 => tokio::time::sleep(POLL_INTERVAL * 5).await,
                 code => {
-                    let text = format!("exit {code} of {words:?}\n{}{}", said.out, said.err);
-                    return Err(Trouble::new(text));
+                    let text =
+                        format!("exit {code} of {args:?}\n{}{}", output.stdout, output.stderr);
+                    return Err(ScenarioError::new(text));
                 }
             }
         }
-        Err(Trouble::new(format!("no response to {words:?}")))
+        Err(ScenarioError::new(format!("no response to {args:?}")))
     }
 
     /// Approves a promotion as `user`. A refused, pending or rolled-back promotion is not an error.
-    pub async fn approve(&self, who: &Operator, id: PromotionId) -> Result<CommandOutput, Trouble> {
+    pub async fn approve(
+        &self,
+        user: &Operator,
+        id: PromotionId,
+    ) -> Result<CommandOutput, ScenarioError> {
         let id = id.to_string();
-        let words = ["replication", "approve", &id, "--yes", "--reason", "scenario"];
-        self.types(who, &words, &[0, 3, 6, 7]).await
+        let args = ["replication", "approve", &id, "--yes", "--reason", "scenario"];
+        self.run_cli(user, &args, &[0, 3, 6, 7]).await
     }
 
-    pub async fn ended(&self, id: PromotionId, within: Millis) -> Result<PromotionStatus, Trouble> {
-        self.until(&format!("the end of {id}"), within, async |world| {
+    pub async fn wait_for_promotion_end(
+        &self,
+        id: PromotionId,
+        within: Millis,
+    ) -> Result<PromotionStatus, ScenarioError> {
+        self.wait_for(&format!("the end of {id}"), within, async |world| {
             let found = world.ana().promotions().await?.into_iter().find(|p| p.promotion.id == id);
             match found {
                 Some(p) if !p.promotion.is_open() => Ok(Some(p)),
                 Some(p) if p.promotion.state == State::Waiting => {
                     Err(format!("waiting for {} more approvals", p.people_missing))
                 }
-                Some(p) => Err(format!("at {:?}", p.promotion.current())),
+                Some(p) => Err(format!("at {:?}", p.promotion.current_step())),
                 None => Err("the promotion does not exist".to_owned()),
             }
         })
@@ -493,15 +527,15 @@ impl World {
     }
 
     /// Kills a process without restarting it, and deletes its data folder.
-    pub async fn lose_disk(&self, process: &str) -> Result<(), Trouble> {
+    pub async fn lose_disk(&self, process: &str) -> Result<(), ScenarioError> {
         self.lab.supervisor.kill(process, KillSignal::Kill, true)?;
         let down = |status: &ProcessStatus| status.state == ProcessState::Down;
-        self.lab.supervisor.until(process, down).await?;
+        self.lab.supervisor.wait_until(process, down).await?;
         Ok(std::fs::remove_dir_all(self.lab.folder.join(process))?)
     }
 
     /// Writes a CSV file with `rows` synthetic trades to import, and returns its path.
-    pub fn recorded_trades(&self, rows: u64) -> std::io::Result<PathBuf> {
+    pub fn write_trades_csv(&self, rows: u64) -> std::io::Result<PathBuf> {
         let path = self.lab.folder.join("recorded.csv");
         let row = |id: u64| format!("{id},{},48613.5279,0.25,buy\n", 1_766_000_000 + id);
         let rows: String = (1..=rows).map(row).collect();
@@ -517,7 +551,7 @@ impl World {
 }
 
 /// Sends a plain HTTP GET, and returns the raw response including its headers.
-pub async fn page(address: SocketAddr, path: &str) -> Result<String, String> {
+pub async fn fetch_page(address: SocketAddr, path: &str) -> Result<String, String> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         let request =
@@ -527,14 +561,14 @@ pub async fn page(address: SocketAddr, path: &str) -> Result<String, String> {
         stream.read_to_string(&mut text).await?;
         Ok::<_, std::io::Error>(text)
     };
-    match tokio::time::timeout(HEALTH_WITHIN, exchange).await {
+    match tokio::time::timeout(HEALTH_TIMEOUT, exchange).await {
         Ok(done) => done.map_err(|error| error.to_string()),
         Err(_) => Err(format!("{address} does not respond")),
     }
 }
 
 /// Returns a sequence number at which two sinks end with different chain hashes, if there is one.
-fn diverged(ends: impl Iterator<Item = Position>) -> Option<u64> {
+fn find_divergence(ends: impl Iterator<Item = Position>) -> Option<u64> {
     let mut known: BTreeMap<u64, Position> = BTreeMap::new();
     for end in ends {
         if *known.entry(end.seq).or_insert(end) != end {
@@ -545,9 +579,9 @@ fn diverged(ends: impl Iterator<Item = Position>) -> Option<u64> {
 }
 
 /// Writes the configured limits to `cluster.yaml`. Assumes that `limits:` is the file's last section.
-fn adjust(path: &std::path::Path, wish: &Wish) -> Result<(), Trouble> {
+fn apply_limits(path: &std::path::Path, config: &LabConfig) -> Result<(), ScenarioError> {
     let mut text = std::fs::read_to_string(path)?;
-    for (key, value) in wish.limits {
+    for (key, value) in config.limits {
         let lines: Vec<&str> = text
             .lines()
             .filter(|line| !line.trim_start().starts_with(&format!("{key}:")))

@@ -2,7 +2,7 @@
 //! verified on every node.
 
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, World, now, since, warm_eu};
+use crate::world::{ScenarioError, World, now, since, warm_eu};
 use cryptorun_core::model::record::Request as Remembered;
 use cryptorun_core::wire::{Accepted, PauseRequest};
 use cryptorun_lab::demo::layout::REGIONS;
@@ -14,8 +14,8 @@ use std::time::Duration;
 
 /// The maximum number of writes. The log retains at least this many keys per user, and older keys cannot be looked up.
 const KEYS_MAX: usize = 900;
-const ASK_AGAIN: Duration = Duration::from_millis(50);
-const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Pace {
@@ -35,41 +35,41 @@ impl Pace {
 }
 
 /// The acknowledged writes, by idempotency key.
-pub type Acknowledged = BTreeMap<String, Told>;
+pub type AcknowledgedWrites = BTreeMap<String, WriteAck>;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Told {
+pub struct WriteAck {
     pub index: u64,
     /// Whether the write was retried, in which case an earlier attempt may be the one that was applied.
-    pub repeated: bool,
+    pub retried: bool,
 }
 
 /// Writes until `finished` is set or the keys are used up. Returns the acknowledged writes.
-pub async fn write(
+pub async fn run_writers(
     ana: &Operator,
     name: &str,
     pace: Pace,
-    over: &Cell<bool>,
-) -> Result<Acknowledged, Trouble> {
+    finished: &Cell<bool>,
+) -> Result<AcknowledgedWrites, ScenarioError> {
     let clients = pace.clients();
-    let each = (0..clients).map(|n| client(ana, format!("{name}-c{n}"), n, pace, over));
-    let mut all = Acknowledged::new();
-    for told in join_all(each).await {
-        all.extend(told?);
+    let each = (0..clients).map(|n| run_client(ana, format!("{name}-c{n}"), n, pace, finished));
+    let mut all = AcknowledgedWrites::new();
+    for acknowledged in join_all(each).await {
+        all.extend(acknowledged?);
     }
     Ok(all)
 }
 
-async fn client(
+async fn run_client(
     ana: &Operator,
     name: String,
     first: usize,
     pace: Pace,
-    over: &Cell<bool>,
-) -> Result<Acknowledged, Trouble> {
-    let mut told = Acknowledged::new();
+    finished: &Cell<bool>,
+) -> Result<AcknowledgedWrites, ScenarioError> {
+    let mut acknowledged = AcknowledgedWrites::new();
     for n in 0..KEYS_MAX / pace.clients() {
-        if over.get() {
+        if finished.get() {
             break;
         }
         let key = format!("{name}-{n}");
@@ -83,64 +83,73 @@ async fn client(
         for attempt in 0.. {
             let endpoint = (first + attempt) % REGIONS.len();
             match ana.post(endpoint, "/v1/pauses", &key, body.clone()).await {
-                Ok((200, answer)) => {
-                    let Accepted { index, .. } = serde_json::from_slice(&answer)?;
-                    told.insert(key, Told { index, repeated: attempt > 0 });
+                Ok((200, response)) => {
+                    let Accepted { index, .. } = serde_json::from_slice(&response)?;
+                    acknowledged.insert(key, WriteAck { index, retried: attempt > 0 });
                     break;
                 }
-                Ok((status, answer)) if (400..500).contains(&status) && status != 429 => {
-                    let why = String::from_utf8_lossy(&answer).into_owned();
-                    return Err(Trouble::new(format!("{key} was refused: {status} {why}")));
+                Ok((status, response)) if (400..500).contains(&status) && status != 429 => {
+                    let error = String::from_utf8_lossy(&response).into_owned();
+                    return Err(ScenarioError::new(format!("{key} was refused: {status} {error}")));
                 }
-                Ok(_) | Err(_) if now() - begun > ANSWERS_WITHIN => {
-                    return Err(Trouble::new(format!("{key} got no response in {}", since(begun))));
+                Ok(_) | Err(_) if now() - begun > WRITE_TIMEOUT => {
+                    return Err(ScenarioError::new(format!(
+                        "{key} got no response in {}",
+                        since(begun)
+                    )));
                 }
                 // The node is shutting down, in an election, or dead. Try the next node.
-                Ok(_) | Err(_) => tokio::time::sleep(ASK_AGAIN).await,
+                Ok(_) | Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
-        if let Pace::Every(rest) = pace {
-            tokio::time::sleep(rest).await;
+        if let Pace::Every(pause) = pace {
+            tokio::time::sleep(pause).await;
         }
     }
-    Ok(told)
+    Ok(acknowledged)
 }
 
 /// Checks that at least one write was acknowledged, and that all three nodes have each write at its acknowledged index.
-pub async fn all_there(
+pub async fn check_writes_durable(
     world: &World,
-    told: &Acknowledged,
+    acknowledged: &AcknowledgedWrites,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let lost = look_up(world, told).await?;
+) -> Result<(), ScenarioError> {
+    let lost = find_lost_writes(world, acknowledged).await?;
     let text = match lost.first() {
-        None => format!("{} writes, each on three nodes", told.len()),
-        Some(first) => format!("{} of {} are missing: {first}", lost.len(), told.len()),
+        None => format!("{} writes, each on three nodes", acknowledged.len()),
+        Some(first) => format!("{} of {} are missing: {first}", lost.len(), acknowledged.len()),
     };
     verdicts.check(
         "every acknowledged write is on all nodes",
-        lost.is_empty() && !told.is_empty(),
+        lost.is_empty() && !acknowledged.is_empty(),
         text,
     );
     Ok(())
 }
 
 /// Returns a message for each write that a node lacks or has at the wrong index.
-async fn look_up(world: &World, told: &Acknowledged) -> Result<Vec<String>, Trouble> {
-    let last = told.values().map(|told| told.index).max().unwrap_or(0);
+async fn find_lost_writes(
+    world: &World,
+    acknowledged: &AcknowledgedWrites,
+) -> Result<Vec<String>, ScenarioError> {
+    let last = acknowledged.values().map(|acknowledged| acknowledged.index).max().unwrap_or(0);
     let mut lost = Vec::new();
-    for (key, told) in told {
+    for (key, acknowledged) in acknowledged {
         for (endpoint, region) in REGIONS.iter().enumerate() {
             let path = format!("/v1/requests/{key}?consistency=stale&wait_index={last}");
-            let found: Result<Remembered, String> = world.ana().get_at(endpoint, &path).await;
+            let found: Result<Remembered, String> =
+                world.ana().get_from_node(endpoint, &path).await;
             match found {
-                Ok(found) if found.index == told.index => {}
-                Ok(found) if told.repeated && found.index < told.index => {}
+                Ok(found) if found.index == acknowledged.index => {}
+                Ok(found) if acknowledged.retried && found.index < acknowledged.index => {}
                 Ok(found) => lost.push(format!(
                     "{key} was acknowledged at index {}, {region} has it at {}",
-                    told.index, found.index
+                    acknowledged.index, found.index
                 )),
-                Err(why) => lost.push(format!("{key} of index {}: {region}: {why}", told.index)),
+                Err(error) => {
+                    lost.push(format!("{key} of index {}: {region}: {error}", acknowledged.index))
+                }
             }
         }
     }

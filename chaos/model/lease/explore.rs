@@ -3,49 +3,49 @@
 use super::*;
 use stateright::{Model, Property};
 
-impl Model for Lease {
+impl Model for LeaseModel {
     type State = State;
     type Action = Action;
 
     /// Starts with the lease granted to the holder, and the response to its latest renewal in flight.
     fn init_states(&self) -> Vec<State> {
-        let rate = if self.is(Mutant::RateBeyondRho) { Rate::TooSlow } else { Rate::Slow };
+        let rate = if self.has_mutant(Mutant::RateBeyondRho) { Rate::TooSlow } else { Rate::Slow };
         let process =
-            Process { rate, opening: false, leases: None, unsent: None, outstanding: None };
+            Process { rate, opening: false, leases: None, before_attempt: None, outstanding: None };
         let mut state = State {
             tick: 0,
             cluster: self.snapshot.clone(),
-            leader: Some(Leader { ahead: 0, rate: Rate::Fast, since: 0 }),
+            leader: Some(Leader { offset_ms: 0, rate: Rate::Fast, ticks_since_anchor: 0 }),
             old_anchor: None,
             pending: Vec::new(),
             requests: BTreeSet::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             processes: [process.clone(), process.clone(), process],
             grants: Vec::new(),
             ended: None,
-            quarantine: 0,
-            left: Left {
+            quarantine_ms: 0,
+            budget: ActionBudget {
                 renewals: self.bounds.renewals,
-                leaders: self.bounds.leaders,
+                leader_changes: self.bounds.leader_changes,
                 repeats: self.bounds.repeats,
-                given: self.bounds.given,
+                releases: self.bounds.releases,
                 restores: self.bounds.restores,
             },
         };
-        self.open_at_once(&mut state, 0);
-        self.renew_at_once(&mut state, 0, true);
-        self.regrant_at_once(&mut state);
-        self.renew_at_once(&mut state, 0, true);
-        self.regrant_at_once(&mut state);
+        self.open_immediately(&mut state, 0);
+        self.renew_immediately(&mut state, 0, true);
+        self.regrant_immediately(&mut state);
+        self.renew_immediately(&mut state, 0, true);
+        self.regrant_immediately(&mut state);
         if self.bounds.restores == 0 {
-            self.open_at_once(&mut state, 2);
+            self.open_immediately(&mut state, 2);
         }
-        self.renew_at_once(&mut state, 0, false);
+        self.renew_immediately(&mut state, 0, false);
         self.bounds
             .leader_rates
             .iter()
             .map(|rate| {
-                let leader = Some(Leader { ahead: 0, rate: *rate, since: 0 });
+                let leader = Some(Leader { offset_ms: 0, rate: *rate, ticks_since_anchor: 0 });
                 State { leader, ..state.clone() }
             })
             .collect()
@@ -53,29 +53,29 @@ impl Model for Lease {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if state.tick < self.bounds.ticks {
-            actions.push(Action::Pass);
+            actions.push(Action::AdvanceTime);
         }
         for (at, process) in state.processes.iter().enumerate() {
             self.process_actions(state, at, process, actions);
         }
-        for reply in &state.answers {
+        for reply in &state.responses {
             let same = |at: &usize| PROCESSES[*at].0 == PROCESSES[reply.to].0;
             for to in (0..PROCESSES.len()).filter(same) {
-                actions.push(Action::Answer { reply: reply.clone(), to });
+                actions.push(Action::DeliverResponse { reply: reply.clone(), to });
             }
         }
         match state.leader {
             Some(_) => self.leader_actions(state, actions),
             None => {
                 for rate in self.bounds.leader_rates.iter().copied() {
-                    actions.push(Action::Lead { rate, again: false });
+                    actions.push(Action::ElectLeader { rate, again: false });
                     if state.old_anchor.is_some() {
-                        actions.push(Action::Lead { rate, again: true });
+                        actions.push(Action::ElectLeader { rate, again: true });
                     }
                 }
             }
         }
-        if state.left.restores > 0 {
+        if state.budget.restores > 0 {
             actions.push(Action::Restore);
         }
     }
@@ -83,14 +83,14 @@ impl Model for Lease {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         match action {
-            Action::Pass => {
+            Action::AdvanceTime => {
                 state.tick += 1;
                 if let Some(leader) = &mut state.leader {
-                    leader.ahead += leader.rate.ms().cast_signed();
-                    leader.since = (leader.since + 1).min(1);
+                    leader.offset_ms += leader.rate.ms_per_tick().cast_signed();
+                    leader.ticks_since_anchor = (leader.ticks_since_anchor + 1).min(1);
                 }
                 if let Some(old) = &mut state.old_anchor {
-                    *old += Rate::Fast.ms().cast_signed();
+                    *old += Rate::Fast.ms_per_tick().cast_signed();
                 }
             }
             Action::Open(from) => {
@@ -98,20 +98,20 @@ impl Model for Lease {
                 state.requests.insert(Request::Open(from));
             }
             Action::Renew(from) => {
-                state.left.renewals[from] -= 1;
+                state.budget.renewals[from] -= 1;
                 self.renew(&mut state, from);
             }
             Action::Retry(from) => {
-                state.left.repeats -= 1;
+                state.budget.repeats -= 1;
                 self.renew(&mut state, from);
             }
-            Action::Release(from) if self.is(Mutant::OthersRelease) => {
-                state.left.given -= 1;
+            Action::Release(from) if self.has_mutant(Mutant::OthersRelease) => {
+                state.budget.releases -= 1;
                 let token = state.processes[from].leases.as_ref()?.held(&self.scope)?.token;
                 state.requests.insert(Request::Release { from, token });
             }
             Action::Release(from) => {
-                state.left.given -= 1;
+                state.budget.releases -= 1;
                 let process = &mut state.processes[from];
                 let mut leases = HeldLeases::clone(process.leases.as_ref()?);
                 let token = leases.relinquish(&self.scope)?;
@@ -119,7 +119,7 @@ impl Model for Lease {
                 state.requests.insert(Request::Release { from, token });
             }
             Action::End(from) => {
-                state.left.given -= 1;
+                state.budget.releases -= 1;
                 let process = &mut state.processes[from];
                 process.leases = None;
                 process.outstanding = None;
@@ -127,7 +127,7 @@ impl Model for Lease {
             }
             Action::Receive { request, again } => {
                 if again {
-                    state.left.repeats -= 1;
+                    state.budget.repeats -= 1;
                 } else {
                     state.requests.remove(&request);
                 }
@@ -136,38 +136,39 @@ impl Model for Lease {
             Action::ProposeTick => self.append(&mut state, Proposal::Tick),
             Action::Propose(command) => self.append(&mut state, Proposal::Controller(command)),
             Action::Commit => self.commit(&mut state),
-            Action::Answer { reply, to } => {
-                state.answers.retain(|other| *other != reply);
-                self.answered(&mut state, &reply, to);
+            Action::DeliverResponse { reply, to } => {
+                state.responses.retain(|other| *other != reply);
+                self.handle_response(&mut state, &reply, to);
             }
             Action::LoseLeader { keep } => {
-                state.left.leaders -= 1;
+                state.budget.leader_changes -= 1;
                 if keep < state.pending.len() {
                     self.facts.reached(Fact::StampedEntryLost);
                 }
                 state.pending.truncate(keep);
                 let old = state.leader.take()?;
-                if self.is(Mutant::OldAnchorKept) && state.old_anchor.is_none() {
-                    state.old_anchor = Some(old.ahead);
+                if self.has_mutant(Mutant::OldAnchorKept) && state.old_anchor.is_none() {
+                    state.old_anchor = Some(old.offset_ms);
                 }
             }
-            Action::Lead { rate, again } => self.lead(&mut state, rate, again),
+            Action::ElectLeader { rate, again } => self.elect_leader(&mut state, rate, again),
             Action::Restore => {
-                state.left.restores -= 1;
+                state.budget.restores -= 1;
                 self.restore(&mut state);
             }
         }
-        self.forget_stale(&mut state);
+        self.drop_stale_responses(&mut state);
         (state != *last).then_some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("one_holder", |model: &Self, state: &State| {
-                (0..PROCESSES.len()).filter(|at| model.acts(state, *at).is_some()).count() <= 1
+                (0..PROCESSES.len()).filter(|at| model.acting_token(state, *at).is_some()).count()
+                    <= 1
             }),
             Property::always("holder_stops_g_before_the_next_grant", Self::margin_holds),
-            Property::always("one_session_a_token", Self::one_session_a_token),
+            Property::always("one_session_a_token", Self::one_session_per_token),
             Property::always("tokens_grow", |model: &Self, state: &State| {
                 setup::tokens_grow(state.cluster.machine(), &model.scope)
             }),
@@ -175,24 +176,24 @@ impl Model for Lease {
     }
 }
 
-impl Lease {
+impl LeaseModel {
     fn process_actions(&self, state: &State, at: usize, process: &Process, to: &mut Vec<Action>) {
         let Some(leases) = &process.leases else {
-            let may = at != 1 || self.bounds.reopens;
+            let allowed = at != 1 || self.bounds.reopens;
             let new = self.session(at);
-            let was = state.cluster.machine().sessions().contains_key(&new);
-            if may && !process.opening && !was && at != 0 {
+            let exists = state.cluster.machine().sessions().contains_key(&new);
+            if allowed && !process.opening && !exists && at != 0 {
                 to.push(Action::Open(at));
             }
             return;
         };
-        if process.outstanding.is_none() && state.left.renewals[at] > 0 {
+        if process.outstanding.is_none() && state.budget.renewals[at] > 0 {
             to.push(Action::Renew(at));
         }
-        if process.outstanding.is_some() && state.left.repeats > 0 {
+        if process.outstanding.is_some() && state.budget.repeats > 0 {
             to.push(Action::Retry(at));
         }
-        if state.left.given > 0 {
+        if state.budget.releases > 0 {
             if leases.held(&self.scope).is_some() {
                 to.push(Action::Release(at));
             }
@@ -209,24 +210,24 @@ impl Lease {
             for request in &state.requests {
                 let received = |again| Action::Receive { request: request.clone(), again };
                 actions.push(received(false));
-                if state.left.repeats > 0 {
+                if state.budget.repeats > 0 {
                     actions.push(received(true));
                 }
             }
-            if state.pending.is_empty() && state.leader.is_some_and(|leader| leader.ahead > 0) {
+            if state.pending.is_empty() && state.leader.is_some_and(|leader| leader.offset_ms > 0) {
                 actions.push(Action::ProposeTick);
             }
-            if state.quarantine == 0 {
+            if state.quarantine_ms == 0 {
                 let proposed = |command: &Digested<Command>| {
-                    let what = Proposal::Controller(command.clone());
-                    state.pending.iter().any(|entry| entry.what == what)
+                    let proposal = Proposal::Controller(command.clone());
+                    state.pending.iter().any(|entry| entry.proposal == proposal)
                 };
                 let commands = state.cluster.advance();
                 let new = commands.iter().filter(|command| !proposed(command));
                 actions.extend(new.cloned().map(Action::Propose));
             }
         }
-        if state.left.leaders > 0 {
+        if state.budget.leader_changes > 0 {
             let keeps = 0..=state.pending.len();
             actions.extend(keeps.map(|keep| Action::LoseLeader { keep }));
         }
@@ -245,7 +246,7 @@ impl Lease {
     }
 
     /// Returns whether no two sessions hold a lease with the same token.
-    fn one_session_a_token(&self, state: &State) -> bool {
+    fn one_session_per_token(&self, state: &State) -> bool {
         let mut tokens: Vec<Token> = state
             .processes
             .iter()
@@ -256,28 +257,28 @@ impl Lease {
         tokens.windows(2).all(|pair| pair[0] != pair[1])
     }
 
-    fn open_at_once(&self, state: &mut State, process: usize) {
+    fn open_immediately(&self, state: &mut State, process: usize) {
         state.processes[process].opening = true;
         self.apply(state, 0, &self.actor(process), &self.command(&Request::Open(process)), 0);
-        self.answer_at_once(state, process);
+        self.deliver_immediately(state, process);
     }
 
-    fn renew_at_once(&self, state: &mut State, process: usize, answered: bool) {
+    fn renew_immediately(&self, state: &mut State, process: usize, answered: bool) {
         self.renew(state, process);
         let Some(request) = state.requests.pop_first() else { return };
         self.apply(state, 0, &self.actor(process), &self.command(&request), 0);
         if answered {
-            self.answer_at_once(state, process);
+            self.deliver_immediately(state, process);
         }
     }
 
-    fn answer_at_once(&self, state: &mut State, process: usize) {
-        for reply in std::mem::take(&mut state.answers) {
-            self.answered(state, &reply, process);
+    fn deliver_immediately(&self, state: &mut State, process: usize) {
+        for reply in std::mem::take(&mut state.responses) {
+            self.handle_response(state, &reply, process);
         }
     }
 
-    fn regrant_at_once(&self, state: &mut State) {
+    fn regrant_immediately(&self, state: &mut State) {
         for command in state.cluster.clone().advance() {
             self.apply(state, 0, &Actor::Controller, command, 0);
         }

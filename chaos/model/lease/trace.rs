@@ -1,12 +1,12 @@
 //! Formats the lease model's bounds and traces for the command line.
 
-use super::{Action, Lease, PROCESSES, Request, State};
+use super::{Action, LeaseModel, PROCESSES, Request, State};
 use crate::clock::boot_ns;
 use crate::facts::{Fact, Facts};
-use crate::report::Checked;
+use crate::report::CheckedModel;
 use cryptorun_core::model::command::{Command, Renewed};
 
-impl Checked for Lease {
+impl CheckedModel for LeaseModel {
     fn bounds(&self) -> String {
         let bounds = &self.bounds;
         let rates: Vec<String> =
@@ -18,11 +18,11 @@ impl Checked for Lease {
             bounds.ticks,
             bounds.renewals,
             if bounds.reopens { "" } else { " (none)" },
-            bounds.leaders,
+            bounds.leader_changes,
             rates.join(" or "),
             bounds.uncommitted,
             bounds.repeats,
-            bounds.given,
+            bounds.releases,
             bounds.restores,
         )
     }
@@ -31,21 +31,21 @@ impl Checked for Lease {
         &self.facts
     }
 
-    fn required(&self) -> Vec<Fact> {
+    fn required_facts(&self) -> Vec<Fact> {
         let bounds = &self.bounds;
         let mut facts = vec![Fact::GrantAfterRunOut];
-        facts.extend((bounds.given > 0).then_some(Fact::GrantAfterGivingBack));
-        facts.extend((bounds.leaders > 0).then_some(Fact::StampedEntryLost));
+        facts.extend((bounds.releases > 0).then_some(Fact::GrantAfterGivingBack));
+        facts.extend((bounds.leader_changes > 0).then_some(Fact::StampedEntryLost));
         facts.extend((bounds.restores > 0).then_some(Fact::Restore));
         facts
     }
 
-    fn applied(&self) -> usize {
-        self.applier.applied()
+    fn applied_count(&self) -> usize {
+        self.applier.applied_count()
     }
 
     fn describe(&self, before: &State, action: &Action, after: &State) -> String {
-        let what = self.act(before, action);
+        let what = self.describe_action(before, action);
         let grant = after.grants.last().filter(|_| after.grants.len() > before.grants.len());
         let grant = grant.map(|(token, _)| format!("; {token} is granted"));
         let holds: Vec<String> = (0..PROCESSES.len())
@@ -54,7 +54,11 @@ impl Checked for Lease {
                 let held = process.leases.as_ref()?.held(&self.scope)?;
                 let now = boot_ns(process.rate, after.tick);
                 let left = held.deadline.saturating_sub(now) / 1_000_000;
-                Some(format!("{} holds {} for {left} ms of its clock", name(at), held.token))
+                Some(format!(
+                    "{} holds {} for {left} ms of its clock",
+                    process_name(at),
+                    held.token
+                ))
             })
             .collect();
         let holds = if holds.is_empty() { "no holder".to_owned() } else { holds.join(", ") };
@@ -62,31 +66,41 @@ impl Checked for Lease {
     }
 }
 
-impl Lease {
-    fn act(&self, before: &State, action: &Action) -> String {
+impl LeaseModel {
+    fn describe_action(&self, before: &State, action: &Action) -> String {
         match action {
-            Action::Pass => "a tick passes".to_owned(),
-            Action::Open(at) => format!("{} opens a session", name(*at)),
-            Action::Renew(at) => format!("{} starts a renewal", name(*at)),
-            Action::Retry(at) => format!("{} tries its renewal again", name(*at)),
-            Action::Release(at) => format!("a release of {}'s lease is sent", name(*at)),
-            Action::End(at) => format!("{} drops everything and ends its session", name(*at)),
-            Action::Receive { request, .. } => format!("the leader stamps {}", told(request)),
+            Action::AdvanceTime => "a tick passes".to_owned(),
+            Action::Open(at) => format!("{} opens a session", process_name(*at)),
+            Action::Renew(at) => format!("{} starts a renewal", process_name(*at)),
+            Action::Retry(at) => format!("{} tries its renewal again", process_name(*at)),
+            Action::Release(at) => format!("a release of {}'s lease is sent", process_name(*at)),
+            Action::End(at) => {
+                format!("{} drops everything and ends its session", process_name(*at))
+            }
+            Action::Receive { request, .. } => {
+                format!("the leader stamps {}", describe_request(request))
+            }
             Action::ProposeTick => "the leader stamps a tick".to_owned(),
-            Action::Propose(command) => format!("the controller proposes {}", short(command)),
+            Action::Propose(command) => {
+                format!("the controller proposes {}", describe_command(command))
+            }
             Action::Commit => match before.pending.first() {
-                Some(entry) => format!("committed: {}", proposal(&entry.what)),
+                Some(entry) => format!("committed: {}", describe_proposal(&entry.proposal)),
                 None => "nothing to commit".to_owned(),
             },
-            Action::Answer { reply, to } => {
-                format!("{} receives the response to {}", name(*to), answer(&reply.renewed))
+            Action::DeliverResponse { reply, to } => {
+                format!(
+                    "{} receives the response to {}",
+                    process_name(*to),
+                    describe_response(&reply.renewed)
+                )
             }
             Action::LoseLeader { keep } => format!(
                 "the leader is gone, {} of {} uncommitted entries survive",
                 keep,
                 before.pending.len()
             ),
-            Action::Lead { rate, again } => format!(
+            Action::ElectLeader { rate, again } => format!(
                 "{} leads, its clock {}",
                 if *again { "the first leader" } else { "another node" },
                 format!("{rate:?}").to_lowercase()
@@ -96,32 +110,36 @@ impl Lease {
     }
 }
 
-fn name(process: usize) -> String {
+fn process_name(process: usize) -> String {
     let (worker, boot) = PROCESSES[process];
     format!("{worker}/{boot}")
 }
 
-fn told(request: &Request) -> String {
+fn describe_request(request: &Request) -> String {
     match request {
-        Request::Open(from) => format!("{}'s opening", name(*from)),
-        Request::Renew { from, seq, sealed: None } => format!("{}'s renewal {seq}", name(*from)),
-        Request::Renew { from, seq, sealed: Some(token) } => {
-            format!("{}'s renewal {seq}, sealed at {token}", name(*from))
+        Request::Open(from) => format!("{}'s opening", process_name(*from)),
+        Request::Renew { from, seq, sealed: None } => {
+            format!("{}'s renewal {seq}", process_name(*from))
         }
-        Request::Release { from, token } => format!("the release of {token} by {}", name(*from)),
-        Request::End(from) => format!("the end of {}'s session", name(*from)),
+        Request::Renew { from, seq, sealed: Some(token) } => {
+            format!("{}'s renewal {seq}, sealed at {token}", process_name(*from))
+        }
+        Request::Release { from, token } => {
+            format!("the release of {token} by {}", process_name(*from))
+        }
+        Request::End(from) => format!("the end of {}'s session", process_name(*from)),
     }
 }
 
-fn proposal(what: &super::Proposal) -> String {
+fn describe_proposal(what: &super::Proposal) -> String {
     match what {
-        super::Proposal::Request(request) => told(request),
-        super::Proposal::Controller(command) => short(command),
+        super::Proposal::Request(request) => describe_request(request),
+        super::Proposal::Controller(command) => describe_command(command),
         super::Proposal::Tick => "a tick".to_owned(),
     }
 }
 
-fn answer(renewed: &Renewed) -> String {
+fn describe_response(renewed: &Renewed) -> String {
     let listed: Vec<String> =
         renewed.extended.iter().map(|lease| lease.token.to_string()).collect();
     format!(
@@ -138,7 +156,7 @@ fn answer(renewed: &Renewed) -> String {
 }
 
 /// Returns a short description of a controller command.
-pub fn short(command: &Command) -> String {
+pub fn describe_command(command: &Command) -> String {
     match command {
         Command::Reserve(reserve) => {
             format!("reserve for {}/{}", reserve.candidate.worker, reserve.candidate.boot)

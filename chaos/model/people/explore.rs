@@ -12,20 +12,20 @@ pub enum Action {
     /// Workers follow their directives and report, then the controller proposes.
     Work,
     /// A user requests a switchover.
-    Ask { handle: usize, to: usize },
+    RequestSwitchover { identity: usize, to: usize },
     /// A user approves a promotion.
-    Approve { handle: usize, id: u64 },
+    Approve { identity: usize, id: u64 },
     /// A user denies a promotion.
-    Deny { handle: usize, id: u64 },
+    Deny { identity: usize, id: u64 },
     /// A user cancels a promotion.
-    Cancel { handle: usize, id: u64 },
+    Cancel { identity: usize, id: u64 },
     /// Just over half an approval's lifetime passes on LogTime, the leader's wall clock, or both.
     Wait { log: bool, wall: bool },
     /// A worker ends its session.
     Leave(usize),
 }
 
-impl Model for People {
+impl Model for ApprovalModel {
     type State = State;
     type Action = Action;
 
@@ -39,14 +39,14 @@ impl Model for People {
             config.people.insert("ana-2".into(), approver);
         }
         let mut state = State {
-            cluster: setup::founded(config),
+            cluster: setup::init_cluster(config),
             workers: [None, None, None],
             requests: Vec::new(),
-            wrong: None,
-            left: Left {
-                asks: self.bounds.asks,
+            violation: None,
+            budget: ActionBudget {
+                requests: self.bounds.requests,
                 approvals: self.bounds.approvals,
-                noes: self.bounds.noes,
+                denials: self.bounds.denials,
                 waits: self.bounds.waits,
                 leaves: self.bounds.leaves,
             },
@@ -56,7 +56,7 @@ impl Model for People {
             self.renew(&mut state, at);
         }
         for _ in 0..6 {
-            self.work(&mut state);
+            self.run_workers_and_controller(&mut state);
         }
         vec![state]
     }
@@ -64,26 +64,30 @@ impl Model for People {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.push(Action::Work);
         let twice = self.mutant == Some(Mutant::OneHumanTwice);
-        for handle in 0..HANDLES.len() - usize::from(!twice) {
+        for identity in 0..IDENTITIES.len() - usize::from(!twice) {
             // Users are interchangeable, so it is enough that only the first two make requests.
-            if state.left.asks > 0 && handle < 2 {
-                actions.extend((0..3).map(|to| Action::Ask { handle, to }));
+            if state.budget.requests > 0 && identity < 2 {
+                actions
+                    .extend((0..3).map(|to| Action::RequestSwitchover { identity: identity, to }));
             }
             for promotion in state.cluster.machine().promotions().values() {
                 let id = promotion.id.0;
-                if state.left.approvals > 0 {
-                    actions.push(Action::Approve { handle, id });
+                if state.budget.approvals > 0 {
+                    actions.push(Action::Approve { identity: identity, id });
                 }
-                if state.left.noes > 0 {
-                    actions.extend([Action::Deny { handle, id }, Action::Cancel { handle, id }]);
+                if state.budget.denials > 0 {
+                    actions.extend([
+                        Action::Deny { identity: identity, id },
+                        Action::Cancel { identity: identity, id },
+                    ]);
                 }
             }
         }
-        if state.left.waits > 0 {
+        if state.budget.waits > 0 {
             let clocks = [(true, true), (true, false), (false, true)];
             actions.extend(clocks.map(|(log, wall)| Action::Wait { log, wall }));
         }
-        if state.left.leaves > 0 {
+        if state.budget.leaves > 0 {
             actions.extend((0..3).map(Action::Leave));
         }
     }
@@ -91,36 +95,37 @@ impl Model for People {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         match action {
-            Action::Work => self.work(&mut state),
-            Action::Ask { handle, to } => {
-                state.left.asks -= 1;
-                self.ask(&mut state, handle, to)?;
+            Action::Work => self.run_workers_and_controller(&mut state),
+            Action::RequestSwitchover { identity, to } => {
+                state.budget.requests -= 1;
+                self.request_switchover(&mut state, identity, to)?;
             }
-            Action::Approve { handle, id } => {
-                state.left.approvals -= 1;
+            Action::Approve { identity, id } => {
+                state.budget.approvals -= 1;
                 let id = PromotionId(id);
                 let approve = Approve { promotion: id, reason: None, certificate: None };
-                let step = self.now(&mut state, &Self::person(handle), &Command::Approve(approve));
+                let step =
+                    self.apply_now(&mut state, &Self::person(identity), &Command::Approve(approve));
                 match &*step.answer {
-                    Ok(_) => self.note_yes(&mut state, id, handle),
+                    Ok(_) => self.record_approval(&mut state, id, identity),
                     Err(_) => self.facts.reached(Fact::ApprovalRefused),
                 }
             }
-            Action::Deny { handle, id } => {
+            Action::Deny { identity, id } => {
                 let reason = "no".to_owned();
                 let deny = Command::Deny(Deny { promotion: PromotionId(id), reason });
-                self.say_no(&mut state, handle, id, &deny)?;
+                self.deny_or_cancel(&mut state, identity, id, &deny)?;
             }
-            Action::Cancel { handle, id } => {
+            Action::Cancel { identity, id } => {
                 let cancel = Command::Cancel(Cancel { promotion: PromotionId(id) });
-                self.say_no(&mut state, handle, id, &cancel)?;
+                self.deny_or_cancel(&mut state, identity, id, &cancel)?;
             }
             Action::Wait { log, wall } => {
-                state.left.waits -= 1;
+                state.budget.waits -= 1;
                 self.wait(&mut state, log, wall);
             }
             Action::Leave(at) => {
-                state.left.leaves -= 1;
+                state.budget.leaves -= 1;
                 self.leave(&mut state, at);
             }
         }
@@ -130,19 +135,19 @@ impl Model for People {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("no_grant_without_enough_people", |_: &Self, state: &State| {
-                state.wrong != Some(Wrong::TooFewPeople)
+                state.violation != Some(ApprovalViolation::TooFewApprovers)
             }),
             Property::always("no_approval_counts_on_other_facts", |_: &Self, state: &State| {
-                state.wrong != Some(Wrong::OtherFacts)
+                state.violation != Some(ApprovalViolation::FactsChanged)
             }),
             Property::always("no_approval_after_its_time", |_: &Self, state: &State| {
-                state.wrong != Some(Wrong::TooLate)
+                state.violation != Some(ApprovalViolation::ApprovedAfterExpiry)
             }),
             Property::always("no_approval_is_used_twice", |_: &Self, state: &State| {
-                state.wrong != Some(Wrong::UsedTwice)
+                state.violation != Some(ApprovalViolation::UsedTwice)
             }),
             Property::always("a_no_is_final", |_: &Self, state: &State| {
-                state.wrong != Some(Wrong::AgainstANo)
+                state.violation != Some(ApprovalViolation::GrantedAfterDenial)
             }),
             Property::always("tokens_grow", |model: &Self, state: &State| {
                 setup::tokens_grow(state.cluster.machine(), &model.scope)
@@ -151,8 +156,8 @@ impl Model for People {
     }
 }
 
-impl People {
-    fn ask(&self, state: &mut State, handle: usize, to: usize) -> Option<()> {
+impl ApprovalModel {
+    fn request_switchover(&self, state: &mut State, identity: usize, to: usize) -> Option<()> {
         let ask = RequestPromotion {
             kind: Kind::Switchover,
             scope: self.scope.clone(),
@@ -161,29 +166,35 @@ impl People {
             reason: Some("a test".to_owned()),
             plan: None,
         };
-        let step = self.now(state, &Self::person(handle), &Command::RequestPromotion(ask));
+        let step = self.apply_now(state, &Self::person(identity), &Command::RequestPromotion(ask));
         let Ok(Outcome::Promotion { id, .. }) = &*step.answer else { return None };
-        let behind = BTreeSet::new();
-        let (refused, granted) = (false, false);
-        state.requests.push(Request { id: id.0, to, behind, age: (0, 0), refused, granted });
-        self.note_yes(state, *id, handle);
+        let approvers = BTreeSet::new();
+        let (denied, granted) = (false, false);
+        state.requests.push(Request { id: id.0, to, approvers, age: (0, 0), denied, granted });
+        self.record_approval(state, *id, identity);
         Some(())
     }
 
     /// Applies a denial or cancellation. It counts as final if it is accepted while the promotion can still be stopped.
-    fn say_no(&self, state: &mut State, handle: usize, id: u64, command: &Command) -> Option<()> {
-        state.left.noes -= 1;
+    fn deny_or_cancel(
+        &self,
+        state: &mut State,
+        identity: usize,
+        id: u64,
+        command: &Command,
+    ) -> Option<()> {
+        state.budget.denials -= 1;
         let open = state.cluster.machine().promotions().get(&PromotionId(id)).is_some_and(is_open);
-        let step = self.now(state, &Self::person(handle), command);
+        let step = self.apply_now(state, &Self::person(identity), command);
         step.answer.as_ref().as_ref().ok()?;
         let request = state.requests.iter_mut().find(|request| request.id == id)?;
-        request.refused |= open;
+        request.denied |= open;
         Some(())
     }
 
     fn wait(&self, state: &mut State, log: bool, wall: bool) {
-        let ms = |passes: bool| if passes { WAIT.0.cast_signed() } else { 1 };
-        let ahead = Ahead { log: ms(log), wall: ms(wall) };
+        let ms = |passes: bool| if passes { WAIT_STEP.0.cast_signed() } else { 1 };
+        let ahead = TimeOffset { log: ms(log), wall: ms(wall) };
         for request in &mut state.requests {
             request.age.0 = (request.age.0 + u8::from(log)).min(2);
             request.age.1 = (request.age.1 + u8::from(wall)).min(2);

@@ -2,15 +2,15 @@
 
 use super::explore::Action;
 use super::*;
-use crate::report::Checked;
+use crate::report::CheckedModel;
 
-impl Checked for People {
+impl CheckedModel for ApprovalModel {
     fn bounds(&self) -> String {
         let b = &self.bounds;
         format!(
             "3 regions, 3 users of whom 2 must approve, {} requests, {} approvals, {} denials, {} spans of \
-             {WAIT} in the log, on the wall or both, {} workers that leave",
-            b.asks, b.approvals, b.noes, b.waits, b.leaves,
+             {WAIT_STEP} in the log, on the wall or both, {} workers that leave",
+            b.requests, b.approvals, b.denials, b.waits, b.leaves,
         )
     }
 
@@ -18,31 +18,31 @@ impl Checked for People {
         &self.facts
     }
 
-    fn required(&self) -> Vec<Fact> {
+    fn required_facts(&self) -> Vec<Fact> {
         let mut facts = vec![Fact::SwitchoverGranted, Fact::SwitchoverDone, Fact::ApprovalRefused];
         facts.extend((self.bounds.waits > 1).then_some(Fact::ApprovalExpired));
         facts
     }
 
-    fn applied(&self) -> usize {
-        self.applier.applied()
+    fn applied_count(&self) -> usize {
+        self.applier.applied_count()
     }
 
     fn describe(&self, _: &State, action: &Action, after: &State) -> String {
-        let who = |handle: &usize| HANDLES[*handle].0;
+        let user = |identity: &usize| IDENTITIES[*identity].0;
         let region = |at: &usize| setup::regions()[*at].0.clone();
-        let what = match action {
+        let description = match action {
             Action::Work => "workers obey and report, the controller proposes".to_owned(),
-            Action::Ask { handle, to } => {
-                format!("{} asks for a switchover to {}", who(handle), region(to))
+            Action::RequestSwitchover { identity, to } => {
+                format!("{} asks for a switchover to {}", user(identity), region(to))
             }
-            Action::Approve { handle, id } => format!("{} approves P-{id}", who(handle)),
-            Action::Deny { handle, id } => format!("{} denies P-{id}", who(handle)),
-            Action::Cancel { handle, id } => format!("{} withdraws P-{id}", who(handle)),
+            Action::Approve { identity, id } => format!("{} approves P-{id}", user(identity)),
+            Action::Deny { identity, id } => format!("{} denies P-{id}", user(identity)),
+            Action::Cancel { identity, id } => format!("{} withdraws P-{id}", user(identity)),
             Action::Wait { log, wall } => match (log, wall) {
-                (true, true) => format!("{WAIT} pass"),
-                (true, false) => format!("{WAIT} pass in the log, the wall clock stands"),
-                _ => format!("the wall clock jumps {WAIT}"),
+                (true, true) => format!("{WAIT_STEP} pass"),
+                (true, false) => format!("{WAIT_STEP} pass in the log, the wall clock stands"),
+                _ => format!("the wall clock jumps {WAIT_STEP}"),
             },
             Action::Leave(at) => format!("the worker of {} leaves", region(at)),
         };
@@ -62,7 +62,7 @@ impl Checked for People {
             })
             .collect();
         format!(
-            "{what} [{} {} in {}, version {}; {}]",
+            "{description} [{} {} in {}, version {}; {}]",
             scope.phase,
             scope.highest,
             scope.assigned,

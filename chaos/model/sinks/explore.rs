@@ -15,11 +15,11 @@ pub enum Action {
     /// A worker renews, and the response is delayed.
     RenewLate(usize),
     /// A delayed renewal response arrives.
-    Answer(usize),
+    DeliverResponse(usize),
     /// A worker opens a new session.
     Open(usize),
     /// A worker acts on its current directive.
-    Obey(usize),
+    ApplyDirective(usize),
     /// A primary starts writing a new record.
     Admit(usize),
     /// A replica receives the next record from its upstream.
@@ -31,7 +31,7 @@ pub enum Action {
     /// A worker's messages stop reaching the cluster.
     Silence(usize),
     /// A silent worker's messages reach the cluster again.
-    Return(usize),
+    Reconnect(usize),
     /// A worker's process crashes.
     Crash(usize),
     /// The controller proposes a command.
@@ -46,7 +46,7 @@ pub enum Action {
     HandOverForHolder(usize),
 }
 
-impl Model for Sinks {
+impl Model for SinkModel {
     type State = State;
     type Action = Action;
 
@@ -59,10 +59,10 @@ impl Model for Sinks {
             boot: 0,
             silent: false,
             leases: None,
-            late: None,
+            delayed_response: None,
             epoch: None,
             drained: None,
-            gave_up: None,
+            abandoned_drain: None,
             follows: None,
             handover: None,
             write: None,
@@ -70,59 +70,59 @@ impl Model for Sinks {
                 chain: Vec::new(),
                 highest: Token::NONE,
                 sealed: None,
-                ever: Token::NONE,
-                broken: false,
+                highest_ever: Token::NONE,
+                fence_violated: false,
             },
         };
         let mut state = State {
-            cluster: setup::founded(config),
+            cluster: setup::init_cluster(config),
             sites: [site.clone(), site.clone(), site],
-            next: 0,
-            handed: Vec::new(),
-            left_behind: false,
-            left: Left {
+            next_record_id: 0,
+            handed_over: Vec::new(),
+            lost_sealed_records: false,
+            budget: ActionBudget {
                 writes: bounds.writes,
                 turns: bounds.turns,
                 silences: bounds.silences,
-                returns: bounds.returns,
+                reconnects: bounds.reconnects,
                 crashes: bounds.crashes,
                 switchovers: bounds.switchovers,
                 resumes: bounds.resumes,
-                late: bounds.late,
+                delayed_responses: bounds.delayed_responses,
             },
         };
         for at in 0..3 {
             self.open(&mut state, at);
-            self.exchange(&mut state, at, 0, false);
+            self.renew(&mut state, at, 0, false);
         }
         for _ in 0..3 {
             for command in state.cluster.clone().advance() {
                 self.apply(&mut state, 0, &Actor::Controller, command);
             }
-            self.exchange(&mut state, 0, 0, false);
-            self.obey(&mut state, 0);
-            self.exchange(&mut state, 0, 0, false);
+            self.renew(&mut state, 0, 0, false);
+            self.apply_directive(&mut state, 0);
+            self.renew(&mut state, 0, 0, false);
         }
         for at in [1, 2] {
-            self.obey(&mut state, at);
+            self.apply_directive(&mut state, at);
             self.stream(&mut state, at);
             self.check(&mut state, at);
             self.put(&mut state, at);
-            self.exchange(&mut state, at, 0, false);
+            self.renew(&mut state, at, 0, false);
         }
         self.turn(&mut state);
         vec![state]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.left.turns > 0 {
+        if state.budget.turns > 0 {
             actions.push(Action::Turn);
         }
-        if !self.bounds.prompt {
+        if !self.bounds.immediate {
             let commands = state.cluster.advance().iter().cloned();
             actions.extend(commands.map(Action::Propose));
         }
-        if state.left.switchovers > 0 {
+        if state.budget.switchovers > 0 {
             actions.push(Action::Switchover);
         }
         for (at, site) in state.sites.iter().enumerate() {
@@ -135,54 +135,54 @@ impl Model for Sinks {
         let mut state = last.clone();
         match action {
             Action::Turn => {
-                state.left.turns -= 1;
+                state.budget.turns -= 1;
                 self.turn(&mut state);
             }
-            Action::Renew(at) => self.exchange(&mut state, at, 0, false),
+            Action::Renew(at) => self.renew(&mut state, at, 0, false),
             Action::RenewLate(at) => {
-                state.left.late -= 1;
-                self.exchange(&mut state, at, 0, true);
+                state.budget.delayed_responses -= 1;
+                self.renew(&mut state, at, 0, true);
             }
-            Action::Answer(at) => {
-                let renewed = state.sites[at].late.take()?;
-                self.answered(&mut state.sites[at], &renewed);
+            Action::DeliverResponse(at) => {
+                let renewed = state.sites[at].delayed_response.take()?;
+                self.handle_response(&mut state.sites[at], &renewed);
             }
             Action::Open(at) => self.open(&mut state, at),
-            Action::Obey(at) => self.obey(&mut state, at),
+            Action::ApplyDirective(at) => self.apply_directive(&mut state, at),
             Action::Admit(at) => {
-                state.left.writes -= 1;
+                state.budget.writes -= 1;
                 self.admit(&mut state, at);
             }
             Action::Stream(at) => self.stream(&mut state, at),
             Action::Check(at) => self.check(&mut state, at),
             Action::Put(at) => self.put(&mut state, at),
             Action::Silence(at) => {
-                state.left.silences -= 1;
+                state.budget.silences -= 1;
                 state.sites[at].silent = true;
             }
-            Action::Return(at) => {
-                state.left.returns -= 1;
+            Action::Reconnect(at) => {
+                state.budget.reconnects -= 1;
                 state.sites[at].silent = false;
             }
             Action::Crash(at) => {
-                state.left.crashes -= 1;
+                state.budget.crashes -= 1;
                 self.crash(&mut state.sites[at]);
             }
             Action::Propose(command) => {
                 drop(self.apply(&mut state, 0, &Actor::Controller, &command))
             }
             Action::Switchover => {
-                state.left.switchovers -= 1;
-                self.ask(&mut state);
+                state.budget.switchovers -= 1;
+                self.request_switchover(&mut state);
             }
             Action::Resume(at) => {
-                state.left.resumes -= 1;
+                state.budget.resumes -= 1;
                 self.resume(&mut state, at);
             }
             Action::HandOver(at) => self.hand_over(&mut state, at),
             Action::HandOverForHolder(at) => {
                 let Some(Want::HandOver(HandOver { promotion, token, end, .. })) =
-                    self.want(&state, at)
+                    self.desired_state(&state, at)
                 else {
                     return None;
                 };
@@ -190,7 +190,7 @@ impl Model for Sinks {
                 self.hand_over(&mut state, at);
             }
         }
-        if self.bounds.prompt && state != *last {
+        if self.bounds.immediate && state != *last {
             self.settle(&mut state);
         }
         (state != *last).then_some(state)
@@ -199,13 +199,13 @@ impl Model for Sinks {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("no_sink_takes_a_lower_token", |_: &Self, state: &State| {
-                state.sites.iter().all(|site| !site.sink.broken)
+                state.sites.iter().all(|site| !site.sink.fence_violated)
             }),
             Property::always("accepted_ranges_never_overlap", |model: &Self, state: &State| {
                 model.ranges_agree(state)
             }),
             Property::always("nothing_sealed_is_left_behind", |_: &Self, state: &State| {
-                !state.left_behind
+                !state.lost_sealed_records
             }),
             Property::always("a_switchover_loses_nothing", |model: &Self, state: &State| {
                 model.switchovers_lose_nothing(state)
@@ -222,8 +222,9 @@ impl Model for Sinks {
                 state.sites.iter().all(|site| site.sink.chain.windows(2).all(ends))
             }),
             Property::always("handed_over_is_over", |model: &Self, state: &State| {
-                let over = |token: Option<Token>| token.is_some_and(|t| state.handed.contains(&t));
-                let acts = |site: &Site| over(model.believes(site)) || over(site.epoch);
+                let over =
+                    |token: Option<Token>| token.is_some_and(|t| state.handed_over.contains(&t));
+                let acts = |site: &Site| over(model.believed_token(site)) || over(site.epoch);
                 !state.sites.iter().any(acts)
             }),
             Property::always("a_write_keeps_its_token", |_: &Self, state: &State| {
@@ -237,23 +238,24 @@ impl Model for Sinks {
     }
 }
 
-impl Sinks {
+impl SinkModel {
     fn worker_actions(&self, state: &State, at: usize, site: &Site, to: &mut Vec<Action>) {
         if site.silent {
-            if state.left.returns > 0 {
-                to.push(Action::Return(at));
+            if state.budget.reconnects > 0 {
+                to.push(Action::Reconnect(at));
             }
-        } else if state.left.silences > 0 && self.bounds.may_be_silent.contains(&at) {
+        } else if state.budget.silences > 0 && self.bounds.may_be_silent.contains(&at) {
             to.push(Action::Silence(at));
         }
-        if site.leases.is_some() && state.left.crashes > 0 && self.bounds.may_crash.contains(&at) {
+        if site.leases.is_some() && state.budget.crashes > 0 && self.bounds.may_crash.contains(&at)
+        {
             to.push(Action::Crash(at));
         }
-        if site.drained.is_some() && state.left.resumes > 0 && self.may_resume(site) {
+        if site.drained.is_some() && state.budget.resumes > 0 && self.may_resume(site) {
             to.push(Action::Resume(at));
         }
-        if site.late.is_some() {
-            to.push(Action::Answer(at));
+        if site.delayed_response.is_some() {
+            to.push(Action::DeliverResponse(at));
         }
         if site.silent {
             return;
@@ -264,14 +266,17 @@ impl Sinks {
         match &site.leases {
             None => to.push(Action::Open(at)),
             Some(_) => {
-                if site.late.is_none() && self.has_news(state, at) {
+                if site.delayed_response.is_none() && self.needs_renewal(state, at) {
                     to.push(Action::Renew(at));
                 }
-                if site.late.is_none() && state.left.late > 0 && self.believes(site).is_some() {
+                if site.delayed_response.is_none()
+                    && state.budget.delayed_responses > 0
+                    && self.believed_token(site).is_some()
+                {
                     to.push(Action::RenewLate(at));
                 }
-                to.push(Action::Obey(at));
-                if self.is(Mutant::ControllerHandsOver) && site.handover.is_none() {
+                to.push(Action::ApplyDirective(at));
+                if self.has_mutant(Mutant::ControllerHandsOver) && site.handover.is_none() {
                     to.push(Action::HandOverForHolder(at));
                 }
             }
@@ -285,8 +290,8 @@ impl Sinks {
             None => {
                 let admits = site.epoch.is_some()
                     && site.drained.is_none()
-                    && self.believes(site) == site.epoch;
-                if admits && state.left.writes > 0 {
+                    && self.believed_token(site) == site.epoch;
+                if admits && state.budget.writes > 0 {
                     to.push(Action::Admit(at));
                 }
                 if self.next_streamed(state, at).is_some() {
@@ -297,7 +302,7 @@ impl Sinks {
     }
 
     /// Returns whether a renewal would give the state machine or the worker new information.
-    fn has_news(&self, state: &State, at: usize) -> bool {
+    fn needs_renewal(&self, state: &State, at: usize) -> bool {
         let site = &state.sites[at];
         let Some(leases) = &site.leases else { return false };
         let machine = state.cluster.machine();
@@ -309,35 +314,36 @@ impl Sinks {
         let knows = leases.held(&self.scope).map(|held| held.token);
         let news = listed.is_some() && listed != knows && site.handover.is_none();
         session.report != self.report(site)
-            || (news && !state.handed.contains(&listed.unwrap_or_default()))
+            || (news && !state.handed_over.contains(&listed.unwrap_or_default()))
     }
 
     fn may_resume(&self, site: &Site) -> bool {
-        site.handover.is_none() || self.is(Mutant::AbortAfterHandover)
+        site.handover.is_none() || self.has_mutant(Mutant::AbortAfterHandover)
     }
 
     /// Lets a drained holder resume writing after its barrier, as it does when the drain times out on its own clock.
     fn resume(&self, state: &mut State, at: usize) {
         let site = &mut state.sites[at];
-        if self.is(Mutant::AbortAfterHandover)
+        if self.has_mutant(Mutant::AbortAfterHandover)
             && let (Some((_, token, _)), Some(leases)) = (site.handover, &site.leases)
         {
             let mut leases = HeldLeases::clone(leases);
-            leases.refused(&self.scope, token);
+            leases.undo_relinquish(&self.scope, token);
             site.leases = Some(Digested::new(leases));
             site.epoch = Some(token);
         }
         let Some(token) = site.epoch else { return };
-        let believed = self.believes(site) == Some(token) || self.is(Mutant::AbortAfterHandover);
+        let believed =
+            self.believed_token(site) == Some(token) || self.has_mutant(Mutant::AbortAfterHandover);
         let open = token >= site.sink.highest && site.write.is_none_or(|write| !write.checked);
         if believed && open {
-            site.gave_up = site.drained.take().map(|(promotion, _)| promotion);
+            site.abandoned_drain = site.drained.take().map(|(promotion, _)| promotion);
             obey::append(site, token, RecordKind::Reopen);
             self.facts.reached(Fact::HolderWentOn);
         }
     }
 
-    fn ask(&self, state: &mut State) {
+    fn request_switchover(&self, state: &mut State) {
         let ana = Actor::Person("ana".into());
         let ask = RequestPromotion {
             kind: Kind::Switchover,

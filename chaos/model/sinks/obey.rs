@@ -3,10 +3,10 @@
 use super::*;
 use cryptorun_core::controller::directive::{self, HandOver, Want};
 
-impl Sinks {
+impl SinkModel {
     /// Returns the desired state in the worker's current directive, or `None` if the worker is silent or has no
     /// session.
-    pub(super) fn want(&self, state: &State, at: usize) -> Option<Want> {
+    pub(super) fn desired_state(&self, state: &State, at: usize) -> Option<Want> {
         let site = &state.sites[at];
         let leases = site.leases.as_ref().filter(|_| !site.silent)?;
         directive::for_session(state.cluster.machine(), leases.session())
@@ -16,8 +16,8 @@ impl Sinks {
     }
 
     /// Carries out as much of the worker's directive as is possible in one step.
-    pub(super) fn obey(&self, state: &mut State, at: usize) {
-        let Some(want) = self.want(state, at) else { return };
+    pub(super) fn apply_directive(&self, state: &mut State, at: usize) {
+        let Some(want) = self.desired_state(state, at) else { return };
         let busy = state.sites[at].write.is_some_and(|write| write.checked);
         match want {
             Want::Idle => state.sites[at].follows = None,
@@ -29,11 +29,11 @@ impl Sinks {
             }
             // Barriers and seals wait for a write that has already passed the token check.
             Want::Drain { .. } | Want::Seal { .. } | Want::HandOver(_) | Want::FetchTail { .. }
-                if busy && !self.is(Mutant::SealDuringWrite) => {}
+                if busy && !self.has_mutant(Mutant::SealDuringWrite) => {}
             Want::Drain { promotion, token, .. } => {
                 let site = &mut state.sites[at];
-                let writes = self.believes(site) == Some(token) && site.epoch == Some(token);
-                if writes && site.drained.is_none() && site.gave_up != Some(promotion) {
+                let writes = self.believed_token(site) == Some(token) && site.epoch == Some(token);
+                if writes && site.drained.is_none() && site.abandoned_drain != Some(promotion) {
                     append(site, token, RecordKind::Barrier);
                     site.drained = Some((promotion, site.sink.end()));
                 }
@@ -44,8 +44,8 @@ impl Sinks {
                     self.seal(site, seal);
                 }
                 let keeps = site.drained.is_some() && site.sink.end() == end;
-                if self.believes(site) == Some(token) && keeps && site.handover.is_none() {
-                    self.give_up(site);
+                if self.believed_token(site) == Some(token) && keeps && site.handover.is_none() {
+                    self.relinquish_lease(site);
                     site.handover = Some((promotion, token, end));
                     site.epoch = None;
                 }
@@ -65,7 +65,7 @@ impl Sinks {
         }
     }
 
-    pub(super) fn give_up(&self, site: &mut Site) -> Option<Token> {
+    pub(super) fn relinquish_lease(&self, site: &mut Site) -> Option<Token> {
         let mut leases = HeldLeases::clone(site.leases.as_ref()?);
         let token = leases.relinquish(&self.scope);
         site.leases = Some(Digested::new(leases));
@@ -75,7 +75,7 @@ impl Sinks {
     fn become_primary(&self, state: &mut State, at: usize, token: Token, start: Position) {
         let busy = state.sites[at].write.is_some_and(|write| write.checked);
         let site = &mut state.sites[at];
-        if self.believes(site) != Some(token) || busy {
+        if self.believed_token(site) != Some(token) || busy {
             return;
         }
         site.follows = None;
@@ -97,9 +97,9 @@ impl Sinks {
             }
         }
         sink.sealed = None;
-        sink.raise(token);
+        sink.raise_token(token);
         site.epoch = Some(token);
-        match (opened, sink.is_behind_barrier(token)) {
+        match (opened, sink.ends_with_barrier(token)) {
             (true, true) => append(site, token, RecordKind::Reopen),
             (true, false) => {}
             (false, _) => append(site, token, RecordKind::Opening),
@@ -114,12 +114,12 @@ impl Sinks {
         let site = &mut state.sites[at];
         site.epoch = None;
         site.drained = None;
-        let held = self.give_up(site);
+        let held = self.relinquish_lease(site);
         site.follows = upstream.filter(|up| *up != at).map(|up| (up, token));
         let sink = &mut site.sink;
-        sink.raise(token);
+        sink.raise_token(token);
         sink.sealed = sink.sealed.filter(|(sealed, _)| *sealed > token);
-        if !self.is(Mutant::ForkNotCut) {
+        if !self.has_mutant(Mutant::ForkNotCut) {
             while let Some(last) = sink.chain.last()
                 && sink.chain.len() as u64 > range_end(&history, last.token)
             {
@@ -144,8 +144,8 @@ impl Sinks {
         let sink = &mut site.sink;
         match self.mutant {
             Some(Mutant::TailBeforeSeal) => {}
-            Some(Mutant::SealNotKept) => sink.ever = sink.ever.max(token),
-            _ => sink.raise(token),
+            Some(Mutant::SealNotKept) => sink.highest_ever = sink.highest_ever.max(token),
+            _ => sink.raise_token(token),
         }
         sink.sealed = Some((token, sink.chain.len()));
     }
@@ -154,18 +154,19 @@ impl Sinks {
     pub(super) fn admit(&self, state: &mut State, at: usize) {
         let site = &state.sites[at];
         let Some(token) = site.epoch else { return };
-        let kind = RecordKind::Data(state.next);
-        state.next += 1;
+        let kind = RecordKind::Data(state.next_record_id);
+        state.next_record_id += 1;
         let record = Record { token, kind, admitted: token };
         state.sites[at].write =
-            Some(Write { shown: token, record, checked: false, followed: false });
+            Some(Write { presented_token: token, record, checked: false, replicated: false });
     }
 
     /// Starts replicating the next record from the site's upstream.
     pub(super) fn stream(&self, state: &mut State, at: usize) {
         let Some(record) = self.next_streamed(state, at) else { return };
-        let Some((_, shown)) = state.sites[at].follows else { return };
-        state.sites[at].write = Some(Write { shown, record, checked: false, followed: true });
+        let Some((_, presented_token)) = state.sites[at].follows else { return };
+        state.sites[at].write =
+            Some(Write { presented_token, record, checked: false, replicated: true });
     }
 
     pub(super) fn next_streamed(&self, state: &State, at: usize) -> Option<Record> {
@@ -178,19 +179,21 @@ impl Sinks {
 
     /// Runs the sink's token check on the write in flight. A rejected write is counted and dropped.
     pub(super) fn check(&self, state: &mut State, at: usize) {
-        let believes = self.believes(&state.sites[at]);
+        let believed_token = self.believed_token(&state.sites[at]);
         let site = &mut state.sites[at];
         let Some(write) = &mut site.write else { return };
-        if self.is(Mutant::TokenReadAtWrite)
-            && let Some(token) = believes.filter(|_| !write.followed)
+        if self.has_mutant(Mutant::TokenReadAtWrite)
+            && let Some(token) = believed_token.filter(|_| !write.replicated)
         {
-            (write.shown, write.record.token) = (token, token);
+            (write.presented_token, write.record.token) = (token, token);
         }
         let sink = &site.sink;
-        let barred = sink.is_behind_barrier(write.shown) && !self.is(Mutant::BarrierIsAFlag);
+        let barred = sink.ends_with_barrier(write.presented_token)
+            && !self.has_mutant(Mutant::BarrierIsAFlag);
         // A primary may write only after its opening record, and not after its barrier.
-        let opened = write.followed || sink.chain.iter().any(|r| r.token == write.shown);
-        if write.shown < sink.highest || !opened || (barred && !write.followed) {
+        let opened =
+            write.replicated || sink.chain.iter().any(|r| r.token == write.presented_token);
+        if write.presented_token < sink.highest || !opened || (barred && !write.replicated) {
             self.facts.reached(Fact::WriteTurnedAway);
             site.write = None;
             return;
@@ -201,23 +204,23 @@ impl Sinks {
     /// Appends the write in flight. A primary's own write is kept only if the worker still believes that it holds the
     /// lease.
     pub(super) fn put(&self, state: &mut State, at: usize) {
-        let believes = self.believes(&state.sites[at]);
+        let believed_token = self.believed_token(&state.sites[at]);
         let site = &mut state.sites[at];
         let Some(write) = site.write.take() else { return };
-        if !write.followed && believes != Some(write.shown) {
+        if !write.replicated && believed_token != Some(write.presented_token) {
             return; // The lease is gone, so the record is discarded.
         }
         let sink = &mut site.sink;
-        sink.broken |= write.shown < sink.ever;
-        sink.raise(write.shown.max(sink.highest));
+        sink.fence_violated |= write.presented_token < sink.highest_ever;
+        sink.raise_token(write.presented_token.max(sink.highest));
         sink.chain.push(write.record);
     }
 
     /// Crashes the worker's process. The sink's data on disk survives.
     pub(super) fn crash(&self, site: &mut Site) {
-        Self::close(site);
+        Self::close_session(site);
         site.write = None; // The next process replicates any lost record again.
-        if self.is(Mutant::MaximumInMemory) {
+        if self.has_mutant(Mutant::MaximumInMemory) {
             site.sink.highest = Token::NONE;
             site.sink.sealed = None;
         }
@@ -225,6 +228,6 @@ impl Sinks {
 }
 
 pub(super) fn append(site: &mut Site, token: Token, kind: RecordKind) {
-    site.sink.broken |= token < site.sink.ever;
+    site.sink.fence_violated |= token < site.sink.highest_ever;
     site.sink.chain.push(Record { token, kind, admitted: token });
 }

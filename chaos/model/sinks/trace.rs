@@ -2,13 +2,13 @@
 
 use super::explore::Action;
 use super::*;
-use crate::lease::short;
-use crate::report::Checked;
+use crate::lease::describe_command;
+use crate::report::CheckedModel;
 
-impl Checked for Sinks {
+impl CheckedModel for SinkModel {
     fn bounds(&self) -> String {
         let b = &self.bounds;
-        let who: Vec<String> =
+        let silent_regions: Vec<String> =
             b.may_be_silent.iter().map(|at| setup::regions()[*at].to_string()).collect();
         format!(
             "3 regions, mode {}, {} records beside opening ones, {} turns (a lease expires in 2), \
@@ -18,12 +18,12 @@ impl Checked for Sinks {
             b.writes,
             b.turns,
             b.silences,
-            who.join(" or "),
-            b.returns,
+            silent_regions.join(" or "),
+            b.reconnects,
             b.crashes,
             b.switchovers,
             b.resumes,
-            b.late,
+            b.delayed_responses,
         )
     }
 
@@ -31,7 +31,7 @@ impl Checked for Sinks {
         &self.facts
     }
 
-    fn required(&self) -> Vec<Fact> {
+    fn required_facts(&self) -> Vec<Fact> {
         let b = &self.bounds;
         let mut facts = Vec::new();
         if b.switchovers > 0 {
@@ -46,27 +46,27 @@ impl Checked for Sinks {
         facts
     }
 
-    fn applied(&self) -> usize {
-        self.applier.applied()
+    fn applied_count(&self) -> usize {
+        self.applier.applied_count()
     }
 
     fn describe(&self, before: &State, action: &Action, after: &State) -> String {
-        let what = self.act(before, action);
+        let description = self.describe_action(before, action);
         let chains: Vec<String> = setup::regions()
             .iter()
             .zip(&after.sites)
             .map(|(region, site)| {
-                let records: Vec<String> = site.sink.chain.iter().map(told).collect();
-                let may = self.believes(site).map(|token| format!(" as {token}"));
+                let records: Vec<String> = site.sink.chain.iter().map(describe_record).collect();
+                let may = self.believed_token(site).map(|token| format!(" as {token}"));
                 format!("{region}{}: {}", may.unwrap_or_default(), records.join(" "))
             })
             .collect();
         let scope = self.scope(&after.cluster);
-        format!("{what} [{} {}; {}]", scope.phase, scope.highest, chains.join(" | "))
+        format!("{description} [{} {}; {}]", scope.phase, scope.highest, chains.join(" | "))
     }
 }
 
-fn told(record: &Record) -> String {
+fn describe_record(record: &Record) -> String {
     let epoch = record.token.epoch;
     match record.kind {
         RecordKind::Opening => format!("{epoch}("),
@@ -76,8 +76,8 @@ fn told(record: &Record) -> String {
     }
 }
 
-impl Sinks {
-    fn act(&self, before: &State, action: &Action) -> String {
+impl SinkModel {
+    fn describe_action(&self, before: &State, action: &Action) -> String {
         let name = |at: &usize| setup::regions()[*at].to_string();
         match action {
             Action::Turn => {
@@ -85,10 +85,10 @@ impl Sinks {
             }
             Action::Renew(at) => format!("{} renews", name(at)),
             Action::RenewLate(at) => format!("{} renews, the response is delayed", name(at)),
-            Action::Answer(at) => format!("{} receives the delayed response", name(at)),
+            Action::DeliverResponse(at) => format!("{} receives the delayed response", name(at)),
             Action::Open(at) => format!("{} opens a new session", name(at)),
-            Action::Obey(at) => match self.want(before, *at) {
-                Some(want) => format!("{} obeys {}", name(at), word(&want)),
+            Action::ApplyDirective(at) => match self.desired_state(before, *at) {
+                Some(want) => format!("{} obeys {}", name(at), describe_want(&want)),
                 None => format!("{} has nothing to obey", name(at)),
             },
             Action::Admit(at) => format!("{} admits a record", name(at)),
@@ -96,9 +96,9 @@ impl Sinks {
             Action::Check(at) => format!("the sink of {} checks", name(at)),
             Action::Put(at) => format!("the write in {} lands", name(at)),
             Action::Silence(at) => format!("{} falls silent", name(at)),
-            Action::Return(at) => format!("{} reconnects", name(at)),
+            Action::Reconnect(at) => format!("{} reconnects", name(at)),
             Action::Crash(at) => format!("the worker of {} dies", name(at)),
-            Action::Propose(command) => format!("controller: {}", short(command)),
+            Action::Propose(command) => format!("controller: {}", describe_command(command)),
             Action::Switchover => "ana asks for a switchover to b".to_owned(),
             Action::Resume(at) => format!("{} times out and resumes writing", name(at)),
             Action::HandOver(at) => format!("the hand-over of {} reaches the log", name(at)),
@@ -107,7 +107,7 @@ impl Sinks {
     }
 }
 
-fn word(want: &cryptorun_core::controller::directive::Want) -> String {
+fn describe_want(want: &cryptorun_core::controller::directive::Want) -> String {
     use cryptorun_core::controller::directive::Want;
     match want {
         Want::Idle => "idle".to_owned(),

@@ -7,50 +7,50 @@ use cryptorun_core::model::promotion::{Outcome, Promotion, State, StepState};
 /// Returns an error for the first promotion whose audit entries are missing or differ from its record.
 pub(super) fn check(machine: &Machine) -> Result<(), String> {
     machine.promotions().values().try_for_each(|promotion| {
-        let told = Told::of(machine, promotion);
-        told.agrees(promotion).map_err(|why| {
-            let entries: Vec<String> = told.0.iter().map(|entry| brief(entry)).collect();
-            format!("{}: {why}: {promotion:?}: {entries:?}", promotion.id)
+        let recorded = PromotionAudit::of(machine, promotion);
+        recorded.check_against(promotion).map_err(|reason| {
+            let entries: Vec<String> = recorded.0.iter().map(|entry| summarize(entry)).collect();
+            format!("{}: {reason}: {promotion:?}: {entries:?}", promotion.id)
         })
     })
 }
 
-fn brief(entry: &AuditEntry) -> String {
+fn summarize(entry: &AuditEntry) -> String {
     format!("{} {} by {}: {}", entry.seq, entry.action, entry.actor, entry.detail)
 }
 
 /// The audit entries of one promotion, oldest first. Refusals and notifications are left out, because they change no
 /// state.
-struct Told<'a>(Vec<&'a AuditEntry>);
+struct PromotionAudit<'a>(Vec<&'a AuditEntry>);
 
-impl<'a> Told<'a> {
+impl<'a> PromotionAudit<'a> {
     fn of(machine: &'a Machine, promotion: &Promotion) -> Self {
         let id = promotion.id.to_string();
-        let entries = machine.audit().values().filter(|entry| entry.is_about(&id));
+        let entries = machine.audit().values().filter(|entry| entry.has_subject(&id));
         Self(entries.filter(|entry| !matches!(&*entry.action, "refused" | "ring")).collect())
     }
 
-    fn all(&self, action: &str) -> Vec<&'a AuditEntry> {
+    fn with_action(&self, action: &str) -> Vec<&'a AuditEntry> {
         self.0.iter().filter(|entry| entry.action == action).copied().collect()
     }
 
     /// Returns the entry with this action, if any. Fails if there are several.
-    fn one(&self, action: &str) -> Result<Option<&'a AuditEntry>, String> {
-        match self.all(action)[..] {
+    fn at_most_one(&self, action: &str) -> Result<Option<&'a AuditEntry>, String> {
+        match self.with_action(action)[..] {
             [] => Ok(None),
             [one] => Ok(Some(one)),
             _ => Err(format!("'{action}' is recorded more than once")),
         }
     }
 
-    fn agrees(&self, promotion: &Promotion) -> Result<(), String> {
-        if self.one("request")?.is_none_or(|asked| asked.actor != promotion.requester) {
+    fn check_against(&self, promotion: &Promotion) -> Result<(), String> {
+        if self.at_most_one("request")?.is_none_or(|asked| asked.actor != promotion.requester) {
             return Err("the requester is not recorded".to_owned());
         }
-        self.names_everybody(promotion)?;
-        self.one("on_silence")?;
-        let reserved = self.one("reserve")?.map(|entry| &entry.detail);
-        let granted = self.one("grant")?.map(|entry| &entry.detail);
+        self.check_approvals(promotion)?;
+        self.at_most_one("on_silence")?;
+        let reserved = self.at_most_one("reserve")?.map(|entry| &entry.detail);
+        let granted = self.at_most_one("grant")?.map(|entry| &entry.detail);
         let names = |detail: &String| {
             promotion.token.is_some_and(|token| detail.contains(&format!("token={token}")))
         };
@@ -60,15 +60,15 @@ impl<'a> Told<'a> {
         if granted.map(names) != promotion.start.map(|_| true) {
             return Err("the grant is not recorded".to_owned());
         }
-        self.tells_the_end(promotion)
+        self.check_outcome(promotion)
     }
 
-    fn names_everybody(&self, promotion: &Promotion) -> Result<(), String> {
-        let approved = self.all("approve");
+    fn check_approvals(&self, promotion: &Promotion) -> Result<(), String> {
+        let approved = self.with_action("approve");
         for (person, approval) in &promotion.approvals {
             let person = cryptorun_core::model::users::Actor::Person(person.clone());
-            let told = approved.iter().any(|e| e.actor == person && e.at == approval.at);
-            if !told && person != promotion.requester {
+            let recorded = approved.iter().any(|e| e.actor == person && e.at == approval.at);
+            if !recorded && person != promotion.requester {
                 return Err(format!("{person}'s approval is not recorded"));
             }
         }
@@ -81,9 +81,9 @@ impl<'a> Told<'a> {
         }
     }
 
-    fn tells_the_end(&self, promotion: &Promotion) -> Result<(), String> {
+    fn check_outcome(&self, promotion: &Promotion) -> Result<(), String> {
         let ends: Vec<_> =
-            self.0.iter().filter(|entry| Outcome::WORDS.contains(&entry.action.as_str())).collect();
+            self.0.iter().filter(|entry| Outcome::NAMES.contains(&entry.action.as_str())).collect();
         let State::Ended(outcome) = &promotion.state else {
             return if ends.is_empty() { Ok(()) } else { Err("it ended only in the audit".into()) };
         };
@@ -95,14 +95,14 @@ impl<'a> Told<'a> {
         if self.0.iter().rfind(|entry| entry.action != "settled") != Some(end) {
             return Err("an entry follows the end".to_owned());
         }
-        self.one("settled")?;
-        let why = match outcome {
-            Outcome::RolledBack { why } => why.clone(),
+        self.at_most_one("settled")?;
+        let reason = match outcome {
+            Outcome::RolledBack { why: reason } => reason.clone(),
             Outcome::Superseded { by } => format!("by {by}"),
             _ => end.detail.clone(),
         };
-        if why.trim().is_empty() || end.detail != why {
-            return Err(format!("the reason is '{why}' and '{}' is recorded", end.detail));
+        if reason.trim().is_empty() || end.detail != reason {
+            return Err(format!("the reason is '{reason}' and '{}' is recorded", end.detail));
         }
         let over =
             |state: &StepState| matches!(state, StepState::Done { .. } | StepState::Skipped { .. });

@@ -11,12 +11,12 @@ use cryptorun_core::types::token::Token;
 use std::time::Duration;
 
 /// The time within which workers must learn of the last grant, once the nodes agree.
-const HEARD_MAX: Duration = Duration::from_secs(20);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Checks that the warm scope is either held under the newest token, or vacant because its assigned region has no
 /// worker.
-pub(super) fn standing(machine: &Machine) -> Result<(), String> {
+pub(super) fn check_scope(machine: &Machine) -> Result<(), String> {
     let Some(scope) = machine.scopes().get(&warm()) else { return Err("no scope".to_owned()) };
     if let Some(reservation) = &scope.reservation {
         return Err(format!("{} is still reserved: {reservation:?}", reservation.token));
@@ -28,18 +28,18 @@ pub(super) fn standing(machine: &Machine) -> Result<(), String> {
     if let Some(promotion) = running {
         return Err(format!("{} still runs", promotion.id));
     }
-    lost_nothing(machine)?;
+    check_lossless_switchovers(machine)?;
     match (&scope.phase, machine.live_lease(&warm())) {
-        (Phase::Active, Some(lease)) if lease.token == scope.highest => is_granted(scope),
+        (Phase::Active, Some(lease)) if lease.token == scope.highest => check_epoch(scope),
         (Phase::Vacant, None) if machine.sink_of(&scope.assigned, &warm()).is_none() => {
-            why_vacant(machine)
+            check_vacancy_reason(machine)
         }
         (phase, lease) => Err(format!("it is {phase} with {lease:?}, highest {}", scope.highest)),
     }
 }
 
 /// Checks that every completed switchover continues exactly at the record where the old holder stopped.
-fn lost_nothing(machine: &Machine) -> Result<(), String> {
+fn check_lossless_switchovers(machine: &Machine) -> Result<(), String> {
     let mut done = machine.promotions().values().filter(|promotion| {
         promotion.kind == Kind::Switchover && promotion.state == State::Ended(Outcome::Done)
     });
@@ -50,7 +50,7 @@ fn lost_nothing(machine: &Machine) -> Result<(), String> {
 }
 
 /// Checks that the scope's current epoch has the highest token and belongs to the assigned region.
-fn is_granted(scope: &Scope) -> Result<(), String> {
+fn check_epoch(scope: &Scope) -> Result<(), String> {
     let epoch = scope.epoch().filter(|epoch| epoch.token == scope.highest);
     match epoch {
         Some(epoch) if epoch.region == scope.assigned => Ok(()),
@@ -59,11 +59,11 @@ fn is_granted(scope: &Scope) -> Result<(), String> {
 }
 
 /// Checks that the audit log explains the vacancy: a `vacant` entry with a reason follows the scope's last `grant`.
-fn why_vacant(machine: &Machine) -> Result<(), String> {
+fn check_vacancy_reason(machine: &Machine) -> Result<(), String> {
     let name = warm().to_string();
     let about = machine.audit().values().rev();
     let last = about
-        .filter(|entry| entry.is_about(&name))
+        .filter(|entry| entry.has_subject(&name))
         .find(|entry| matches!(entry.action.as_str(), "vacant" | "grant"));
     match last {
         Some(entry) if entry.action == "vacant" && !entry.detail.is_empty() => Ok(()),
@@ -76,8 +76,8 @@ fn why_vacant(machine: &Machine) -> Result<(), String> {
 pub(super) async fn check_sinks(world: &World, cluster: &Cluster) {
     let mut found = Ok(());
     let mut waited = Duration::ZERO;
-    while waited < HEARD_MAX {
-        found = sinks(world, cluster);
+    while waited < PROPAGATION_TIMEOUT {
+        found = verify_sinks(world, cluster);
         if found.is_ok() {
             return;
         }
@@ -89,19 +89,19 @@ pub(super) async fn check_sinks(world: &World, cluster: &Cluster) {
     }
 }
 
-fn sinks(world: &World, cluster: &Cluster) -> Result<(), String> {
+fn verify_sinks(world: &World, cluster: &Cluster) -> Result<(), String> {
     let leader = cluster.leader().ok_or("there is no leader")?;
     let (assigned, token) = leader.node.with_machine(|machine| {
-        standing(machine)?;
+        check_scope(machine)?;
         let scope = machine.scopes().get(&warm()).ok_or("no scope")?;
         Ok::<(RegionName, Token), String>((scope.assigned.clone(), scope.highest))
     })?;
     for worker in world.state().workers.values() {
         let (view, status) = (worker.sink.view(), worker.status.borrow().clone());
-        let own = assigned.as_str() == region(worker.end - WORKER);
-        let end = worker.end;
-        if view.highest != token || view.sealed.is_some() {
-            let (highest, sealed) = (view.highest, view.sealed);
+        let own = assigned.as_str() == region(worker.address - WORKER);
+        let end = worker.address;
+        if view.highest_token != token || view.sealed.is_some() {
+            let (highest, sealed) = (view.highest_token, view.sealed);
             return Err(format!("{end}'s sink is at {highest}, {sealed:?}; {token} is granted"));
         }
         let wanted = if own { Role::Primary } else { Role::Replica };

@@ -7,9 +7,9 @@
 //!
 //! The trap only cuts the node's I/O. The run then applies the crash to the node's disk.
 
-use super::Point;
+use super::CrashPoint;
 use crate::world::World;
-use cryptorun_control::log::{Committed, Log, Proposal, ProposeError};
+use cryptorun_control::log::{Committed, Proposal, ProposeError, ReplicatedLog};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::users::Actor;
@@ -19,15 +19,15 @@ use tokio::sync::Notify;
 
 /// The log entry that triggers the trap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Aim {
-    At(Point),
+pub(super) enum Trigger {
+    At(CrashPoint),
     /// The promotion's next entry, of any kind.
     Next,
 }
 
 /// How far the entry must have progressed when the leader dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum When {
+pub(super) enum EntryStage {
     Appended,
     Applied,
 }
@@ -41,27 +41,27 @@ pub(crate) struct Trap {
 
 #[derive(Default)]
 struct State {
-    aim: Option<(Aim, When)>,
+    trigger: Option<(Trigger, EntryStage)>,
     /// The process lifetime whose controller commands are held back until the trapped entry is applied.
-    holding: Option<u64>,
+    held_lifetime: Option<u64>,
     caught: Option<u64>,
 }
 
 /// Proposes a command to the log. Never returns if the trap kills the proposer.
 pub(crate) async fn propose(
     world: &Arc<World>,
-    log: &dyn Log,
-    life: u64,
+    log: &dyn ReplicatedLog,
+    lifetime_id: u64,
     proposal: Proposal,
 ) -> Result<Committed, ProposeError> {
     let Some(trap) = &world.trap else { return log.propose(proposal).await };
-    while proposal.actor == Actor::Controller && trap.state().holding == Some(life) {
+    while proposal.actor == Actor::Controller && trap.state().held_lifetime == Some(lifetime_id) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let one = One { trap, world, log, life };
-    match trap.aimed_at(log, &proposal.command) {
-        Some((point, When::Appended)) => one.appended(point, proposal).await,
-        Some((point, When::Applied)) => one.applied(point, proposal).await,
+    let one = TrappedProposal { trap, world, log, lifetime_id };
+    match trap.match_command(log, &proposal.command) {
+        Some((point, EntryStage::Appended)) => one.crash_when_appended(point, proposal).await,
+        Some((point, EntryStage::Applied)) => one.crash_when_applied(point, proposal).await,
         None => log.propose(proposal).await,
     }
 }
@@ -71,16 +71,16 @@ impl Trap {
         Arc::new(Self { kind, state: Mutex::default(), caught: Notify::new() })
     }
 
-    pub(super) fn set(&self, aim: Aim, when: When) {
-        self.state().aim = Some((aim, when));
+    pub(super) fn arm(&self, aim: Trigger, when: EntryStage) {
+        self.state().trigger = Some((aim, when));
     }
 
-    pub(super) fn take_away(&self) {
-        self.state().aim = None;
+    pub(super) fn disarm(&self) {
+        self.state().trigger = None;
     }
 
     /// Waits until the trap catches a leader, and returns its node id.
-    pub(super) async fn sprung(&self) -> u64 {
+    pub(super) async fn next_caught(&self) -> u64 {
         loop {
             if let Some(node) = self.state().caught.take() {
                 return node;
@@ -93,33 +93,41 @@ impl Trap {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn aimed_at(&self, log: &dyn Log, command: &Command) -> Option<(Point, When)> {
-        let (aim, when) = self.state().aim?;
+    fn match_command(
+        &self,
+        log: &dyn ReplicatedLog,
+        command: &Command,
+    ) -> Option<(CrashPoint, EntryStage)> {
+        let (aim, when) = self.state().trigger?;
         let mut point = None;
-        log.with_machine(&mut |machine, _| point = Point::of(command, machine, self.kind));
+        log.with_machine(&mut |machine, _| point = CrashPoint::of(command, machine, self.kind));
         let point = point?;
-        (aim == Aim::Next || aim == Aim::At(point)).then_some((point, when))
+        (aim == Trigger::Next || aim == Trigger::At(point)).then_some((point, when))
     }
 }
 
 /// A proposal that matched the trap, with the leader that made it.
-struct One<'a> {
+struct TrappedProposal<'a> {
     trap: &'a Trap,
     world: &'a Arc<World>,
-    log: &'a dyn Log,
-    life: u64,
+    log: &'a dyn ReplicatedLog,
+    lifetime_id: u64,
 }
 
-impl One<'_> {
-    async fn appended(&self, point: Point, proposal: Proposal) -> Result<Committed, ProposeError> {
+impl TrappedProposal<'_> {
+    async fn crash_when_appended(
+        &self,
+        point: CrashPoint,
+        proposal: Proposal,
+    ) -> Result<Committed, ProposeError> {
         let command = proposal.command.clone();
         let mut appended = self.log.appended();
-        let asked = self.log.propose(proposal);
-        tokio::pin!(asked);
+        let proposing = self.log.propose(proposal);
+        tokio::pin!(proposing);
         loop {
             tokio::select! {
                 biased;
-                done = &mut asked => return done,
+                done = &mut proposing => return done,
                 seen = appended.changed() => {
                     let in_flight = self.log.in_flight();
                     if seen.is_ok() && in_flight.values().any(|entry| entry.command == command) {
@@ -132,36 +140,40 @@ impl One<'_> {
         let wait = Duration::from_micros(*self.world.pick(&[0, 200, 2500]));
         tokio::select! {
             biased;
-            done = &mut asked => return done,
+            done = &mut proposing => return done,
             () = tokio::time::sleep(wait) => {}
         }
-        match self.dies(point, When::Appended) {
+        match self.kill_leader(point, EntryStage::Appended) {
             true => std::future::pending().await,
-            false => asked.await,
+            false => proposing.await,
         }
     }
 
-    async fn applied(&self, point: Point, proposal: Proposal) -> Result<Committed, ProposeError> {
-        self.trap.state().holding = Some(self.life);
+    async fn crash_when_applied(
+        &self,
+        point: CrashPoint,
+        proposal: Proposal,
+    ) -> Result<Committed, ProposeError> {
+        self.trap.state().held_lifetime = Some(self.lifetime_id);
         let done = self.log.propose(proposal).await;
         let taken = matches!(&done, Ok(Committed { answer: Ok(_), .. }));
-        if taken && self.dies(point, When::Applied) {
+        if taken && self.kill_leader(point, EntryStage::Applied) {
             std::future::pending::<()>().await;
         }
-        self.trap.state().holding = None;
+        self.trap.state().held_lifetime = None;
         done
     }
 
     /// Cuts the leader's I/O and returns whether it is dead. Does nothing if the trap has been disarmed.
-    fn dies(&self, point: Point, when: When) -> bool {
+    fn kill_leader(&self, point: CrashPoint, when: EntryStage) -> bool {
         let node = self.log.node();
-        if !self.world.is_alive(node, self.life) {
+        if !self.world.is_alive(node, self.lifetime_id) {
             return true;
         }
-        if self.trap.state().aim.take().is_none() {
+        if self.trap.state().trigger.take().is_none() {
             return false;
         }
-        self.world.event(format_args!("n{node} DIES as {point} is {when:?}"));
+        self.world.trace(format_args!("n{node} DIES as {point} is {when:?}"));
         {
             let mut state = self.world.state();
             state.alive.remove(&node);

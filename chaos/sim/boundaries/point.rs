@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 /// A log entry of a promotion at which the leader can be killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Point {
+pub enum CrashPoint {
     /// The last required approval, which starts the promotion.
     Agreed,
     Start(Step),
@@ -24,7 +24,7 @@ pub enum Point {
     Undo,
 }
 
-impl Point {
+impl CrashPoint {
     /// Returns the point that a command represents in a warm-scope promotion of this kind, if any.
     pub(super) fn of(command: &Command, machine: &Machine, kind: Kind) -> Option<Self> {
         let is_of_it = |id: PromotionId| {
@@ -33,7 +33,7 @@ impl Point {
         };
         let (id, point) = match command {
             Command::Approve(approve) => {
-                let last = is_of_it(approve.promotion)?.people_missing() == 1;
+                let last = is_of_it(approve.promotion)?.approvals_missing() == 1;
                 return last.then_some(Self::Agreed);
             }
             Command::StepStarted(it) => (it.promotion, Self::Start(it.step)),
@@ -52,7 +52,7 @@ impl Point {
     }
 }
 
-impl fmt::Display for Point {
+impl fmt::Display for CrashPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Agreed => f.pad("agreed"),
@@ -66,7 +66,7 @@ impl fmt::Display for Point {
 
 /// Which processes are killed at a boundary, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum How {
+pub enum CrashMode {
     /// The leader dies once the entry is in its own log, before it is committed.
     Appended,
     /// The leader dies once it has applied the entry, before its next proposal reaches any log.
@@ -77,7 +77,7 @@ pub enum How {
     WithCandidate,
 }
 
-impl How {
+impl CrashMode {
     pub const ALL: [Self; 4] = [Self::Appended, Self::Applied, Self::Twice, Self::WithCandidate];
 
     pub fn as_str(self) -> &'static str {
@@ -90,14 +90,14 @@ impl How {
     }
 
     /// Returns the number of leaders that must die for the boundary to count as reached.
-    pub fn leaders(self) -> u32 {
+    pub fn required_kills(self) -> u32 {
         if self == Self::Twice { 2 } else { 1 }
     }
 
-    pub(super) fn first(self) -> super::When {
+    pub(super) fn first_stage(self) -> super::EntryStage {
         match self {
-            Self::Appended => super::When::Appended,
-            Self::Applied | Self::Twice | Self::WithCandidate => super::When::Applied,
+            Self::Appended => super::EntryStage::Appended,
+            Self::Applied | Self::Twice | Self::WithCandidate => super::EntryStage::Applied,
         }
     }
 }
@@ -106,8 +106,8 @@ impl How {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Boundary {
     pub kind: Kind,
-    pub point: Point,
-    pub how: How,
+    pub point: CrashPoint,
+    pub mode: CrashMode,
 }
 
 /// Returns every boundary of every kind of promotion, in plan order.
@@ -117,18 +117,19 @@ pub fn all() -> Vec<Boundary> {
 }
 
 fn of_kind(kind: Kind) -> impl Iterator<Item = Boundary> {
-    let mut points = vec![Point::Agreed];
+    let mut points = vec![CrashPoint::Agreed];
     for step in steps(kind) {
-        points.extend([Point::Start(step), Point::End(step)]);
+        points.extend([CrashPoint::Start(step), CrashPoint::End(step)]);
         if kind == Kind::Switchover && step == Step::Seal {
-            points.push(Point::Handover);
+            points.push(CrashPoint::Handover);
         }
     }
     points.into_iter().flat_map(move |point| {
-        let over = point == Point::End(Step::Report);
+        let over = point == CrashPoint::End(Step::Report);
         // Nothing follows the last entry, so a second crash there would test nothing.
-        let ways = How::ALL.into_iter().filter(move |how| !over || *how <= How::Applied);
-        ways.map(move |how| Boundary { kind, point, how })
+        let modes =
+            CrashMode::ALL.into_iter().filter(move |mode| !over || *mode <= CrashMode::Applied);
+        modes.map(move |mode| Boundary { kind, point, mode })
     })
 }
 
@@ -149,7 +150,7 @@ fn steps(kind: Kind) -> Vec<Step> {
 
 impl fmt::Display for Boundary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}", self.kind, self.point, self.how.as_str())
+        write!(f, "{}/{}/{}", self.kind, self.point, self.mode.as_str())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Summarizes boundary runs: how often each promotion outcome occurred, by kind, crash point and crash mode.
 
-use super::{Boundary, Ended, How, Point, Reached, all};
+use super::{Boundary, BoundaryResult, CrashMode, CrashPoint, PromotionEnd, all};
 use crate::world::Outcome;
 use cryptorun_core::model::promotion::Kind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,38 +8,40 @@ use std::fmt;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Default)]
-pub struct Table {
+pub struct BoundarySummary {
     /// The promotion outcomes of the runs that reached their boundary, with their counts.
     ends: BTreeMap<Boundary, BTreeMap<&'static str, u64>>,
     /// The reasons for which promotions did not complete, with their counts.
     reasons: BTreeMap<(Kind, &'static str, String), u64>,
     slowest: Duration,
     /// The number of leaders that died while rolling back a promotion.
-    undoers: u64,
+    rollback_crashes: u64,
     /// The number of runs that did not reach their boundary.
     pub missed: u64,
 }
 
-impl crate::Table for Table {
-    fn count(&mut self, outcome: &Outcome) {
-        outcome.reached.iter().for_each(|reached| self.add(reached));
+impl crate::RunSummary for BoundarySummary {
+    fn record(&mut self, outcome: &Outcome) {
+        outcome.boundary.iter().for_each(|reached| self.add(reached));
     }
 }
 
-impl Table {
-    pub(super) fn add(&mut self, reached: &Reached) {
-        if !reached.is_there() {
+impl BoundarySummary {
+    pub(super) fn add(&mut self, reached: &BoundaryResult) {
+        if !reached.was_reached() {
             self.missed += 1;
             return;
         }
-        let how = reached.ended.as_ref().map_or("open", |ended| ended.how);
-        *self.ends.entry(reached.boundary).or_default().entry(how).or_default() += 1;
-        let Some(Ended { how, why, after }) = &reached.ended else { return };
-        self.slowest = self.slowest.max(*after);
-        let undoer_too = reached.boundary.how == How::WithCandidate && reached.killed > 1;
-        self.undoers += u64::from(undoer_too);
-        if !why.is_empty() {
-            let reason = (reached.boundary.kind, *how, without_numbers(why));
+        let outcome = reached.ended.as_ref().map_or("open", |ended| ended.outcome);
+        *self.ends.entry(reached.boundary).or_default().entry(outcome).or_default() += 1;
+        let Some(PromotionEnd { outcome, reason: reason_text, elapsed }) = &reached.ended else {
+            return;
+        };
+        self.slowest = self.slowest.max(*elapsed);
+        let undoer_too = reached.boundary.mode == CrashMode::WithCandidate && reached.killed > 1;
+        self.rollback_crashes += u64::from(undoer_too);
+        if !reason_text.is_empty() {
+            let reason = (reached.boundary.kind, *outcome, without_numbers(reason_text));
             *self.reasons.entry(reason).or_default() += 1;
         }
     }
@@ -60,9 +62,9 @@ impl Table {
 }
 
 /// Replaces each number with `#`, so that reasons that differ only in a duration or position are grouped.
-fn without_numbers(why: &str) -> String {
+fn without_numbers(reason_text: &str) -> String {
     let mut text = String::new();
-    for c in why.chars() {
+    for c in reason_text.chars() {
         match c.is_ascii_digit() {
             true if text.ends_with('#') => {}
             true => text.push('#'),
@@ -72,24 +74,25 @@ fn without_numbers(why: &str) -> String {
     text
 }
 
-impl fmt::Display for Table {
+impl fmt::Display for BoundarySummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows: BTreeSet<(Kind, Point)> = self.ends.keys().map(|b| (b.kind, b.point)).collect();
-        let ways = How::ALL.map(How::as_str).join(" | ");
-        writeln!(f, "| kind | boundary | {ways} |\n| --- | --- | --- | --- | --- | --- |")?;
-        let mut told = BTreeSet::new();
+        let rows: BTreeSet<(Kind, CrashPoint)> =
+            self.ends.keys().map(|b| (b.kind, b.point)).collect();
+        let modes = CrashMode::ALL.map(CrashMode::as_str).join(" | ");
+        writeln!(f, "| kind | boundary | {modes} |\n| --- | --- | --- | --- | --- | --- |")?;
+        let mut printed = BTreeSet::new();
         for Boundary { kind, point, .. } in all() {
-            if !rows.contains(&(kind, point)) || !told.insert((kind, point)) {
+            if !rows.contains(&(kind, point)) || !printed.insert((kind, point)) {
                 continue;
             }
-            let cells = How::ALL.map(|how| self.cell(Boundary { kind, point, how }));
+            let cells = CrashMode::ALL.map(|mode| self.cell(Boundary { kind, point, mode }));
             writeln!(f, "| {kind} | `{point}` | {} |", cells.join(" | "))?;
         }
         writeln!(f)?;
-        for ((kind, how, why), n) in &self.reasons {
-            writeln!(f, "{n:>5} {kind} {how}: {why}")?;
+        for ((kind, mode, reason_text), n) in &self.reasons {
+            writeln!(f, "{n:>5} {kind} {mode}: {reason_text}")?;
         }
-        writeln!(f, "{:>5} leaders died as they rolled back", self.undoers)?;
+        writeln!(f, "{:>5} leaders died as they rolled back", self.rollback_crashes)?;
         writeln!(f, "slowest end {:.1} s after its leader's death", self.slowest.as_secs_f64())
     }
 }

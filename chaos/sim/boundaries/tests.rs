@@ -4,8 +4,8 @@ use super::*;
 use crate::{Options, Theme, run as run_seed};
 
 /// Runs the boundaries whose names contain one of `names`, and asserts that each is reached without a violation.
-fn hold(seed: u64, names: &[&str]) {
-    let mut table = Table::default();
+fn assert_boundaries_pass(seed: u64, names: &[&str]) {
+    let mut table = BoundarySummary::default();
     let few: Vec<Boundary> = all()
         .into_iter()
         .filter(|boundary| names.iter().any(|name| boundary.to_string().contains(name)))
@@ -16,15 +16,15 @@ fn hold(seed: u64, names: &[&str]) {
             Options { theme: Some(Theme::Boundary(*boundary)), ..Options::default() },
         );
         assert!(outcome.violations.is_empty(), "{boundary} {seed}: {:?}", outcome.violations);
-        table.add(&outcome.reached.expect("a boundary run has a result"));
+        table.add(&outcome.boundary.expect("a boundary run has a result"));
     }
     assert!(!few.is_empty());
     assert_eq!(table.missing(&few).count(), 0, "\n{table}");
 }
 
 #[test]
-fn a_switchover_ends_whole_where_its_token_is_reserved_and_granted() {
-    hold(
+fn switchover_survives_leader_crash_at_reserve_and_grant() {
+    assert_boundaries_pass(
         1,
         &["switchover/reserve.end", "switchover/handover/applied", "switchover/grant.end/twice"],
     );
@@ -34,12 +34,12 @@ fn a_switchover_ends_whole_where_its_token_is_reserved_and_granted() {
 fn every_step_of_every_plan_has_its_boundaries() {
     let all = all();
     for (kind, steps) in [(Kind::Switchover, 11), (Kind::Failover, 10), (Kind::Emergency, 10)] {
-        let of_kind = |how: How, is: fn(Point) -> bool| {
-            all.iter().filter(|b| b.kind == kind && b.how == how && is(b.point)).count()
+        let of_kind = |how: CrashMode, is: fn(CrashPoint) -> bool| {
+            all.iter().filter(|b| b.kind == kind && b.mode == how && is(b.point)).count()
         };
-        for how in [How::Appended, How::Applied] {
-            assert_eq!(of_kind(how, |point| matches!(point, Point::Start(_))), steps);
-            assert_eq!(of_kind(how, |point| matches!(point, Point::End(_))), steps);
+        for how in [CrashMode::Appended, CrashMode::Applied] {
+            assert_eq!(of_kind(how, |point| matches!(point, CrashPoint::Start(_))), steps);
+            assert_eq!(of_kind(how, |point| matches!(point, CrashPoint::End(_))), steps);
         }
     }
     for boundary in &all {
@@ -48,13 +48,13 @@ fn every_step_of_every_plan_has_its_boundaries() {
 }
 
 #[test]
-fn a_run_in_which_too_few_died_leaves_its_boundary_missing() {
+fn boundary_is_missing_if_too_few_leaders_died() {
     let boundary: Boundary = "switchover/drain.start/twice".parse().expect("the boundary exists");
-    let ended = Ended { how: "done", why: String::new(), after: Duration::ZERO };
-    let mut table = Table::default();
-    table.add(&Reached { boundary, killed: 1, ended: Some(ended.clone()) });
+    let ended = PromotionEnd { outcome: "done", reason: String::new(), elapsed: Duration::ZERO };
+    let mut table = BoundarySummary::default();
+    table.add(&BoundaryResult { boundary, killed: 1, ended: Some(ended.clone()) });
     assert_eq!((table.missing(&[boundary]).count(), table.missed), (1, 1));
-    table.add(&Reached { boundary, killed: 2, ended: Some(ended) });
+    table.add(&BoundaryResult { boundary, killed: 2, ended: Some(ended) });
     assert_eq!(table.missing(&[boundary]).count(), 0);
     assert!(table.to_string().contains("| switchover | `drain.start` | never | never | done 1 |"));
 }

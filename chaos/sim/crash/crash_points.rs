@@ -1,46 +1,48 @@
 //! Crashes a component at each disk operation of its workload, and checks each disk state that the crash can leave.
 
-use super::part::{Part, Wrong};
-use super::{Extent, Report, guarded, spread};
-use cryptorun_platform::disk::{Fault, Keep, SimDisk};
+use super::part::{Component, RecoveryError};
+use super::{CrashOptions, Report, catch_panics, run_cases};
+use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
 
 /// The number of random crash states in which each sector and each directory entry survives or is lost independently.
-const SECTORS: u64 = 12;
+const SECTOR_SEEDS: u64 = 12;
 /// The distance between tears in zero padding, where every offset gives the same content.
-const ZEROS_STEP: usize = 4096;
+const PADDING_TEAR_STEP: usize = 4096;
 
-pub fn every_crash<P: Part>(part: &P, extent: Extent) -> Report {
+pub fn test_crashes<P: Component>(part: &P, options: CrashOptions) -> Report {
     let whole = SimDisk::new();
-    let told = guarded(|| Ok(part.run(&whole)));
-    if let Err(why) = told {
+    let dry_run = catch_panics(|| Ok(part.run(&whole)));
+    if let Err(reason) = dry_run {
         let mut report = Report::default();
-        report.wrong(format!("{}: the workload failed without a fault: {why}", part.name()));
+        report.failed(format!("{}: the workload failed without a fault: {reason}", part.name()));
         return report;
     }
-    spread(whole.changes() + 1, extent, |after, report| {
+    run_cases(whole.changes() + 1, options, |after, report| {
         let disk = SimDisk::new();
-        disk.fail_after(after, Fault::Broken);
-        let knows = match guarded(|| Ok(part.run(&disk))) {
-            Ok(knows) => knows,
-            Err(why) => {
-                report
-                    .wrong(format!("{}: a disk that breaks at change {after}: {why}", part.name()));
+        disk.fail_after(after, DiskFault::Io);
+        let expected = match catch_panics(|| Ok(part.run(&disk))) {
+            Ok(expected) => expected,
+            Err(reason) => {
+                report.failed(format!(
+                    "{}: a disk that breaks at change {after}: {reason}",
+                    part.name()
+                ));
                 return;
             }
         };
         let place = place(part.name(), &disk);
-        for keep in endings(&disk, extent.step) {
+        for keep in crash_states(&disk, options.tear_step) {
             let left = disk.copy();
             left.crash(keep);
             report.count(&place, "crash");
-            let checked = guarded(|| Ok(part.check(&left.restarted(), &knows)));
+            let checked = catch_panics(|| Ok(part.check(&left.restarted(), &expected)));
             let wrong = match checked {
                 Ok(Ok(())) => continue,
-                Ok(Err(Wrong::Refused(why))) => format!("start refused: {why}"),
-                Ok(Err(Wrong::Lost(why))) => why,
-                Err(why) => why,
+                Ok(Err(RecoveryError::Refused(reason))) => format!("start refused: {reason}"),
+                Ok(Err(RecoveryError::Lost(reason))) => reason,
+                Err(reason) => reason,
             };
-            report.wrong(format!("{place}: change {after}, {keep:?}: {wrong}"));
+            report.failed(format!("{place}: change {after}, {keep:?}: {wrong}"));
         }
     })
 }
@@ -55,17 +57,17 @@ fn place(part: &str, disk: &SimDisk) -> String {
     }
 }
 
-fn endings(disk: &SimDisk, step: usize) -> Vec<Keep> {
+fn crash_states(disk: &SimDisk, step: usize) -> Vec<Keep> {
     let mut keeps = vec![Keep::Nothing, Keep::Everything];
     if disk.pending() == 0 {
         return keeps;
     }
-    keeps.extend((0..SECTORS).map(|seed| Keep::Sectors { seed }));
+    keeps.extend((0..SECTOR_SEEDS).map(|seed| Keep::Sectors { seed }));
     if let Some((_, bytes)) = disk.last_pending() {
         // A direct write has zero padding after its content.
         let content = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         keeps.extend((0..=content).step_by(step.max(1)).map(|bytes| Keep::Torn { bytes }));
-        let zeros = (content..bytes.len()).step_by(ZEROS_STEP).skip(1);
+        let zeros = (content..bytes.len()).step_by(PADDING_TEAR_STEP).skip(1);
         keeps.extend(zeros.take(4).map(|bytes| Keep::Torn { bytes }));
     }
     keeps

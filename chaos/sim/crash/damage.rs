@@ -1,27 +1,27 @@
 //! Flips bytes in a component's files or truncates them, and checks that it recovers or names the damaged file.
 
-use super::part::{Part, Wrong};
-use super::{Extent, Report, guarded, spread};
+use super::part::{Component, RecoveryError};
+use super::{CrashOptions, Report, catch_panics, run_cases};
 use cryptorun_platform::disk::{Disk as _, Keep, SimDisk};
 use std::path::{Path, PathBuf};
 
 /// Each of this many bytes at the start of a file is flipped. They cover the header and the first records.
-const HEAD: usize = 160;
+const HEAD_BYTES: usize = 160;
 /// Each of this many bytes at the end of a file's content is flipped. They cover the newest records.
-const TAIL: usize = 400;
+const TAIL_BYTES: usize = 400;
 /// The distance between flipped bytes in the middle of a file.
-const BETWEEN: usize = 61;
+const MIDDLE_STRIDE: usize = 61;
 
-pub fn every_damage<P: Part>(part: &P, extent: Extent) -> Report {
+pub fn test_damage<P: Component>(part: &P, options: CrashOptions) -> Report {
     let disk = SimDisk::new();
-    let knows = match guarded(|| Ok(part.run(&disk))) {
-        Ok(knows) => knows,
+    let expected = match catch_panics(|| Ok(part.run(&disk))) {
+        Ok(expected) => expected,
         Err(_) => return Report::default(), // The crash tests report this failure.
     };
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
     let damages = damages(&disk);
-    spread(damages.len() as u64, extent, |n, report| {
+    run_cases(damages.len() as u64, options, |n, report| {
         let (path, damage) = &damages[n as usize];
         let disk = disk.copy();
         let changed = disk.corrupt(path, |bytes| damage.apply(bytes));
@@ -31,20 +31,24 @@ pub fn every_damage<P: Part>(part: &P, extent: Extent) -> Report {
         let folder = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
         report.count(&format!("{}/{}", part.name(), folder.unwrap_or("")), "damage");
         let shown = format!("{}: {path:?}, {damage:?}", part.name());
-        match guarded(|| Ok(part.check(&disk, &knows))) {
+        match catch_panics(|| Ok(part.check(&disk, &expected))) {
             Ok(Ok(())) => {}
             // The error must name the damaged file or its directory.
-            Ok(Err(Wrong::Refused(why))) if names(&why, path) => report.refused += 1,
-            Ok(Err(Wrong::Refused(why))) => report.wrong(format!("{shown}: refused, but: {why}")),
-            Ok(Err(Wrong::Lost(why))) => report.wrong(format!("{shown}: {why}")),
-            Err(why) => report.wrong(format!("{shown}: {why}")),
+            Ok(Err(RecoveryError::Refused(reason))) if mentions_path(&reason, path) => {
+                report.refused += 1
+            }
+            Ok(Err(RecoveryError::Refused(reason))) => {
+                report.failed(format!("{shown}: refused, but: {reason}"))
+            }
+            Ok(Err(RecoveryError::Lost(reason))) => report.failed(format!("{shown}: {reason}")),
+            Err(reason) => report.failed(format!("{shown}: {reason}")),
         }
     })
 }
 
-fn names(why: &str, path: &Path) -> bool {
+fn mentions_path(reason: &str, path: &Path) -> bool {
     let named =
-        |path: Option<&Path>| path.is_some_and(|path| why.contains(&*path.to_string_lossy()));
+        |path: Option<&Path>| path.is_some_and(|path| reason.contains(&*path.to_string_lossy()));
     named(Some(path)) || named(path.parent())
 }
 
@@ -53,7 +57,7 @@ enum Damage {
     /// XORs the byte at this offset with `mask`.
     Flip { at: usize, mask: u8 },
     /// Truncates the file to this length.
-    Cut { at: usize },
+    Truncate { at: usize },
 }
 
 impl Damage {
@@ -64,7 +68,7 @@ impl Damage {
                     *byte ^= mask;
                 }
             }
-            Self::Cut { at } => bytes.truncate(at),
+            Self::Truncate { at } => bytes.truncate(at),
         }
     }
 }
@@ -77,14 +81,14 @@ fn damages(disk: &SimDisk) -> Vec<(PathBuf, Damage)> {
             continue; // A lock file.
         }
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
-        let head = 0..HEAD.min(used);
-        let tail = used.saturating_sub(TAIL).max(head.end)..used;
-        let between = (head.end..tail.start).step_by(BETWEEN);
+        let head = 0..HEAD_BYTES.min(used);
+        let tail = used.saturating_sub(TAIL_BYTES).max(head.end)..used;
+        let between = (head.end..tail.start).step_by(MIDDLE_STRIDE);
         for at in head.chain(between).chain(tail) {
             all.push((path.clone(), Damage::Flip { at, mask: 0x10 }));
         }
         for at in [0, 1, 63, used / 2, used.saturating_sub(1), bytes.len() - 1] {
-            all.push((path.clone(), Damage::Cut { at }));
+            all.push((path.clone(), Damage::Truncate { at }));
         }
     }
     all

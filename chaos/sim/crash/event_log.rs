@@ -1,13 +1,13 @@
 //! Crash test of the worker's event log: appended events stay readable until a consumer acknowledges them, and the
 //! feeds' resume points survive.
 
-use super::part::{Part, Wrong, block, chain};
+use super::part::{Component, RecoveryError, block_on_paused, format_error_chain};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
-use cryptorun_worker::ingest::feed::{FeedEvent, Gap, Via};
+use cryptorun_worker::ingest::feed::{FeedEvent, FeedGap, Via};
 use cryptorun_worker::ingest::model::{IdRange, Side, Source, Symbol, Trade, VenueId};
 use cryptorun_worker::storage::event_log::{
     Consumer, EventLog, EventLogError, EventLogSettings, LoggedEvent, MakeDriver,
@@ -17,100 +17,105 @@ use std::time::Duration;
 
 const CONSUMER: &str = "warm/global";
 const ROUNDS: u64 = 14;
-const ALL: usize = 1 << 30;
+const POLL_LIMIT: usize = 1 << 30;
 
-pub struct WorkerQueue;
+pub struct WorkerEventLog;
 
 /// The workload's progress, counted in trades. Trade ids are consecutive from 0.
 #[derive(Clone, Default)]
-pub struct Knows {
+pub struct EventLogProgress {
     sent: u64,
     appended: u64,
     /// The consumer has acknowledged every trade with a lower id.
-    done: u64,
+    acknowledged: u64,
 }
 
-impl Part for WorkerQueue {
-    type Knows = Knows;
+impl Component for WorkerEventLog {
+    type Expected = EventLogProgress;
 
     fn name(&self) -> &'static str {
         "queue"
     }
 
-    fn run(&self, disk: &SimDisk) -> Knows {
-        let mut knows = Knows::default();
-        block(async {
-            drop(run(disk, &mut knows).await);
+    fn run(&self, disk: &SimDisk) -> EventLogProgress {
+        let mut expected = EventLogProgress::default();
+        block_on_paused(async {
+            drop(run(disk, &mut expected).await);
         });
-        knows
+        expected
     }
 
-    fn check(&self, disk: &SimDisk, knows: &Knows) -> Result<(), Wrong> {
-        let sent = block(check(disk, knows))?;
-        if !knows.appended.is_multiple_of(3) {
+    fn check(&self, disk: &SimDisk, expected: &EventLogProgress) -> Result<(), RecoveryError> {
+        let sent = block_on_paused(check(disk, expected))?;
+        if !expected.appended.is_multiple_of(3) {
             return Ok(());
         }
         disk.crash(Keep::Nothing);
-        let knows = Knows { sent, appended: sent, done: knows.done };
-        block(check(&disk.restarted(), &knows)).map(drop)
+        let expected =
+            EventLogProgress { sent, appended: sent, acknowledged: expected.acknowledged };
+        block_on_paused(check(&disk.restarted(), &expected)).map(drop)
     }
 }
 
-async fn run(disk: &SimDisk, knows: &mut Knows) -> Result<(), EventLogError> {
-    let queue = open(disk)?;
-    let mut consumer = queue.consumer(CONSUMER)?;
+async fn run(disk: &SimDisk, expected: &mut EventLogProgress) -> Result<(), EventLogError> {
+    let event_log = open(disk)?;
+    let mut consumer = event_log.consumer(CONSUMER)?;
     for round in 0..ROUNDS {
         let more = 3 + round * 5 % 7;
-        let ids = knows.sent..knows.sent + more;
+        let ids = expected.sent..expected.sent + more;
         let mut events: Vec<FeedEvent> = ids.clone().map(trade).collect();
         if round % 4 == 1 {
-            let gap = Gap::Trades(IdRange { first: ids.start, last: ids.start });
+            let gap = FeedGap::Trades(IdRange { first: ids.start, last: ids.start });
             events.push(FeedEvent::GapOpened { source: source(), gap });
             events.push(FeedEvent::Watermark { source: source(), at_us: ids.start });
         }
-        knows.sent = ids.end;
-        queue.append(&events).await?;
-        knows.appended = ids.end;
+        expected.sent = ids.end;
+        event_log.append(&events).await?;
+        expected.appended = ids.end;
         if round % 2 == 1 {
-            let queued = consumer.poll(ALL)?;
-            if let Some(half) = queued.get(queued.len() / 2) {
+            let logged = consumer.poll(POLL_LIMIT)?;
+            if let Some(half) = logged.get(logged.len() / 2) {
                 consumer.acknowledge(half.next);
-                let read = trade_ids(&queued[..=queued.len() / 2]);
-                knows.done = read.last().map_or(knows.done, |last| last + 1);
+                let read = trade_ids(&logged[..=logged.len() / 2]);
+                expected.acknowledged = read.last().map_or(expected.acknowledged, |last| last + 1);
                 consumer.rewind();
             }
         }
         if round % 5 == 2 {
-            queue.prove().await?;
+            event_log.probe_disk().await?;
         }
     }
-    drop(queue.close().await);
+    drop(event_log.close().await);
     Ok(())
 }
 
 /// Reopens the event log, checks its content and appends one trade. Returns the resulting number of trades.
-async fn check(disk: &SimDisk, knows: &Knows) -> Result<u64, Wrong> {
-    let lost = |what: String| Err(Wrong::Lost(what));
-    let queue = open(disk).map_err(|error| Wrong::Refused(chain(&error)))?;
-    let failed = |error: EventLogError| Wrong::Lost(chain(&error));
-    let mut consumer = queue.consumer(CONSUMER).map_err(failed)?;
+async fn check(disk: &SimDisk, expected: &EventLogProgress) -> Result<u64, RecoveryError> {
+    let lost = |what: String| Err(RecoveryError::Lost(what));
+    let event_log =
+        open(disk).map_err(|error| RecoveryError::Refused(format_error_chain(&error)))?;
+    let failed = |error: EventLogError| RecoveryError::Lost(format_error_chain(&error));
+    let mut consumer = event_log.consumer(CONSUMER).map_err(failed)?;
     let found = read(&mut consumer).map_err(failed)?;
-    super::part::ensure_undamaged(queue.findings())?;
-    let first = found.first().copied().unwrap_or(knows.done);
+    super::part::ensure_undamaged(event_log.findings())?;
+    let first = found.first().copied().unwrap_or(expected.acknowledged);
     let dense = found.iter().copied().eq(first..first + found.len() as u64);
     let end = first + found.len() as u64;
-    if !dense || first > knows.done || end < knows.appended || end > knows.sent {
-        let Knows { sent, appended, done } = knows;
+    if !dense || first > expected.acknowledged || end < expected.appended || end > expected.sent {
+        let EventLogProgress { sent, appended, acknowledged } = expected;
         return lost(format!(
-            "reads {first} to {end}; {done} were done, {appended} appended, {sent} sent"
+            "reads {first} to {end}; {acknowledged} were done, {appended} appended, {sent} sent"
         ));
     }
-    let resume = queue.resume(VenueId::Kraken);
+    let resume = event_log.resume_points(VenueId::Kraken);
     let last = resume.values().next().map(|resume| resume.last.id + 1);
-    if knows.appended > 0 && last.is_none_or(|last| last < knows.appended) {
-        return lost(format!("the feed goes on behind {last:?}, {} were appended", knows.appended));
+    if expected.appended > 0 && last.is_none_or(|last| last < expected.appended) {
+        return lost(format!(
+            "the feed goes on behind {last:?}, {} were appended",
+            expected.appended
+        ));
     }
-    queue.append(&[trade(end)]).await.map_err(failed)?;
+    event_log.append(&[trade(end)]).await.map_err(failed)?;
     let now = read(&mut consumer).map_err(failed)?;
     if now != [end] {
         return lost(format!("a new trade {end} reads back as {now:?}"));
@@ -121,24 +126,24 @@ async fn check(disk: &SimDisk, knows: &Knows) -> Result<u64, Wrong> {
 fn read(consumer: &mut Consumer) -> Result<Vec<u64>, EventLogError> {
     let mut ids = Vec::new();
     loop {
-        let queued = consumer.poll(ALL)?;
-        if queued.is_empty() {
+        let logged = consumer.poll(POLL_LIMIT)?;
+        if logged.is_empty() {
             return Ok(ids);
         }
-        ids.extend(trade_ids(&queued));
+        ids.extend(trade_ids(&logged));
     }
 }
 
-fn trade_ids(queued: &[LoggedEvent]) -> Vec<u64> {
-    let id = |queued: &LoggedEvent| match &queued.event {
+fn trade_ids(logged: &[LoggedEvent]) -> Vec<u64> {
+    let id = |logged: &LoggedEvent| match &logged.event {
         FeedEvent::Trade(trade, _) => Some(trade.id),
         _ => None,
     };
-    queued.iter().filter_map(id).collect()
+    logged.iter().filter_map(id).collect()
 }
 
 fn open(disk: &SimDisk) -> Result<EventLog, EventLogError> {
-    let driver: MakeDriver = Arc::new(|| Driver::Task {
+    let driver: MakeDriver = Arc::new(|| WriterMode::Task {
         spawn: Arc::new(TokioSpawn),
         sync_delay: Arc::new(|| Duration::from_millis(1)),
     });

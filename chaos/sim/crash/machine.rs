@@ -3,53 +3,53 @@
 //! The store is derived from the log, so a node must recover its full state after any such damage. The test uses real
 //! files, because sled cannot run on a simulated disk.
 
-use super::node::{Knows, check, start, use_for_a_while};
-use super::part::{Wrong, block};
-use super::{Report, guarded};
+use super::node::{NodeProgress, check, run_workload, start};
+use super::part::{RecoveryError, block_on_paused};
+use super::{Report, catch_panics};
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_raft::{MemoryStore, SledStore};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub fn every_ruin() -> Report {
+pub fn test_store_damage() -> Report {
     let mut report = Report::default();
-    if let Err(error) = try_every_ruin(&mut report) {
-        report.wrong(format!("machine: the test setup failed: {error}"));
+    if let Err(error) = try_store_damage(&mut report) {
+        report.failed(format!("machine: the test setup failed: {error}"));
     }
     report
 }
 
-fn try_every_ruin(report: &mut Report) -> io::Result<()> {
-    let root = Scratch::new()?;
+fn try_store_damage(report: &mut Report) -> io::Result<()> {
+    let root = TempDir::new()?;
     let good = root.0.join("good");
-    let (disk, mut knows) = (SimDisk::new(), Knows::default());
-    block(async {
+    let (disk, mut expected) = (SimDisk::new(), NodeProgress::default());
+    block_on_paused(async {
         let store = SledStore::open(&good).map_err(io::Error::other)?;
         let node = start(&disk, Arc::new(store)).await.map_err(io::Error::other)?;
-        use_for_a_while(&node, &mut knows).await;
+        run_workload(&node, &mut expected).await;
         io::Result::Ok(())
     })?;
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
-    for (n, ruin) in ruins(&good)?.into_iter().enumerate() {
+    for (n, damage) in damage_cases(&good)?.into_iter().enumerate() {
         let dir = root.0.join(format!("ruin-{n}"));
         copy(&good, &dir)?;
-        ruin.apply(&dir)?;
+        damage.apply(&dir)?;
         report.count("machine", "damage");
         let disk = disk.copy();
-        let checked = guarded(|| {
+        let checked = catch_panics(|| {
             let store = SledStore::open(&dir).map_err(|error| error.to_string())?;
-            match block(check(&disk, Arc::new(store), &knows)) {
+            match block_on_paused(check(&disk, Arc::new(store), &expected)) {
                 Ok(()) => Ok(()),
-                Err(Wrong::Refused(why)) => Err(format!("start refused: {why}")),
-                Err(Wrong::Lost(why)) => Err(why),
+                Err(RecoveryError::Refused(reason)) => Err(format!("start refused: {reason}")),
+                Err(RecoveryError::Lost(reason)) => Err(reason),
             }
         });
         // Ignore sled's own panics: the store catches them and starts empty.
         match checked {
-            Err(why) if !why.starts_with("panic") => {
-                report.wrong(format!("machine: {ruin:?}: {why}"));
+            Err(reason) if !reason.starts_with("panic") => {
+                report.failed(format!("machine: {damage:?}: {reason}"));
             }
             _ => {}
         }
@@ -57,28 +57,30 @@ fn try_every_ruin(report: &mut Report) -> io::Result<()> {
     }
     // With an empty store, the node must rebuild its state from the log.
     report.count("machine", "crash");
-    let empty = guarded(|| Ok(block(check(&disk, Arc::new(MemoryStore::default()), &knows))));
+    let empty = catch_panics(|| {
+        Ok(block_on_paused(check(&disk, Arc::new(MemoryStore::default()), &expected)))
+    });
     if empty != Ok(Ok(())) {
-        report.wrong(format!("machine: without a store: {empty:?}"));
+        report.failed(format!("machine: without a store: {empty:?}"));
     }
     Ok(())
 }
 
 #[derive(Debug)]
-enum Ruin {
-    Gone,
+enum StoreDamage {
+    DirRemoved,
     Removed(PathBuf),
-    Cut(PathBuf, u64),
+    Truncated(PathBuf, u64),
     Flipped(PathBuf, usize),
     Garbage(PathBuf),
 }
 
-impl Ruin {
+impl StoreDamage {
     fn apply(&self, dir: &Path) -> io::Result<()> {
         match self {
-            Self::Gone => std::fs::remove_dir_all(dir),
+            Self::DirRemoved => std::fs::remove_dir_all(dir),
             Self::Removed(file) => std::fs::remove_file(dir.join(file)),
-            Self::Cut(file, to) => {
+            Self::Truncated(file, to) => {
                 std::fs::OpenOptions::new().write(true).open(dir.join(file))?.set_len(*to)
             }
             Self::Flipped(file, at) => {
@@ -91,19 +93,19 @@ impl Ruin {
     }
 }
 
-fn ruins(dir: &Path) -> io::Result<Vec<Ruin>> {
-    let mut ruins = vec![Ruin::Gone];
+fn damage_cases(dir: &Path) -> io::Result<Vec<StoreDamage>> {
+    let mut ruins = vec![StoreDamage::DirRemoved];
     for file in files(dir, Path::new(""))? {
         let len = std::fs::metadata(dir.join(&file))?.len();
-        ruins.push(Ruin::Removed(file.clone()));
-        ruins.push(Ruin::Garbage(file.clone()));
+        ruins.push(StoreDamage::Removed(file.clone()));
+        ruins.push(StoreDamage::Garbage(file.clone()));
         for to in [0, 1, len / 2, len.saturating_sub(1)] {
-            ruins.push(Ruin::Cut(file.clone(), to));
+            ruins.push(StoreDamage::Truncated(file.clone(), to));
         }
         let used = std::fs::read(dir.join(&file))?;
         let used = used.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         let step = (used / 24).max(1);
-        ruins.extend((0..used).step_by(step).map(|at| Ruin::Flipped(file.clone(), at)));
+        ruins.extend((0..used).step_by(step).map(|at| StoreDamage::Flipped(file.clone(), at)));
     }
     Ok(ruins)
 }
@@ -132,9 +134,9 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// A temporary directory that is removed on drop.
-struct Scratch(PathBuf);
+struct TempDir(PathBuf);
 
-impl Scratch {
+impl TempDir {
     fn new() -> io::Result<Self> {
         let dir = std::env::temp_dir().join(format!("cryptorun-crash-{}", std::process::id()));
         std::fs::create_dir_all(&dir)?;
@@ -142,7 +144,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempDir {
     fn drop(&mut self) {
         drop(std::fs::remove_dir_all(&self.0));
     }

@@ -1,6 +1,6 @@
 //! Crash test of a single-node cluster: its Raft log, audit entries and snapshots, and their purging.
 
-use super::part::{Part, Wrong, block, chain};
+use super::part::{Component, RecoveryError, block_on_paused, format_error_chain};
 use cryptorun_core::model::audit;
 use cryptorun_core::model::command::{Command, Found, OpenSession};
 use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits};
@@ -16,8 +16,8 @@ use cryptorun_platform::net::NoPeers;
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::TokioSpawn;
 use cryptorun_raft::{
-    Committed, DiskId, Io, Member, MemoryStore, Node, NodeSettings, Proposal, ProposeError,
-    StartError, StateStore,
+    Committed, DiskId, IoMode, Member, MemoryStore, Node, Proposal, ProposeError, RaftSettings,
+    RaftStartError, StateStore,
 };
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,12 +28,12 @@ use std::time::Duration;
 const SESSIONS: u64 = 40;
 const ID: u64 = 1;
 /// Long enough for any election, in simulated time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct ControlNode;
 
 #[derive(Clone, Default)]
-pub struct Knows {
+pub struct NodeProgress {
     /// The node's disk id, once the node has committed an entry.
     pub disk: Option<DiskId>,
     pub term: u64,
@@ -43,50 +43,50 @@ pub struct Knows {
     pub audit: Position,
 }
 
-impl Part for ControlNode {
-    type Knows = Knows;
+impl Component for ControlNode {
+    type Expected = NodeProgress;
 
     fn name(&self) -> &'static str {
         "node"
     }
 
-    fn run(&self, disk: &SimDisk) -> Knows {
-        let mut knows = Knows::default();
-        block(async {
+    fn run(&self, disk: &SimDisk) -> NodeProgress {
+        let mut expected = NodeProgress::default();
+        block_on_paused(async {
             if let Ok(node) = start(disk, Arc::new(MemoryStore::default())).await {
-                use_for_a_while(&node, &mut knows).await;
+                run_workload(&node, &mut expected).await;
             }
         });
-        knows
+        expected
     }
 
-    fn check(&self, disk: &SimDisk, knows: &Knows) -> Result<(), Wrong> {
-        block(check(disk, Arc::new(MemoryStore::default()), knows))?;
-        if !knows.index.is_multiple_of(5) {
+    fn check(&self, disk: &SimDisk, expected: &NodeProgress) -> Result<(), RecoveryError> {
+        block_on_paused(check(disk, Arc::new(MemoryStore::default()), expected))?;
+        if !expected.index.is_multiple_of(5) {
             return Ok(());
         }
         // Entries written after the restart must survive another crash, too.
         disk.crash(Keep::Nothing);
-        block(check(&disk.restarted(), Arc::new(MemoryStore::default()), knows))
+        block_on_paused(check(&disk.restarted(), Arc::new(MemoryStore::default()), expected))
     }
 }
 
 /// Initializes a single-node cluster, opens sessions and shuts down. Returns early if the disk fails.
-pub async fn use_for_a_while(node: &Node, knows: &mut Knows) {
+pub async fn run_workload(node: &Node, expected: &mut NodeProgress) {
     let alone = BTreeMap::from([(ID, Member { disk: Some(node.disk()), ..member() })]);
     if node.initialize(alone).await.is_err() {
         return;
     }
-    if !leads(node).await {
+    if !wait_for_leadership(node).await {
         return;
     }
     for number in 0..=SESSIONS {
         let Ok(done) = open_session(node, number).await else { return };
         // Record the disk id only after a commit: openraft acknowledges `initialize` before it is durable.
-        knows.disk = Some(node.disk());
-        knows.index = done.index;
-        knows.term = node.metrics().term;
-        knows.audit = node.with_machine(|machine| machine.audit_head().end);
+        expected.disk = Some(node.disk());
+        expected.index = done.index;
+        expected.term = node.metrics().term;
+        expected.audit = node.with_machine(|machine| machine.audit_head().end);
     }
     node.shutdown().await;
 }
@@ -105,57 +105,66 @@ async fn open_session(node: &Node, number: u64) -> Result<Committed, ProposeErro
     node.propose(Proposal::new(actor, command)).await
 }
 
-pub async fn check(disk: &SimDisk, store: Arc<dyn StateStore>, knows: &Knows) -> Result<(), Wrong> {
-    let node = start(disk, store).await.map_err(|error| Wrong::Refused(chain(&error)))?;
-    let lost = |what: String| Err(Wrong::Lost(what));
-    let Some(known) = knows.disk else { return Ok(()) };
+pub async fn check(
+    disk: &SimDisk,
+    store: Arc<dyn StateStore>,
+    expected: &NodeProgress,
+) -> Result<(), RecoveryError> {
+    let node = start(disk, store)
+        .await
+        .map_err(|error| RecoveryError::Refused(format_error_chain(&error)))?;
+    let lost = |what: String| Err(RecoveryError::Lost(what));
+    let Some(known) = expected.disk else { return Ok(()) };
     if node.disk() != known {
         return lost("the disk has another id".to_owned());
     }
-    if !leads(&node).await {
+    if !wait_for_leadership(&node).await {
         return lost("it does not lead its cluster of one".to_owned());
     }
     let (term, applied) = (node.metrics().term, node.applied_index());
-    if term < knows.term || applied < knows.index {
-        let (had, index) = (knows.term, knows.index);
+    if term < expected.term || applied < expected.index {
+        let (had, index) = (expected.term, expected.index);
         return lost(format!("term {term} index {applied}, it had answered {index} in term {had}"));
     }
     let head = node.with_machine(|machine| machine.audit_head().end);
-    let first = node.audit(1, usize::MAX).await.map_err(|error| Wrong::Lost(chain(&error)))?;
+    let first = node
+        .audit(1, usize::MAX)
+        .await
+        .map_err(|error| RecoveryError::Lost(format_error_chain(&error)))?;
     if let Err(seq) = audit::verify(Position::START, &first) {
         return lost(format!("audit entry {seq} does not fit the chain"));
     }
     let bodies = first.last().map_or(0, |entry| entry.seq);
-    let same = first.iter().find(|entry| entry.seq == knows.audit.seq);
-    let same = same.map_or(knows.audit.seq == 0, |entry| entry.hash == knows.audit.hash);
-    if head.seq < knows.audit.seq || !same || bodies < head.seq {
+    let same = first.iter().find(|entry| entry.seq == expected.audit.seq);
+    let same = same.map_or(expected.audit.seq == 0, |entry| entry.hash == expected.audit.hash);
+    if head.seq < expected.audit.seq || !same || bodies < head.seq {
         return lost(format!(
             "audit: {bodies} bodies, head at {}, {} were answered for",
-            head.seq, knows.audit.seq
+            head.seq, expected.audit.seq
         ));
     }
     let number = 1000 + term; // A boot number that the workload never used.
-    match open_session(&node, if knows.index == 0 { 0 } else { number }).await {
-        Ok(done) if done.index > knows.index => Ok(()),
+    match open_session(&node, if expected.index == 0 { 0 } else { number }).await {
+        Ok(done) if done.index > expected.index => Ok(()),
         Ok(done) => lost(format!("the next entry got index {}", done.index)),
         Err(error) => lost(format!("it takes nothing more: {error}")),
     }
 }
 
-async fn leads(node: &Node) -> bool {
+async fn wait_for_leadership(node: &Node) -> bool {
     let mut leadership = node.leadership();
-    let leads = tokio::time::timeout(PATIENCE, leadership.wait_for(|now| now.may_propose));
+    let leads = tokio::time::timeout(ELECTION_TIMEOUT, leadership.wait_for(|now| now.may_propose));
     tokio::select! {
         leads = leads => matches!(leads, Ok(Ok(_))),
         _ = node.failed() => false,
     }
 }
 
-pub async fn start(disk: &SimDisk, store: Arc<dyn StateStore>) -> Result<Node, StartError> {
+pub async fn start(disk: &SimDisk, store: Arc<dyn StateStore>) -> Result<Node, RaftStartError> {
     let known = BTreeMap::from([(ID, member())]);
     let timing = Timing::of(Profile::Local);
-    let mut settings = NodeSettings::new(ID, "crash", PathBuf::from("node"), timing, known);
-    settings.io = Io::Tasks(Arc::new(|| Duration::from_millis(1)));
+    let mut settings = RaftSettings::new(ID, "crash", PathBuf::from("node"), timing, known);
+    settings.io = IoMode::Tasks(Arc::new(|| Duration::from_millis(1)));
     settings.segment_bytes = Some(64 << 10);
     (settings.snapshot_every, settings.keep_entries) = (12, 4);
     let platform = Platform {

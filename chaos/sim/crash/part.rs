@@ -5,22 +5,22 @@ use cryptorun_worker::storage::findings::Findings;
 use std::future::Future;
 
 /// A component that persists data, with a workload and a recovery check.
-pub trait Part: Sync {
+pub trait Component: Sync {
     /// The workload's record of the writes that were sent and of those that were acknowledged.
-    type Knows: Sync;
+    type Expected: Sync;
 
     fn name(&self) -> &'static str;
 
     /// Runs the workload until it completes or the disk fails.
-    fn run(&self, disk: &SimDisk) -> Self::Knows;
+    fn run(&self, disk: &SimDisk) -> Self::Expected;
 
     /// Restarts the component on `disk`. It must have all acknowledged data, have no data that was never sent, and
     /// accept new writes.
-    fn check(&self, disk: &SimDisk, knows: &Self::Knows) -> Result<(), Wrong>;
+    fn check(&self, disk: &SimDisk, expected: &Self::Expected) -> Result<(), RecoveryError>;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub enum RecoveryError {
     /// The component refused to start, or started without the damaged data, and gave this reason.
     Refused(String),
     /// The component started, but its state differs from the acknowledged one.
@@ -29,16 +29,16 @@ pub enum Wrong {
 
 /// Fails with the damage that a worker's log has reported, if any. In production, other regions supply the damaged
 /// records.
-pub fn ensure_undamaged(findings: &Findings) -> Result<(), Wrong> {
+pub fn ensure_undamaged(findings: &Findings) -> Result<(), RecoveryError> {
     let result = findings.take_result();
     match result.is_failure() {
-        true => Err(Wrong::Refused(result.cause().to_owned())),
+        true => Err(RecoveryError::Refused(result.cause().to_owned())),
         false => Ok(()),
     }
 }
 
 /// Formats an error and all of its sources on one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
+pub fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {
@@ -50,7 +50,7 @@ pub fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Runs a future on a new runtime with paused time. Tasks that are still running when it completes are dropped.
-pub(crate) fn block<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn block_on_paused<T>(future: impl Future<Output = T>) -> T {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     match runtime {

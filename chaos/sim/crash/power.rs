@@ -9,7 +9,7 @@
 
 use cryptorun_platform::disk::{self, Disk, RealDisk, SyncMode};
 use cryptorun_platform::random::{Random, SeededRandom};
-use cryptorun_platform::segments::{Driver, Log, Owner, Record, Settings};
+use cryptorun_platform::segments::{Owner, SegmentRecord, SegmentedLog, Settings, WriterMode};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -19,60 +19,65 @@ use std::sync::Arc;
 const IMAGE_BYTES: u64 = 96 << 20;
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// The maximum number of appends that one sync acknowledges.
-const TOGETHER: u64 = 8;
+const MAX_APPENDS_PER_SYNC: u64 = 8;
 /// The upper bound for the random number of acknowledged records that triggers the cut.
 const ACKED_MAX: u64 = 2_000;
 
 /// A Python script that issues FS_IOC_SHUTDOWN with NOLOGFLUSH: no further write reaches the device, not even the
 /// journal.
-const CUT: &str = "import fcntl, os, struct, sys
+const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
 pub enum Outcome {
     Skipped(String),
-    Done { cuts: u64, acked: u64, wrong: Vec<String> },
+    Done { cuts: u64, acked: u64, failures: Vec<String> },
 }
 
 /// Performs `cuts` power cuts. `program` is the simulator's own executable, whose `power-child` command is the writer.
 pub fn run(cuts: u64, seed: u64, program: &Path, scratch: &Path) -> io::Result<Outcome> {
-    if let Err(why) = Mounted::make(scratch, "probe").and_then(|probe| probe.cut()) {
-        return Ok(Outcome::Skipped(why.to_string()));
+    if let Err(reason) = LoopMount::create(scratch, "probe").and_then(|probe| probe.cut_power()) {
+        return Ok(Outcome::Skipped(reason.to_string()));
     }
     let random = SeededRandom::new(seed);
     let (mut all, mut wrong) = (0, Vec::new());
     for cut in 0..cuts {
         let mode = if cut % 2 == 0 { SyncMode::Direct } else { SyncMode::FdataSync };
-        let disk = Mounted::make(scratch, &format!("cut-{cut}"))?;
+        let disk = LoopMount::create(scratch, &format!("cut-{cut}"))?;
         let acked = work_until_cut(&disk, mode, program, 1 + random.below(ACKED_MAX))?;
-        let found = disk.again(|dir| found(dir, mode))?;
+        let found = disk.remount(|dir| read_back(dir, mode))?;
         all += acked.records;
         match found {
-            Err(why) => wrong.push(format!("cut {cut}, {mode:?}: {why}")),
-            Ok(found) if found.records < acked.records || found.file < acked.file => {
+            Err(reason) => wrong.push(format!("cut {cut}, {mode:?}: {reason}")),
+            Ok(found) if found.records < acked.records || found.file_round < acked.file_round => {
                 wrong.push(format!("cut {cut}, {mode:?}: {found:?} found, {acked:?} acknowledged"));
             }
             Ok(_) => {}
         }
     }
-    Ok(Outcome::Done { cuts, acked: all, wrong })
+    Ok(Outcome::Done { cuts, acked: all, failures: wrong })
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct WriteProgress {
     /// The number of log records, which are numbered from 0.
     records: u64,
     /// The round number stored in the atomically replaced file.
-    file: u64,
+    file_round: u64,
 }
 
-fn work_until_cut(disk: &Mounted, mode: SyncMode, program: &Path, until: u64) -> io::Result<Kept> {
+fn work_until_cut(
+    disk: &LoopMount,
+    mode: SyncMode,
+    program: &Path,
+    until: u64,
+) -> io::Result<WriteProgress> {
     let mut child = Command::new(program)
         .arg("power-child")
         .arg(&disk.dir)
         .args((mode == SyncMode::Direct).then_some("--direct"))
         .stdout(Stdio::piped())
         .spawn()?;
-    let mut acked = Kept::default();
+    let mut acked = WriteProgress::default();
     let output = child.stdout.take().ok_or_else(|| io::Error::other("the child has no output"))?;
     let mut cut = false;
     for line in BufReader::new(output).lines() {
@@ -81,11 +86,11 @@ fn work_until_cut(disk: &Mounted, mode: SyncMode, program: &Path, until: u64) ->
         let Ok(number) = number.parse() else { continue };
         match what {
             "records" => acked.records = number,
-            _ => acked.file = number,
+            _ => acked.file_round = number,
         }
         if acked.records >= until && !cut {
             // Keep reading: acknowledgements from before the cut are still in the pipe.
-            disk.cut()?;
+            disk.cut_power()?;
             cut = true;
         }
     }
@@ -100,45 +105,45 @@ pub fn child(dir: &Path, direct: bool) -> io::Result<()> {
     runtime.block_on(async {
         let (log, records) = open(dir, mode)?;
         let mut sent = records.len() as u64;
-        let mut said = io::stdout();
+        let mut output_stream = io::stdout();
         for round in 1.. {
-            for _ in 0..round % TOGETHER {
+            for _ in 0..round % MAX_APPENDS_PER_SYNC {
                 let number = sent;
-                log.append(1, |body| put(body, number), None);
+                log.append(1, |body| encode_record(body, number), None);
                 sent += 1;
             }
             let mut body = Vec::new();
-            put(&mut body, sent);
+            encode_record(&mut body, sent);
             log.append_durable(1, &body).await?;
             sent += 1;
-            writeln!(said, "records {sent}")?;
+            writeln!(output_stream, "records {sent}")?;
             if round % 16 == 0 {
                 let disk = RealDisk::new(dir);
                 disk::replace(&disk, Path::new("file"), round.to_string().as_bytes())?;
-                writeln!(said, "file {round}")?;
+                writeln!(output_stream, "file {round}")?;
             }
         }
         Ok(())
     })
 }
 
-fn put(body: &mut Vec<u8>, number: u64) {
+fn encode_record(body: &mut Vec<u8>, number: u64) {
     body.extend(number.to_le_bytes());
     body.extend(std::iter::repeat_n(number as u8 | 1, (number % 900) as usize));
 }
 
-fn open(dir: &Path, sync: SyncMode) -> io::Result<(Log, Vec<Record>)> {
+fn open(dir: &Path, sync: SyncMode) -> io::Result<(SegmentedLog, Vec<SegmentRecord>)> {
     let settings =
         Settings { sync, segment_bytes: SEGMENT_BYTES, ..Settings::new(Owner::new(1, 1)) };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(dir));
-    Log::open(disk, "log", settings, Driver::Thread).map_err(io::Error::other)
+    SegmentedLog::open(disk, "log", settings, WriterMode::Thread).map_err(io::Error::other)
 }
 
-fn found(dir: &Path, mode: SyncMode) -> Result<Kept, String> {
+fn read_back(dir: &Path, mode: SyncMode) -> Result<WriteProgress, String> {
     let (log, records) = open(dir, mode).map_err(|error| format!("start refused: {error}"))?;
     let wrong = (0..).zip(&records).find(|(number, record)| {
         let mut body = Vec::new();
-        put(&mut body, *number);
+        encode_record(&mut body, *number);
         record.body != body
     });
     // The log's threads keep the file system busy until they exit.
@@ -148,58 +153,58 @@ fn found(dir: &Path, mode: SyncMode) -> Result<Kept, String> {
     if let Some((number, _)) = wrong {
         return Err(format!("record {number} has other bytes"));
     }
-    let file = std::fs::read_to_string(dir.join("file")).unwrap_or_default();
-    let file = match file.as_str() {
+    let file_round = std::fs::read_to_string(dir.join("file")).unwrap_or_default();
+    let file_round = match file_round.as_str() {
         "" => 0,
         text => text.parse().map_err(|_| format!("the file holds {text:?}"))?,
     };
-    Ok(Kept { records: records.len() as u64, file })
+    Ok(WriteProgress { records: records.len() as u64, file_round })
 }
 
 /// A file system in an image file, which is unmounted and removed on drop.
-struct Mounted {
+struct LoopMount {
     image: PathBuf,
     dir: PathBuf,
 }
 
-impl Mounted {
-    fn make(scratch: &Path, name: &str) -> io::Result<Self> {
+impl LoopMount {
+    fn create(scratch: &Path, name: &str) -> io::Result<Self> {
         let (image, dir) = (scratch.join(format!("{name}.img")), scratch.join(name));
         std::fs::create_dir_all(&dir)?;
         std::fs::File::create(&image)?.set_len(IMAGE_BYTES)?;
         let made = Self { image, dir };
-        call(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&made.image))?;
+        run_command(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&made.image))?;
         made.mount()?;
         Ok(made)
     }
 
     fn mount(&self) -> io::Result<()> {
-        call(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.dir))
+        run_command(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.dir))
     }
 
-    fn cut(&self) -> io::Result<()> {
-        call(Command::new("python3").args(["-c", CUT]).arg(&self.dir))
+    fn cut_power(&self) -> io::Result<()> {
+        run_command(Command::new("python3").args(["-c", SHUTDOWN_SCRIPT]).arg(&self.dir))
     }
 
     /// Remounts the file system after a cut, and calls `inspect` with its directory.
-    fn again<T>(&self, look: impl FnOnce(&Path) -> T) -> io::Result<T> {
-        call(Command::new("umount").arg(&self.dir))?;
+    fn remount<T>(&self, inspect: impl FnOnce(&Path) -> T) -> io::Result<T> {
+        run_command(Command::new("umount").arg(&self.dir))?;
         self.mount()?;
-        Ok(look(&self.dir))
+        Ok(inspect(&self.dir))
     }
 }
 
-impl Drop for Mounted {
+impl Drop for LoopMount {
     fn drop(&mut self) {
-        drop(call(Command::new("umount").arg(&self.dir)));
+        drop(run_command(Command::new("umount").arg(&self.dir)));
         drop(std::fs::remove_file(&self.image));
         drop(std::fs::remove_dir(&self.dir));
     }
 }
 
-fn call(command: &mut Command) -> io::Result<()> {
+fn run_command(command: &mut Command) -> io::Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let failed = |why: String| io::Error::other(format!("{program}: {why}"));
+    let failed = |reason: String| io::Error::other(format!("{program}: {reason}"));
     let done = command.stdin(Stdio::null()).output().map_err(|error| failed(error.to_string()))?;
     match done.status.success() {
         true => Ok(()),

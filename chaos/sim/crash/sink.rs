@@ -1,6 +1,6 @@
 //! Crash test of a sink: its batch log, fence and forks, and the store that is rebuilt from the log.
 
-use super::part::{Part, Wrong, block, chain};
+use super::part::{Component, RecoveryError, block_on_paused, format_error_chain};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
 use cryptorun_core::types::position::Position;
@@ -11,17 +11,17 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
 use cryptorun_worker::ingest::model::{Source, Symbol, VenueId};
 use cryptorun_worker::storage::fenced_log::fence::{
-    LeaseCheck, OpenError, Sink, SinkError, SinkLocation,
+    LeaseCheck, Sink, SinkConfig, SinkError, SinkOpenError,
 };
-use cryptorun_worker::storage::fenced_log::record::{Header, Kind, position_after};
+use cryptorun_worker::storage::fenced_log::record::{BatchHeader, BatchKind, position_after};
 use cryptorun_worker::storage::fenced_log::store::Store as _;
-use cryptorun_worker::tiers::warm::batch::{self, Batch};
+use cryptorun_worker::tiers::warm::batch::{self, CandleBatch};
 use cryptorun_worker::tiers::warm::candle::{Candle, CandleState};
-use cryptorun_worker::tiers::warm::candles::Candles;
+use cryptorun_worker::tiers::warm::candles::CandleStoreHandle;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,12 +30,12 @@ use std::time::Duration;
 const REGION: &str = "us-east-1";
 /// Small, so that an epoch spans several segments.
 const SEGMENT_BYTES: u64 = 4096;
-const REIGNS: u64 = 4;
+const EPOCHS: u64 = 4;
 
 pub struct ScopeSink;
 
 #[derive(Clone, Default)]
-pub struct Knows {
+pub struct SinkProgress {
     /// The positions of the records that became visible. They must survive a restart.
     visible: Vec<Position>,
     /// The highest token whose seal was acknowledged.
@@ -45,54 +45,57 @@ pub struct Knows {
     epochs: Vec<Epoch>,
 }
 
-impl Part for ScopeSink {
-    type Knows = Knows;
+impl Component for ScopeSink {
+    type Expected = SinkProgress;
 
     fn name(&self) -> &'static str {
         "sink"
     }
 
-    fn run(&self, disk: &SimDisk) -> Knows {
-        let mut knows = Knows::default();
-        block(async {
+    fn run(&self, disk: &SimDisk) -> SinkProgress {
+        let mut expected = SinkProgress::default();
+        block_on_paused(async {
             if let Ok((sink, _)) = open(disk) {
-                drop(run(&sink, &mut knows).await);
+                drop(run(&sink, &mut expected).await);
                 drop(sink.close().await);
             }
         });
-        knows
+        expected
     }
 
-    fn check(&self, disk: &SimDisk, knows: &Knows) -> Result<(), Wrong> {
-        block(check(disk, knows))?;
+    fn check(&self, disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryError> {
+        block_on_paused(check(disk, expected))?;
         disk.crash(Keep::Nothing);
-        block(check(&disk.restarted(), knows))
+        block_on_paused(check(&disk.restarted(), expected))
     }
 }
 
 /// Runs successive epochs. Each one seals its predecessor, writes records, and ends with a write whose lease expires
 /// midway.
-async fn run(sink: &Sink, knows: &mut Knows) -> Result<(), SinkError> {
-    for epoch in 1..=REIGNS {
+async fn run(sink: &Sink, expected: &mut SinkProgress) -> Result<(), SinkError> {
+    for epoch in 1..=EPOCHS {
         let token = token(epoch);
         sink.seal(token).await?;
-        knows.highest = token;
+        expected.highest = token;
         if epoch > 1 {
             // The previous holder writes once more, unaware of the seal.
-            let refused = write(sink, epoch - 1, Kind::Data, 900 + epoch, always()).await;
+            let refused =
+                write(sink, epoch - 1, BatchKind::Data, 900 + epoch, always_valid()).await;
             if matches!(refused, Err(SinkError::Fenced { .. })) {
-                knows.forked += 1;
+                expected.forked += 1;
             }
         }
-        knows.epochs.push(epoch_of(epoch, sink.view().end));
-        sink.acknowledge(knows.epochs.clone()).await?;
-        knows.visible.push(write(sink, epoch, Kind::EpochStart, 0, always()).await?);
+        expected.epochs.push(epoch_of(epoch, sink.view().end));
+        sink.acknowledge(expected.epochs.clone()).await?;
+        expected.visible.push(write(sink, epoch, BatchKind::EpochStart, 0, always_valid()).await?);
         for minute in 0..4 {
             let minute = epoch * 10 + minute;
-            knows.visible.push(write(sink, epoch, Kind::Data, minute, always()).await?);
+            expected
+                .visible
+                .push(write(sink, epoch, BatchKind::Data, minute, always_valid()).await?);
         }
-        match write(sink, epoch, Kind::Data, 800 + epoch, lives_for(1)).await {
-            Err(SinkError::Late { .. }) => knows.forked += 1,
+        match write(sink, epoch, BatchKind::Data, 800 + epoch, valid_for_checks(1)).await {
+            Err(SinkError::Late { .. }) => expected.forked += 1,
             Err(error) => return Err(error),
             Ok(_) => {}
         }
@@ -100,14 +103,18 @@ async fn run(sink: &Sink, knows: &mut Knows) -> Result<(), SinkError> {
     Ok(())
 }
 
-async fn check(disk: &SimDisk, knows: &Knows) -> Result<(), Wrong> {
-    let lost = |what: String| Err(Wrong::Lost(what));
-    let (sink, candles) = open(disk).map_err(|error| Wrong::Refused(chain(&error)))?;
+async fn check(disk: &SimDisk, expected: &SinkProgress) -> Result<(), RecoveryError> {
+    let lost = |what: String| Err(RecoveryError::Lost(what));
+    let (sink, candles) =
+        open(disk).map_err(|error| RecoveryError::Refused(format_error_chain(&error)))?;
     super::part::ensure_undamaged(sink.findings())?;
-    let failed = |error: SinkError| Wrong::Lost(chain(&error));
+    let failed = |error: SinkError| RecoveryError::Lost(format_error_chain(&error));
     let view = sink.view();
-    if view.highest < knows.highest {
-        return lost(format!("highest token {}, {} was sealed", view.highest, knows.highest));
+    if view.highest_token < expected.highest {
+        return lost(format!(
+            "highest token {}, {} was sealed",
+            view.highest_token, expected.highest
+        ));
     }
     let records = sink.read(Position::START, usize::MAX).await.map_err(failed)?;
     let mut end = Position::START;
@@ -116,56 +123,57 @@ async fn check(disk: &SimDisk, knows: &Knows) -> Result<(), Wrong> {
         end = position_after(end, &record);
         chain.push(end);
     }
-    if !chain.starts_with(&knows.visible) {
-        let (has, had) = (chain.len(), knows.visible.len());
+    if !chain.starts_with(&expected.visible) {
+        let (has, had) = (chain.len(), expected.visible.len());
         return lost(format!("{has} records are in the chain, {had} were visible"));
     }
     let rows: u64 = view.forks.iter().map(|fork| fork.rows).sum();
-    if rows < knows.forked {
-        return lost(format!("{rows} rows are in forks, {} were kept", knows.forked));
+    if rows < expected.forked {
+        return lost(format!("{rows} rows are in forks, {} were kept", expected.forked));
     }
-    let stored = candles.ask(|store| Ok(store.position())).await;
-    let stored = stored.map_err(|error| Wrong::Lost(error.to_string()))?;
+    let stored = candles.query(|store| Ok(store.position())).await;
+    let stored = stored.map_err(|error| RecoveryError::Lost(error.to_string()))?;
     if stored != view.end {
         return lost(format!("the store is at {}, the chain at {}", stored.seq, view.end.seq));
     }
     // A new seal must fence the previous holder, and the new holder must be able to write.
-    let next = token(view.highest.epoch + 1);
+    let next = token(view.highest_token.epoch + 1);
     sink.seal(next).await.map_err(failed)?;
     if let Some(epoch) = next.epoch.checked_sub(1).filter(|epoch| *epoch > 0) {
-        let old = write(&sink, epoch, Kind::Data, 700, always()).await;
+        let old = write(&sink, epoch, BatchKind::Data, 700, always_valid()).await;
         if !matches!(old, Err(SinkError::Fenced { .. })) {
             return lost(format!("a sealed token was not rejected: {:?}", old.map(|p| p.seq)));
         }
     }
-    let mut epochs = knows.epochs.clone();
+    let mut epochs = expected.epochs.clone();
     let start = sink.view().end;
     epochs.push(epoch_of(next.epoch, start));
     sink.acknowledge(epochs).await.map_err(failed)?;
-    write(&sink, next.epoch, Kind::EpochStart, 0, always()).await.map_err(failed)?;
+    write(&sink, next.epoch, BatchKind::EpochStart, 0, always_valid()).await.map_err(failed)?;
     Ok(())
 }
 
 async fn write(
     sink: &Sink,
     epoch: u64,
-    kind: Kind,
+    kind: BatchKind,
     minute: u64,
-    lives: LeaseCheck,
+    lease_check: LeaseCheck,
 ) -> Result<Position, SinkError> {
-    let rows = if kind == Kind::Data { vec![row(minute)] } else { Vec::new() };
+    let rows = if kind == BatchKind::Data { vec![row(minute)] } else { Vec::new() };
     let make = move |prev: Position| {
         let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
         let (opened_at, sealed_at) = (WallTime(1), WallTime(1000 + prev.seq));
         let watermark = WallTime(900);
         let token = token(epoch);
-        let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
-        Batch { header, proofs: Vec::new(), rows }
+        let header =
+            BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
+        CandleBatch { header, proofs: Vec::new(), rows }
     };
-    sink.write(token(epoch), make, lives).await.map(|entry| entry.position)
+    sink.write(token(epoch), make, lease_check).await.map(|entry| entry.position)
 }
 
-fn open(disk: &SimDisk) -> Result<(Sink, Candles), OpenError> {
+fn open(disk: &SimDisk) -> Result<(Sink, CandleStoreHandle), SinkOpenError> {
     let platform = Platform {
         clock: Arc::new(ManualClock::new(WallTime(1_000_000))),
         random: Arc::new(SeededRandom::new(1)),
@@ -173,16 +181,16 @@ fn open(disk: &SimDisk) -> Result<(Sink, Candles), OpenError> {
         disk: Arc::new(disk.clone()),
     };
     let scope = ScopeId::new(Tier::Warm, "global");
-    let candles = Candles::open(&platform.spawn, None)
-        .map_err(|source| OpenError::Store { scope: scope.clone(), source })?;
-    let place = SinkLocation {
+    let candles = CandleStoreHandle::open(&platform.spawn, None)
+        .map_err(|source| SinkOpenError::Store { scope: scope.clone(), source })?;
+    let place = SinkConfig {
         dir: Path::new("sink"),
         store: candles.store(),
-        check: batch::check,
+        validate_record: batch::check,
         owner: Owner([7; 16]),
         segment_bytes: SEGMENT_BYTES,
     };
-    let driver = Driver::Task {
+    let driver = WriterMode::Task {
         spawn: Arc::new(TokioSpawn),
         sync_delay: Arc::new(|| Duration::from_millis(1)),
     };
@@ -199,12 +207,12 @@ fn epoch_of(epoch: u64, start: Position) -> Epoch {
     Epoch { token: token(epoch), region, start, at, promotion: None }
 }
 
-fn always() -> LeaseCheck {
+fn always_valid() -> LeaseCheck {
     Arc::new(|| true)
 }
 
 /// Returns a lease check that passes `checks` times and then fails.
-fn lives_for(checks: u32) -> LeaseCheck {
+fn valid_for_checks(checks: u32) -> LeaseCheck {
     let left = AtomicU32::new(checks);
     Arc::new(move || {
         left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok()

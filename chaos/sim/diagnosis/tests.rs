@@ -5,20 +5,20 @@ use crate::{Options, Theme, run as run_seed};
 
 /// Runs three labels. `.ci/full detection` runs all of them, 50 times each.
 #[test]
-fn labels_are_called_by_their_names() {
-    let mut confusion = Confusion::default();
+fn injected_faults_are_diagnosed_correctly() {
+    let mut confusion = ConfusionMatrix::default();
     for seed in 2000..2003 {
         let label = Label::of(seed);
         let outcome =
             run_seed(seed, Options { theme: Some(Theme::Label(label)), ..Options::default() });
         assert!(outcome.violations.is_empty(), "{label} {seed}: {:?}", outcome.violations);
-        confusion.add(&outcome.called.expect("a diagnosis run has a result"));
+        confusion.add(&outcome.diagnosis.expect("a diagnosis run has a result"));
     }
-    assert_eq!(confusion.right, confusion.runs, "\n{confusion}");
+    assert_eq!(confusion.correct, confusion.runs, "\n{confusion}");
 }
 
 #[test]
-fn the_held_out_list_has_each_label_as_often() {
+fn held_out_list_has_fifty_seeds_per_label() {
     let mut counts: BTreeMap<Label, u64> = BTreeMap::new();
     let mut seeds = std::collections::BTreeSet::new();
     for (seed, label) in held_out() {
@@ -30,13 +30,18 @@ fn the_held_out_list_has_each_label_as_often() {
 }
 
 #[test]
-fn a_right_class_of_the_wrong_region_is_wrong() {
-    let called = |class, right| Called { label: Label::SlowDisk, class, right, after: None };
-    let mut confusion = Confusion::default();
+fn correct_class_in_wrong_region_counts_as_misdiagnosis() {
+    let called = |class, is_correct| DiagnosisResult {
+        label: Label::SlowDisk,
+        class,
+        is_correct,
+        time_to_detect: None,
+    };
+    let mut confusion = ConfusionMatrix::default();
     confusion.add(&called("slow_disk", true));
     confusion.add(&called("slow_disk", false));
     confusion.add(&called("overloaded", false));
-    assert_eq!((confusion.right, confusion.runs, confusion.right_permille()), (1, 3, 333));
+    assert_eq!((confusion.correct, confusion.runs, confusion.correct_permille()), (1, 3, 333));
     let row = confusion.to_string();
     assert!(row.contains("| `slow_disk` | 3 | 1 | overloaded 1, slow_disk* 1 |"), "{row}");
 }

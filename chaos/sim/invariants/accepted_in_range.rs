@@ -1,7 +1,7 @@
 //! Invariant: the accepted ranges of two tokens never overlap. A sink that knows of a later epoch accepts no record of
 //! an older token beyond that epoch's start, whatever the record's source.
 
-use super::{Event, Invariant, Once};
+use super::{Event, FirstApply, Invariant};
 use cryptorun_core::model::scope::{Epoch, ScopeId};
 use cryptorun_core::types::token::Token;
 use cryptorun_worker::storage::fenced_log::fence::SinkView;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 pub struct AcceptedInRange {
     scope: ScopeId,
-    once: Once,
+    first_apply: FirstApply,
     epochs: Vec<Epoch>,
     /// Each sink's last observed highest token and end sequence number, by worker and process lifetime.
     known: BTreeMap<(u64, u64), (Token, u64)>,
@@ -18,15 +18,15 @@ pub struct AcceptedInRange {
 
 impl AcceptedInRange {
     pub fn new(scope: ScopeId) -> Self {
-        let (once, epochs, known) = Default::default();
-        Self { scope, once, epochs, known }
+        let (first_apply, epochs, known) = Default::default();
+        Self { scope, first_apply, epochs, known }
     }
 
     /// Returns a later epoch, no newer than `known_token`, whose start the sink's last record lies beyond.
-    fn beyond(&self, view: &SinkView, knew: Token) -> Option<&Epoch> {
+    fn overlapped_epoch(&self, view: &SinkView, known_token: Token) -> Option<&Epoch> {
         let last = view.last?;
         self.epochs.iter().find(|epoch| {
-            last.token < epoch.token && epoch.token <= knew && view.end.seq > epoch.start.seq
+            last.token < epoch.token && epoch.token <= known_token && view.end.seq > epoch.start.seq
         })
     }
 }
@@ -40,9 +40,9 @@ impl Invariant for AcceptedInRange {
         Some(&self.scope)
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 if let Some(scope) = seen.machine.scopes().get(&self.scope)
                     && self.epochs.len() != scope.history.len()
                 {
@@ -50,15 +50,16 @@ impl Invariant for AcceptedInRange {
                 }
                 Ok(())
             }
-            Event::Sink { worker, life, view } => {
-                let seen = (view.highest, view.end.seq);
-                let Some((knew, ended)) = self.known.insert((*worker, *life), seen) else {
+            Event::Sink { worker, lifetime_id, view } => {
+                let seen = (view.highest_token, view.end.seq);
+                let Some((known_token, ended)) = self.known.insert((*worker, *lifetime_id), seen)
+                else {
                     return Ok(());
                 };
                 if view.end.seq <= ended {
                     return Ok(()); // The chain was truncated or has not grown.
                 }
-                match self.beyond(view, knew) {
+                match self.overlapped_epoch(view, known_token) {
                     None => Ok(()),
                     Some(epoch) => Err(format!(
                         "{worker} knew of {} and took {} under {}; that epoch starts after {}",

@@ -12,7 +12,7 @@ pub struct AnswersKept {
     /// The highest acknowledged index.
     acknowledged: u64,
     /// The index that each node last applied or installed.
-    reached: BTreeMap<u64, u64>,
+    last_applied: BTreeMap<u64, u64>,
 }
 
 impl Invariant for AnswersKept {
@@ -20,12 +20,12 @@ impl Invariant for AnswersKept {
         "answers_kept"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Applied { node, seen } => {
                 let entry = entry_of(seen).cloned();
                 let index = seen.log_id.index;
-                self.reached.insert(*node, index);
+                self.last_applied.insert(*node, index);
                 match self.applied.get(&index) {
                     Some(known) if *known != entry => {
                         Err(format!("index {index} was {known:?} and is {entry:?}"))
@@ -38,25 +38,25 @@ impl Invariant for AnswersKept {
                 }
             }
             Event::Installed { node, index, .. } => {
-                self.reached.insert(*node, *index);
+                self.last_applied.insert(*node, *index);
                 Ok(())
             }
-            Event::Acknowledged { command, keyed, done } => {
-                self.acknowledged = self.acknowledged.max(done.index);
-                match self.applied.get(&done.index) {
+            Event::Acknowledged { command, keyed, committed } => {
+                self.acknowledged = self.acknowledged.max(committed.index);
+                match self.applied.get(&committed.index) {
                     Some(Some(entry))
                         if entry.command == **command
                             && entry.request.is_some() == *keyed
-                            && (*keyed || entry.stamp == done.stamp) =>
+                            && (*keyed || entry.stamp == committed.stamp) =>
                     {
                         Ok(())
                     }
-                    other => Err(format!("acknowledged {} holds {other:?}", done.index)),
+                    other => Err(format!("acknowledged {} holds {other:?}", committed.index)),
                 }
             }
             // Renewals continue during the final checks, so use the node that is furthest ahead.
             Event::End { .. } => {
-                let reached = self.reached.values().max().copied().unwrap_or(0);
+                let reached = self.last_applied.values().max().copied().unwrap_or(0);
                 if reached >= self.acknowledged {
                     return Ok(());
                 }

@@ -1,7 +1,7 @@
 //! Invariant: every reservation, grant, request, approval and promotion outcome has an audit entry, and the audit hash
 //! chain is valid after every log entry.
 
-use super::{Event, Invariant, Once};
+use super::{Event, FirstApply, Invariant};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::verify;
 use cryptorun_core::model::promotion::State;
@@ -15,14 +15,14 @@ type Counts = BTreeMap<&'static str, u64>;
 
 #[derive(Default)]
 pub struct AuditChain {
-    once: Once,
+    first_apply: FirstApply,
     end: Position,
-    before: Counts,
+    previous_counts: Counts,
     /// The number of audit entries seen, by action.
-    told: BTreeMap<String, u64>,
+    entry_counts: BTreeMap<String, u64>,
 }
 
-fn happened(machine: &Machine) -> Counts {
+fn expected_counts(machine: &Machine) -> Counts {
     let mut counts = Counts::new();
     for scope in machine.scopes().values() {
         *counts.entry("grant").or_default() +=
@@ -53,9 +53,9 @@ impl Invariant for AuditChain {
         "audit_chain"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.once.is_new(seen) {
+        if !self.first_apply.is_new(seen) {
             return Ok(());
         }
         let machine = seen.machine;
@@ -67,19 +67,19 @@ impl Invariant for AuditChain {
             return Err(format!("entries end at {reached}, the head says otherwise"));
         }
         for entry in &new {
-            *self.told.entry(entry.action.clone()).or_default() += 1;
+            *self.entry_counts.entry(entry.action.clone()).or_default() += 1;
         }
-        let now = happened(machine);
-        if now == self.before {
+        let now = expected_counts(machine);
+        if now == self.previous_counts {
             return Ok(());
         }
-        for (word, count) in &now {
-            let before = self.before.get(word).copied().unwrap_or(0);
-            if *count > before && !new.iter().any(|entry| entry.action == *word) {
-                return Err(format!("{word}: {before} became {count} without an entry"));
+        for (action, count) in &now {
+            let before = self.previous_counts.get(action).copied().unwrap_or(0);
+            if *count > before && !new.iter().any(|entry| entry.action == *action) {
+                return Err(format!("{action}: {before} became {count} without an entry"));
             }
         }
-        self.before = now;
+        self.previous_counts = now;
         Ok(())
     }
 }

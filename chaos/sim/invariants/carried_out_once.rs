@@ -1,14 +1,14 @@
 //! Invariant: a command with an idempotency key is executed once. A retry with the same key adds no audit entry.
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use cryptorun_core::model::record::RequestKey;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[derive(Default)]
 pub struct CarriedOutOnce {
-    once: Once,
-    asked: BTreeSet<RequestKey>,
+    first_apply: FirstApply,
+    seen_keys: BTreeSet<RequestKey>,
 }
 
 impl Invariant for CarriedOutOnce {
@@ -16,14 +16,14 @@ impl Invariant for CarriedOutOnce {
         "carried_out_once"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.once.is_new(seen) {
+        if !self.first_apply.is_new(seen) {
             return Ok(());
         }
         let Some(entry) = entry_of(seen) else { return Ok(()) };
         let Some(key) = &entry.request else { return Ok(()) };
-        if self.asked.insert(key.clone()) {
+        if self.seen_keys.insert(key.clone()) {
             return Ok(());
         }
         // Expiries that are audited at the same index have another actor, and are not caused by the retry.

@@ -1,7 +1,7 @@
 //! Invariant: a fork merge accounts for every row of its forks, and merging the same forks again finds no missing
 //! trade.
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::model::scope::ScopeId;
@@ -12,12 +12,12 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct Conservation {
-    once: Once,
+    first_apply: FirstApply,
     /// The number of rows in the forks of each merge order, by order id.
-    ordered: BTreeMap<u64, u64>,
+    rows_by_order: BTreeMap<u64, u64>,
     /// The order id, fork digest and token of each scope's last merge. The token matters because a later holder may
     /// lack the merged rows.
-    settled: BTreeMap<ScopeId, (u64, Hash, Token)>,
+    last_merge: BTreeMap<ScopeId, (u64, Hash, Token)>,
 }
 
 impl Invariant for Conservation {
@@ -25,9 +25,11 @@ impl Invariant for Conservation {
         "conservation"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
-        let Some(entry) = entry_of(seen).filter(|_| self.once.is_new(seen)) else { return Ok(()) };
+        let Some(entry) = entry_of(seen).filter(|_| self.first_apply.is_new(seen)) else {
+            return Ok(());
+        };
         let machine = seen.machine;
         for (id, known) in machine.reconciliations() {
             let Some(scope) = machine.scopes().get(id) else { continue };
@@ -35,15 +37,15 @@ impl Invariant for Conservation {
             if matches!(entry.command, Command::Reconcile(_)) && order.id == seen.log_id.index {
                 let forks = machine.forks(scope);
                 let rows = forks.values().flatten().map(|fork| fork.rows).sum();
-                self.ordered.insert(order.id, rows);
+                self.rows_by_order.insert(order.id, rows);
             }
             let Some((End::Settled { fates, trades, .. }, _)) = ended else { continue };
             let token = scope.epoch().map(|epoch| epoch.token).unwrap_or_default();
-            let before = self.settled.insert(id.clone(), (order.id, order.forks, token));
+            let before = self.last_merge.insert(id.clone(), (order.id, order.forks, token));
             if before.is_some_and(|(settled, ..)| settled == order.id) {
                 continue;
             }
-            let rows = self.ordered.get(&order.id).copied().unwrap_or_default();
+            let rows = self.rows_by_order.get(&order.id).copied().unwrap_or_default();
             if fates.rows() != rows {
                 return Err(format!(
                     "{rows} rows were cut off from {id}, and {fates} came of them"

@@ -7,7 +7,7 @@
 
 use crate::cluster::{cold, warm};
 use crate::market::{self, MINUTE_US};
-use crate::reader::served::Served;
+use crate::reader::served::ServedCompleteness;
 use crate::reader::{Reader, SourceIds, Tables, minute};
 use crate::worker::WorkerHandle;
 use crate::world::World;
@@ -32,21 +32,21 @@ const REPAIRED_WITHIN: Duration = Duration::from_secs(240);
 pub(crate) async fn watch(world: Arc<World>, worker: WorkerHandle) {
     let mut reader = Reader::new(world.clone(), worker);
     let mut samples_behind = 0;
-    let why = loop {
+    let reason = loop {
         sleep(SAMPLE_INTERVAL).await;
         let sample = match Sample::take(&mut reader).await {
             Ok(sample) => sample,
-            Err(why) => break why,
+            Err(reason) => break reason,
         };
         match sample.overstated() {
             None => samples_behind = 0,
             Some((Tier::Cold, _)) if samples_behind < TABLE_SAMPLES_BEHIND_MAX => {
                 samples_behind += 1
             }
-            Some((_, why)) => break why,
+            Some((_, reason)) => break reason,
         }
     };
-    world.violation(format!("data_complete: {}: {why}", reader.worker.end));
+    world.violation(format!("data_complete: {}: {reason}", reader.worker.address));
 }
 
 /// Waits until every region has all trades up to the present that are still available anywhere.
@@ -55,28 +55,28 @@ pub(crate) async fn after_healing(world: &Arc<World>) {
     let workers: Vec<WorkerHandle> = world.state().workers.values().cloned().collect();
     let mut readers: Vec<Reader> =
         workers.into_iter().map(|it| Reader::new(world.clone(), it)).collect();
-    while !world.is_bad() {
+    while !world.has_violation() {
         sleep(SAMPLE_INTERVAL).await;
-        match find_lack(world, &mut readers, until_us).await {
+        match find_missing_data(world, &mut readers, until_us).await {
             Ok(None) => return,
             Ok(Some(_)) if world.now() < deadline => {}
-            Ok(Some(why)) => {
-                world.violation(format!("data_repaired: {REPAIRED_WITHIN:?} after healing, {why}"))
-            }
-            Err(why) => world.violation(format!("data_complete: {why}")),
+            Ok(Some(reason)) => world
+                .violation(format!("data_repaired: {REPAIRED_WITHIN:?} after healing, {reason}")),
+            Err(reason) => world.violation(format!("data_complete: {reason}")),
         }
     }
 }
 
-async fn find_lack(
+async fn find_missing_data(
     world: &World,
     readers: &mut [Reader],
     until_us: u64,
 ) -> Result<Option<String>, String> {
     let mut samples = BTreeMap::new();
     for reader in readers {
-        let end = reader.worker.end;
-        samples.insert(end, Sample::take(reader).await.map_err(|why| format!("{end}: {why}"))?);
+        let end = reader.worker.address;
+        samples
+            .insert(end, Sample::take(reader).await.map_err(|reason| format!("{end}: {reason}"))?);
     }
     for source in market::sources() {
         let mut available = IdSet::new();
@@ -91,7 +91,7 @@ async fn find_lack(
         let expected =
             available.within(&IdSet::span(first, market::last_id(&source, until_us).max(first)));
         for (end, sample) in &samples {
-            if let Some(lack) = sample.lack(&source, &expected, until_us) {
+            if let Some(lack) = sample.describe_missing(&source, &expected, until_us) {
                 return Ok(Some(format!("{end}: {source}: {lack}")));
             }
         }
@@ -109,7 +109,7 @@ struct Sample {
     counted: SourceIds,
     tables: Tables,
     unreplicated: SourceIds,
-    served: BTreeMap<Source, Served>,
+    served: BTreeMap<Source, ServedCompleteness>,
 }
 
 impl Sample {
@@ -162,7 +162,7 @@ impl Sample {
     }
 
     /// Describes the first way in which the worker still lacks a source's `expected` trades.
-    fn lack(&self, source: &Source, expected: &IdSet, until_us: u64) -> Option<String> {
+    fn describe_missing(&self, source: &Source, expected: &IdSet, until_us: u64) -> Option<String> {
         if let Some(path) = self.tables.damaged.first() {
             return Some(format!("{} is not repaired", path.display()));
         }
@@ -184,7 +184,7 @@ impl Sample {
                 ));
             }
         }
-        let Served { proven_to, incomplete_us } = self.served.get(source)?;
+        let ServedCompleteness { proven_to, incomplete_us } = self.served.get(source)?;
         if proven_to.is_none_or(|at| at.0 * 1000 < until_us) {
             return Some(format!("its candles are proven only to {proven_to:?}"));
         }

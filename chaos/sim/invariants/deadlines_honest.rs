@@ -12,7 +12,7 @@ pub struct DeadlinesHonest {
     /// The session, sequence number and first send time of each worker's newest renewal.
     sent: BTreeMap<u64, (String, u64, Duration)>,
     /// How long a holder may act after sending a renewal, under the cluster's initial timing.
-    span: Option<Duration>,
+    holder_span: Option<Duration>,
 }
 
 impl Invariant for DeadlinesHonest {
@@ -20,11 +20,11 @@ impl Invariant for DeadlinesHonest {
         "deadlines_honest"
     }
 
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Applied { seen, .. } if self.span.is_none() => {
+            Event::Applied { seen, .. } if self.holder_span.is_none() => {
                 let timing = seen.machine.timing();
-                self.span = timing.map(|timing| timing.holder_span().to_duration());
+                self.holder_span = timing.map(|timing| timing.holder_span().to_duration());
                 Ok(())
             }
             Event::RenewalSent { worker, session, seq } => {
@@ -36,7 +36,7 @@ impl Invariant for DeadlinesHonest {
             }
             Event::Holds { worker, token, until } => {
                 let Some((_, seq, sent)) = self.sent.get(worker) else { return Ok(()) };
-                let Some(span) = self.span else { return Ok(()) };
+                let Some(span) = self.holder_span else { return Ok(()) };
                 // Allow for a holder's clock that is slow within the tolerance, and for changes of its rate.
                 let latest = *sent + span + span / 100 + Duration::from_millis(30);
                 if *until <= latest {

@@ -1,7 +1,7 @@
 //! Invariant: a worker never returns to an older directive. The revision that it reports never decreases within a
 //! session.
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use crate::cluster::warm;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::session::SessionKey;
@@ -10,9 +10,9 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct DirectivesNewest {
-    once: Once,
+    first_apply: FirstApply,
     /// The sequence number and directive revision of each session's newest renewal.
-    obeyed: BTreeMap<SessionKey, (u64, u64)>,
+    last_reported: BTreeMap<SessionKey, (u64, u64)>,
 }
 
 impl Invariant for DirectivesNewest {
@@ -20,16 +20,16 @@ impl Invariant for DirectivesNewest {
         "directives_newest"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.once.is_new(seen) {
+        if !self.first_apply.is_new(seen) {
             return Ok(());
         }
         let Some(Command::Renew(renew)) = entry_of(seen).map(|entry| &entry.command) else {
             return Ok(());
         };
         let Some(report) = renew.report.scopes.get(&warm()) else { return Ok(()) };
-        let known = self.obeyed.entry(renew.session.clone()).or_default();
+        let known = self.last_reported.entry(renew.session.clone()).or_default();
         if renew.seq <= known.0 {
             return Ok(()); // A retried or older renewal.
         }

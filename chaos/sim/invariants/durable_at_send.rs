@@ -3,7 +3,7 @@
 
 use crate::world::World;
 use cryptorun_platform::disk::{Disk, Keep};
-use cryptorun_platform::segments::Driver;
+use cryptorun_platform::segments::WriterMode;
 use cryptorun_platform::spawn::TokioSpawn;
 use cryptorun_raft::probe::{self, DurabilityClaim};
 use std::path::Path;
@@ -33,11 +33,11 @@ pub(crate) async fn kept(
     let image = world.state().nodes.get(&node).map(|node| node.disk.copy())?;
     image.crash(Keep::Nothing);
     let image: Arc<dyn Disk> = Arc::new(image.restarted());
-    let driver = Driver::Task {
+    let driver = WriterMode::Task {
         spawn: Arc::new(TokioSpawn),
         sync_delay: Arc::new(|| Duration::from_millis(1)),
     };
     let owner = crate::node::settings(node).owner();
-    let kept = probe::is_kept(promise, image, Path::new("n"), owner, driver).await;
+    let kept = probe::is_claim_durable(promise, image, Path::new("n"), owner, driver).await;
     Some(kept.map_err(|error| error.to_string()))
 }

@@ -1,8 +1,8 @@
 //! Invariant: a sink's highest token never decreases, even across crashes. The end that a sink reports for a seal is
 //! final until the grant, except for the tail that the promotion's target fetches.
 
-use super::{Event, Invariant, Once};
-use crate::network::place;
+use super::{Event, FirstApply, Invariant};
+use crate::network::region_id_of;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 pub struct FenceHolds {
     scope: ScopeId,
-    once: Once,
+    first_apply: FirstApply,
     highest: BTreeMap<u64, Token>,
     /// The token and end position of each sink's latest seal.
     sealed: BTreeMap<u64, (Token, Position)>,
@@ -24,8 +24,8 @@ pub struct FenceHolds {
 
 impl FenceHolds {
     pub fn new(scope: ScopeId) -> Self {
-        let (once, highest, sealed, granted, fetches) = Default::default();
-        Self { scope, once, highest, sealed, granted, fetches }
+        let (first_apply, highest, sealed, granted, fetches) = Default::default();
+        Self { scope, first_apply, highest, sealed, granted, fetches }
     }
 }
 
@@ -38,9 +38,9 @@ impl Invariant for FenceHolds {
         Some(&self.scope)
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 let Some(scope) = seen.machine.scopes().get(&self.scope) else { return Ok(()) };
                 self.granted = scope.epoch().map_or(Token::NONE, |epoch| epoch.token);
                 if let Some(r) = &scope.reservation {
@@ -56,13 +56,13 @@ impl Invariant for FenceHolds {
             }
             Event::Sink { worker, view, .. } => {
                 let known = self.highest.entry(*worker).or_insert(Token::NONE);
-                if view.highest < *known {
+                if view.highest_token < *known {
                     return Err(format!(
                         "{worker} forgot {known}: its highest token is {} now",
-                        view.highest
+                        view.highest_token
                     ));
                 }
-                *known = view.highest;
+                *known = view.highest_token;
                 if let Some(sealed) = view.sealed {
                     let first = self.sealed.entry(*worker).or_insert((sealed.token, sealed.end));
                     if first.0 != sealed.token {
@@ -73,7 +73,7 @@ impl Invariant for FenceHolds {
                 if token <= self.granted || view.end.seq <= end.seq {
                     return Ok(());
                 }
-                let own = RegionName::from(crate::cluster::region(place(*worker)));
+                let own = RegionName::from(crate::cluster::region(region_id_of(*worker)));
                 let fetched =
                     self.fetches.get(&(token, own)).is_some_and(|to| view.end.seq <= to.seq);
                 if fetched {

@@ -1,9 +1,9 @@
 //! Invariant: before a grant, enough sinks reject lower tokens, and the new epoch starts no earlier than the end of any
 //! sink whose seal was counted. Seals are observed at the sinks, not taken from their reports.
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use crate::cluster::region;
-use crate::network::place;
+use crate::network::region_id_of;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 pub struct GrantsSealed {
     scope: ScopeId,
-    once: Once,
+    first_apply: FirstApply,
     /// Each sink's end position at the time it was sealed, by token and worker.
     sealed: BTreeMap<(Token, u64), Position>,
     /// Seals of a disk that was wiped since. Each counts until the new disk is sealed under the same token.
@@ -24,8 +24,8 @@ pub struct GrantsSealed {
 
 impl GrantsSealed {
     pub fn new(scope: ScopeId) -> Self {
-        let (once, sealed, wiped, granted, counted) = Default::default();
-        Self { scope, once, sealed, wiped, granted, counted }
+        let (first_apply, sealed, wiped, granted, counted) = Default::default();
+        Self { scope, first_apply, sealed, wiped, granted, counted }
     }
 }
 
@@ -38,11 +38,11 @@ impl Invariant for GrantsSealed {
         Some(&self.scope)
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Sink { worker, view, .. } => {
                 if let Some(sealed) = view.sealed
-                    && view.highest >= sealed.token
+                    && view.highest_token >= sealed.token
                 {
                     let key = (sealed.token, *worker);
                     if self.wiped.remove(&key) {
@@ -56,7 +56,7 @@ impl Invariant for GrantsSealed {
                 self.wiped.extend(self.sealed.keys().filter(|(_, of)| of == worker));
                 Ok(())
             }
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 let Some(scope) = seen.machine.scopes().get(&self.scope) else { return Ok(()) };
                 let counted = std::mem::take(&mut self.counted);
                 if let Some(r) = &scope.reservation {
@@ -79,15 +79,18 @@ impl Invariant for GrantsSealed {
                         epoch.token, epoch.region
                     ));
                 }
-                if !ends.iter().any(|(worker, _)| region(place(*worker)) == epoch.region.as_str()) {
+                if !ends
+                    .iter()
+                    .any(|(worker, _)| region(region_id_of(*worker)) == epoch.region.as_str())
+                {
                     return Err(format!("{}: the candidate's own sink is not sealed", epoch.token));
                 }
                 // A seal that was reported too late is not counted, and that sink's extra records become a fork.
-                let went_by = |worker: u64| {
-                    counted.0 == epoch.token && counted.1.contains(region(place(worker)))
+                let was_counted = |worker: u64| {
+                    counted.0 == epoch.token && counted.1.contains(region(region_id_of(worker)))
                 };
                 let beyond = ends.iter().find(|(worker, end)| {
-                    epoch.promotion.is_some() && went_by(*worker) && end.seq > epoch.start.seq
+                    epoch.promotion.is_some() && was_counted(*worker) && end.seq > epoch.start.seq
                 });
                 match beyond {
                     Some((worker, end)) => Err(format!(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct HashesAgree {
-    at: BTreeMap<u64, (u64, Hash)>,
+    by_index: BTreeMap<u64, (u64, Hash)>,
 }
 
 impl Invariant for HashesAgree {
@@ -16,13 +16,13 @@ impl Invariant for HashesAgree {
         "hashes_agree"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         let (node, index, hash) = match event {
             Event::Applied { node, seen } => (*node, seen.log_id.index, seen.hash),
             Event::Installed { node, index, hash } => (*node, *index, *hash),
             _ => return Ok(()),
         };
-        let (first, known) = *self.at.entry(index).or_insert((node, hash));
+        let (first, known) = *self.by_index.entry(index).or_insert((node, hash));
         if known == hash {
             return Ok(());
         }

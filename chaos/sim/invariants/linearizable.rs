@@ -5,18 +5,18 @@
 //! by its index, and a read returns the value as of its index. The second ([`wgl`]) searches for a valid order without
 //! using any index.
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use crate::cluster::REGISTERS;
 use crate::tally::Tally;
 use cryptorun_core::model::command::Command;
-use cryptorun_linearizability::history::{Operation, What};
+use cryptorun_linearizability::history::{Operation, OperationKind};
 use cryptorun_linearizability::wgl::{self, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Default)]
 pub struct Linearizable {
-    once: Once,
+    first_apply: FirstApply,
     /// Each register's values, by the index at which they took effect.
     values: [BTreeMap<u64, Option<String>>; 3],
     /// The value of every write entry, including retries, by index.
@@ -28,13 +28,13 @@ pub struct Linearizable {
 }
 
 impl Linearizable {
-    fn witness(&self, operation: &Operation) -> Result<(), String> {
+    fn check_at_index(&self, operation: &Operation) -> Result<(), String> {
         let (Some(index), values) = (operation.index, &self.values[operation.register]) else {
             return Ok(());
         };
-        match &operation.what {
+        match &operation.kind {
             // A retry with the same idempotency key is acknowledged at a later index than the original write.
-            What::Write { value } => {
+            OperationKind::Write { value } => {
                 let stood = values.range(..=index).any(|(_, stood)| stood.as_ref() == Some(value));
                 match self.writes.get(&index) {
                     Some(written) if written == value && stood => Ok(()),
@@ -43,7 +43,7 @@ impl Linearizable {
                     )),
                 }
             }
-            What::Read { value } => {
+            OperationKind::Read { value } => {
                 let stood = values.range(..=index).next_back().and_then(|(_, value)| value.clone());
                 if stood == *value {
                     return Ok(());
@@ -59,9 +59,9 @@ impl Invariant for Linearizable {
         "linearizable"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 if let Some(Command::Pause(pause)) = entry_of(seen).map(|entry| &entry.command) {
                     self.writes.insert(seen.log_id.index, pause.reason.clone());
                 }
@@ -81,7 +81,7 @@ impl Invariant for Linearizable {
             }
             Event::Operation { operation } => {
                 self.history[operation.register].push((*operation).clone());
-                self.witness(operation)
+                self.check_at_index(operation)
             }
             Event::Denied { value } => {
                 self.denied.insert((*value).to_owned());
@@ -97,7 +97,7 @@ impl Invariant for Linearizable {
                 for (n, history) in self.history.iter().enumerate() {
                     match wgl::check(history) {
                         Verdict::Linearizable => {}
-                        Verdict::Not => {
+                        Verdict::NotLinearizable => {
                             return Err(format!("register {n}: no order explains {history:?}"));
                         }
                         Verdict::GaveUp => self.gave_up += 1,
@@ -109,7 +109,7 @@ impl Invariant for Linearizable {
         }
     }
 
-    fn reached(&mut self, tally: &mut Tally) {
+    fn flush_tally(&mut self, tally: &mut Tally) {
         if self.gave_up > 0 {
             tally.add("checker_gave_up", std::mem::take(&mut self.gave_up));
         }

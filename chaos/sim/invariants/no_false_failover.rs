@@ -2,7 +2,7 @@
 //! or, for an emergency, if the holder has written nothing for the whole detection time. The controller does not mark a
 //! region as lost if its holder renewed during the detection time.
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use cryptorun_core::model::command::{Command, SetLink};
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::ScopeId;
@@ -20,17 +20,17 @@ const WRITE_RETRY: Duration = Duration::from_secs(1);
 
 pub struct NoFalseFailover {
     scope: ScopeId,
-    once: Once,
+    first_apply: FirstApply,
     promotions: usize,
     /// The write deadline of each worker that holds the lease.
-    holds: BTreeMap<u64, Duration>,
-    ends: BTreeMap<u64, End>,
+    deadlines: BTreeMap<u64, Duration>,
+    ends: BTreeMap<u64, SinkEnd>,
     /// The disks that have failed, each with the time of its recovery, if any.
     disks: BTreeMap<u64, Option<Duration>>,
 }
 
 /// A sink's end position and the times at which it changed, oldest first.
-struct End {
+struct SinkEnd {
     at: Position,
     changes: Vec<Duration>,
 }
@@ -44,51 +44,53 @@ impl Invariant for NoFalseFailover {
         Some(&self.scope)
     }
 
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Holds { worker, until, .. } => {
-                self.holds.insert(*worker, *until);
+                self.deadlines.insert(*worker, *until);
                 Ok(())
             }
             Event::Stopped { worker } | Event::Died { worker } => {
-                self.holds.remove(worker);
+                self.deadlines.remove(worker);
                 Ok(())
             }
-            Event::DiskFails { end } => {
-                self.disks.insert(*end, None);
+            Event::DiskFails { address } => {
+                self.disks.insert(*address, None);
                 Ok(())
             }
-            Event::DiskWorks { end } => {
-                self.disks.entry(*end).and_modify(|since| *since = since.or(Some(now)));
+            Event::DiskWorks { address } => {
+                self.disks.entry(*address).and_modify(|since| *since = since.or(Some(now)));
                 Ok(())
             }
             Event::Sink { worker, view, .. } => {
-                let first = || End { at: view.end, changes: vec![now] };
-                let end = self.ends.entry(*worker).or_insert_with(first);
-                if std::mem::replace(&mut end.at, view.end) != view.end {
-                    end.changes.push(now);
+                let first = || SinkEnd { at: view.end, changes: vec![now] };
+                let address = self.ends.entry(*worker).or_insert_with(first);
+                if std::mem::replace(&mut address.at, view.end) != view.end {
+                    address.changes.push(now);
                 }
                 Ok(())
             }
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 let count = seen.machine.promotions().len();
                 let grew = std::mem::replace(&mut self.promotions, count) < count;
                 let Some(entry) = entry_of(seen) else { return Ok(()) };
                 if entry.actor != Actor::Controller {
                     return Ok(());
                 }
-                let holder = self.holds.iter().find(|(_, until)| **until > now);
+                let holder = self.deadlines.iter().find(|(_, until)| **until > now);
                 let Some((worker, until)) = holder else { return Ok(()) };
                 match &entry.command {
-                    Command::RequestPromotion(asked) if asked.scope != self.scope => Ok(()),
-                    Command::RequestPromotion(asked)
-                        if asked.kind == Kind::Emergency && self.is_idle(*worker, now, seen) =>
+                    Command::RequestPromotion(request) if request.scope != self.scope => Ok(()),
+                    Command::RequestPromotion(request)
+                        if request.kind == Kind::Emergency && self.is_idle(*worker, now, seen) =>
                     {
                         Ok(())
                     }
                     Command::RequestPromotion(_) if self.is_read_only(*worker, now, seen) => Ok(()),
                     // The controller's switchovers follow from an approved region drain, which `people_agree` checks.
-                    Command::RequestPromotion(asked) if asked.kind == Kind::Switchover => Ok(()),
+                    Command::RequestPromotion(request) if request.kind == Kind::Switchover => {
+                        Ok(())
+                    }
                     Command::RequestPromotion(_) if grew => Err(format!(
                         "the controller asks for a promotion; {worker} may write until {until:?}"
                     )),
@@ -121,13 +123,13 @@ impl Invariant for NoFalseFailover {
 
 impl NoFalseFailover {
     pub fn new(scope: ScopeId) -> Self {
-        let (once, promotions, holds, ends, disks) = Default::default();
-        Self { scope, once, promotions, holds, ends, disks }
+        let (first_apply, promotions, deadlines, ends, disks) = Default::default();
+        Self { scope, first_apply, promotions, deadlines, ends, disks }
     }
 
     /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to report it.
     fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
-        let is_recent = |since| now < since + WRITE_RETRY + told_within(seen);
+        let is_recent = |since| now < since + WRITE_RETRY + max_report_delay(seen);
         self.disks.get(&worker).is_some_and(|works_since| works_since.is_none_or(is_recent))
     }
 
@@ -135,13 +137,15 @@ impl NoFalseFailover {
     /// for its last renewal to report it.
     fn is_idle(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let detection = seen.machine.limits().detection.to_duration();
-        let Some(End { changes, .. }) = self.ends.get(&worker) else { return true };
+        let Some(SinkEnd { changes, .. }) = self.ends.get(&worker) else { return true };
         let mut pauses = changes.iter().zip(changes.iter().skip(1).chain([&now]));
-        pauses.any(|(from, to)| *to - *from + SLACK > detection && now - *to <= told_within(seen))
+        pauses.any(|(from, to)| {
+            *to - *from + SLACK > detection && now - *to <= max_report_delay(seen)
+        })
     }
 }
 
 /// Returns the time within which a holder's renewal reports a change.
-fn told_within(seen: &AppliedEntry<'_>) -> Duration {
+fn max_report_delay(seen: &AppliedEntry<'_>) -> Duration {
     seen.machine.timing().map_or(Duration::ZERO, |timing| timing.ttl.to_duration())
 }

@@ -5,7 +5,7 @@
 //! Workers' deadlines are converted from their own clocks to true time. If clock rates exceed the tolerance, deadlines
 //! may overlap, and only writes are checked ([`super::visible_once`]).
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use crate::cluster::timing;
 use crate::tally::Tally;
 use cryptorun_core::model::command::Command;
@@ -21,36 +21,36 @@ const SLACK: Duration = Duration::from_millis(45);
 
 pub struct OneHolder {
     scope: ScopeId,
-    in_time: bool,
-    once: Once,
-    beliefs: BTreeMap<u64, (Token, Duration)>,
+    drift_bounded: bool,
+    first_apply: FirstApply,
+    deadlines: BTreeMap<u64, (Token, Duration)>,
     granted: Token,
     /// The token, holder and expiry of the lease, as of the previous entry.
     leases: BTreeMap<ScopeId, (Token, SessionKey, LogTime)>,
-    gap: Option<Duration>,
+    min_gap: Option<Duration>,
     /// The last holder stopped and released its lease, so the next grant needs no guard interval.
-    given_back: bool,
+    was_released: bool,
     /// The true time at which the cluster considers each token's lease expired, given the renewals so far.
-    runs_out: BTreeMap<Token, Duration>,
+    expiries: BTreeMap<Token, Duration>,
 }
 
 impl OneHolder {
-    pub fn new(scope: ScopeId, in_time: bool) -> Self {
+    pub fn new(scope: ScopeId, drift_bounded: bool) -> Self {
         Self {
             scope,
-            in_time,
-            once: Once::default(),
-            beliefs: BTreeMap::new(),
+            drift_bounded,
+            first_apply: FirstApply::default(),
+            deadlines: BTreeMap::new(),
             granted: Token::NONE,
             leases: BTreeMap::new(),
-            gap: None,
-            given_back: false,
-            runs_out: BTreeMap::new(),
+            min_gap: None,
+            was_released: false,
+            expiries: BTreeMap::new(),
         }
     }
 
     /// Checks that a live lease is ended only by its own holder.
-    fn replaced(
+    fn check_lease_change(
         &mut self,
         scope: &ScopeId,
         lease: Option<&Lease>,
@@ -68,7 +68,7 @@ impl OneHolder {
             Command::EndSession(it) => it.session == *holder,
             _ => false,
         };
-        self.given_back = own;
+        self.was_released = own;
         if own || at >= *end {
             return Ok(());
         }
@@ -78,12 +78,12 @@ impl OneHolder {
     /// Checks that every earlier holder's deadline passed at least the guard interval before `token` is granted.
     fn granted(&mut self, now: Duration, token: Token) -> Result<(), String> {
         let guard = timing().guard.to_duration();
-        for (worker, (theirs, until)) in &self.beliefs {
+        for (worker, (theirs, until)) in &self.deadlines {
             if *theirs >= token {
                 continue;
             }
             let gap = now.checked_sub(*until);
-            if self.given_back && gap.is_some() {
+            if self.was_released && gap.is_some() {
                 continue;
             }
             if gap.is_none_or(|gap| gap + SLACK < guard) {
@@ -91,7 +91,7 @@ impl OneHolder {
                     "{token} is granted at {now:?}; {worker} may act under {theirs} until {until:?}"
                 ));
             }
-            self.gap = self.gap.min(gap).or(gap);
+            self.min_gap = self.min_gap.min(gap).or(gap);
         }
         Ok(())
     }
@@ -106,19 +106,19 @@ impl Invariant for OneHolder {
         Some(&self.scope)
     }
 
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Holds { worker, token, until } => {
-                self.beliefs.insert(*worker, (*token, *until));
-                if !self.in_time {
+                self.deadlines.insert(*worker, (*token, *until));
+                if !self.drift_bounded {
                     return Ok(());
                 }
-                if let Some(end) = self.runs_out.get(token).filter(|end| *until > **end + SLACK) {
+                if let Some(end) = self.expiries.get(token).filter(|end| *until > **end + SLACK) {
                     return Err(format!(
                         "{worker} holds {token} until {until:?}; to the cluster it is over at {end:?}"
                     ));
                 }
-                let other = (self.beliefs.iter()).find(|(who, (theirs, end))| {
+                let other = (self.deadlines.iter()).find(|(who, (theirs, end))| {
                     *who != worker && theirs != token && *end > now && *until > now
                 });
                 match other {
@@ -130,22 +130,23 @@ impl Invariant for OneHolder {
             }
             Event::Stopped { worker } | Event::Died { worker } => {
                 // Keep a deadline that has passed: the gap to the next grant is measured from it.
-                self.beliefs.retain(|who, (_, until)| who != worker || *until < now);
+                self.deadlines.retain(|who, (_, until)| who != worker || *until < now);
                 Ok(())
             }
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 let Some(entry) = entry_of(seen) else { return Ok(()) };
                 let at = seen.machine.now().log;
                 let mut wrong = Ok(());
                 if let Some(scope) = seen.machine.scopes().get(&self.scope) {
                     let lease = scope.lease.as_ref();
-                    if let Err(why) = self.replaced(&scope.id, lease, at, &entry.command) {
+                    if let Err(why) = self.check_lease_change(&scope.id, lease, at, &entry.command)
+                    {
                         wrong = Err(why);
                     }
                     match (lease, seen.machine.lease_expires(scope)) {
                         (Some(lease), Some(end)) => {
                             let left = end.since(at).to_duration();
-                            let known = self.runs_out.entry(lease.token).or_default();
+                            let known = self.expiries.entry(lease.token).or_default();
                             *known = (*known).max(now + left + left / 100);
                             let held = (lease.token, lease.holder.clone(), end);
                             self.leases.insert(scope.id.clone(), held);
@@ -156,7 +157,7 @@ impl Invariant for OneHolder {
                 let epoch = seen.machine.scopes().get(&self.scope).and_then(|s| s.epoch());
                 if let Some(token) = epoch.map(|epoch| epoch.token).filter(|t| *t > self.granted) {
                     self.granted = token;
-                    if self.in_time {
+                    if self.drift_bounded {
                         wrong = wrong.and(self.granted(now, token));
                     }
                 }
@@ -166,9 +167,9 @@ impl Invariant for OneHolder {
         }
     }
 
-    fn reached(&mut self, tally: &mut Tally) {
-        if let Some(gap) = self.gap.take() {
-            tally.least("gap_ms", u64::try_from(gap.as_millis()).unwrap_or(u64::MAX));
+    fn flush_tally(&mut self, tally: &mut Tally) {
+        if let Some(gap) = self.min_gap.take() {
+            tally.record_min("gap_ms", u64::try_from(gap.as_millis()).unwrap_or(u64::MAX));
         }
     }
 }

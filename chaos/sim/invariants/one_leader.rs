@@ -9,8 +9,8 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct OneLeader {
     /// The leader id (term, node) of each applied index.
-    along: BTreeMap<u64, (u64, u64)>,
-    took: BTreeSet<(u64, u64)>,
+    leader_by_index: BTreeMap<u64, (u64, u64)>,
+    elected: BTreeSet<(u64, u64)>,
 }
 
 impl Invariant for OneLeader {
@@ -18,26 +18,26 @@ impl Invariant for OneLeader {
         "one_leader"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Leads { node, term } => {
-                self.took.insert((*term, *node));
+            Event::BecameLeader { node, term } => {
+                self.elected.insert((*term, *node));
                 Ok(())
             }
             Event::Applied { seen, .. } => {
                 let id = seen.log_id;
                 let by = (id.leader_id.term, id.leader_id.node_id);
-                if let Some(known) = self.along.get(&id.index)
+                if let Some(known) = self.leader_by_index.get(&id.index)
                     && *known != by
                 {
                     return Err(format!("index {} is of {known:?} and of {by:?}", id.index));
                 }
-                if let Some((index, before)) = self.along.range(..id.index).next_back()
+                if let Some((index, before)) = self.leader_by_index.range(..id.index).next_back()
                     && *before > by
                 {
                     return Err(format!("{by:?} at {} follows {before:?} at {index}", id.index));
                 }
-                self.along.insert(id.index, by);
+                self.leader_by_index.insert(id.index, by);
                 Ok(())
             }
             _ => Ok(()),

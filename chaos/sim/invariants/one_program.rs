@@ -1,7 +1,7 @@
 //! Invariant: no two processes run an application's program under one token. While clock rates are within the
 //! tolerance, a token is granted only after every program with a lower one has exited or been killed at its deadline.
 
-use super::{Event, Invariant, Once};
+use super::{Event, FirstApply, Invariant};
 use crate::tally::Tally;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::token::Token;
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 pub struct OneProgram {
     scope: ScopeId,
-    in_time: bool,
-    once: Once,
+    drift_bounded: bool,
+    first_apply: FirstApply,
     granted: Token,
     /// Each running program's token, and when it is killed.
     running: BTreeMap<u64, (Token, Duration)>,
@@ -20,14 +20,14 @@ pub struct OneProgram {
 }
 
 impl OneProgram {
-    pub fn new(scope: ScopeId, in_time: bool) -> Self {
-        let (once, granted, running, owners, moves) = Default::default();
-        Self { scope, in_time, once, granted, running, owners, moves }
+    pub fn new(scope: ScopeId, drift_bounded: bool) -> Self {
+        let (first_apply, granted, running, owners, moves) = Default::default();
+        Self { scope, drift_bounded, first_apply, granted, running, owners, moves }
     }
 
-    fn none_is_stale(&self, now: Duration) -> Result<(), String> {
+    fn check_no_stale_program(&self, now: Duration) -> Result<(), String> {
         let is_stale = |(token, until): &(Token, Duration)| *token < self.granted && *until > now;
-        match self.running.iter().find(|(_, it)| self.in_time && is_stale(it)) {
+        match self.running.iter().find(|(_, it)| self.drift_bounded && is_stale(it)) {
             Some((end, (token, _))) => {
                 Err(format!("{end} runs under {token}, but {} is granted", self.granted))
             }
@@ -45,7 +45,7 @@ impl Invariant for OneProgram {
         Some(&self.scope)
     }
 
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::ProgramRuns { worker, token, until } => {
                 self.running.insert(*worker, (*token, *until));
@@ -53,7 +53,7 @@ impl Invariant for OneProgram {
                 self.moves +=
                     u64::from(last.is_some_and(|(known, end)| known < token && end != worker));
                 match *self.owners.entry(*token).or_insert(*worker) {
-                    owner if owner == *worker => self.none_is_stale(now),
+                    owner if owner == *worker => self.check_no_stale_program(now),
                     owner => Err(format!("{worker} and {owner} both ran under {token}")),
                 }
             }
@@ -61,16 +61,16 @@ impl Invariant for OneProgram {
                 self.running.remove(worker);
                 Ok(())
             }
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 let epoch = seen.machine.scopes().get(&self.scope).and_then(|scope| scope.epoch());
                 self.granted = epoch.map_or(Token::NONE, |epoch| epoch.token);
-                self.none_is_stale(now)
+                self.check_no_stale_program(now)
             }
             _ => Ok(()),
         }
     }
 
-    fn reached(&mut self, tally: &mut Tally) {
+    fn flush_tally(&mut self, tally: &mut Tally) {
         if self.moves > 0 {
             tally.add("application_moved", std::mem::take(&mut self.moves));
         }

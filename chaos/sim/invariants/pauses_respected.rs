@@ -1,7 +1,7 @@
 //! Invariant: the controller requests no promotion for a scope that is paused or in `observe` mode. It requests
 //! switchovers only on behalf of users who approved them earlier, so a pause blocks them but the mode does not.
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::{Mode, Pause, ScopeId};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct PausesRespected {
-    once: Once,
+    first_apply: FirstApply,
     promotions: usize,
     /// Each scope's pause and mode, as of the previous entry.
     pauses: BTreeMap<ScopeId, (Option<Pause>, Mode)>,
@@ -22,23 +22,24 @@ impl Invariant for PausesRespected {
         "pauses_respected"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.once.is_new(seen) {
+        if !self.first_apply.is_new(seen) {
             return Ok(());
         }
         let count = seen.machine.promotions().len();
         let grew = std::mem::replace(&mut self.promotions, count) < count;
         let mut wrong = Ok(());
         if let Some(entry) = entry_of(seen)
-            && let Command::RequestPromotion(ask) = &entry.command
+            && let Command::RequestPromotion(request) = &entry.command
             && entry.actor == Actor::Controller
             && grew
-            && let Some((pause, mode)) = self.pauses.get(&ask.scope)
+            && let Some((pause, mode)) = self.pauses.get(&request.scope)
         {
             let paused = pause.as_ref().is_some_and(|pause| !pause.is_over(entry.stamp));
-            if paused || *mode == Mode::Observe && ask.kind != Kind::Switchover {
-                wrong = Err(format!("{} was asked for by the controller: {pause:?}", ask.scope));
+            if paused || *mode == Mode::Observe && request.kind != Kind::Switchover {
+                wrong =
+                    Err(format!("{} was asked for by the controller: {pause:?}", request.scope));
             }
         }
         for scope in seen.machine.scopes().values() {

@@ -4,7 +4,7 @@
 //! Approvals are counted from the log entries, not taken from the product's totals. The approval of a region drain
 //! covers each switchover that follows from it, and that of a scheduled switchover covers that switchover.
 
-use super::{Event, Invariant, Once, entry_of};
+use super::{Event, FirstApply, Invariant, entry_of};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::Command;
 use cryptorun_core::model::drain::Drain;
@@ -19,19 +19,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The assignment version and target region that a user approved.
-struct Name {
+struct ObservedApproval {
     version: u64,
     to: String,
 }
 
 #[derive(Default)]
 pub struct PeopleAgree {
-    once: Once,
-    names: BTreeMap<PromotionId, BTreeMap<OperatorId, Name>>,
+    first_apply: FirstApply,
+    approvals: BTreeMap<PromotionId, BTreeMap<OperatorId, ObservedApproval>>,
     opened: BTreeMap<PromotionId, (Actor, LogTime)>,
     used: BTreeMap<PromotionId, Token>,
     /// The approvers of each rule change.
-    rules: BTreeMap<RuleId, BTreeSet<OperatorId>>,
+    rule_approvers: BTreeMap<RuleId, BTreeSet<OperatorId>>,
     /// When the first notification of each promotion request was delivered.
     notified: BTreeMap<PromotionId, LogTime>,
     /// Each scope's assignment version, as of the previous entry.
@@ -41,23 +41,24 @@ pub struct PeopleAgree {
 }
 
 impl PeopleAgree {
-    fn signed(&mut self, machine: &Machine, id: PromotionId, who: &OperatorId) {
+    fn record_approval(&mut self, machine: &Machine, id: PromotionId, user: &OperatorId) {
         let Some(promotion) = machine.promotions().get(&id) else { return };
-        if !promotion.approvals.contains_key(who) {
+        if !promotion.approvals.contains_key(user) {
             return; // The approval was rejected.
         }
         let version = self.versions.get(&promotion.scope).copied().unwrap_or(0);
-        let name = Name { version, to: promotion.to.to_string() };
-        self.names.entry(id).or_default().entry(who.clone()).or_insert(name);
+        let name = ObservedApproval { version, to: promotion.to.to_string() };
+        self.approvals.entry(id).or_default().entry(user.clone()).or_insert(name);
     }
 
     /// Records the approvals that a promotion inherits from a drain or a scheduled switchover, and checks that each
     /// user approved that rule change.
-    fn inherited(&mut self, machine: &Machine, id: PromotionId) -> Result<(), String> {
+    fn inherit_approvals(&mut self, machine: &Machine, id: PromotionId) -> Result<(), String> {
         let Some(promotion) = machine.promotions().get(&id) else { return Ok(()) };
-        for who in promotion.approvals.keys() {
-            let signed =
-                |rule: &RuleId| self.rules.get(rule).is_some_and(|names| names.contains(who));
+        for user in promotion.approvals.keys() {
+            let signed = |rule: &RuleId| {
+                self.rule_approvers.get(rule).is_some_and(|names| names.contains(user))
+            };
             let drains = |drain: &Drain| {
                 [&promotion.from, &promotion.to].contains(&&drain.region) && signed(&drain.rule)
             };
@@ -70,27 +71,32 @@ impl PeopleAgree {
                 _ => false,
             };
             if !machine.drains().values().any(drains) && !machine.rules().values().any(moves) {
-                return Err(format!("{id} names {who}, who did not agree to it before"));
+                return Err(format!("{id} names {user}, who did not agree to it before"));
             }
-            self.signed(machine, id, who);
+            self.record_approval(machine, id, user);
         }
         Ok(())
     }
 
-    fn agreed(&self, scope: &Scope, id: PromotionId, machine: &Machine) -> Result<(), String> {
+    fn check_approvals(
+        &self,
+        scope: &Scope,
+        id: PromotionId,
+        machine: &Machine,
+    ) -> Result<(), String> {
         let version = self.versions.get(&scope.id).copied().unwrap_or(0);
         let requester = self.opened.get(&id).map(|(actor, _)| actor);
         if requester == Some(&Actor::Controller) && scope.mode == Mode::Auto {
             return Ok(());
         }
-        let names = self.names.get(&id);
-        let stand = |name: &&Name| name.version == version;
+        let names = self.approvals.get(&id);
+        let stand = |name: &&ObservedApproval| name.version == version;
         let count = names.map_or(0, |names| names.values().filter(stand).count());
         let alone = machine.unreviewed_break_glass().contains_key(&id);
         let enough = count >= scope.policy.people as usize || alone;
-        if !enough && !self.silent(scope, id, machine, count) {
+        if !enough && !self.is_allowed_on_silence(scope, id, machine, count) {
             let all: Vec<_> =
-                names.into_iter().flatten().map(|(who, n)| (who, n.version)).collect();
+                names.into_iter().flatten().map(|(user, n)| (user, n.version)).collect();
             return Err(format!(
                 "{id} goes at {} with {count} of {} people at version {version}: {all:?}",
                 machine.now().log,
@@ -102,7 +108,13 @@ impl PeopleAgree {
 
     /// Returns whether the `on_silence` policy accepts `count` approvals, because the other approvers have not
     /// responded for long enough.
-    fn silent(&self, scope: &Scope, id: PromotionId, machine: &Machine, count: usize) -> bool {
+    fn is_allowed_on_silence(
+        &self,
+        scope: &Scope,
+        id: PromotionId,
+        machine: &Machine,
+        count: usize,
+    ) -> bool {
         let Some((policy, notified)) = scope.policy.on_silence.as_ref().zip(self.notified.get(&id))
         else {
             return false;
@@ -119,9 +131,9 @@ impl Invariant for PeopleAgree {
         "people_agree"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
-        if !self.once.is_new(seen) {
+        if !self.first_apply.is_new(seen) {
             return Ok(());
         }
         let (machine, mut wrong) = (seen.machine, Ok(()));
@@ -137,38 +149,38 @@ impl Invariant for PeopleAgree {
                         wrong = Err(format!("{id} was asked by {actor}, not by the one it names"));
                     }
                     match actor {
-                        Actor::Person(who) => self.signed(machine, *id, who),
-                        _ => wrong = wrong.and(self.inherited(machine, *id)),
+                        Actor::Person(user) => self.record_approval(machine, *id, user),
+                        _ => wrong = wrong.and(self.inherit_approvals(machine, *id)),
                     }
                 }
             }
-            (Command::Approve(it), Actor::Person(who)) => {
-                let before = self.names.get(&it.promotion).map_or(0, BTreeMap::len);
-                self.signed(machine, it.promotion, who);
+            (Command::Approve(it), Actor::Person(user)) => {
+                let before = self.approvals.get(&it.promotion).map_or(0, BTreeMap::len);
+                self.record_approval(machine, it.promotion, user);
                 let late = self.opened.get(&it.promotion).is_some_and(|(_, at)| {
                     let limit = machine.limits().approval;
                     machine.now().log.since(*at) >= limit
                 });
-                let after = self.names.get(&it.promotion).map_or(0, BTreeMap::len);
+                let after = self.approvals.get(&it.promotion).map_or(0, BTreeMap::len);
                 if after > before && late {
-                    wrong = Err(format!("{} took {who}'s name after its time", it.promotion));
+                    wrong = Err(format!("{} took {user}'s name after its time", it.promotion));
                 }
             }
             // Break-glass also counts as that user's approval, which may complete the required number.
-            (Command::BreakGlass(it), Actor::Person(who)) => {
-                self.signed(machine, it.promotion, who);
+            (Command::BreakGlass(it), Actor::Person(user)) => {
+                self.record_approval(machine, it.promotion, user);
             }
-            (Command::ProposeRules(_), Actor::Person(who)) => {
+            (Command::ProposeRules(_), Actor::Person(user)) => {
                 let newest =
                     machine.rules().last_key_value().filter(|(_, r)| r.requester == entry.actor);
                 if let Some((id, _)) = newest {
-                    self.rules.entry(*id).or_default().insert(who.clone());
+                    self.rule_approvers.entry(*id).or_default().insert(user.clone());
                 }
             }
-            (Command::ApproveRules(it), Actor::Person(who)) => {
+            (Command::ApproveRules(it), Actor::Person(user)) => {
                 let rule = machine.rules().get(&it.rule);
-                if rule.is_some_and(|rule| rule.approvals.contains_key(who)) {
-                    self.rules.entry(it.rule).or_default().insert(who.clone());
+                if rule.is_some_and(|rule| rule.approvals.contains_key(user)) {
+                    self.rule_approvers.entry(it.rule).or_default().insert(user.clone());
                 }
             }
             (Command::NotificationResult(it), Actor::Controller) if it.failed.is_none() => {
@@ -186,18 +198,18 @@ impl Invariant for PeopleAgree {
                 && last != Some(r.token)
                 && let Some(id) = r.promotion
             {
-                wrong = wrong.and(self.agreed(scope, id, machine));
+                wrong = wrong.and(self.check_approvals(scope, id, machine));
             }
             let token = scope.epoch().map_or(Token::NONE, |epoch| epoch.token);
             let before = self.granted.insert(scope.id.clone(), token);
             if before.is_some_and(|before| before != token)
                 && let Some(id) = scope.epoch().and_then(|epoch| epoch.promotion)
             {
-                wrong = wrong.and(self.agreed(scope, id, machine));
+                wrong = wrong.and(self.check_approvals(scope, id, machine));
                 let to = scope.epoch().map(|epoch| epoch.region.to_string()).unwrap_or_default();
-                let names = self.names.get(&id).into_iter().flatten();
-                if let Some((who, name)) = names.into_iter().find(|(_, name)| name.to != to) {
-                    wrong = Err(format!("{id} went to {to}; {who} agreed to {}", name.to));
+                let names = self.approvals.get(&id).into_iter().flatten();
+                if let Some((user, name)) = names.into_iter().find(|(_, name)| name.to != to) {
+                    wrong = Err(format!("{id} went to {to}; {user} agreed to {}", name.to));
                 }
                 if let Some(first) = self.used.insert(id, token) {
                     wrong = Err(format!("{id} was used for {first} and for {token}"));

@@ -1,7 +1,7 @@
 //! Invariant: every promotion ends exactly once, with an outcome that matches its progress (for example, `done` only
 //! after its grant and `rolled_back` only before). Steps complete in plan order and are never reverted.
 
-use super::{Event, Invariant, Once};
+use super::{Event, FirstApply, Invariant};
 use cryptorun_core::model::command::{Cancel, Command, Deny};
 use cryptorun_core::model::promotion::{Outcome, Promotion, PromotionId, State, StepState};
 use cryptorun_core::types::token::Token;
@@ -10,23 +10,23 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct PromotionsEnd {
-    once: Once,
+    first_apply: FirstApply,
     /// The number of finished steps of each open promotion.
     open: BTreeMap<PromotionId, usize>,
     ended: BTreeMap<PromotionId, (Outcome, Option<Token>)>,
     /// The promotions whose denial or cancellation was acknowledged to a client.
-    called_off: BTreeSet<PromotionId>,
+    withdrawn: BTreeSet<PromotionId>,
 }
 
-fn steps_over(promotion: &Promotion) -> usize {
+fn finished_steps(promotion: &Promotion) -> usize {
     let over = |state: &StepState| !matches!(state, StepState::Pending | StepState::Started);
     promotion.steps.iter().take_while(|record| over(&record.state)).count()
 }
 
 impl PromotionsEnd {
-    fn judge(&mut self, promotion: &Promotion) -> Result<(), String> {
+    fn check_promotion(&mut self, promotion: &Promotion) -> Result<(), String> {
         let id = promotion.id;
-        let over = steps_over(promotion);
+        let over = finished_steps(promotion);
         let behind = promotion.steps[over..].iter().any(|record| {
             matches!(record.state, StepState::Done { .. } | StepState::Skipped { .. })
         });
@@ -59,23 +59,24 @@ impl Invariant for PromotionsEnd {
         "promotions_end"
     }
 
-    fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         let machine = match event {
-            Event::Applied { seen, .. } if self.once.is_new(seen) => seen.machine,
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => seen.machine,
             Event::End { machine } => {
                 let open: Vec<_> =
                     machine.promotions().values().filter(|p| p.is_open()).map(|p| p.id).collect();
-                let asked = machine.promotions().keys().any(|id| !self.ended.contains_key(id));
-                return match open.is_empty() && !asked {
+                let has_unended =
+                    machine.promotions().keys().any(|id| !self.ended.contains_key(id));
+                return match open.is_empty() && !has_unended {
                     true => Ok(()),
                     false => Err(format!("still open: {open:?}")),
                 };
             }
-            Event::Acknowledged { command, done, .. } if done.answer.is_ok() => {
+            Event::Acknowledged { command, committed, .. } if committed.answer.is_ok() => {
                 if let Command::Cancel(Cancel { promotion })
                 | Command::Deny(Deny { promotion, .. }) = command
                 {
-                    self.called_off.insert(*promotion);
+                    self.withdrawn.insert(*promotion);
                 }
                 return Ok(());
             }
@@ -88,10 +89,10 @@ impl Invariant for PromotionsEnd {
                         return Err(format!("{id} had ended as {how:?}: {promotion:?}"));
                     }
                 }
-                None if self.called_off.contains(id) => {
+                None if self.withdrawn.contains(id) => {
                     return Err(format!("{id} was called off and is {:?}", promotion.state));
                 }
-                None => self.judge(promotion)?,
+                None => self.check_promotion(promotion)?,
             }
         }
         Ok(())

@@ -14,11 +14,11 @@ impl Invariant for ReadsFresh {
         "reads_fresh"
     }
 
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Acknowledged { done, .. } => {
-                if self.acknowledged.last().is_none_or(|(_, index)| *index < done.index) {
-                    self.acknowledged.push((now, done.index));
+            Event::Acknowledged { committed, .. } => {
+                if self.acknowledged.last().is_none_or(|(_, index)| *index < committed.index) {
+                    self.acknowledged.push((now, committed.index));
                 }
                 Ok(())
             }

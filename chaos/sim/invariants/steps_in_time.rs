@@ -3,7 +3,7 @@
 //! The leader gets time to react: a violation requires two later entries from it, stamped seconds apart, which must
 //! follow anything that it proposed about the overdue step.
 
-use super::{Event, Invariant, Once};
+use super::{Event, FirstApply, Invariant};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{PromotionId, State};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The time that a leader gets to notice an overdue step. It checks open promotions at least once a second.
-const NOTICED: Millis = Millis::secs(2);
+const REACTION_TIME: Millis = Millis::secs(2);
 
 /// Returns a step's deadline. Defined independently of the product, so that a deadline missing there is caught.
 const fn limit(step: Step) -> Millis {
@@ -39,23 +39,28 @@ struct Overdue {
 
 #[derive(Default)]
 pub struct StepsInTime {
-    once: Once,
+    first_apply: FirstApply,
     /// The LogTime of the last entry that each node applied.
     applied: BTreeMap<u64, LogTime>,
     /// The current leader's node and term, the true time of its election, and its LogTime at that moment.
-    led: Option<((u64, u64), Duration, LogTime)>,
+    current_leader: Option<((u64, u64), Duration, LogTime)>,
     overdue: Vec<Overdue>,
 }
 
 impl StepsInTime {
-    fn judge(&mut self, now: Duration, machine: &Machine, stamp: LogTime) -> Result<(), String> {
-        let Some((leader, won, base)) = self.led else { return Ok(()) };
+    fn check_deadlines(
+        &mut self,
+        now: Duration,
+        machine: &Machine,
+        stamp: LogTime,
+    ) -> Result<(), String> {
+        let Some((leader, won, base)) = self.current_leader else { return Ok(()) };
         // Estimate the leader's current LogTime, allowing for a clock that is 1% fast.
         let elapsed = u64::try_from((now - won).as_millis()).unwrap_or(u64::MAX);
         let seen = base + Millis(elapsed + elapsed / 100);
         let mut still = Vec::new();
         for promotion in machine.promotions().values().filter(|p| p.state == State::Running) {
-            let Some(record) = promotion.current() else { continue };
+            let Some(record) = promotion.current_step() else { continue };
             let Some(started) = record.started else { continue };
             if machine.now().log.since(started.log) <= limit(record.step) {
                 continue;
@@ -67,8 +72,8 @@ impl StepsInTime {
                 None => Overdue { step, leader, seen, after: None },
             };
             match overdue.after {
-                None if stamp.since(overdue.seen) > NOTICED => overdue.after = Some(stamp),
-                Some(first) if stamp.since(first) > NOTICED => {
+                None if stamp.since(overdue.seen) > REACTION_TIME => overdue.after = Some(stamp),
+                Some(first) if stamp.since(first) > REACTION_TIME => {
                     return Err(format!("{overdue:?} still goes on at {}", machine.now().log));
                 }
                 _ => {}
@@ -85,20 +90,20 @@ impl Invariant for StepsInTime {
         "steps_in_time"
     }
 
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Leads { node, term } => {
+            Event::BecameLeader { node, term } => {
                 let base = self.applied.get(node).copied().unwrap_or_default();
-                self.led = Some(((*node, *term), now, base));
+                self.current_leader = Some(((*node, *term), now, base));
                 Ok(())
             }
             Event::Applied { node, seen } => {
                 self.applied.insert(*node, seen.machine.now().log);
-                let leads = self.led.is_some_and(|((leader, term), ..)| {
+                let leads = self.current_leader.is_some_and(|((leader, term), ..)| {
                     leader == *node && term == seen.log_id.leader_id.term
                 });
-                match leads && self.once.is_new(seen) {
-                    true => self.judge(now, seen.machine, seen.machine.now().log),
+                match leads && self.first_apply.is_new(seen) {
+                    true => self.check_deadlines(now, seen.machine, seen.machine.now().log),
                     false => Ok(()),
                 }
             }

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 pub struct TokensGrow {
     /// Whether clock rates stay within the protocol's tolerance.
-    in_time: bool,
-    last: u64,
+    drift_bounded: bool,
+    last_index: u64,
     now: LogTime,
     highest: BTreeMap<ScopeId, Token>,
 }
 
 impl TokensGrow {
-    pub fn new(in_time: bool) -> Self {
-        Self { in_time, last: 0, now: LogTime::default(), highest: BTreeMap::new() }
+    pub fn new(drift_bounded: bool) -> Self {
+        Self { drift_bounded, last_index: 0, now: LogTime::default(), highest: BTreeMap::new() }
     }
 }
 
@@ -26,13 +26,13 @@ impl Invariant for TokensGrow {
         "tokens_grow"
     }
 
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
         // Check only the first node to apply an index. `hashes_agree` ensures that the others match it.
-        if seen.log_id.index <= self.last && self.last > 0 {
+        if seen.log_id.index <= self.last_index && self.last_index > 0 {
             return Ok(());
         }
-        self.last = seen.log_id.index;
+        self.last_index = seen.log_id.index;
         let log = seen.machine.now().log;
         if log < self.now {
             return Err(format!("LogTime went from {} back to {log}", self.now));
@@ -40,7 +40,7 @@ impl Invariant for TokensGrow {
         self.now = log;
         // LogTime may lead true time only by the clock rate error (1% is allowed), plus 10 ms for the start of the run.
         let true_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        if self.in_time && log.0 > true_ms + true_ms / 100 + 10 {
+        if self.drift_bounded && log.0 > true_ms + true_ms / 100 + 10 {
             return Err(format!("LogTime {log} runs ahead of true time {true_ms} ms"));
         }
         for scope in seen.machine.scopes().values() {

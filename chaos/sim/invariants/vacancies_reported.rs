@@ -3,7 +3,7 @@
 //! Only time in which a leader could act counts. Between two entries, that is the smaller of the elapsed LogTime and
 //! true time: a leader without a quorum stamps entries that are committed later, all at once.
 
-use super::{Event, Invariant, Once};
+use super::{Event, FirstApply, Invariant};
 use crate::tally::Tally;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::LIVENESS_SINCE;
@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The time that leaders get to act, including elections and repeated proposals.
-const REACTION: Millis = Millis::secs(10);
+const REACTION_TIME: Millis = Millis::secs(10);
 
 #[derive(Default)]
 pub struct VacanciesReported {
-    once: Once,
+    first_apply: FirstApply,
     /// The LogTime of the latest entry, and the true time at which it was first applied.
     latest: Option<(LogTime, Duration)>,
     /// The time for which each vacant scope has been overdue without a report.
@@ -27,18 +27,23 @@ pub struct VacanciesReported {
 }
 
 impl VacanciesReported {
-    fn judge(&mut self, machine: &Machine, scope: &Scope, passed: Millis) -> Result<(), String> {
+    fn check_scope(
+        &mut self,
+        machine: &Machine,
+        scope: &Scope,
+        passed: Millis,
+    ) -> Result<(), String> {
         let now = machine.now().log;
         let is_vacant =
             scope.lease.is_none() && scope.reservation.is_none() && !scope.history.is_empty();
         let vacant_for = if is_vacant { now.since(scope.phase_since) } else { Millis::ZERO };
         let mut open = machine.open_promotions().filter(|it| it.scope == scope.id).peekable();
         let has_request = open.peek().is_some();
-        if let Some(stuck) = open.find(|it| it.is_past_grant() && vacant_for > REACTION) {
+        if let Some(stuck) = open.find(|it| it.is_past_grant() && vacant_for > REACTION_TIME) {
             return Err(format!("{} is open {vacant_for} after its grant ended", stuck.id));
         }
         let is_planned = scope.kept_until.is_some_and(|until| now < until)
-            || machine.quiet(&scope.assigned).is_some();
+            || machine.silencing_drain(&scope.assigned).is_some();
         let is_overdue = vacant_for > machine.detection(&scope.id) && !is_planned;
         let is_reported = has_request || has_notice(machine, scope);
         if !is_overdue || is_reported {
@@ -47,7 +52,8 @@ impl VacanciesReported {
             return Ok(());
         }
         let unreported = self.unreported.entry(scope.id.clone());
-        match *unreported.and_modify(|it| it.0 += passed.0).or_insert(Millis::ZERO) > REACTION {
+        match *unreported.and_modify(|it| it.0 += passed.0).or_insert(Millis::ZERO) > REACTION_TIME
+        {
             true => Err(format!(
                 "{} has been vacant for {vacant_for} without a request or a notice",
                 scope.id
@@ -71,21 +77,25 @@ impl Invariant for VacanciesReported {
         "vacancies_reported"
     }
 
-    fn see(&mut self, at: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, at: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Applied { seen, .. }
-                if self.once.is_new(seen) && seen.machine.has_cluster_version(LIVENESS_SINCE) =>
+                if self.first_apply.is_new(seen)
+                    && seen.machine.has_cluster_version(LIVENESS_SINCE) =>
             {
                 let (machine, now) = (seen.machine, seen.machine.now().log);
                 let (log_before, at_before) = self.latest.replace((now, at)).unwrap_or((now, at));
                 let passed = now.since(log_before).min(Millis::from(at - at_before));
-                machine.scopes().values().try_for_each(|scope| self.judge(machine, scope, passed))
+                machine
+                    .scopes()
+                    .values()
+                    .try_for_each(|scope| self.check_scope(machine, scope, passed))
             }
             _ => Ok(()),
         }
     }
 
-    fn reached(&mut self, tally: &mut Tally) {
+    fn flush_tally(&mut self, tally: &mut Tally) {
         tally.add("vacancy_reported", std::mem::take(&mut self.reported));
     }
 }

@@ -4,36 +4,36 @@
 //! If clock rates exceed the tolerance, only a weaker rule is checked: no write becomes visible at a sink that knows of
 //! a later token.
 
-use super::{Event, Invariant, Once};
+use super::{Event, FirstApply, Invariant};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Allows for clock rate changes during a lease.
-const LATE: Duration = Duration::from_millis(45);
+const SLACK: Duration = Duration::from_millis(45);
 
 pub struct VisibleOnce {
     scope: ScopeId,
-    in_time: bool,
-    once: Once,
+    drift_bounded: bool,
+    first_apply: FirstApply,
     granted: (Token, Duration),
     /// The highest token that each sink has reported as durable.
     highest: BTreeMap<u64, Token>,
     /// The write deadline of each worker under each token.
-    holds: BTreeMap<(u64, Token), Duration>,
+    deadlines: BTreeMap<(u64, Token), Duration>,
 }
 
 impl VisibleOnce {
-    pub fn new(scope: ScopeId, in_time: bool) -> Self {
+    pub fn new(scope: ScopeId, drift_bounded: bool) -> Self {
         let granted = (Token::NONE, Duration::ZERO);
         Self {
             scope,
-            in_time,
-            once: Once::default(),
+            drift_bounded,
+            first_apply: FirstApply::default(),
             granted,
             highest: BTreeMap::new(),
-            holds: BTreeMap::new(),
+            deadlines: BTreeMap::new(),
         }
     }
 }
@@ -47,9 +47,9 @@ impl Invariant for VisibleOnce {
         Some(&self.scope)
     }
 
-    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn observe(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
-            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+            Event::Applied { seen, .. } if self.first_apply.is_new(seen) => {
                 let epoch = seen.machine.scopes().get(&self.scope).and_then(|scope| scope.epoch());
                 if let Some(token) = epoch.map(|epoch| epoch.token).filter(|t| *t > self.granted.0)
                 {
@@ -63,22 +63,22 @@ impl Invariant for VisibleOnce {
             }
             Event::Sink { worker, view, .. } => {
                 let highest = self.highest.entry(*worker).or_insert(Token::NONE);
-                *highest = (*highest).max(view.highest);
+                *highest = (*highest).max(view.highest_token);
                 Ok(())
             }
             Event::Holds { worker, token, until } => {
-                self.holds.insert((*worker, *token), *until);
+                self.deadlines.insert((*worker, *token), *until);
                 Ok(())
             }
             Event::Visible { worker, token, at } => {
-                let until = self.holds.get(&(*worker, *token)).copied().unwrap_or_default();
-                if self.in_time && now > until + LATE {
+                let until = self.deadlines.get(&(*worker, *token)).copied().unwrap_or_default();
+                if self.drift_bounded && now > until + SLACK {
                     return Err(format!(
                         "{worker} shows {at} under {token}, whose lease it held until {until:?}"
                     ));
                 }
                 let (granted, since) = self.granted;
-                if self.in_time && *token < granted {
+                if self.drift_bounded && *token < granted {
                     return Err(format!(
                         "{worker} shows {at} under {token}, {granted} is granted since {since:?}"
                     ));

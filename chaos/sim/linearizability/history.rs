@@ -12,13 +12,13 @@ pub struct Operation {
     pub called: Duration,
     /// When the response arrived, or `None` if the outcome is unknown.
     pub returned: Option<Duration>,
-    pub what: What,
+    pub kind: OperationKind,
     /// The log index that the server returned, or `None` if the outcome is unknown.
     pub index: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum OperationKind {
     /// Sets the register to this value. No value is written twice.
     Write { value: String },
     /// Observed this value in the register.

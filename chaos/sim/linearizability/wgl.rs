@@ -6,7 +6,7 @@
 //! An operation with an unknown outcome is treated as returning at infinity, and may never have happened. Such a write
 //! is dropped beforehand if no read saw its value, which cannot change the verdict because values are unique.
 
-use crate::history::{Operation, What};
+use crate::history::{Operation, OperationKind};
 use std::collections::{BTreeMap, HashSet};
 
 /// The number of steps after which the search gives up without a verdict.
@@ -15,7 +15,7 @@ pub const STEPS_MAX: u64 = 5_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
-    Not,
+    NotLinearizable,
     /// The search exceeded [`STEPS_MAX`].
     GaveUp,
 }
@@ -33,16 +33,16 @@ struct Node {
 pub fn check(history: &[Operation]) -> Verdict {
     let read: HashSet<&str> = history
         .iter()
-        .filter_map(|operation| match &operation.what {
-            What::Read { value } => value.as_deref(),
-            What::Write { .. } => None,
+        .filter_map(|operation| match &operation.kind {
+            OperationKind::Read { value } => value.as_deref(),
+            OperationKind::Write { .. } => None,
         })
         .collect();
     let kept: Vec<&Operation> = history
         .iter()
-        .filter(|operation| match (&operation.what, operation.returned) {
-            (What::Write { value }, None) => read.contains(value.as_str()),
-            (What::Read { .. }, None) => false,
+        .filter(|operation| match (&operation.kind, operation.returned) {
+            (OperationKind::Write { value }, None) => read.contains(value.as_str()),
+            (OperationKind::Read { .. }, None) => false,
             (_, Some(_)) => true,
         })
         .collect();
@@ -55,7 +55,7 @@ struct Search {
     /// The id of the value that each operation writes, if any. In `reads`, id 0 means an unset register.
     writes: Vec<Option<u32>>,
     reads: Vec<u32>,
-    known: Vec<bool>,
+    has_returned: Vec<bool>,
     zobrist: Vec<u128>,
 }
 
@@ -66,16 +66,16 @@ impl Search {
             let next = u32::try_from(numbers.len()).unwrap_or(u32::MAX) + 1;
             *numbers.entry(value.to_owned()).or_insert(next)
         };
-        let (mut writes, mut reads, mut known) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut writes, mut reads, mut has_returned) = (Vec::new(), Vec::new(), Vec::new());
         let mut events = Vec::new();
         for (n, operation) in kept.iter().enumerate() {
-            let (write, value) = match &operation.what {
-                What::Write { value } => (Some(number(value)), 0),
-                What::Read { value } => (None, value.as_deref().map_or(0, &mut number)),
+            let (write, value) = match &operation.kind {
+                OperationKind::Write { value } => (Some(number(value)), 0),
+                OperationKind::Read { value } => (None, value.as_deref().map_or(0, &mut number)),
             };
             writes.push(write);
             reads.push(value);
-            known.push(operation.returned.is_some());
+            has_returned.push(operation.returned.is_some());
             let returned = operation.returned.map_or(u128::MAX, |at| at.as_nanos());
             // At equal times, calls sort before returns, so that the operations count as concurrent.
             events.push((operation.called.as_nanos(), 0, n));
@@ -107,7 +107,7 @@ impl Search {
             z ^ (z >> 31)
         };
         let zobrist = kept.iter().map(|_| u128::from(draw()) << 64 | u128::from(draw())).collect();
-        Self { list, writes, reads, known, zobrist }
+        Self { list, writes, reads, has_returned, zobrist }
     }
 
     fn run(mut self) -> Verdict {
@@ -132,26 +132,26 @@ impl Search {
                 {
                     done.push((at, value));
                     (value, hash) = (after, with);
-                    self.lift(at);
+                    self.unlink(at);
                     at = self.list[0].next;
                 } else {
                     at = next;
                 }
                 continue;
             }
-            if !self.known[operation] {
+            if !self.has_returned[operation] {
                 return Verdict::Linearizable; // The remaining operations need not have happened.
             }
-            let Some((call, before)) = done.pop() else { return Verdict::Not };
+            let Some((call, before)) = done.pop() else { return Verdict::NotLinearizable };
             hash ^= self.zobrist[self.list[call].operation];
             value = before;
-            self.put_back(call);
+            self.relink(call);
             at = self.list[call].next;
         }
         Verdict::Linearizable
     }
 
-    fn lift(&mut self, call: usize) {
+    fn unlink(&mut self, call: usize) {
         for at in [Some(call), self.list[call].returns].into_iter().flatten() {
             let Node { prev, next, .. } = self.list[at];
             self.list[prev].next = next;
@@ -161,7 +161,7 @@ impl Search {
         }
     }
 
-    fn put_back(&mut self, call: usize) {
+    fn relink(&mut self, call: usize) {
         for at in [self.list[call].returns, Some(call)].into_iter().flatten() {
             let Node { prev, next, .. } = self.list[at];
             self.list[prev].next = at;
@@ -177,18 +177,18 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn op(client: u64, called: u64, returned: Option<u64>, what: What) -> Operation {
+    fn op(client: u64, called: u64, returned: Option<u64>, kind: OperationKind) -> Operation {
         let (called, returned) =
             (Duration::from_millis(called), returned.map(Duration::from_millis));
-        Operation { client, register: 0, called, returned, what, index: None }
+        Operation { client, register: 0, called, returned, kind, index: None }
     }
 
-    fn write(value: &str) -> What {
-        What::Write { value: value.to_owned() }
+    fn write(value: &str) -> OperationKind {
+        OperationKind::Write { value: value.to_owned() }
     }
 
-    fn read(value: &str) -> What {
-        What::Read { value: (!value.is_empty()).then(|| value.to_owned()) }
+    fn read(value: &str) -> OperationKind {
+        OperationKind::Read { value: (!value.is_empty()).then(|| value.to_owned()) }
     }
 
     #[test]
@@ -202,15 +202,15 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_misses_an_earlier_write_is_found() {
+    fn stale_read_is_not_linearizable() {
         let history = [
             op(1, 0, Some(10), write("a")),
             op(1, 11, Some(15), write("b")),
             op(2, 16, Some(20), read("a")),
         ];
-        assert_eq!(check(&history), Verdict::Not);
+        assert_eq!(check(&history), Verdict::NotLinearizable);
         let nothing = [op(1, 0, Some(10), write("a")), op(2, 16, Some(20), read(""))];
-        assert_eq!(check(&nothing), Verdict::Not);
+        assert_eq!(check(&nothing), Verdict::NotLinearizable);
     }
 
     #[test]
@@ -225,16 +225,16 @@ mod tests {
             op(3, 70, Some(80), write("b")),
             op(2, 90, Some(95), read("a")),
         ];
-        assert_eq!(check(&back_again), Verdict::Not);
+        assert_eq!(check(&back_again), Verdict::NotLinearizable);
     }
 
     #[test]
-    fn a_value_nobody_wrote_is_found() {
-        assert_eq!(check(&[op(1, 0, Some(5), read("x"))]), Verdict::Not);
+    fn read_of_unwritten_value_is_not_linearizable() {
+        assert_eq!(check(&[op(1, 0, Some(5), read("x"))]), Verdict::NotLinearizable);
     }
 
     #[test]
-    fn thousands_of_operations_of_many_clients_take_no_time() {
+    fn long_concurrent_history_fits_the_step_budget() {
         let mut history = Vec::new();
         for n in 0..4000_u64 {
             let (client, at) = (n % 6, n * 3);
@@ -245,6 +245,6 @@ mod tests {
         }
         assert_eq!(check(&history), Verdict::Linearizable);
         history.push(op(1, 13_000, Some(13_001), read("v100")));
-        assert_eq!(check(&history), Verdict::Not);
+        assert_eq!(check(&history), Verdict::NotLinearizable);
     }
 }

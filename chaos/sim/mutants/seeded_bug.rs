@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::sync::LazyLock;
 
-static OF_PROCESS: LazyLock<String> =
+static PROCESS_BUG: LazyLock<String> =
     LazyLock::new(|| std::env::var("CRYPTORUN_SEEDED_BUG").unwrap_or_default());
 
 thread_local! {

@@ -18,18 +18,18 @@ impl Nemesis {
     /// Picks a worker that first starts long after the others, in a quarter of the runs with all faults.
     pub fn late_joiner(&mut self) -> Option<u64> {
         let world = self.world.clone();
-        if !matches!(world.theme, Theme::All | Theme::Wild) || world.below(4) > 0 {
+        if !matches!(world.theme, Theme::All | Theme::Wild) || world.random_below(4) > 0 {
             return None;
         }
-        let place = *world.pick(&NODES);
-        world.event(format_args!("w{place} joins late"));
+        let region_id = *world.pick(&NODES);
+        world.trace(format_args!("w{region_id} joins late"));
         world.tally("late_joiner");
-        self.later(world.span_ms(10_000, 50_000), Undo::StartWorker(place));
-        Some(place)
+        self.schedule(world.random_ms(10_000, 50_000), Undo::StartWorker(region_id));
+        Some(region_id)
     }
 
-    pub(super) fn disturb_data(&mut self, cluster: &mut Cluster) {
-        match self.world.below(14) {
+    pub(super) fn inject_data_fault(&mut self, cluster: &mut Cluster) {
+        match self.world.random_below(14) {
             0 => self.wipe_disk(cluster),
             1 | 2 => self.omit_symbol(cluster),
             3..6 => self.flip_bit(),
@@ -37,25 +37,25 @@ impl Nemesis {
             8 | 9 => self.stop_history(),
             10 => self.forget_trades(),
             11 | 12 => self.silence_streams(),
-            _ => self.deafen_all(),
+            _ => self.disconnect_venue_everywhere(),
         }
     }
 
     /// Returns the holder of a scope in half of the cases, and otherwise any region.
-    fn aim_at(&self, scope: &ScopeId) -> u64 {
-        let holder = self.holder_of(scope).filter(|_| self.world.below(2) == 0);
+    fn pick_target(&self, scope: &ScopeId) -> u64 {
+        let holder = self.holder_of(scope).filter(|_| self.world.random_below(2) == 0);
         holder.unwrap_or(*self.world.pick(&NODES))
     }
 
     /// Replaces one worker's disk with an empty one, once in a run: two lost disks can hold the only copies of a
     /// committed record.
     fn wipe_disk(&mut self, cluster: &mut Cluster) {
-        if cluster.workers.values().any(|remains| remains.disks_lost > 0) {
+        if cluster.workers.values().any(|host| host.disks_lost > 0) {
             return;
         }
-        let place = self.aim_at(self.world.pick(&[warm(), cold()]));
-        cluster.wipe_worker(place);
-        self.later(self.world.span_ms(200, 9000), Undo::StartWorker(place));
+        let region_id = self.pick_target(self.world.pick(&[warm(), cold()]));
+        cluster.wipe_worker(region_id);
+        self.schedule(self.world.random_ms(200, 9000), Undo::StartWorker(region_id));
     }
 
     /// Restarts a worker without one symbol in one or both of its scopes, until an operator corrects that.
@@ -63,18 +63,19 @@ impl Nemesis {
         let world = self.world.clone();
         let choices = [vec![warm()], vec![cold()], vec![warm(), cold()]];
         let scopes = world.pick(&choices);
-        let (place, source) = (self.aim_at(&scopes[0]), world.pick(&market::sources()).clone());
-        let Some(remains) = cluster.workers.get_mut(&place) else { return };
-        if !remains.omitted.is_empty() {
+        let (region_id, source) =
+            (self.pick_target(&scopes[0]), world.pick(&market::sources()).clone());
+        let Some(host) = cluster.workers.get_mut(&region_id) else { return };
+        if !host.omitted.is_empty() {
             return;
         }
         let names: Vec<String> = scopes.iter().map(ToString::to_string).collect();
-        world.event(format_args!("w{place} is configured without {source} in {names:?}"));
+        world.trace(format_args!("w{region_id} is configured without {source} in {names:?}"));
         world.tally("symbol_omitted");
-        remains.omitted = scopes.iter().map(|scope| (scope.clone(), source.clone())).collect();
-        cluster.crash_worker(place, Keep::Everything);
-        self.later(world.span_ms(50, 1000), Undo::StartWorker(place));
-        self.later(world.span_ms(10_000, 40_000), Undo::Symbols(place));
+        host.omitted = scopes.iter().map(|scope| (scope.clone(), source.clone())).collect();
+        cluster.crash_worker(region_id, Keep::Everything);
+        self.schedule(world.random_ms(50, 1000), Undo::StartWorker(region_id));
+        self.schedule(world.random_ms(10_000, 40_000), Undo::Symbols(region_id));
     }
 
     /// Flips one bit of a table file of which both other regions have an intact copy, so that one copy survives a
@@ -98,42 +99,47 @@ impl Nemesis {
             return;
         }
         let (path, file) = world.pick(&files);
-        let (byte, bit) = (usize::try_from(world.below(file.bytes)).unwrap_or(0), world.below(8));
+        let (byte, bit) =
+            (usize::try_from(world.random_below(file.bytes)).unwrap_or(0), world.random_below(8));
         if worker.disk.corrupt(path, |bytes| bytes[byte] ^= 1 << bit).is_ok() {
-            world.event(format_args!("disk of {} flips a bit of {}", worker.end, path.display()));
+            world.trace(format_args!(
+                "disk of {} flips a bit of {}",
+                worker.address,
+                path.display()
+            ));
             world.tally("bit_flip");
-            world.state().flipped.insert((worker.end, path.clone()));
+            world.state().damaged_files.insert((worker.address, path.clone()));
         }
     }
 
     fn jump_clock(&mut self, cluster: &Cluster) {
         let world = self.world.clone();
-        let place = self.aim_at(world.pick(&[warm(), cold()]));
-        let Some(remains) = cluster.workers.get(&place) else { return };
+        let region_id = self.pick_target(world.pick(&[warm(), cold()]));
+        let Some(host) = cluster.workers.get(&region_id) else { return };
         let by_ms = *world.pick(&[CLOCK_JUMP_MS, -CLOCK_JUMP_MS]);
-        world.event(format_args!("wall clock of {} by {by_ms} ms", WORKER + place));
+        world.trace(format_args!("wall clock of {} by {by_ms} ms", WORKER + region_id));
         world.tally("clock_jump");
-        remains.clock.step_wall(by_ms);
-        self.later(world.span_ms(4000, 20_000), Undo::Wall(WORKER + place));
+        host.clock.step_wall(by_ms);
+        self.schedule(world.random_ms(4000, 20_000), Undo::WallClock(WORKER + region_id));
     }
 
     fn stop_history(&mut self) {
-        self.world.event(format_args!("the venue's history is down"));
+        self.world.trace(format_args!("the venue's history is down"));
         self.world.state().venue.is_history_down = true;
-        self.later(self.world.span_ms(5000, 40_000), Undo::History);
+        self.schedule(self.world.random_ms(5000, 40_000), Undo::History);
     }
 
     /// Stops the trades on every region's stream, while the connections' time goes on.
     fn silence_streams(&mut self) {
-        self.world.event(format_args!("the venue's streams carry no trades"));
+        self.world.trace(format_args!("the venue's streams carry no trades"));
         self.world.tally("streams_silent");
         self.world.state().venue.are_streams_silent = true;
-        self.later(self.world.span_ms(10_000, 50_000), Undo::Streams);
+        self.schedule(self.world.random_ms(10_000, 50_000), Undo::Streams);
     }
 
     /// Removes all but the latest trade of each symbol from the venue's history, for good.
     fn forget_trades(&mut self) {
-        self.world.event(format_args!("the venue forgets its trades"));
+        self.world.trace(format_args!("the venue forgets its trades"));
         self.world.tally("history_forgotten");
         let now_us = market::now_us(&self.world);
         for source in market::sources() {
@@ -143,11 +149,11 @@ impl Nemesis {
     }
 
     /// Disconnects every region from the venue, so that some trades exist only in its history.
-    fn deafen_all(&mut self) {
-        self.world.event(format_args!("no region reaches the venue"));
-        for place in NODES {
-            self.world.state().venue.deaf.insert(place);
-            self.later(self.world.span_ms(3000, 12_000), Undo::Hear(place));
+    fn disconnect_venue_everywhere(&mut self) {
+        self.world.trace(format_args!("no region reaches the venue"));
+        for region_id in NODES {
+            self.world.state().venue.disconnected_regions.insert(region_id);
+            self.schedule(self.world.random_ms(3000, 12_000), Undo::ReconnectVenue(region_id));
         }
     }
 }

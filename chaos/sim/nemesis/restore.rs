@@ -30,7 +30,7 @@ impl Nemesis {
         if self.world.seed() % 4 >= 2 {
             return;
         }
-        match self.world.below(8) {
+        match self.world.random_below(8) {
             0..3 => self.restore_node(cluster),
             3 => self.restore_worker(cluster),
             _ => {}
@@ -46,10 +46,10 @@ impl Nemesis {
             let id = *world.pick(&NODES);
             let taken = nodes.get(&id).zip(cluster.nodes.get(&id));
             let taken = taken.filter(|_| !self.images.is_node_restored);
-            self.images.node = taken.map(|(handle, remains)| NodeImage {
+            self.images.node = taken.map(|(handle, host)| NodeImage {
                 id,
-                disk: image_of(&remains.disk),
-                store: remains.store.image(),
+                disk: image_of(&host.disk),
+                store: host.store.image(),
                 batches: handle.node.synced_batches(),
             });
             return;
@@ -65,36 +65,37 @@ impl Nemesis {
         }
         let Some(NodeImage { id, disk, store, .. }) = self.images.node.take() else { return };
         cluster.crash_node(id, Keep::Nothing);
-        let Some(remains) = cluster.nodes.get_mut(&id) else { return };
-        (remains.disk, remains.store, self.images.is_node_restored) = (disk, store, true);
-        world.event(format_args!("disk of {id} is restored"));
+        let Some(host) = cluster.nodes.get_mut(&id) else { return };
+        (host.disk, host.store, self.images.is_node_restored) = (disk, store, true);
+        world.trace(format_args!("disk of {id} is restored"));
         world.tally("node_disk_restored");
-        self.later(world.span_ms(200, 4000), Undo::StartNode(id));
+        self.schedule(world.random_ms(200, 4000), Undo::StartNode(id));
     }
 
     /// Takes an image of a worker's disk, or restores it. A restored disk counts as lost, and a run loses at most one:
     /// two disks can hold the only copies of a committed record.
     fn restore_worker(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
-        if cluster.workers.values().any(|remains| remains.disks_lost > 0) {
+        if cluster.workers.values().any(|host| host.disks_lost > 0) {
             return;
         }
-        let Some((place, disk)) = self.images.worker.take() else {
-            let place = *world.pick(&NODES);
-            let is_intact = world.state().flipped.iter().all(|(end, _)| *end != WORKER + place);
-            let remains = cluster.workers.get(&place).filter(|_| is_intact);
-            self.images.worker = remains.map(|remains| (place, image_of(&remains.disk)));
+        let Some((region_id, disk)) = self.images.worker.take() else {
+            let region_id = *world.pick(&NODES);
+            let is_intact =
+                world.state().damaged_files.iter().all(|(end, _)| *end != WORKER + region_id);
+            let host = cluster.workers.get(&region_id).filter(|_| is_intact);
+            self.images.worker = host.map(|host| (region_id, image_of(&host.disk)));
             return;
         };
-        cluster.crash_worker(place, Keep::Nothing);
-        let Some(remains) = cluster.workers.get_mut(&place) else { return };
-        (remains.disk, remains.acknowledged) = (disk, Default::default());
-        remains.disks_lost += 1;
-        world.event(format_args!("disk of {} is restored", WORKER + place));
+        cluster.crash_worker(region_id, Keep::Nothing);
+        let Some(host) = cluster.workers.get_mut(&region_id) else { return };
+        (host.disk, host.acknowledged) = (disk, Default::default());
+        host.disks_lost += 1;
+        world.trace(format_args!("disk of {} is restored", WORKER + region_id));
         world.tally("worker_disk_restored");
-        world.state().flipped.retain(|(end, _)| *end != WORKER + place);
-        world.show(&Event::Wiped { worker: WORKER + place });
-        self.later(world.span_ms(200, 4000), Undo::StartWorker(place));
+        world.state().damaged_files.retain(|(end, _)| *end != WORKER + region_id);
+        world.emit(&Event::Wiped { worker: WORKER + region_id });
+        self.schedule(world.random_ms(200, 4000), Undo::StartWorker(region_id));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Compares the completeness and age that a worker's read paths report with the venue's own list.
 
-use super::{Reader, SourceIds, Sums, minute, source_of};
+use super::{CandleAggregates, Reader, SourceIds, minute, source_of};
 use crate::cluster::warm;
 use crate::market::{self, MINUTE_US, PRICE_SCALE};
 use cryptorun_archive::intervals::Interval;
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The completeness that a worker reports to readers for one source.
 #[derive(Default)]
-pub(crate) struct Served {
+pub(crate) struct ServedCompleteness {
     pub proven_to: Option<WallTime>,
     /// The open times of the closed minutes that are not complete.
     pub incomplete_us: Vec<u64>,
@@ -26,7 +26,7 @@ impl Reader {
         &self,
         counted: &SourceIds,
         logged: &SourceIds,
-    ) -> Result<BTreeMap<Source, Served>, String> {
+    ) -> Result<BTreeMap<Source, ServedCompleteness>, String> {
         let (shared, mut all) = (&self.worker.shared, BTreeMap::new());
         for source in market::sources() {
             let found = minutes::latest(
@@ -38,7 +38,8 @@ impl Reader {
                 false,
             );
             let found = found.await.map_err(|error| format!("cannot read candles: {error}"))?;
-            let mut served = Served { proven_to: found.proven_to, ..Served::default() };
+            let mut served =
+                ServedCompleteness { proven_to: found.proven_to, ..ServedCompleteness::default() };
             for (row, _) in &found.rows {
                 let issued = minute(&source, row.open_us);
                 if row.complete {
@@ -67,7 +68,7 @@ impl Reader {
             all.insert(source, served);
         }
         if shared.handles.contains_key(&warm()) {
-            self.derived_values()?;
+            self.check_derived_values()?;
         }
         Ok(all)
     }
@@ -88,7 +89,7 @@ impl Reader {
     }
 
     /// Checks the longer candles and the factors that are served as complete.
-    fn derived_values(&self) -> Result<(), String> {
+    fn check_derived_values(&self) -> Result<(), String> {
         let (shared, everything) = (&self.worker.shared, Selection::everything());
         let (warm, now) =
             ((self.worker.candles.clone(), BTreeSet::new()), shared.session.cluster_time());
@@ -101,7 +102,7 @@ impl Reader {
         for row in rows.into_iter().map(|it| it.candle).filter(|it| it.complete) {
             let source = source_of(&row.symbol);
             let issued = market::ids_within(&source, row.open_us..row.open_us + interval.micros());
-            let issued = Sums::of(&market::trades(&source, &issued)).in_table_units();
+            let issued = CandleAggregates::of(&market::trades(&source, &issued)).in_table_units();
             if (row.trades, row.volume) != (issued.trades, issued.volume) {
                 return Err(format!("{row:?} is served as complete; the venue has {issued:?}"));
             }

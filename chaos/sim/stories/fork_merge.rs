@@ -7,12 +7,12 @@
 //! In half of the runs, the partitioned region keeps writing for its local readers. If the venue's history is
 //! unavailable, rows that cannot be verified are quarantined for review.
 
-use super::link_cut::level;
-use super::tail::{counts_all, minute_ends};
-use super::{Run, SETTLED_MAX};
+use super::link_cut::wait_for_catch_up;
+use super::tail::{check_all_trades_counted, wait_for_minute_close};
+use super::{Run, SETTLE_TIMEOUT};
 use crate::cluster::{NODES, partition_writes, warm};
-use crate::directed::others;
-use crate::network::ends_of;
+use crate::directed::other_regions;
+use crate::network::addresses_of;
 use cryptorun_control::api::Api;
 use cryptorun_control::caller::Caller;
 use cryptorun_core::machine::Machine;
@@ -22,125 +22,126 @@ use cryptorun_core::model::scope::{PartitionWrites, Tier};
 use cryptorun_core::wire::ReconcileRequest;
 use std::time::Duration;
 
-const WHY: &str = "story_taken_back";
+const CUT_LABEL: &str = "story_taken_back";
 /// How long only the old holder receives trades if it keeps writing: enough for a whole minute that no other region
 /// has.
-const GOES_ON_MS: (u64, u64) = (75_000, 130_000);
+const LONG_DIVERGENCE_MS: (u64, u64) = (75_000, 130_000);
 /// How long only the old holder receives trades if it stops at its deadline: less than the rest of its lease, because
 /// it would not write later trades.
-const WRITES_ON_MS: (u64, u64) = (1500, 3000);
+const SHORT_DIVERGENCE_MS: (u64, u64) = (1500, 3000);
 /// The maximum time from receiving a trade to writing it.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(4);
-const DONE_WITHIN: Duration = Duration::from_secs(90);
+const MAX_WRITE_DELAY: Duration = Duration::from_secs(4);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time allowed for a merge, which waits for the current minute to end and then queries the venue.
-const TAKEN_IN_WITHIN: Duration = Duration::from_secs(180);
+const MERGE_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) async fn run(run: &mut Run<'_>) {
     let (world, old) = (run.world, run.holder);
-    let goes_on = partition_writes(world) == PartitionWrites::Fork;
-    let (from, to) = if goes_on { GOES_ON_MS } else { WRITES_ON_MS };
-    let alone_until = world.now() + world.span_ms(from, to);
-    let far: Vec<u64> = others(old).into_iter().flat_map(ends_of).collect();
+    let keeps_writing = partition_writes(world) == PartitionWrites::Fork;
+    let (from, to) = if keeps_writing { LONG_DIVERGENCE_MS } else { SHORT_DIVERGENCE_MS };
+    let alone_until = world.now() + world.random_ms(from, to);
+    let far: Vec<u64> = other_regions(old).into_iter().flat_map(addresses_of).collect();
     {
         let mut state = world.state();
-        state.venue.heard_only_in = Some(old);
+        state.venue.streams_only_to = Some(old);
         state.venue.are_repairs_blocked = true;
-        state.network.cut_both(&ends_of(old), &far, WHY);
+        state.network.cut_both(&addresses_of(old), &far, CUT_LABEL);
     }
-    world.event(format_args!("{old} alone hears what is traded, and is cut off"));
-    if !goes_on {
-        others_hear_again(run, alone_until).await;
+    world.trace(format_args!("{old} alone hears what is traded, and is cut off"));
+    if !keeps_writing {
+        restore_streams_at(run, alone_until).await;
     }
-    let Some(asked) = run.asked(None).await else { return };
-    run.both_agree(others(old)[0], &asked).await;
+    let Some(asked) = run.wait_for_request(None).await else { return };
+    run.approve_as_both(other_regions(old)[0], &asked).await;
     let moved = |machine: &Machine| {
         let state = machine.promotions().get(&asked.id).map(|p| &p.state);
         state == Some(&State::Ended(Outcome::Done))
     };
-    if !run.until("the scope is moved", DONE_WITHIN, moved).await {
+    if !run.wait_until("the scope is moved", PROMOTION_TIMEOUT, moved).await {
         return;
     }
-    if goes_on {
-        others_hear_again(run, alone_until).await;
-        tokio::time::sleep(WRITTEN_WITHIN).await;
+    if keeps_writing {
+        restore_streams_at(run, alone_until).await;
+        tokio::time::sleep(MAX_WRITE_DELAY).await;
     }
-    world.state().network.mend(WHY);
-    world.event(format_args!("{old} is back"));
-    if !run.held_again().await || !level(run).await {
+    world.state().network.reconnect(CUT_LABEL);
+    world.trace(format_args!("{old} is back"));
+    if !run.wait_until_held().await || !wait_for_catch_up(run).await {
         return;
     }
-    minute_ends().await;
-    take_in(run).await;
+    wait_for_minute_close().await;
+    check_merge(run).await;
 }
 
-async fn others_hear_again(run: &Run<'_>, at: Duration) {
+async fn restore_streams_at(run: &Run<'_>, at: Duration) {
     tokio::time::sleep(at.saturating_sub(run.world.now())).await;
-    run.world.state().venue.heard_only_in = None;
+    run.world.state().venue.streams_only_to = None;
 }
 
 /// Merges the forks twice, and checks that the second merge changes nothing and that every region counts all trades.
-async fn take_in(run: &mut Run<'_>) {
-    let venue_knows = run.world.below(4) > 0;
+async fn check_merge(run: &mut Run<'_>) {
+    let venue_knows = run.world.random_below(4) > 0;
     run.world.state().venue.is_history_down = !venue_knows;
-    let Some((fates, trades)) = taken_in(run).await else { return };
-    run.told.came_about |= trades > 0;
+    let Some((fates, trades)) = merge_forks(run).await else { return };
+    run.result.occurred |= trades > 0;
     run.count("trades taken in", trades);
     run.count("rows left to people", fates.quarantined);
     if !venue_knows {
-        let asked = run.ask(|m| m.reviews().values().any(|review| review.decided.is_none()));
+        let asked =
+            run.query_leader(|m| m.reviews().values().any(|review| review.decided.is_none()));
         if fates.quarantined > 0 && asked != Some(true) {
-            run.broken(format_args!("{fates}, but no review is open"));
+            run.fail(format_args!("{fates}, but no review is open"));
         }
         return;
     }
     if fates.quarantined > 0 {
-        return run.broken(format_args!("the venue knows, and yet {fates}"));
+        return run.fail(format_args!("the venue knows, and yet {fates}"));
     }
-    match taken_in(run).await {
+    match merge_forks(run).await {
         Some((fates, trades)) if fates.merged + fates.quarantined + trades > 0 => {
-            return run.broken(format_args!("a second time {fates}, {trades} trades"));
+            return run.fail(format_args!("a second time {fates}, {trades} trades"));
         }
         Some(_) => {}
         None => return,
     }
-    if !level(run).await {
+    if !wait_for_catch_up(run).await {
         return;
     }
-    for place in NODES {
-        let Some(worker) = run.worker(place) else { continue };
-        if let Err(why) = counts_all(run.world, &worker).await {
-            run.broken(why);
+    for region_id in NODES {
+        let Some(worker) = run.worker(region_id) else { continue };
+        if let Err(why) = check_all_trades_counted(run.world, &worker).await {
+            run.fail(why);
         }
     }
 }
 
 /// Merges all forks as ana, and returns the rows' fates and the number of merged trades. Records a violation and
 /// returns `None` on failure.
-async fn taken_in(run: &Run<'_>) -> Option<(Fates, u64)> {
+async fn merge_forks(run: &Run<'_>) -> Option<(Fates, u64)> {
     let kept: usize =
         NODES.iter().filter_map(|p| run.worker(*p)).map(|w| w.sink.view().forks.len()).sum();
-    let all_told = |machine: &Machine| {
-        let told = machine.forks(&machine.scopes()[&warm()]);
-        told.values().flatten().count() == kept
+    let all_reported = |machine: &Machine| {
+        let reported = machine.forks(&machine.scopes()[&warm()]);
+        reported.values().flatten().count() == kept
     };
-    if !run.until("the nodes know of all forks", SETTLED_MAX, all_told).await {
+    if !run.wait_until("the nodes know of all forks", SETTLE_TIMEOUT, all_reported).await {
         return None;
     }
-    let forks = run.ask(|machine| digest(&machine.forks(&machine.scopes()[&warm()])))?;
+    let forks = run.query_leader(|machine| digest(&machine.forks(&machine.scopes()[&warm()])))?;
     let order = move |api: Api, ana: Caller, key: String| async move {
         let (group, reason) = ("global".to_owned(), "looked at them".to_owned());
         let request = ReconcileRequest { tier: Tier::Warm, group, forks, reason };
         api.reconcile(&ana, Some(&key), request).await
     };
-    run.said(others(run.holder)[0], "ana", order).await?;
-    let over = |machine: &Machine| machine.to_reconcile(&warm()).is_none();
-    if !run.until("the forks are merged", TAKEN_IN_WITHIN, over).await {
+    run.call_as(other_regions(run.holder)[0], "ana", order).await?;
+    let over = |machine: &Machine| machine.pending_merge_order(&warm()).is_none();
+    if !run.wait_until("the forks are merged", MERGE_TIMEOUT, over).await {
         return None;
     }
-    match run.ask(|m| m.reconciliations().get(&warm())?.ended.clone())?? {
+    match run.query_leader(|m| m.reconciliations().get(&warm())?.ended.clone())?? {
         (End::Settled { fates, trades, .. }, _) => Some((fates, trades)),
         (failed, _) => {
-            run.broken(failed);
+            run.fail(failed);
             None
         }
     }

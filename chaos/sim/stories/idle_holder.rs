@@ -6,54 +6,54 @@
 //! the nodes, and relies on its lease until the deadline.
 
 use super::Run;
-use crate::clock::RATE_WITHIN_PPM;
+use crate::clock::MAX_DRIFT_PPM;
 use crate::cluster::{NODES, warm};
-use crate::directed::others;
+use crate::directed::other_regions;
 use crate::network::WORKER;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::promotion::{Outcome, State};
 use std::time::Duration;
 
-const WHY: &str = "story_idle";
+const CUT_LABEL: &str = "story_idle";
 /// Covers the expiry of the old lease and the remaining steps.
-const DONE_WITHIN: Duration = Duration::from_secs(90);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(run: &mut Run<'_>) {
     let (world, holder) = (run.world, run.holder);
-    clocks_drift_apart(run);
-    let Some(old) = run.worker(holder) else { return run.broken("the holder's worker is gone") };
+    skew_clocks(run);
+    let Some(old) = run.worker(holder) else { return run.fail("the holder's worker is gone") };
     old.tasks.freeze_one("scope");
-    world.event(format_args!("{holder} does nothing any more"));
-    let Some(asked) = run.asked(None).await else { return };
-    if world.below(2) == 0 {
-        world.state().network.cut_both(&[WORKER + holder], &NODES, WHY);
+    world.trace(format_args!("{holder} does nothing any more"));
+    let Some(request) = run.wait_for_request(None).await else { return };
+    if world.random_below(2) == 0 {
+        world.state().network.cut_both(&[WORKER + holder], &NODES, CUT_LABEL);
         run.count("holders that heard of nothing", 1);
     }
-    run.both_agree(others(holder)[0], &asked).await;
-    let id = asked.id;
+    run.approve_as_both(other_regions(holder)[0], &request).await;
+    let id = request.id;
     let reserved = |machine: &Machine| {
         machine.promotions().get(&id).is_some_and(|p| p.token.is_some() || !p.is_open())
     };
-    if run.until("a token is reserved", DONE_WITHIN, reserved).await {
-        let lives = run.ask(|machine| machine.live_lease(&warm()).is_some());
-        run.told.came_about = lives == Some(true);
+    if run.wait_until("a token is reserved", PROMOTION_TIMEOUT, reserved).await {
+        let lives = run.query_leader(|machine| machine.live_lease(&warm()).is_some());
+        run.result.occurred = lives == Some(true);
     }
     let over = |machine: &Machine| machine.promotions().get(&id).is_some_and(|p| !p.is_open());
-    if run.until("it ended", DONE_WITHIN, over).await {
+    if run.wait_until("it ended", PROMOTION_TIMEOUT, over).await {
         let end = run.promotions().into_iter().find(|p| p.id == id).map(|p| p.state);
         if end != Some(State::Ended(Outcome::Done)) {
-            run.broken(format_args!("{id} ended as {end:?}"));
+            run.fail(format_args!("{id} ended as {end:?}"));
         }
     }
     // The old holder resumes after the scope has moved to another region.
     old.tasks.thaw();
-    world.state().network.mend(WHY);
-    run.held_again().await;
+    world.state().network.reconnect(CUT_LABEL);
+    run.wait_until_held().await;
 }
 
 /// Slows the holder's clock and speeds up the nodes' clocks, each by the largest tolerated rate error.
-fn clocks_drift_apart(run: &Run<'_>) {
-    let most = i64::try_from(RATE_WITHIN_PPM).unwrap_or(0);
+fn skew_clocks(run: &Run<'_>) {
+    let most = i64::try_from(MAX_DRIFT_PPM).unwrap_or(0);
     if let Some(worker) = run.cluster.workers.get(&run.holder) {
         worker.clock.set_rate(-most);
     }

@@ -5,133 +5,136 @@
 //! everywhere. If two users move the scope, the tail must leave the chain: it is kept as a fork, counted as a loss, and
 //! not served.
 
-use super::tail::{Tail, counts_all, is_on_chain, minute_ends};
-use super::{Run, SETTLED_MAX, waiting};
+use super::tail::{Tail, check_all_trades_counted, is_on_chain, wait_for_minute_close};
+use super::{Run, SETTLE_TIMEOUT, awaiting_approval};
 use crate::cluster::{NODES, region, warm};
-use crate::directed::others;
-use crate::network::{WORKER, ends_of};
+use crate::directed::other_regions;
+use crate::network::{WORKER, addresses_of};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::decide::fitting_kind;
+use cryptorun_core::machine::decide::applicable_kind;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use std::time::Duration;
 
-const LASTS: Duration = Duration::from_secs(43);
+const PARTITION_DURATION: Duration = Duration::from_secs(43);
 /// In half of the runs, replication is cut this much earlier, so that the nodes know of records that the other workers
 /// lack.
-const DATA_FIRST_MS: (u64, u64) = (2000, 7000);
-const WHY: &str = "story_cut";
+const EARLY_DATA_CUT_MS: (u64, u64) = (2000, 7000);
+const CUT_LABEL: &str = "story_cut";
 
-pub(super) async fn nobody_agrees(run: &mut Run<'_>) {
-    begin(run).await;
-    run.nothing_moves_for(LASTS).await;
-    let Some(tail) = end(run, None).await else { return };
-    if !run.held_again().await {
+pub(super) async fn run_without_approval(run: &mut Run<'_>) {
+    start_partition(run).await;
+    run.check_unmoved_for(PARTITION_DURATION).await;
+    let Some(tail) = end_partition(run, None).await else { return };
+    if !run.wait_until_held().await {
         return;
     }
-    run.nothing_moved();
-    asked_in_vain(run);
-    if level(run).await {
-        minute_ends().await;
-        for place in NODES {
-            keeps_all_on_chain(run, place, tail.end).await;
+    run.check_unmoved();
+    check_requests_lapsed(run);
+    if wait_for_catch_up(run).await {
+        wait_for_minute_close().await;
+        for region_id in NODES {
+            check_tail_replicated(run, region_id, tail.end).await;
         }
     }
 }
 
-pub(super) async fn two_agree(run: &mut Run<'_>) {
-    begin(run).await;
-    let to = *run.world.pick(&others(run.holder));
+pub(super) async fn run_with_approval(run: &mut Run<'_>) {
+    start_partition(run).await;
+    let to = *run.world.pick(&other_regions(run.holder));
     // In half of the runs, the users wait for the controller's request instead of making their own.
-    let by_themselves = run.world.below(2) == 0;
-    let until = run.world.now() + LASTS;
+    let users_request = run.world.random_below(2) == 0;
+    let until = run.world.now() + PARTITION_DURATION;
     let mut done = None;
-    while run.world.now() < until && !run.world.is_bad() {
-        tokio::time::sleep(run.world.span_ms(200, 600)).await;
-        done = forced(run);
+    while run.world.now() < until && !run.world.has_violation() {
+        tokio::time::sleep(run.world.random_ms(200, 600)).await;
+        done = completed_promotion(run);
         if done.is_none() {
-            push(run, to, by_themselves).await;
+            request_or_approve(run, to, users_request).await;
         }
     }
     let Some(done) = done else {
-        return run
-            .broken(format_args!("it was not done within {LASTS:?}: {:?}", run.promotions()));
+        return run.fail(format_args!(
+            "it was not done within {PARTITION_DURATION:?}: {:?}",
+            run.promotions()
+        ));
     };
     let start = done.start.unwrap_or_default();
-    let Some(tail) = end(run, Some(start)).await else { return };
-    if run.held_again().await && level(run).await {
-        minute_ends().await;
-        judge_loss(run, &done, &tail).await;
+    let Some(tail) = end_partition(run, Some(start)).await else { return };
+    if run.wait_until_held().await && wait_for_catch_up(run).await {
+        wait_for_minute_close().await;
+        check_fork_and_loss(run, &done, &tail).await;
     }
 }
 
 /// Partitions the holder's region from the others.
-async fn begin(run: &mut Run<'_>) {
+async fn start_partition(run: &mut Run<'_>) {
     let (world, holder) = (run.world, run.holder);
-    if world.below(2) == 0 {
-        let data = others(holder).map(|place| WORKER + place);
-        world.state().network.cut_both(&[WORKER + holder], &data, WHY);
-        world.event(format_args!("{holder} loses its data path"));
-        tokio::time::sleep(world.span_ms(DATA_FIRST_MS.0, DATA_FIRST_MS.1)).await;
+    if world.random_below(2) == 0 {
+        let data = other_regions(holder).map(|region_id| WORKER + region_id);
+        world.state().network.cut_both(&[WORKER + holder], &data, CUT_LABEL);
+        world.trace(format_args!("{holder} loses its data path"));
+        tokio::time::sleep(world.random_ms(EARLY_DATA_CUT_MS.0, EARLY_DATA_CUT_MS.1)).await;
     }
-    let far: Vec<u64> = others(holder).into_iter().flat_map(ends_of).collect();
-    world.state().network.cut_both(&ends_of(holder), &far, WHY);
-    world.event(format_args!("{holder} is cut off"));
+    let far: Vec<u64> = other_regions(holder).into_iter().flat_map(addresses_of).collect();
+    world.state().network.cut_both(&addresses_of(holder), &far, CUT_LABEL);
+    world.trace(format_args!("{holder} is cut off"));
 }
 
 /// Ends the partition. Returns the old holder's records after `start`, or by default those that no other region has.
-async fn end(run: &mut Run<'_>, start: Option<Position>) -> Option<Tail> {
-    if run.world.is_bad() {
+async fn end_partition(run: &mut Run<'_>, start: Option<Position>) -> Option<Tail> {
+    if run.world.has_violation() {
         return None;
     }
     let Some(old) = run.worker(run.holder) else {
-        run.broken("the old holder's worker is gone");
+        run.fail("the old holder's worker is gone");
         return None;
     };
-    let ends = others(run.holder).map(|place| run.worker(place).map(|w| w.sink.view().end));
+    let ends =
+        other_regions(run.holder).map(|region_id| run.worker(region_id).map(|w| w.sink.view().end));
     let after = start.or_else(|| ends.into_iter().flatten().max_by_key(|end| end.seq))?;
     let tail = match Tail::of(&old, after).await {
         Ok(tail) => tail,
-        Err(why) => {
-            run.broken(format_args!("the old holder's chain forked before it was cut: {why}"));
+        Err(reason) => {
+            run.fail(format_args!("the old holder's chain forked before it was cut: {reason}"));
             return None;
         }
     };
-    run.told.came_about = tail.count() > 0;
+    run.result.occurred = tail.count() > 0;
     run.count("records only the old holder has", tail.count());
     run.count("rows in them", tail.rows);
-    run.world.state().network.mend(WHY);
+    run.world.state().network.reconnect(CUT_LABEL);
     run.world
-        .event(format_args!("{} is back with {}..={}", run.holder, tail.from_seq, tail.to_seq));
+        .trace(format_args!("{} is back with {}..={}", run.holder, tail.from_seq, tail.to_seq));
     Some(tail)
 }
 
 /// Checks that every promotion that the controller requested became void or expired.
-fn asked_in_vain(run: &mut Run<'_>) {
+fn check_requests_lapsed(run: &mut Run<'_>) {
     for promotion in run.promotions() {
         run.count("asked for by the controller", 1);
         match promotion.state {
             State::Ended(Outcome::Void { .. } | Outcome::Expired) => {}
-            other => run.broken(format_args!("{} ended as {other:?}", promotion.id)),
+            other => run.fail(format_args!("{} ended as {other:?}", promotion.id)),
         }
     }
 }
 
 /// Waits until every sink has passed the highest end position at the time of the call. Records a violation and returns
 /// `false` on timeout.
-pub(super) async fn level(run: &Run<'_>) -> bool {
-    let ends = || NODES.map(|place| run.worker(place).map_or(0, |w| w.sink.view().end.seq));
+pub(super) async fn wait_for_catch_up(run: &Run<'_>) -> bool {
+    let ends = || NODES.map(|region_id| run.worker(region_id).map_or(0, |w| w.sink.view().end.seq));
     let goal = ends().into_iter().max().unwrap_or(0);
-    let until = run.world.now() + SETTLED_MAX;
-    while !run.world.is_bad() {
+    let until = run.world.now() + SETTLE_TIMEOUT;
+    while !run.world.has_violation() {
         if ends().into_iter().all(|end| end > goal) {
             return true;
         }
         if run.world.now() >= until {
-            run.broken(format_args!(
-                "sinks have not caught up after {SETTLED_MAX:?}: {:?}",
+            run.fail(format_args!(
+                "sinks have not caught up after {SETTLE_TIMEOUT:?}: {:?}",
                 ends()
             ));
         }
@@ -141,97 +144,101 @@ pub(super) async fn level(run: &Run<'_>) -> bool {
 }
 
 /// Checks that a region's chain contains `end`, and that the region counts every trade.
-async fn keeps_all_on_chain(run: &Run<'_>, place: u64, end: Position) {
-    let Some(worker) = run.worker(place) else { return };
+async fn check_tail_replicated(run: &Run<'_>, region_id: u64, end: Position) {
+    let Some(worker) = run.worker(region_id) else { return };
     if !is_on_chain(&worker, end).await {
-        run.broken(format_args!("{place} lacks {end}, which the holder had accepted"));
+        run.fail(format_args!("{region_id} lacks {end}, which the holder had accepted"));
     }
-    if let Err(why) = counts_all(run.world, &worker).await {
-        run.broken(why);
+    if let Err(reason) = check_all_trades_counted(run.world, &worker).await {
+        run.fail(reason);
     }
 }
 
 /// Returns the completed promotion, if there is one.
-fn forced(run: &Run<'_>) -> Option<Promotion> {
+fn completed_promotion(run: &Run<'_>) -> Option<Promotion> {
     run.promotions().into_iter().find(|p| p.state == State::Ended(Outcome::Done))
 }
 
 /// Approves the waiting promotion as both users. If none is waiting and `users_request` is set, requests one as ana.
-async fn push(run: &mut Run<'_>, to: u64, by_themselves: bool) {
+async fn request_or_approve(run: &mut Run<'_>, to: u64, users_request: bool) {
     let promotions = run.promotions();
     if promotions.iter().any(|p| p.state == State::Running) {
         return;
     }
-    let place = others(run.holder)[0];
-    let Some(waiting) = waiting(&promotions).next() else {
+    let region_id = other_regions(run.holder)[0];
+    let Some(waiting) = awaiting_approval(&promotions).next() else {
         let target = RegionName::from(region(to));
-        let kind = run.ask(|machine| fitting_kind(machine, &warm(), &target));
-        if let Some(kind) = kind.filter(|kind| by_themselves && *kind != Kind::Switchover) {
-            run.asks(place, "ana", kind, to).await;
+        let kind = run.query_leader(|machine| applicable_kind(machine, &warm(), &target));
+        if let Some(kind) = kind.filter(|kind| users_request && *kind != Kind::Switchover) {
+            run.request_promotion(region_id, "ana", kind, to).await;
         }
         return;
     };
-    run.both_agree(place, waiting).await;
+    run.approve_as_both(region_id, waiting).await;
 }
 
 /// Checks that the old holder's tail is kept in its fork, is reported to the nodes and is on no region's chain, then
 /// checks the recorded loss.
-async fn judge_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
+async fn check_fork_and_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     run.count(done.kind.as_str(), 1);
     let Some(old) = run.worker(run.holder) else { return };
-    if let Err(why) = tail.is_kept_by(&old) {
-        run.broken(why);
+    if let Err(reason) = tail.check_kept_in_fork(&old) {
+        run.fail(reason);
     }
-    for place in NODES {
-        let Some(worker) = run.worker(place) else { continue };
+    for region_id in NODES {
+        let Some(worker) = run.worker(region_id) else { continue };
         if tail.count() > 0 && is_on_chain(&worker, tail.end).await {
-            run.broken(format_args!("{place} serves {}, which is in a fork", tail.end));
+            run.fail(format_args!("{region_id} serves {}, which is in a fork", tail.end));
         }
-        if let Err(why) = counts_all(run.world, &worker).await {
-            run.broken(why);
+        if let Err(reason) = check_all_trades_counted(run.world, &worker).await {
+            run.fail(reason);
         }
     }
     let region = RegionName::from(region(run.holder));
     let forks = old.sink.view().forks;
-    let told = |machine: &Machine| {
+    let reported = |machine: &Machine| {
         machine.sink_of(&region, &warm()).is_some_and(|(_, report)| report.forks == forks)
     };
-    run.until("the nodes know of the fork", SETTLED_MAX, told).await;
-    settled(run, done, tail).await;
+    run.wait_until("the nodes know of the fork", SETTLE_TIMEOUT, reported).await;
+    check_recorded_loss(run, done, tail).await;
 }
 
 /// Checks that the promotion records the actual loss, with one audit entry. The estimate that the approvers saw must
 /// cover that loss: reported records by sequence number, and later ones by time.
-async fn settled(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
+async fn check_recorded_loss(run: &mut Run<'_>, done: &Promotion, tail: &Tail) {
     let id = done.id;
     let measured = |machine: &Machine| machine.promotions().get(&id).map(|p| p.measured.clone());
     let is_settled = |machine: &Machine| measured(machine).is_some_and(|m| m.lost_rows.is_some());
-    if !run.until("the loss is settled", SETTLED_MAX, is_settled).await {
+    if !run.wait_until("the loss is settled", SETTLE_TIMEOUT, is_settled).await {
         return;
     }
-    let Some(Some(measured)) = run.ask(measured) else { return };
-    let told = (measured.lost_records.unwrap_or(0), measured.lost_rows.unwrap_or(0));
+    let Some(Some(measured)) = run.query_leader(measured) else { return };
+    let reported = (measured.lost_records.unwrap_or(0), measured.lost_rows.unwrap_or(0));
     // One more record may have been in flight when the lease ended. It is kept too, but was never visible.
     let (records, rows) = (tail.count(), tail.rows);
-    let in_flight = told.0.saturating_sub(records);
-    if told.0 < records || in_flight > 1 || told.1 < rows || (in_flight == 0 && told.1 != rows) {
-        run.broken(format_args!(
-            "{records} records, {rows} rows were lost, and {told:?} are recorded"
+    let in_flight = reported.0.saturating_sub(records);
+    if reported.0 < records
+        || in_flight > 1
+        || reported.1 < rows
+        || (in_flight == 0 && reported.1 != rows)
+    {
+        run.fail(format_args!(
+            "{records} records, {rows} rows were lost, and {reported:?} are recorded"
         ));
     }
     run.count("records in flight that were kept", in_flight);
-    let entries = run.ask(|machine| {
+    let entries = run.query_leader(|machine| {
         let entries = machine.audit().values();
-        entries.filter(|e| e.is_about(&id.to_string()) && e.action == "settled").count()
+        entries.filter(|e| e.has_subject(&id.to_string()) && e.action == "settled").count()
     });
     if entries != Some(1) {
-        run.broken(format_args!("the audit log records the loss {entries:?} times"));
+        run.fail(format_args!("the audit log records the loss {entries:?} times"));
     }
     let named = |seq: u64| (done.loss.from_seq..=done.loss.to_seq).contains(&seq);
     let unnamed = (tail.from_seq..=tail.to_seq).filter(|seq| !named(*seq)).count();
     run.count("records lost", tail.count());
     run.count("of them written after the last report", unnamed as u64);
     if unnamed > 0 && done.loss.known && done.loss.unreported == Millis::ZERO {
-        run.broken(format_args!("{unnamed} lost records were not in the loss estimate"));
+        run.fail(format_args!("{unnamed} lost records were not in the loss estimate"));
     }
 }

@@ -6,7 +6,7 @@
 
 use super::Run;
 use crate::cluster::warm;
-use crate::directed::others;
+use crate::directed::other_regions;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::promotion::{Outcome, PromotionId, State};
@@ -16,45 +16,49 @@ use cryptorun_core::wire::{RuleAsked, RuleRequest};
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 
-const AT_ONCE: Duration = Duration::from_secs(5);
-const DONE_WITHIN: Duration = Duration::from_secs(120);
+const VOID_TIMEOUT: Duration = Duration::from_secs(5);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The configuration change that a run makes.
 #[derive(Clone, Copy, Debug)]
-enum New {
-    NobodyIsAsked,
-    OneIsEnough,
-    AnaLeaves,
+enum PolicyChange {
+    AutoMode,
+    OneApprover,
+    RemoveAna,
 }
 
-impl New {
-    fn rule(self, config: &mut ClusterConfig) {
+impl PolicyChange {
+    fn apply(self, config: &mut ClusterConfig) {
         let Some(policy) = config.scopes.get_mut(&warm()) else { return };
         match self {
-            Self::NobodyIsAsked => policy.mode = Mode::Auto,
-            Self::OneIsEnough => policy.people = 1,
-            Self::AnaLeaves => drop(config.people.remove(&"ana".into())),
+            Self::AutoMode => policy.mode = Mode::Auto,
+            Self::OneApprover => policy.people = 1,
+            Self::RemoveAna => drop(config.people.remove(&"ana".into())),
         }
     }
 
     /// Returns the users who must approve after the change.
-    fn people(self) -> &'static [&'static str] {
+    fn approvers(self) -> &'static [&'static str] {
         match self {
-            Self::NobodyIsAsked => &[],
-            Self::OneIsEnough => &["ana"],
-            Self::AnaLeaves => &["ben", "eve"],
+            Self::AutoMode => &[],
+            Self::OneApprover => &["ana"],
+            Self::RemoveAna => &["ben", "eve"],
         }
     }
 }
 
 pub(super) async fn run(run: &mut Run<'_>) {
-    let (holder, desk) = (run.holder, others(run.holder)[0]);
+    let (holder, user_region) = (run.holder, other_regions(run.holder)[0]);
     run.cluster.crash_node(holder, Keep::Everything);
     run.cluster.crash_worker(holder, Keep::Everything);
-    let Some(first) = run.asked(None).await else { return };
-    run.agrees(desk, "ana", &first).await;
-    let new = *run.world.pick(&[New::NobodyIsAsked, New::OneIsEnough, New::AnaLeaves]);
-    if !changed(run, desk, new).await {
+    let Some(first) = run.wait_for_request(None).await else { return };
+    run.approve_as(user_region, "ana", &first).await;
+    let new = *run.world.pick(&[
+        PolicyChange::AutoMode,
+        PolicyChange::OneApprover,
+        PolicyChange::RemoveAna,
+    ]);
+    if !change_config(run, user_region, new).await {
         return;
     }
     let id = first.id;
@@ -62,64 +66,66 @@ pub(super) async fn run(run: &mut Run<'_>) {
         let first = machine.promotions().get(&id);
         first.is_some_and(|p| matches!(p.state, State::Ended(Outcome::Void { .. })))
     };
-    if !run.until("the request under the old rules is void", AT_ONCE, void).await {
+    if !run.wait_until("the request under the old rules is void", VOID_TIMEOUT, void).await {
         return;
     }
-    if !new.people().is_empty() {
-        let Some(second) = run.asked(Some(id)).await else { return };
-        if matches!(new, New::AnaLeaves) {
-            run.agrees(desk, "ana", &second).await;
-            run.nothing_moves_for(AT_ONCE).await;
+    if !new.approvers().is_empty() {
+        let Some(second) = run.wait_for_request(Some(id)).await else { return };
+        if matches!(new, PolicyChange::RemoveAna) {
+            run.approve_as(user_region, "ana", &second).await;
+            run.check_unmoved_for(VOID_TIMEOUT).await;
         }
-        for who in new.people() {
-            run.agrees(desk, who, &second).await;
+        for user in new.approvers() {
+            run.approve_as(user_region, user, &second).await;
         }
     }
-    goes(run, id, new).await;
+    check_promotion(run, id, new).await;
 }
 
 /// Requests the configuration change as root and approves it as ben. Returns whether that succeeded.
-async fn changed(run: &Run<'_>, desk: u64, new: New) -> bool {
-    let config = run.ask(|machine| machine.cluster().map(|cluster| cluster.config.clone()));
+async fn change_config(run: &Run<'_>, user_region: u64, new: PolicyChange) -> bool {
+    let config =
+        run.query_leader(|machine| machine.cluster().map(|cluster| cluster.config.clone()));
     let Some(was) = config.flatten() else {
-        run.broken("the configuration cannot be read from a leader");
+        run.fail("the configuration cannot be read from a leader");
         return false;
     };
     let mut becomes = was.clone();
-    new.rule(&mut becomes);
+    new.apply(&mut becomes);
     let edits = was.edits_to(&becomes).unwrap_or_default();
-    run.world.event(format_args!("the new rules: {edits:?}"));
+    run.world.trace(format_args!("the new rules: {edits:?}"));
     let reason = Some("who shall say yes is not there".to_owned());
     let request = RuleRequest { change: RuleAsked::Configuration { edits }, reason };
-    let asked = run.ruled(desk, "root", move |api, root, key| {
+    let rule_id = run.change_rule(user_region, "root", move |api, root, key| {
         let request = request.clone();
         async move { api.propose_rule(&root, Some(&key), request).await }
     });
-    asked.await.is_some()
+    rule_id.await.is_some()
 }
 
 /// Checks that a later promotion than `first` completes, with exactly the approvals that the new rules require.
-async fn goes(run: &mut Run<'_>, first: PromotionId, new: New) {
+async fn check_promotion(run: &mut Run<'_>, first: PromotionId, new: PolicyChange) {
     let done = |machine: &Machine| {
         machine.promotions().values().any(|p| p.state == State::Ended(Outcome::Done))
     };
-    if !run.until("it is done under the new rules", DONE_WITHIN, done).await {
+    if !run.wait_until("it is done under the new rules", PROMOTION_TIMEOUT, done).await {
         return;
     }
     let promotions = run.promotions();
     let Some(moved) = promotions.iter().find(|p| p.id > first && p.token.is_some()) else {
-        return run.broken(format_args!("{first} itself moved it"));
+        return run.fail(format_args!("{first} itself moved it"));
     };
     let names: Vec<OperatorId> = moved.approvals.keys().cloned().collect();
-    let wanted: Vec<OperatorId> = new.people().iter().map(|who| OperatorId::from(*who)).collect();
+    let wanted: Vec<OperatorId> =
+        new.approvers().iter().map(|user| OperatorId::from(*user)).collect();
     if names != wanted {
-        run.broken(format_args!("{new:?}: {} went with {names:?}", moved.id));
+        run.fail(format_args!("{new:?}: {} went with {names:?}", moved.id));
     }
-    run.told.came_about = true;
+    run.result.occurred = true;
     let what = match new {
-        New::NobodyIsAsked => "went by itself",
-        New::OneIsEnough => "went with one person",
-        New::AnaLeaves => "went without her who left",
+        PolicyChange::AutoMode => "went by itself",
+        PolicyChange::OneApprover => "went with one person",
+        PolicyChange::RemoveAna => "went without her who left",
     };
     run.count(what, 1);
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The time after the end of a minute by which all of its trades must be counted.
-const COUNTED_AFTER: Duration = Duration::from_secs(20);
+const MAX_COUNT_DELAY: Duration = Duration::from_secs(20);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The records of a chain after a given position.
@@ -51,7 +51,7 @@ impl Tail {
     }
 
     /// Checks that a fork on the worker's disk contains each record, byte for byte.
-    pub fn is_kept_by(&self, worker: &WorkerHandle) -> Result<(), String> {
+    pub fn check_kept_in_fork(&self, worker: &WorkerHandle) -> Result<(), String> {
         let Some(last) = self.records.last() else { return Ok(()) };
         let forks = worker.sink.view().forks;
         let fork = forks.iter().find(|fork| fork.token == self.token);
@@ -81,22 +81,29 @@ pub(super) async fn is_on_chain(worker: &WorkerHandle, at: Position) -> bool {
 }
 
 /// Waits until the current minute has ended and its trades must have been counted.
-pub(super) async fn minute_ends() {
-    tokio::time::sleep(MINUTE + COUNTED_AFTER).await;
+pub(super) async fn wait_for_minute_close() {
+    tokio::time::sleep(MINUTE + MAX_COUNT_DELAY).await;
 }
 
 /// Checks that every trade of every past minute is counted once, from the first trade that the worker received.
-pub(super) async fn counts_all(world: &Arc<World>, worker: &WorkerHandle) -> Result<(), String> {
+pub(super) async fn check_all_trades_counted(
+    world: &Arc<World>,
+    worker: &WorkerHandle,
+) -> Result<(), String> {
     let mut reader = Reader::new(world.clone(), worker.clone());
     let (logged, counted) = (reader.event_log()?, reader.candles().await?);
-    let settled_us = market::now_us(world) - u64::try_from(COUNTED_AFTER.as_micros()).unwrap_or(0);
+    let settled_us =
+        market::now_us(world) - u64::try_from(MAX_COUNT_DELAY.as_micros()).unwrap_or(0);
     for source in market::sources() {
         let first = logged.get(&source).and_then(IdSet::first).unwrap_or(1);
         let from_us = market::trade(&source, first).at_us;
         let wanted = market::ids_within(&source, from_us..settled_us - settled_us % MINUTE_US);
         let missing = wanted.without(&counted.get(&source).cloned().unwrap_or_default());
         if !missing.is_empty() {
-            return Err(format!("{} does not count trades {missing:?} of {source}", worker.end));
+            return Err(format!(
+                "{} does not count trades {missing:?} of {source}",
+                worker.address
+            ));
         }
     }
     Ok(())

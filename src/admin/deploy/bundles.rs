@@ -3,9 +3,9 @@
 use super::alertmanager::Alertmanager;
 use super::file::{Deployment, PROMETHEUS, User};
 use super::settings::{
-    self, DATA_FOLDER, NODE_PORT, ProcessSettings, Rendered, WORKER_PORT, ordered,
+    self, DATA_FOLDER, NODE_PORT, ProcessSettings, RenderedSettings, WORKER_PORT, ordered_mapping,
 };
-use super::state::State;
+use super::state::RenderState;
 use super::{DeployError, file_error};
 use cryptorun_control::settings::sources_beside;
 use cryptorun_platform::disk::private;
@@ -16,8 +16,8 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-const INSTALL: &str = include_str!("../../../packaging/install");
-const UNITS: [&str; 2] = [
+const INSTALL_SCRIPT: &str = include_str!("../../../packaging/install");
+const SYSTEMD_UNITS: [&str; 2] = [
     include_str!("../../../packaging/cryptorun-node.service"),
     include_str!("../../../packaging/cryptorun-worker.service"),
 ];
@@ -25,7 +25,7 @@ const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
 /// The region placeholder in the identity of a user without a region. Such a user cannot read resident data.
 const NO_REGION: &str = "any";
 /// The folders that hold one bundle per host, user or service.
-const GROUPS: [&str; 3] = ["hosts", "users", "services"];
+const BUNDLE_PARENT_FOLDERS: [&str; 3] = ["hosts", "users", "services"];
 
 pub struct Bundles<'a> {
     pub deployment: &'a Deployment,
@@ -50,7 +50,7 @@ pub struct Identity {
 impl<'a> Bundles<'a> {
     pub fn new(
         deployment: &'a Deployment,
-        state: &State,
+        state: &RenderState,
         out: &'a Path,
     ) -> Result<Self, DeployError> {
         let mut bundles =
@@ -118,7 +118,7 @@ impl<'a> Bundles<'a> {
 
     /// Returns the bundles of hosts and users that are no longer in the deployment.
     pub fn obsolete(&self) -> Vec<PathBuf> {
-        let all = GROUPS
+        let all = BUNDLE_PARENT_FOLDERS
             .iter()
             .filter_map(|group| self.out.join(group).read_dir().ok())
             .flatten()
@@ -129,7 +129,12 @@ impl<'a> Bundles<'a> {
         all.map(|entry| entry.path()).filter(is_obsolete).collect()
     }
 
-    pub fn put(&mut self, path: PathBuf, text: &str, mode: u32) -> Result<(), DeployError> {
+    pub fn write_if_changed(
+        &mut self,
+        path: PathBuf,
+        text: &str,
+        mode: u32,
+    ) -> Result<(), DeployError> {
         if std::fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
             return Ok(());
         }
@@ -141,17 +146,23 @@ impl<'a> Bundles<'a> {
     }
 
     /// Writes all bundle files except the certificates.
-    pub fn write(&mut self, rendered: &Rendered) -> Result<(), DeployError> {
+    pub fn write(&mut self, rendered: &RenderedSettings) -> Result<(), DeployError> {
         let deployment = self.deployment;
-        self.put(self.out.join(".gitignore"), "# This folder holds private keys.\n*\n", 0o644)?;
-        self.put(self.out.join("cluster.yaml"), &rendered.cluster, 0o600)?;
+        self.write_if_changed(
+            self.out.join(".gitignore"),
+            "# This folder holds private keys.\n*\n",
+            0o644,
+        )?;
+        self.write_if_changed(self.out.join("cluster.yaml"), &rendered.cluster, 0o600)?;
         self.copy_data_sources(self.out)?;
         for (host, processes) in deployment.hosts.iter().zip(&rendered.hosts) {
             let folder = self.host_folder(&host.region);
-            self.put(folder.join("install"), INSTALL, 0o755)?;
+            self.write_if_changed(folder.join("install"), INSTALL_SCRIPT, 0o755)?;
             self.copy_data_sources(&folder)?;
-            for (ProcessSettings { role, text, data }, unit) in processes.iter().zip(UNITS) {
-                self.put(folder.join(format!("{role}.yaml")), text, 0o644)?;
+            for (ProcessSettings { role, to_yaml, data }, unit) in
+                processes.iter().zip(SYSTEMD_UNITS)
+            {
+                self.write_if_changed(folder.join(format!("{role}.yaml")), to_yaml, 0o644)?;
                 let unit = match data == &Path::new(DATA_FOLDER).join(role) {
                     true => unit.to_owned(),
                     false => {
@@ -161,23 +172,27 @@ impl<'a> Bundles<'a> {
                         unit.replace("\n[Service]", &mounted)
                     }
                 };
-                self.put(folder.join(format!("cryptorun-{role}.service")), &unit, 0o644)?;
+                self.write_if_changed(
+                    folder.join(format!("cryptorun-{role}.service")),
+                    &unit,
+                    0o644,
+                )?;
             }
         }
         for user in deployment.users.iter().filter(|user| user.name != PROMETHEUS) {
-            self.put_context(&self.user_folder(&user.name), &user.name.replace(':', "-"), None)?;
+            self.write_context(&self.user_folder(&user.name), &user.name.replace(':', "-"), None)?;
         }
         for (service, region) in deployment.candidates() {
-            self.put_context(
+            self.write_context(
                 &self.candidate_folder(&service, region),
                 &format!("service-{service}"),
                 Some(region),
             )?;
         }
-        self.put(self.user_folder(PROMETHEUS).join("alerts.yaml"), ALERTS, 0o644)?;
-        self.put(
+        self.write_if_changed(self.user_folder(PROMETHEUS).join("alerts.yaml"), ALERTS, 0o644)?;
+        self.write_if_changed(
             self.user_folder(PROMETHEUS).join("prometheus.yaml"),
-            &prometheus(deployment),
+            &prometheus_config(deployment),
             0o644,
         )
     }
@@ -223,7 +238,7 @@ impl<'a> Bundles<'a> {
     }
 
     /// Writes a client's context, with the node of `region` as its first endpoint.
-    fn put_context(
+    fn write_context(
         &mut self,
         folder: &Path,
         name: &str,
@@ -232,16 +247,16 @@ impl<'a> Bundles<'a> {
         let deployment = self.deployment;
         let mut hosts: Vec<_> = deployment.hosts.iter().collect();
         hosts.sort_by_key(|host| Some(host.region.as_str()) != region);
-        let endpoints: Vec<String> = hosts.iter().map(|host| host.at(NODE_PORT)).collect();
-        let context = ordered([
+        let endpoints: Vec<String> = hosts.iter().map(|host| host.endpoint(NODE_PORT)).collect();
+        let context = ordered_mapping([
             ("name", json!(format!("{name}@{}", deployment.cluster))),
             ("endpoints", json!(endpoints)),
             ("ca", json!("ca.pem")),
-            ("crl", json!(settings::crl(deployment))),
+            ("crl", json!(settings::crl_file_name(deployment))),
             ("cert", json!("cert.pem")),
             ("key", json!("key.pem")),
         ]);
-        self.put(folder.join(BUNDLE_FILE), &settings::text(&context), 0o644)
+        self.write_if_changed(folder.join(BUNDLE_FILE), &settings::to_yaml(&context), 0o644)
     }
 
     fn candidate_folder(&self, service: &str, region: &str) -> PathBuf {
@@ -268,18 +283,18 @@ impl<'a> Bundles<'a> {
 }
 
 /// Returns the Prometheus settings. They scrape the mutual TLS API ports, so the health ports can stay on loopback.
-fn prometheus(deployment: &Deployment) -> String {
+fn prometheus_config(deployment: &Deployment) -> String {
     let job = |(role, port): (&str, u16)| {
         json!({
             "job_name": format!("cryptorun-{role}"),
             "scheme": "https",
             "tls_config": { "ca_file": "ca.pem", "cert_file": "cert.pem", "key_file": "key.pem" },
-            "static_configs": [{ "targets": deployment.hosts.iter().map(|host| host.at(port)).collect::<Vec<_>>() }],
+            "static_configs": [{ "targets": deployment.hosts.iter().map(|host| host.endpoint(port)).collect::<Vec<_>>() }],
         })
     };
     let receivers: Vec<_> = deployment.alertmanagers.iter().map(Alertmanager::config).collect();
     let alerting = (!receivers.is_empty()).then(|| json!({ "alertmanagers": receivers }));
-    settings::text(&ordered([
+    settings::to_yaml(&ordered_mapping([
         ("global", json!({ "scrape_interval": "15s", "evaluation_interval": "15s" })),
         ("rule_files", json!(["alerts.yaml"])),
         ("alerting", json!(alerting)),

@@ -17,7 +17,7 @@ use std::time::Duration;
 const CA_MARGIN: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Clone, Copy)]
-pub struct Issuance {
+pub struct IssueOptions {
     /// Whether to replace certificates that are still valid.
     pub renew: bool,
     pub prune: bool,
@@ -29,7 +29,7 @@ pub struct Signer {
     folder: PathBuf,
     /// Every certificate that this deployment's CA has issued, from `ca/issued`.
     issued: Vec<IssuedCertificate>,
-    issuance: Issuance,
+    issuance: IssueOptions,
 }
 
 impl Signer {
@@ -37,12 +37,11 @@ impl Signer {
     pub fn open(
         bundles: &Bundles<'_>,
         was_rendered: bool,
-        issuance: Issuance,
+        issuance: IssueOptions,
     ) -> Result<Self, DeployError> {
         let folder = bundles.out.join("ca");
         let is_managed = bundles.deployment.certificates.own_ca.is_none();
-        let authority =
-            is_managed.then(|| open_authority(bundles, &folder, was_rendered)).transpose()?;
+        let authority = is_managed.then(|| open_ca(bundles, &folder, was_rendered)).transpose()?;
         let files =
             folder.join("issued").read_dir().into_iter().flatten().flatten().map(|it| it.path());
         let files =
@@ -50,9 +49,9 @@ impl Signer {
         let issued = files.map(|path| IssuedCertificate::read(&path)).collect::<Result<_, _>>()?;
         let signer = Self { authority, folder, issued, issuance };
 
-        let revoked = signer.revoked()?;
+        let revoked = signer.revoked_serials()?;
         let ids = signer
-            .obsolete(bundles)
+            .obsolete_certificates(bundles)
             .filter(|it| !revoked.contains(&it.serial))
             .filter_map(|it| it.id.as_ref());
         let mut names: Vec<String> =
@@ -72,7 +71,7 @@ impl Signer {
     /// Writes keys, certificates and trust files. Returns the requests that the user's CA has yet to sign.
     pub fn issue(mut self, bundles: &mut Bundles<'_>) -> Result<Vec<PathBuf>, DeployError> {
         let settings = &bundles.deployment.certificates;
-        self.update_authority(bundles)?;
+        self.update_ca(bundles)?;
         for path in bundles.obsolete() {
             std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
             let revocation = if self.authority.is_some() {
@@ -89,15 +88,15 @@ impl Signer {
         let read = |path: &Path| {
             std::fs::read(path)
                 .map_err(file_error(path))
-                .map(|it| cryptorun_platform::pem::text(&it))
+                .map(|it| cryptorun_platform::pem::decode_text(&it))
         };
         let (ca, crl) = (read(&ca)?, crl.as_deref().map(read).transpose()?);
         let (revoked, validity, mut unsigned) =
-            (self.revoked()?, Validity::lasting(settings.lifetime), Vec::new());
+            (self.revoked_serials()?, Validity::from_now(settings.lifetime), Vec::new());
         for identity in bundles.identities.clone() {
-            bundles.put(identity.bundle.join("ca.pem"), &ca, 0o644)?;
+            bundles.write_if_changed(identity.bundle.join("ca.pem"), &ca, 0o644)?;
             if let Some(crl) = &crl {
-                bundles.put(identity.bundle.join("crl.pem"), crl, 0o644)?;
+                bundles.write_if_changed(identity.bundle.join("crl.pem"), crl, 0o644)?;
             }
             let path = identity.folder.join("cert.pem");
             let current = path.exists().then(|| IssuedCertificate::read(&path)).transpose()?;
@@ -107,12 +106,12 @@ impl Signer {
                 |it: &IssuedCertificate| identity.hosts.iter().all(|host| it.hosts.contains(host));
             match (&self.authority, current) {
                 (_, Some(current)) if fits(&current) && !self.issuance.renew => {
-                    check(&identity, crl.is_some())?
+                    check_existing_certificate(&identity, crl.is_some())?
                 }
                 (Some(authority), current) => {
                     self.sign(authority, &identity, current, validity, bundles)?
                 }
-                (None, _) => unsigned.push(request(&identity, bundles)?),
+                (None, _) => unsigned.push(write_signing_request(&identity, bundles)?),
             }
         }
         if self.issuance.renew && self.authority.is_some() {
@@ -126,9 +125,9 @@ impl Signer {
     }
 
     /// Updates the revocation list, and extends the CA during a renewal.
-    fn update_authority(&mut self, bundles: &Bundles<'_>) -> Result<(), DeployError> {
+    fn update_ca(&mut self, bundles: &Bundles<'_>) -> Result<(), DeployError> {
         let CertificateSettings { lifetime, ca_lifetime, .. } = bundles.deployment.certificates;
-        let revoked = self.revoked()?;
+        let revoked = self.revoked_serials()?;
         let is_revoked = |key: &[u8]| {
             self.issued.iter().any(|it| it.public_key == key && revoked.contains(&it.serial))
         };
@@ -137,14 +136,14 @@ impl Signer {
             .issued
             .iter()
             .filter(|it| is_revoked(&it.public_key))
-            .chain(self.obsolete(bundles));
+            .chain(self.obsolete_certificates(bundles));
         let due: Vec<Vec<u8>> =
             due.map(|it| it.serial.clone()).filter(|it| !revoked.contains(it)).collect();
         let Some(authority) = &mut self.authority else { return Ok(()) };
         let until = IssuedCertificate::read(&self.folder.join("ca.pem"))?.until_unix_s;
-        let extended = Validity::lasting(ca_lifetime);
+        let extended = Validity::from_now(ca_lifetime);
         if self.issuance.renew
-            && until < Validity::lasting(lifetime + CA_MARGIN).to_unix_s.min(extended.to_unix_s)
+            && until < Validity::from_now(lifetime + CA_MARGIN).to_unix_s.min(extended.to_unix_s)
         {
             authority.extend(&self.folder, extended)?;
             say!("extended the CA until {}; its key is unchanged", wall_time(extended.to_unix_s));
@@ -169,23 +168,23 @@ impl Signer {
         let (cert, key) = match current.filter(|_| has_key) {
             Some(current) => (authority.renew(&current, &identity.id, &hosts, validity)?, None),
             None => authority
-                .issue_for(&identity.id, &hosts, validity)
+                .issue_with_hosts(&identity.id, &hosts, validity)
                 .map(|it| (it.cert_pem, Some(it.key_pem)))?,
         };
         // Record the certificate before handing it out, so that a later run can always revoke it.
         let name = cryptorun_core::types::position::Hash::of(cert.as_bytes()).to_string();
-        bundles.put(
+        bundles.write_if_changed(
             self.folder.join("issued").join(format!("{}-{}.pem", identity.id.id, &name[..16])),
             &cert,
             0o644,
         )?;
         if let Some(key) = key {
-            bundles.put(identity.folder.join("key.pem"), &key, 0o600)?;
+            bundles.write_if_changed(identity.folder.join("key.pem"), &key, 0o600)?;
         }
-        bundles.put(identity.folder.join("cert.pem"), &cert, 0o644)
+        bundles.write_if_changed(identity.folder.join("cert.pem"), &cert, 0o644)
     }
 
-    fn obsolete<'a>(
+    fn obsolete_certificates<'a>(
         &'a self,
         bundles: &'a Bundles<'_>,
     ) -> impl Iterator<Item = &'a IssuedCertificate> {
@@ -194,19 +193,20 @@ impl Signer {
             .filter(|it| bundles.identities.iter().all(|wanted| it.id.as_ref() != Some(&wanted.id)))
     }
 
-    fn revoked(&self) -> Result<Vec<Vec<u8>>, PkiError> {
+    fn revoked_serials(&self) -> Result<Vec<Vec<u8>>, PkiError> {
         self.authority.as_ref().map_or(Ok(Vec::new()), |authority| authority.revoked(&self.folder))
     }
 }
 
-fn open_authority(
+fn open_ca(
     bundles: &Bundles<'_>,
     folder: &Path,
     was_rendered: bool,
 ) -> Result<Authority, DeployError> {
     let (cluster, settings) = (&bundles.deployment.cluster, &bundles.deployment.certificates);
     if !was_rendered && !folder.exists() {
-        let authority = Authority::lasting(&settings.trust_domain, cluster, settings.ca_lifetime)?;
+        let authority =
+            Authority::with_lifetime(&settings.trust_domain, cluster, settings.ca_lifetime)?;
         private::create_folder(folder).map_err(file_error(folder))?;
         authority.write(folder)?;
         authority.update_crl(folder, &[], settings.lifetime)?;
@@ -220,11 +220,11 @@ fn open_authority(
     if let Some(missing) =
         ["ca.key", "ca.pem", "crl.pem"].map(|it| folder.join(it)).iter().find(|it| !it.exists())
     {
-        let why = format!(
+        let reason = format!(
             "{} is missing, and the CA is never replaced; restore it from your backup",
             missing.display()
         );
-        return Err(DeployError::Refused(why));
+        return Err(DeployError::Refused(reason));
     }
     let authority = Authority::load(folder)?;
     let (known, domain) = (authority.cluster(), authority.trust_domain());
@@ -238,18 +238,29 @@ fn open_authority(
 }
 
 /// Writes a certificate signing request, and a private key if there is none.
-fn request(identity: &Identity, bundles: &mut Bundles<'_>) -> Result<PathBuf, DeployError> {
+fn write_signing_request(
+    identity: &Identity,
+    bundles: &mut Bundles<'_>,
+) -> Result<PathBuf, DeployError> {
     let hosts: Vec<&str> = identity.hosts.iter().map(String::as_str).collect();
     let (key, request) = (identity.folder.join("key.pem"), identity.folder.join("request.pem"));
     if !key.exists() {
-        bundles.put(key.clone(), &pki::request(&identity.id, &hosts)?.key_pem, 0o600)?;
+        bundles.write_if_changed(
+            key.clone(),
+            &pki::request(&identity.id, &hosts)?.key_pem,
+            0o600,
+        )?;
     }
-    bundles.put(request.clone(), &pki::request_with_key(&key, &identity.id, &hosts)?, 0o644)?;
+    bundles.write_if_changed(
+        request.clone(),
+        &pki::request_with_key(&key, &identity.id, &hosts)?,
+        0o644,
+    )?;
     Ok(request)
 }
 
 /// Checks that a process could start with a certificate that is being kept.
-fn check(identity: &Identity, has_crl: bool) -> Result<(), DeployError> {
+fn check_existing_certificate(identity: &Identity, has_crl: bool) -> Result<(), DeployError> {
     let (ca, crl) =
         (identity.bundle.join("ca.pem"), has_crl.then(|| identity.bundle.join("crl.pem")));
     let files = TlsFiles { ca, crl, ..TlsFiles::in_folder(&identity.folder) };

@@ -4,7 +4,7 @@ use super::alertmanager::Alertmanager;
 use cryptorun_control::settings::is_name;
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_platform::pki::CA_LIFETIME;
-use cryptorun_platform::settings::{Problems, Reader, read_listing};
+use cryptorun_platform::settings::{Reader, SettingsProblems, read_listing};
 use serde_yaml_ng::{Mapping, Value};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The service that scrapes the metrics; every deployment has it.
 pub const PROMETHEUS: &str = "service:prometheus";
-pub const APP: &str = "app/";
+pub const APP_SCOPE_PREFIX: &str = "app/";
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
 const ROLES: [&str; 4] = ["reader", "operator", "approver", "admin"];
@@ -77,15 +77,15 @@ pub struct CertificateSettings {
 }
 
 impl Deployment {
-    pub fn read(file: Reader, path: &Path) -> Result<Self, Problems> {
+    pub fn read(file: Reader, path: &Path) -> Result<Self, SettingsProblems> {
         file.build(|r| {
             let cluster =
                 r.string("cluster").example("prod").check(|it| name_problem(it)).required();
             let hosts = hosts(r);
             let (users, listing) = (users(r, &hosts), read_listing(r, None));
             let scopes = scopes(r, listing.is_some());
-            let defaults = [("mode", value(r, "mode")), ("people", value(r, "approvals"))];
-            let cluster_keys = CLUSTER_KEYS.map(|key| (key, value(r, key)));
+            let defaults = [("mode", raw_value(r, "mode")), ("people", raw_value(r, "approvals"))];
+            let cluster_keys = CLUSTER_KEYS.map(|key| (key, raw_value(r, key)));
             let parse = |text: &String| {
                 let refuse = |why| r.problem("alertmanager", why, "alerts.internal:9093");
                 Alertmanager::parse(text).map_err(refuse).ok()
@@ -102,10 +102,10 @@ impl Deployment {
                 hosts,
                 users,
                 listing,
-                scope_defaults: present(defaults),
+                scope_defaults: mapping_of_present(defaults),
                 scopes,
                 symbol_maps,
-                cluster_keys: present(cluster_keys),
+                cluster_keys: mapping_of_present(cluster_keys),
                 alertmanagers,
                 overrides,
                 certificates,
@@ -122,7 +122,7 @@ impl Deployment {
             items.filter_map(Value::as_str).map(str::to_owned).collect()
         };
         let mut found = BTreeSet::new();
-        for (_, keys) in self.scopes.iter().filter(|(name, _)| name.starts_with(APP)) {
+        for (_, keys) in self.scopes.iter().filter(|(name, _)| name.starts_with(APP_SCOPE_PREFIX)) {
             let members = texts(keys.get("members").or(keys.get("residency")));
             let is_member = |host: &&HostEntry| {
                 members.is_empty() || members.iter().any(|it| it.eq_ignore_ascii_case(&host.region))
@@ -139,7 +139,7 @@ impl Deployment {
 
 impl HostEntry {
     /// Returns `host:port`.
-    pub fn at(&self, port: u16) -> String {
+    pub fn endpoint(&self, port: u16) -> String {
         match self.address.contains(':') {
             true => format!("[{}]:{port}", self.address),
             false => format!("{}:{port}", self.address),
@@ -224,7 +224,7 @@ fn users(r: &Reader, hosts: &[HostEntry]) -> Vec<User> {
         if let (Some(region), None) = (&region, known) {
             all.problem(name, format!("has region {region}, which is not under `hosts`"), "");
         }
-        let grants = entry.as_ref().and_then(|entry| value(entry, "grants"));
+        let grants = entry.as_ref().and_then(|entry| raw_value(entry, "grants"));
         if let Some(reason) = name_problem(name.strip_prefix("service:").unwrap_or(name)) {
             all.problem(name, reason, "");
         }
@@ -251,7 +251,9 @@ fn scopes(r: &Reader, has_symbols: bool) -> Vec<(String, Mapping)> {
     let scopes: Vec<_> =
         names.into_iter().map(|name| (name.to_owned(), mapping(&all, name))).collect();
     let needs_default = |(name, keys): &(String, Mapping)| {
-        !name.starts_with("hot/") && !name.starts_with(APP) && !keys.contains_key("symbols")
+        !name.starts_with("hot/")
+            && !name.starts_with(APP_SCOPE_PREFIX)
+            && !keys.contains_key("symbols")
     };
     if !has_symbols && scopes.iter().any(needs_default) {
         r.problem("symbols", "names no symbol", "[BTC/USD, ETH/USD]");
@@ -266,7 +268,7 @@ fn certificates(r: &Reader, file: &Path) -> CertificateSettings {
         r.duration(key).example("365d").check(is_short).default(default)
     };
     let path = |key: &str| r.path(key).optional().map(|path| file.with_file_name(path));
-    r.never_empty("ca", "a new CA would be created");
+    r.reject_empty("ca", "a new CA would be created");
     let settings = CertificateSettings {
         trust_domain: r
             .string("trust_domain")
@@ -295,12 +297,12 @@ fn name_problem(name: &str) -> Option<String> {
 }
 
 /// Returns a key's raw value, which the reader of the generated file validates later.
-fn value(r: &Reader, key: &str) -> Option<Value> {
+fn raw_value(r: &Reader, key: &str) -> Option<Value> {
     r.has(key).then(|| r.raw()?.get(key).cloned())?
 }
 
 fn mapping(r: &Reader, key: &str) -> Mapping {
-    match value(r, key) {
+    match raw_value(r, key) {
         None => Mapping::new(),
         Some(Value::Mapping(keys)) => keys,
         Some(_) => {
@@ -310,6 +312,6 @@ fn mapping(r: &Reader, key: &str) -> Mapping {
     }
 }
 
-fn present<const N: usize>(entries: [(&str, Option<Value>); N]) -> Mapping {
+fn mapping_of_present<const N: usize>(entries: [(&str, Option<Value>); N]) -> Mapping {
     entries.into_iter().filter_map(|(key, value)| Some((key.into(), value?))).collect()
 }

@@ -2,11 +2,11 @@
 //!
 //! Each result is validated by the reader that its process uses.
 
-use super::file::{APP, Deployment, HostEntry};
-use super::state::State;
+use super::file::{APP_SCOPE_PREFIX, Deployment, HostEntry};
+use super::state::RenderState;
 use cryptorun_control::settings::{cluster_of, node_of, read_sources, sources_beside};
-use cryptorun_platform::settings::{Problems, Reader, SettingsError};
-use cryptorun_worker::app::settings::worker_of;
+use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
+use cryptorun_worker::app::settings::read_worker_from;
 use serde_json::json;
 use serde_yaml_ng::{Mapping, Value};
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ pub const DATA_FOLDER: &str = "/var/lib/cryptorun";
 const HEADER: &str =
     "# Written by `cryptorun deploy render`. Edit the deployment file, not this one.\n";
 
-pub struct Rendered {
+pub struct RenderedSettings {
     pub cluster: String,
     /// The node and worker settings of each host, in the deployment's host order.
     pub hosts: Vec<[ProcessSettings; 2]>,
@@ -29,20 +29,23 @@ pub struct Rendered {
 pub struct ProcessSettings {
     /// Either `node` or `worker`.
     pub role: &'static str,
-    pub text: String,
+    pub to_yaml: String,
     pub data: PathBuf,
 }
 
-pub fn render(deployment: &Deployment, state: &State) -> Result<Rendered, SettingsError> {
+pub fn render(
+    deployment: &Deployment,
+    state: &RenderState,
+) -> Result<RenderedSettings, SettingsError> {
     let (path, keys) = (&deployment.path, cluster(deployment, state));
     let sources = sources_beside(path).map(|beside| read_sources(&beside)).transpose()?;
     let config = cluster_of(reader(path, &keys), sources.as_ref()).map_err(in_deployment_terms)?;
-    if config.closed().is_some() {
+    if config.lockout_reason().is_some() {
         let reason = format!(
             "`users` needs an admin, and {} approvers or admins in all",
-            config.people_for_rules()
+            config.approvals_for_rule_change()
         );
-        return Err(Problems::of_all(&path.display().to_string(), reason).into());
+        return Err(SettingsProblems::whole_file(&path.display().to_string(), reason).into());
     }
     let of_host = |host: &HostEntry| {
         let node = merged(
@@ -53,25 +56,27 @@ pub fn render(deployment: &Deployment, state: &State) -> Result<Rendered, Settin
             worker(deployment, host),
             [&deployment.overrides.worker, &host.overrides.worker],
         );
-        let node_data = node_of(reader(path, &node), path).map_err(|it| under("node", it))?.data;
-        let worker_data =
-            worker_of(reader(path, &worker), path).map_err(|it| under("worker", it))?.data;
+        let node_data =
+            node_of(reader(path, &node), path).map_err(|it| prefix_problem_keys("node", it))?.data;
+        let worker_data = read_worker_from(reader(path, &worker), path)
+            .map_err(|it| prefix_problem_keys("worker", it))?
+            .data;
         Ok([
-            process("node", &node, node_data, path)?,
-            process("worker", &worker, worker_data, path)?,
+            process_settings("node", &node, node_data, path)?,
+            process_settings("worker", &worker, worker_data, path)?,
         ])
     };
-    let hosts = deployment.hosts.iter().map(of_host).collect::<Result<_, Problems>>()?;
-    Ok(Rendered { cluster: text(&keys), hosts })
+    let hosts = deployment.hosts.iter().map(of_host).collect::<Result<_, SettingsProblems>>()?;
+    Ok(RenderedSettings { cluster: to_yaml(&keys), hosts })
 }
 
 /// Returns YAML with the header of a generated file.
-pub fn text(keys: &Mapping) -> String {
+pub fn to_yaml(keys: &Mapping) -> String {
     format!("{HEADER}{}", serde_yaml_ng::to_string(keys).unwrap_or_default())
 }
 
 /// Builds a mapping in the given order, omitting null values.
-pub fn ordered<const N: usize>(entries: [(&str, serde_json::Value); N]) -> Mapping {
+pub fn ordered_mapping<const N: usize>(entries: [(&str, serde_json::Value); N]) -> Mapping {
     let entries = entries.into_iter().filter(|(_, value)| !value.is_null());
     entries
         .map(|(key, value)| (key.into(), serde_yaml_ng::to_value(value).unwrap_or_default()))
@@ -79,22 +84,23 @@ pub fn ordered<const N: usize>(entries: [(&str, serde_json::Value); N]) -> Mappi
 }
 
 /// Returns the revocation list's name in a bundle, if the deployment has one.
-pub fn crl(deployment: &Deployment) -> Option<&'static str> {
+pub fn crl_file_name(deployment: &Deployment) -> Option<&'static str> {
     let certificates = &deployment.certificates;
     (certificates.own_ca.is_none() || certificates.own_crl.is_some()).then_some("crl.pem")
 }
 
-fn cluster(deployment: &Deployment, state: &State) -> Mapping {
+fn cluster(deployment: &Deployment, state: &RenderState) -> Mapping {
     let region = |host: &HostEntry| {
         let (node, raft, api) =
-            (state.node(&host.region), host.at(NODE_PORT + 1), host.at(NODE_PORT));
+            (state.node(&host.region), host.endpoint(NODE_PORT + 1), host.endpoint(NODE_PORT));
         (
             host.region.clone().into(),
-            ordered([("node", json!(node)), ("raft", json!(raft)), ("api", json!(api))]).into(),
+            ordered_mapping([("node", json!(node)), ("raft", json!(raft)), ("api", json!(api))])
+                .into(),
         )
     };
     let users = deployment.users.iter().map(|user| {
-        let mut keys = ordered([("roles", json!([user.role]))]);
+        let mut keys = ordered_mapping([("roles", json!([user.role]))]);
         keys.extend(user.grants.clone().map(|grants| ("grants".into(), grants)));
         (user.name.clone().into(), keys.into())
     });
@@ -113,8 +119,10 @@ fn cluster(deployment: &Deployment, state: &State) -> Mapping {
         })
         .collect();
 
-    let mut keys =
-        ordered([("cluster", json!(deployment.cluster)), ("profile", json!(deployment.profile))]);
+    let mut keys = ordered_mapping([
+        ("cluster", json!(deployment.cluster)),
+        ("profile", json!(deployment.profile)),
+    ]);
     keys.insert("regions".into(), deployment.hosts.iter().map(region).collect::<Mapping>().into());
     keys.insert("people".into(), users.collect::<Mapping>().into());
     keys.insert("scopes".into(), hot.chain(scopes).collect::<Mapping>().into());
@@ -123,19 +131,19 @@ fn cluster(deployment: &Deployment, state: &State) -> Mapping {
     keys
 }
 
-fn scope(deployment: &Deployment, state: &State, name: &str, own: &Mapping) -> Mapping {
+fn scope(deployment: &Deployment, state: &RenderState, name: &str, own: &Mapping) -> Mapping {
     if name.starts_with("hot/") {
         return own.clone();
     }
     let (listing, home) = (
-        deployment.listing.as_ref().filter(|_| !name.starts_with(APP)),
+        deployment.listing.as_ref().filter(|_| !name.starts_with(APP_SCOPE_PREFIX)),
         own.get("residency").and_then(Value::as_str),
     );
     let members = own.get("members").and_then(Value::as_sequence);
     let members: Vec<&str> = members.into_iter().flatten().filter_map(Value::as_str).collect();
     let first_member =
         members.first().copied().filter(|_| !members.contains(&state.primary.as_str()));
-    let defaults = ordered([
+    let defaults = ordered_mapping([
         ("primary", json!(home.or(first_member).unwrap_or(&state.primary))),
         ("members", json!(home.map(|home| [home]))),
         ("symbols", json!(listing.map(|it| &it.symbols))),
@@ -148,13 +156,13 @@ fn scope(deployment: &Deployment, state: &State, name: &str, own: &Mapping) -> M
     merged(defaults, [&deployment.scope_defaults, own])
 }
 
-fn node(deployment: &Deployment, state: &State, host: &HostEntry) -> Mapping {
-    let peers = others(deployment, host).map(|peer| {
-        let (raft, api) = (peer.at(NODE_PORT + 1), peer.at(NODE_PORT));
+fn node(deployment: &Deployment, state: &RenderState, host: &HostEntry) -> Mapping {
+    let peers = other_hosts(deployment, host).map(|peer| {
+        let (raft, api) = (peer.endpoint(NODE_PORT + 1), peer.endpoint(NODE_PORT));
         json!({ "node": state.node(&peer.region), "region": peer.region, "raft": raft, "api": api })
     });
     let [api, raft, health] = listeners(host, NODE_PORT);
-    ordered([
+    ordered_mapping([
         ("node", json!(state.node(&host.region))),
         ("region", json!(host.region)),
         ("profile", json!(deployment.profile)),
@@ -166,19 +174,23 @@ fn node(deployment: &Deployment, state: &State, host: &HostEntry) -> Mapping {
 }
 
 fn worker(deployment: &Deployment, host: &HostEntry) -> Mapping {
-    let control = [host].into_iter().chain(others(deployment, host)).map(|it| it.at(NODE_PORT));
+    let control =
+        [host].into_iter().chain(other_hosts(deployment, host)).map(|it| it.endpoint(NODE_PORT));
     let [api, data, health] = listeners(host, WORKER_PORT);
-    ordered([
+    ordered_mapping([
         ("region", json!(host.region)),
         ("data", json!(format!("{DATA_FOLDER}/worker"))),
         ("tls", tls(deployment, "worker")),
         ("listen", json!({ "api": api, "data": data, "health": health })),
-        ("advertise", json!({ "api": host.at(WORKER_PORT), "data": host.at(WORKER_PORT + 1) })),
+        (
+            "advertise",
+            json!({ "api": host.endpoint(WORKER_PORT), "data": host.endpoint(WORKER_PORT + 1) }),
+        ),
         ("control", control.collect()),
     ])
 }
 
-fn others<'a>(
+fn other_hosts<'a>(
     deployment: &'a Deployment,
     host: &'a HostEntry,
 ) -> impl Iterator<Item = &'a HostEntry> {
@@ -191,7 +203,7 @@ fn others<'a>(
 /// that address, so that several hosts can share one machine.
 fn listeners(host: &HostEntry, port: u16) -> [String; 3] {
     let any = match host.address.parse::<IpAddr>() {
-        Ok(ip) if ip.is_loopback() => return [0, 1, 2].map(|offset| host.at(port + offset)),
+        Ok(ip) if ip.is_loopback() => return [0, 1, 2].map(|offset| host.endpoint(port + offset)),
         Ok(IpAddr::V4(_)) => "0.0.0.0",
         // A DNS name may resolve to IPv4 or IPv6 addresses.
         _ => "[::]",
@@ -201,7 +213,7 @@ fn listeners(host: &HostEntry, port: u16) -> [String; 3] {
 
 fn tls(deployment: &Deployment, role: &str) -> serde_json::Value {
     let mut files = json!({ "cert": format!("{role}/cert.pem"), "key": format!("{role}/key.pem"), "ca": "ca.pem" });
-    if let Some(crl) = crl(deployment) {
+    if let Some(crl) = crl_file_name(deployment) {
         files["crl"] = json!(crl);
     }
     files
@@ -220,32 +232,32 @@ fn merged<const N: usize>(mut keys: Mapping, overrides: [&Mapping; N]) -> Mappin
 }
 
 /// Builds a process's settings. The data path is restricted because it goes into a unit file and a shell script.
-fn process(
+fn process_settings(
     role: &'static str,
     keys: &Mapping,
     data: PathBuf,
     file: &Path,
-) -> Result<ProcessSettings, Problems> {
+) -> Result<ProcessSettings, SettingsProblems> {
     let written = keys.get("data").and_then(Value::as_str).unwrap_or_default();
     if !written.starts_with('/')
         || !written.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
     {
         let reason = format!("{role}.data must be an absolute path of letters, digits and / . _ -");
-        return Err(Problems::of_all(&file.display().to_string(), reason));
+        return Err(SettingsProblems::whole_file(&file.display().to_string(), reason));
     }
-    Ok(ProcessSettings { role, text: text(keys), data })
+    Ok(ProcessSettings { role, to_yaml: to_yaml(keys), data })
 }
 
 fn reader(file: &Path, keys: &Mapping) -> Reader {
     Reader::new(&file.display().to_string(), keys.clone().into())
 }
 
-fn under(role: &str, mut problems: Problems) -> Problems {
+fn prefix_problem_keys(role: &str, mut problems: SettingsProblems) -> SettingsProblems {
     problems.list.iter_mut().for_each(|problem| problem.key.insert_str(0, &format!("{role}.")));
     problems
 }
 
-fn in_deployment_terms(mut problems: Problems) -> Problems {
+fn in_deployment_terms(mut problems: SettingsProblems) -> SettingsProblems {
     for problem in &mut problems.list {
         for (generated, written) in
             [("regions", "hosts"), ("people", "users"), ("venues", "symbol_maps")]

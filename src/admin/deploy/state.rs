@@ -11,7 +11,7 @@ use std::path::Path;
 const FILE: &str = "state.json";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct State {
+pub struct RenderState {
     /// The node id of each region.
     pub nodes: BTreeMap<String, u64>,
     /// The highest node id assigned so far. Ids are never reused, because Raft would reject them.
@@ -20,7 +20,7 @@ pub struct State {
     pub primary: String,
 }
 
-impl State {
+impl RenderState {
     /// Loads the state from the output folder. Returns `None` before the first render.
     pub fn load(out: &Path) -> Result<Option<Self>, DeployError> {
         let path = out.join(FILE);

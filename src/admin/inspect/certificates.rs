@@ -2,14 +2,14 @@
 
 use super::{Process, Settings};
 use crate::pki::wall_time;
-use cryptorun_cli::commands::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_control::caller::node_number;
 use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
 /// Returns a failure for the first certificate file that cannot be opened.
-pub(super) fn unreadable(process: &Process<'_>) -> Option<Finding> {
+pub(super) fn find_unreadable_file(process: &Process<'_>) -> Option<Finding> {
     let TlsFiles { cert, key, ca, crl } = &process.tls;
     let mut files = [("cert", cert), ("key", key), ("ca", ca)]
         .into_iter()
@@ -21,7 +21,7 @@ pub(super) fn unreadable(process: &Process<'_>) -> Option<Finding> {
         _ => "put the file there, or correct the path",
     };
     Some(
-        Probe::new("certificate", process.file.display())
+        FindingBuilder::new("certificate", process.file.display())
             .fail(format!("tls.{name}: cannot read {}: {error}", path.display()), fix),
     )
 }
@@ -31,7 +31,7 @@ pub(super) fn check(
     process: &Process<'_>,
     settings: &Settings,
 ) -> (Vec<Finding>, Option<Arc<TlsStore>>) {
-    let probe = Probe::new("certificate", process.file.display());
+    let probe = FindingBuilder::new("certificate", process.file.display());
     let tls =
         match TlsStore::load(process.tls.clone()) {
             Ok(tls) => tls,

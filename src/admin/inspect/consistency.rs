@@ -1,7 +1,7 @@
 //! Checks that individually valid settings files are consistent with each other.
 
 use super::{Process, Settings};
-use cryptorun_cli::commands::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_control::settings::NodeSettings;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -11,28 +11,31 @@ use std::path::Path;
 
 pub(super) fn check(settings: &Settings) -> Vec<Finding> {
     let processes = settings.processes();
-    let mut findings: Vec<Finding> = pairs(&processes).flat_map(|(a, b)| same_host(a, b)).collect();
-    findings.extend(pairs(&settings.workers).flat_map(|(a, b)| symbol_lists(a, b, settings)));
+    let mut findings: Vec<Finding> =
+        pairs(&processes).flat_map(|(a, b)| check_host_conflicts(a, b)).collect();
+    findings
+        .extend(pairs(&settings.workers).flat_map(|(a, b)| compare_symbol_lists(a, b, settings)));
     for (file, node) in &settings.nodes {
-        findings
-            .extend(settings.cluster.iter().flat_map(|(_, cluster)| node_in(cluster, file, node)));
+        findings.extend(
+            settings
+                .cluster
+                .iter()
+                .flat_map(|(_, cluster)| check_node_against_cluster(cluster, file, node)),
+        );
         let is_remote = node.peers.iter().any(|peer| !is_loopback(&peer.raft) && !peer.relay);
-        findings.extend(loopback_listeners(
+        findings.extend(check_loopback_listeners(
             file,
             [("api", node.listen.api), ("raft", node.listen.raft)],
             is_remote,
         ));
     }
     for (file, worker) in &settings.workers {
-        findings.extend(
-            settings
-                .cluster
-                .iter()
-                .flat_map(|(_, cluster)| worker_in(cluster, file, worker, settings)),
-        );
+        findings.extend(settings.cluster.iter().flat_map(|(_, cluster)| {
+            check_worker_against_cluster(cluster, file, worker, settings)
+        }));
         let is_remote =
             worker.peers.is_empty() && worker.control.iter().any(|node| !is_loopback(node));
-        findings.extend(loopback_listeners(
+        findings.extend(check_loopback_listeners(
             file,
             [("api", worker.listen.api), ("data", worker.listen.data)],
             is_remote,
@@ -56,7 +59,11 @@ pub(super) fn unknown_scopes(
         .collect()
 }
 
-fn node_in(cluster: &ClusterConfig, file: &Path, node: &NodeSettings) -> Vec<Finding> {
+fn check_node_against_cluster(
+    cluster: &ClusterConfig,
+    file: &Path,
+    node: &NodeSettings,
+) -> Vec<Finding> {
     let (probe, mut findings) = (probe(file), Vec::new());
     let own = [(node.node, &node.region)].into_iter();
     for (number, region) in own.chain(node.peers.iter().map(|peer| (peer.node, &peer.region))) {
@@ -88,7 +95,7 @@ fn node_in(cluster: &ClusterConfig, file: &Path, node: &NodeSettings) -> Vec<Fin
     findings
 }
 
-fn worker_in(
+fn check_worker_against_cluster(
     cluster: &ClusterConfig,
     file: &Path,
     worker: &WorkerSettings,
@@ -130,7 +137,7 @@ fn worker_in(
     findings
 }
 
-fn symbol_lists<P: AsRef<Path>>(
+fn compare_symbol_lists<P: AsRef<Path>>(
     (file, a): &(P, WorkerSettings),
     (other, b): &(P, WorkerSettings),
     all: &Settings,
@@ -158,7 +165,7 @@ fn symbol_lists<P: AsRef<Path>>(
 /// Reports ports and data folders that two processes on one host both use.
 ///
 /// A node and a worker are assumed to share a host if they have the same region and their files are in the same folder.
-fn same_host(a: &Process<'_>, b: &Process<'_>) -> Vec<Finding> {
+fn check_host_conflicts(a: &Process<'_>, b: &Process<'_>) -> Vec<Finding> {
     if a.class == b.class || a.region != b.region || a.file.parent() != b.file.parent() {
         return Vec::new();
     }
@@ -184,7 +191,7 @@ fn same_host(a: &Process<'_>, b: &Process<'_>) -> Vec<Finding> {
     ports.chain(folder).collect()
 }
 
-fn loopback_listeners(
+fn check_loopback_listeners(
     file: &Path,
     listeners: [(&str, SocketAddr); 2],
     has_remote_peers: bool,
@@ -209,6 +216,6 @@ fn pairs<T>(items: &[T]) -> impl Iterator<Item = (&T, &T)> {
     items.iter().enumerate().flat_map(|(at, a)| items[at + 1..].iter().map(move |b| (a, b)))
 }
 
-fn probe(file: &Path) -> Probe {
-    Probe::new("settings", file.display())
+fn probe(file: &Path) -> FindingBuilder {
+    FindingBuilder::new("settings", file.display())
 }

@@ -1,7 +1,7 @@
 //! Checks a process's data folder and ports on this machine.
 
 use super::Process;
-use cryptorun_cli::commands::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_platform::listener::listen;
 use cryptorun_platform::tls::{Expect, Protocol, TlsStore};
 use rustix::fs::{Access, access, statvfs};
@@ -17,7 +17,7 @@ const FREE_BYTES_MIN: u64 = GIB;
 const FREE_BYTES_LOW: u64 = 10 * GIB;
 
 pub(super) fn check_disk(process: &Process<'_>) -> Option<Finding> {
-    let probe = Probe::new("disk", process.data.display());
+    let probe = FindingBuilder::new("disk", process.data.display());
     let path = std::path::absolute(process.data).ok()?;
     let (folder, found) = path.ancestors().find_map(|it| Some((it, it.metadata().ok()?)))?;
     if !found.is_dir() {
@@ -60,7 +60,7 @@ pub(super) async fn check_ports(
     process: &Process<'_>,
     tls: Option<&Arc<TlsStore>>,
 ) -> Vec<Finding> {
-    let (role, all) = (process.class, Probe::new("port", process.file.display()));
+    let (role, all) = (process.class, FindingBuilder::new("port", process.file.display()));
     if let Some(tls) = tls
         && is_running(process.listeners[0].1, tls).await
     {

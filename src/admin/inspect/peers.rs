@@ -1,8 +1,8 @@
 //! Connects to a process's peers with its own certificate, and compares their clocks with this machine's.
 
 use super::{Settings, consistency};
-use cryptorun_cli::commands::doctor::{Finding, Probe};
-use cryptorun_control::settings::Peer;
+use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
+use cryptorun_control::settings::PeerSettings;
 use cryptorun_core::wire::{ScopeStatus, WhoAmI};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::https::{HttpsClient, Request};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-const FIX: &str = "check the address, the firewall, and that the node there runs with a certificate of the same CA";
+const FIX_HINT: &str = "check the address, the firewall, and that the node there runs with a certificate of the same CA";
 
 /// Checks the peers of the process that `file` configures.
 pub(super) async fn check(file: &Path, settings: &Settings, tls: &Arc<TlsStore>) -> Vec<Finding> {
@@ -40,36 +40,38 @@ pub(super) async fn check(file: &Path, settings: &Settings, tls: &Arc<TlsStore>)
     findings
 }
 
-async fn check_raft(peer: &Peer, tls: &Arc<TlsStore>) -> Finding {
-    let probe = Probe::new("peer", format!("Raft port of {} at {}", peer.region, peer.raft));
+async fn check_raft(peer: &PeerSettings, tls: &Arc<TlsStore>) -> Finding {
+    let probe =
+        FindingBuilder::new("peer", format!("Raft port of {} at {}", peer.region, peer.raft));
     let expect = Expect::nodes(&tls.id().cluster).in_region(peer.region.as_str());
     match tls.client(expect, Protocol::Framed).dial(&peer.raft, TIMEOUT).await {
         Ok(_) => probe.ok("reachable"),
-        Err(error) => probe.fail(error_chain(&error), FIX),
+        Err(error) => probe.fail(error_chain(&error), FIX_HINT),
     }
 }
 
 async fn check_api(client: &HttpsClient, role: &str, address: &str) -> Vec<Finding> {
-    let (probe, sent) = (Probe::new("peer", format!("admin API at {address}")), SystemClock.wall());
+    let (probe, sent) =
+        (FindingBuilder::new("peer", format!("admin API at {address}")), SystemClock.wall());
     match get::<WhoAmI>(client, address, "/v1/whoami").await {
         Ok(me) => {
-            let clock = me
-                .wall
-                .map(|wall| Probe::new("clock", address).clock(wall, (sent, SystemClock.wall())));
+            let clock = me.wall.map(|wall| {
+                FindingBuilder::new("clock", address).clock(wall, (sent, SystemClock.wall()))
+            });
             [probe.ok(format!("accepts the {role}'s certificate"))]
                 .into_iter()
                 .chain(clock)
                 .collect()
         }
-        Err(why) => vec![probe.fail(why, FIX)],
+        Err(reason) => vec![probe.fail(reason, FIX_HINT)],
     }
 }
 
 /// Compares the worker's scopes with those of the first node that reports any scopes.
 async fn check_scopes(client: &HttpsClient, file: &Path, worker: &WorkerSettings) -> Vec<Finding> {
-    let answers =
+    let responses =
         worker.control.iter().map(|node| get::<Vec<ScopeStatus>>(client, node, "/v1/scopes"));
-    let Some(scopes) = join_all(answers).await.into_iter().flatten().find(|it| !it.is_empty())
+    let Some(scopes) = join_all(responses).await.into_iter().flatten().find(|it| !it.is_empty())
     else {
         return Vec::new();
     };

@@ -1,14 +1,14 @@
 //! Checks the read group or the S3 bucket of a worker's history tables.
 
-use cryptorun_cli::commands::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_worker::app::settings::WorkerSettings;
-use cryptorun_worker::tiers::cold::bucket::Credentials;
+use cryptorun_worker::tiers::cold::bucket::BucketCredentials;
 use cryptorun_worker::tiers::cold::sharing::group_id;
 use std::path::Path;
 
 pub(super) async fn check(worker: &WorkerSettings) -> Option<Finding> {
     if let Some(group) = &worker.read_group {
-        let probe = Probe::new("tables", group);
+        let probe = FindingBuilder::new("tables", group);
         return Some(match group_id(group) {
             Ok(_) => probe.ok("the group in `cold.read_group` exists"),
             Err(error) => {
@@ -17,8 +17,8 @@ pub(super) async fn check(worker: &WorkerSettings) -> Option<Finding> {
         });
     }
     let bucket = worker.bucket.as_ref()?;
-    let probe = Probe::new("tables", bucket.address(Path::new("")));
-    let lacks_keys = bucket.credentials == Credentials::Environment
+    let probe = FindingBuilder::new("tables", bucket.address(Path::new("")));
+    let lacks_keys = bucket.credentials == BucketCredentials::Environment
         && std::env::var_os("AWS_ACCESS_KEY_ID").is_none();
     Some(match bucket.check().await {
         Ok(()) => probe.ok("the bucket answers and accepts the keys"),

@@ -1,6 +1,6 @@
 //! Connects to each venue of a worker as the worker does, and looks up its symbols.
 
-use cryptorun_cli::commands::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, FindingBuilder};
 use cryptorun_platform::Platform;
 use cryptorun_worker::app::assignment::KnownAssignment;
 use cryptorun_worker::app::settings::WorkerSettings;
@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const EVENTS_MAX: usize = 1024;
-const FIX: &str = "allow outbound HTTPS or set HTTPS_PROXY; if this region must not connect, set the venue's `enabled: false`";
+const FIX_HINT: &str = "allow outbound HTTPS or set HTTPS_PROXY; if this region must not connect, set the venue's `enabled: false`";
 
 pub(super) async fn check(worker: &WorkerSettings) -> Vec<Finding> {
     let (platform, all) = (
         Platform::real(worker.data.clone()),
-        Probe::new("venue", format!("worker in {}", worker.region)),
+        FindingBuilder::new("venue", format!("worker in {}", worker.region)),
     );
     let worker = worker.assigned(KnownAssignment::load(&*platform.disk).as_ref());
     if worker.venues.is_empty() {
@@ -30,28 +30,28 @@ pub(super) async fn check(worker: &WorkerSettings) -> Vec<Finding> {
         )
         .await
         .concat(),
-        Err(why) => {
-            vec![all.fail(why, "correct the proxy variables or the system's CA certificates")]
+        Err(reason) => {
+            vec![all.fail(reason, "correct the proxy variables or the system's CA certificates")]
         }
     }
 }
 
 async fn check_venue(network: &NetworkVenues, venue: &VenueSettings) -> Vec<Finding> {
-    let probe = Probe::new("venue", venue.venue);
+    let probe = FindingBuilder::new("venue", venue.venue);
     // Subscribe to only one symbol, so as not to use up the venue's rate limits while the worker is running.
     let one =
         VenueSettings { symbols: venue.symbols.iter().take(1).cloned().collect(), ..venue.clone() };
     let (events, mut received) = mpsc::channel(EVENTS_MAX);
     let OpenedVenue { feed, history, run } = match network.open(&one, &Default::default(), events) {
         Ok(opened) => opened,
-        Err(why) => return vec![probe.fail(why, "correct its `ws` and `rest` addresses")],
+        Err(reason) => return vec![probe.fail(reason, "correct its `ws` and `rest` addresses")],
     };
     let listed = tokio::time::timeout(TIMEOUT, history.pairs())
         .await
         .unwrap_or_default()
         .remove(&venue.venue);
     let mut findings = vec![match listed.unwrap_or_else(|| Err("timed out".to_owned())) {
-        Err(why) => probe.fail(format!("cannot list its pairs: {why}"), FIX),
+        Err(reason) => probe.fail(format!("cannot list its pairs: {reason}"), FIX_HINT),
         Ok(listed) => match venue
             .symbols
             .iter()
@@ -84,7 +84,7 @@ async fn check_venue(network: &NetworkVenues, venue: &VenueSettings) -> Vec<Find
         }
         (None, error) => probe.fail(
             format!("cannot open its stream: {}", error.as_deref().unwrap_or("timed out")),
-            FIX,
+            FIX_HINT,
         ),
     });
     findings

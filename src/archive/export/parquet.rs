@@ -1,7 +1,7 @@
 //! A streaming Parquet writer that returns the encoded bytes after each row group.
 
-use super::{Cell, Row};
-use crate::file::{self, FileError, Group, Kind};
+use super::{ExportCell, ExportRow};
+use crate::file::{self, ColumnType, FileError, RowGroupWriter};
 use parquet::data_type::{BoolType, DataType, DoubleType, Int64Type};
 use parquet::file::metadata::KeyValue;
 use parquet::file::writer::SerializedFileWriter;
@@ -11,24 +11,24 @@ use std::sync::Arc;
 pub(super) struct Writer(SerializedFileWriter<Vec<u8>>);
 
 impl Writer {
-    pub fn new<R: Row>(header: &str) -> Result<Self, FileError> {
+    pub fn new<R: ExportRow>(header: &str) -> Result<Self, FileError> {
         let example = R::example();
         let fields = R::COLUMNS.iter().map(|(name, cell)| match cell(&example) {
-            Cell::Text(_) => Kind::Text.field(name),
-            Cell::Time(_) => Kind::Time.field(name),
-            Cell::Decimal(_) => Kind::Decimal.field(name),
-            Cell::Boolean(_) => Kind::Truth.field(name),
-            Cell::Integer(_) => format!("OPTIONAL INT64 {name};"),
-            Cell::Float(_) => format!("OPTIONAL DOUBLE {name};"),
+            ExportCell::Text(_) => ColumnType::Text.field(name),
+            ExportCell::Time(_) => ColumnType::Time.field(name),
+            ExportCell::Decimal(_) => ColumnType::Decimal.field(name),
+            ExportCell::Boolean(_) => ColumnType::Boolean.field(name),
+            ExportCell::Integer(_) => format!("OPTIONAL INT64 {name};"),
+            ExportCell::Float(_) => format!("OPTIONAL DOUBLE {name};"),
         });
         let schema =
             parse_message_type(&format!("message row {{ {} }}", fields.collect::<String>()))?;
-        let mut file = file::begin(Vec::new(), Arc::new(schema), &["id", "time"])?;
+        let mut file = file::new_writer(Vec::new(), Arc::new(schema), &["id", "time"])?;
         file.append_key_value_metadata(KeyValue::new("cryptorun".to_owned(), header.to_owned()));
         Ok(Self(file))
     }
 
-    pub fn write<R: Row>(&mut self, rows: &[R]) -> Result<Vec<u8>, FileError> {
+    pub fn write<R: ExportRow>(&mut self, rows: &[R]) -> Result<Vec<u8>, FileError> {
         let Some(first) = rows.first() else { return Ok(Vec::new()) };
         let mut group = self.0.next_row_group()?;
         for (_, cell) in R::COLUMNS {
@@ -36,27 +36,27 @@ impl Writer {
             macro_rules! values {
                 ($kind:ident) => {
                     rows.iter().filter_map(|row| {
-                        if let Cell::$kind(value) = cell(row) { Some(value) } else { None }
+                        if let ExportCell::$kind(value) = cell(row) { Some(value) } else { None }
                     })
                 };
             }
             let group = &mut group;
             match cell(first) {
-                Cell::Text(_) => file::put_texts(group, values!(Text)),
-                Cell::Decimal(_) => file::put_decimals(group, values!(Decimal)),
-                Cell::Time(_) => file::put_values::<Int64Type>(
+                ExportCell::Text(_) => file::put_texts(group, values!(Text)),
+                ExportCell::Decimal(_) => file::put_decimals(group, values!(Decimal)),
+                ExportCell::Time(_) => file::put_values::<Int64Type>(
                     group,
                     values!(Time).map(u64::cast_signed).collect(),
                     None,
                 ),
-                Cell::Boolean(_) => {
+                ExportCell::Boolean(_) => {
                     file::put_values::<BoolType>(group, values!(Boolean).collect(), None)
                 }
-                Cell::Integer(_) => put_optional::<Int64Type>(
+                ExportCell::Integer(_) => put_optional::<Int64Type>(
                     group,
                     values!(Integer).map(|it| it.map(u64::cast_signed)),
                 ),
-                Cell::Float(_) => put_optional::<DoubleType>(group, values!(Float)),
+                ExportCell::Float(_) => put_optional::<DoubleType>(group, values!(Float)),
             }?;
         }
         group.close()?;
@@ -69,7 +69,7 @@ impl Writer {
 }
 
 fn put_optional<T: DataType>(
-    group: &mut Group<'_>,
+    group: &mut RowGroupWriter<'_>,
     cells: impl Iterator<Item = Option<T::T>>,
 ) -> Result<(), FileError> {
     let mut levels = Vec::new();

@@ -1,14 +1,14 @@
 //! Column definitions for exported trades, candles and factors.
 
-use super::Cell::{Boolean, Decimal, Float, Integer, Text, Time};
-use super::{Column, Row};
+use super::ExportCell::{Boolean, Decimal, Float, Integer, Text, Time};
+use super::{Column, ExportRow};
 use crate::candles::TableCandle;
-use crate::import::batch::is_timed;
+use crate::import::batch::is_synthetic_id;
 use crate::intervals::Interval;
 use crate::responses::FactorRow;
 use crate::series::MinuteSum;
-use crate::trades::{Taker, Trade};
-use cryptorun_core::types::quality::{Doubt, Quality};
+use crate::trades::{TableTrade, Taker};
+use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::symbol::Symbol;
 
 /// A candle with its interval.
@@ -19,14 +19,14 @@ pub struct IntervalCandle {
     /// False while the candle still accepts on-time trades.
     pub closed: bool,
     /// Why the candle is not proven; `None` exactly if `candle.complete` is true.
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<UnprovenReason>,
 }
 
-impl Row for Trade {
+impl ExportRow for TableTrade {
     const COLUMNS: &'static [Column<Self>] = &[
         ("venue", |it| Text(&it.venue)),
         ("symbol", |it| Text(it.symbol.as_str())),
-        ("id", |it| Integer(Some(it.id).filter(|id| !is_timed(*id)))),
+        ("id", |it| Integer(Some(it.id).filter(|id| !is_synthetic_id(*id)))),
         ("time", |it| Time(it.at_us)),
         ("price", |it| Decimal(it.price)),
         ("quantity", |it| Decimal(it.quantity)),
@@ -34,7 +34,7 @@ impl Row for Trade {
     ];
 
     fn example() -> Self {
-        let symbol = Symbol::exact("A/B").expect("A/B is a symbol");
+        let symbol = Symbol::parse_exact("A/B").expect("A/B is a symbol");
         Self {
             venue: "".into(),
             symbol,
@@ -47,7 +47,7 @@ impl Row for Trade {
     }
 }
 
-impl Row for IntervalCandle {
+impl ExportRow for IntervalCandle {
     const COLUMNS: &'static [Column<Self>] = &[
         ("venue", |it| Text(&it.candle.venue)),
         ("symbol", |it| Text(it.candle.symbol.as_str())),
@@ -64,20 +64,20 @@ impl Row for IntervalCandle {
         ("complete", |it| Boolean(it.candle.complete)),
         ("revision", |it| Integer(Some(it.candle.revision.into()))),
         ("quality", |it| Text(Quality::of(it.doubt).as_str())),
-        ("reason", |it| Text(Doubt::reason(it.doubt))),
+        ("reason", |it| Text(UnprovenReason::reason(it.doubt))),
     ];
 
     fn example() -> Self {
         Self {
             interval: Interval::Minute,
-            candle: MinuteSum::new(&Trade::example()).finish(|_| false),
+            candle: MinuteSum::new(&TableTrade::example()).finish(|_| false),
             closed: true,
             doubt: None,
         }
     }
 }
 
-impl Row for FactorRow {
+impl ExportRow for FactorRow {
     const COLUMNS: &'static [Column<Self>] = &[
         ("venue", |it| Text(&it.venue)),
         ("symbol", |it| Text(&it.symbol)),

@@ -1,6 +1,6 @@
 //! Writes values as JSON and CSV text.
 
-use super::{Cell, Row};
+use super::{ExportCell, ExportRow};
 use cryptorun_core::types::time::WallTime;
 
 const ONE: u128 = 1_000_000_000_000_000_000;
@@ -38,16 +38,16 @@ pub fn exact_time(at_us: u64) -> String {
 }
 
 /// Writes a row as a JSON object. Decimals are strings, so that no digit is lost.
-pub fn json_row<R: Row>(out: &mut Vec<u8>, row: &R, times: &mut TimeWriter) {
+pub fn json_row<R: ExportRow>(out: &mut Vec<u8>, row: &R, times: &mut TimeWriter) {
     for (index, (name, cell)) in R::COLUMNS.iter().enumerate() {
         out.extend(if index == 0 { b"{\"" } else { b",\"" });
         out.extend(name.as_bytes());
         out.extend(b"\":");
         match cell(row) {
             // Writing to a vector cannot fail.
-            Cell::Text(text) => drop(serde_json::to_writer(&mut *out, text)),
-            Cell::Integer(None) | Cell::Float(None) => out.extend(b"null"),
-            quoted @ (Cell::Time(_) | Cell::Decimal(_)) => {
+            ExportCell::Text(text) => drop(serde_json::to_writer(&mut *out, text)),
+            ExportCell::Integer(None) | ExportCell::Float(None) => out.extend(b"null"),
+            quoted @ (ExportCell::Time(_) | ExportCell::Decimal(_)) => {
                 out.push(b'"');
                 csv_cell(out, quoted, times);
                 out.push(b'"');
@@ -58,15 +58,17 @@ pub fn json_row<R: Row>(out: &mut Vec<u8>, row: &R, times: &mut TimeWriter) {
     out.push(b'}');
 }
 
-pub(super) fn csv_cell(out: &mut Vec<u8>, cell: Cell<'_>, times: &mut TimeWriter) {
+pub(super) fn csv_cell(out: &mut Vec<u8>, cell: ExportCell<'_>, times: &mut TimeWriter) {
     match cell {
-        Cell::Text(text) => csv_text(out, text),
-        Cell::Time(at_us) => times.write(out, at_us),
-        Cell::Decimal(value) => decimal(out, value),
-        Cell::Integer(Some(value)) => out.extend(itoa::Buffer::new().format(value).as_bytes()),
-        Cell::Float(Some(value)) => drop(serde_json::to_writer(out, &value)),
-        Cell::Boolean(value) => out.extend(if value { &b"true"[..] } else { b"false" }),
-        Cell::Integer(None) | Cell::Float(None) => {}
+        ExportCell::Text(text) => csv_text(out, text),
+        ExportCell::Time(at_us) => times.write(out, at_us),
+        ExportCell::Decimal(value) => write_decimal(out, value),
+        ExportCell::Integer(Some(value)) => {
+            out.extend(itoa::Buffer::new().format(value).as_bytes())
+        }
+        ExportCell::Float(Some(value)) => drop(serde_json::to_writer(out, &value)),
+        ExportCell::Boolean(value) => out.extend(if value { &b"true"[..] } else { b"false" }),
+        ExportCell::Integer(None) | ExportCell::Float(None) => {}
     }
 }
 
@@ -87,7 +89,7 @@ pub fn csv_text(out: &mut Vec<u8>, text: &str) {
 }
 
 /// Writes a number given in units of 10^-18 as a decimal without trailing zeros.
-fn decimal(out: &mut Vec<u8>, value: i128) {
+fn write_decimal(out: &mut Vec<u8>, value: i128) {
     out.extend((value < 0).then_some(b'-'));
     let whole = value.unsigned_abs() / ONE;
     let fraction = (value.unsigned_abs() - whole * ONE) as u64;

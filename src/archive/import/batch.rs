@@ -8,8 +8,8 @@
 //! row   = id u64 | time in µs u64 | price i128 | quantity i128 | taker u8 (0 buy, 1 sell, 2 unknown)
 //! ```
 
-use super::source::Venue;
-use crate::trades::{Taker, Trade, venue_name};
+use super::source::VenueName;
+use crate::trades::{TableTrade, Taker, venue_name};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
@@ -23,26 +23,26 @@ pub const BYTES_MAX: usize = 8 << 20;
 /// How far a row's time may be ahead of the clock.
 pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
 
-const LAYOUT: u8 = 1;
-const ROW: usize = 8 + 8 + 16 + 16 + 1;
+const LAYOUT_VERSION: u8 = 1;
+const ROW_BYTES: usize = 8 + 8 + 16 + 16 + 1;
 /// The lowest synthetic id; venue ids are below it. Synthetic ids are negative in the table's signed column.
-const TIMED: u64 = 1 << 63;
+const SYNTHETIC_ID_MIN: u64 = 1 << 63;
 /// The number of low bits of a synthetic id that distinguish rows of the same microsecond.
-const PER_US: u32 = 11;
+const SEQUENCE_BITS: u32 = 11;
 
 /// Returns the first synthetic id for rows of the given time.
-pub fn by_time(at_us: u64) -> u64 {
-    TIMED | at_us << PER_US
+pub fn synthetic_id_at(at_us: u64) -> u64 {
+    SYNTHETIC_ID_MIN | at_us << SEQUENCE_BITS
 }
 
 /// Returns the time that a synthetic id was derived from.
-pub fn time_of(id: u64) -> u64 {
-    (id & !TIMED) >> PER_US
+pub fn synthetic_id_time(id: u64) -> u64 {
+    (id & !SYNTHETIC_ID_MIN) >> SEQUENCE_BITS
 }
 
 /// Returns whether an id is synthetic, derived from a time instead of issued by a venue.
-pub fn is_timed(id: u64) -> bool {
-    id >= TIMED
+pub fn is_synthetic_id(id: u64) -> bool {
+    id >= SYNTHETIC_ID_MIN
 }
 
 /// Returns a new import's id, such as `I-3f9a1c27e0`.
@@ -63,11 +63,11 @@ pub fn parse_import_id(text: &str) -> Result<String, String> {
 /// The rows of one source in a batch. Either all have venue ids, or all have synthetic ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    pub venue: Venue,
+    pub venue: VenueName,
     pub symbol: Symbol,
     /// Ranges that contain the rows' synthetic ids; empty if the rows have venue ids.
     pub covers: Vec<IdSpan>,
-    pub trades: Vec<Trade>,
+    pub trades: Vec<TableTrade>,
 }
 
 impl Group {
@@ -83,8 +83,8 @@ impl Group {
 pub struct Malformed(&'static str);
 
 pub fn encode(groups: &[Group]) -> Vec<u8> {
-    let mut out = vec![LAYOUT];
-    out.reserve(groups.iter().map(|group| 128 + group.trades.len() * ROW).sum());
+    let mut out = vec![LAYOUT_VERSION];
+    out.reserve(groups.iter().map(|group| 128 + group.trades.len() * ROW_BYTES).sum());
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes(); // Counts are at most `ROWS_MAX`.
     for Group { venue, symbol, covers, trades } in groups {
         for name in [venue.as_str(), symbol.as_str()] {
@@ -114,67 +114,68 @@ pub fn encode(groups: &[Group]) -> Vec<u8> {
 
 /// Decodes a batch. Fails if the bytes are malformed or the rows are inconsistent.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
-    let mut take = Take(bytes);
-    if take.bytes::<1>("layout")? != [LAYOUT] {
+    let mut reader = BatchReader(bytes);
+    if reader.bytes::<1>("layout")? != [LAYOUT_VERSION] {
         return Err(Malformed("layout"));
     }
     let (mut groups, mut rows, mut sources) = (Vec::new(), 0, BTreeSet::new());
-    while !take.0.is_empty() {
-        let venue = Venue::exact(take.name("venue")?).ok_or(Malformed("venue"))?;
-        let symbol = Symbol::exact(take.name("symbol")?).map_err(|_| Malformed("symbol"))?;
+    while !reader.0.is_empty() {
+        let venue = VenueName::exact(reader.name("venue")?).ok_or(Malformed("venue"))?;
+        let symbol =
+            Symbol::parse_exact(reader.name("symbol")?).map_err(|_| Malformed("symbol"))?;
         if !sources.insert((venue.clone(), symbol.clone())) {
             return Err(Malformed("repetition of a source"));
         }
-        let (covers, name) = (take.covers()?, venue_name(venue.as_str()));
-        let count = take.count("rows", ROW)?;
+        let (covers, name) = (reader.covers()?, venue_name(venue.as_str()));
+        let count = reader.count("rows", ROW_BYTES)?;
         rows += count;
         if count == 0 || rows > ROWS_MAX {
             return Err(Malformed("number of rows"));
         }
         let mut trades = Vec::with_capacity(count);
         for _ in 0..count {
-            trades.push(take.trade(name.clone(), &symbol, &covers)?);
+            trades.push(reader.trade(name.clone(), &symbol, &covers)?);
         }
         groups.push(Group { venue, symbol, covers, trades });
     }
     Ok(groups)
 }
 
-struct Take<'a>(&'a [u8]);
+struct BatchReader<'a>(&'a [u8]);
 
-impl<'a> Take<'a> {
-    fn bytes<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(Malformed(what))?;
+impl<'a> BatchReader<'a> {
+    fn bytes<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], Malformed> {
+        let (taken, rest) = self.0.split_first_chunk().ok_or(Malformed(field))?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    fn name(&mut self, what: &'static str) -> Result<&'a str, Malformed> {
-        let [len] = self.bytes(what)?;
-        let (name, rest) = self.0.split_at_checked(len.into()).ok_or(Malformed(what))?;
+    fn name(&mut self, field: &'static str) -> Result<&'a str, Malformed> {
+        let [len] = self.bytes(field)?;
+        let (name, rest) = self.0.split_at_checked(len.into()).ok_or(Malformed(field))?;
         self.0 = rest;
-        std::str::from_utf8(name).map_err(|_| Malformed(what))
+        std::str::from_utf8(name).map_err(|_| Malformed(field))
     }
 
-    fn number(&mut self, what: &'static str) -> Result<u64, Malformed> {
-        Ok(u64::from_le_bytes(self.bytes(what)?))
+    fn number(&mut self, field: &'static str) -> Result<u64, Malformed> {
+        Ok(u64::from_le_bytes(self.bytes(field)?))
     }
 
     /// Reads an item count, and checks that so many items of `each` bytes fit in the remaining input.
-    fn count(&mut self, what: &'static str, each: usize) -> Result<usize, Malformed> {
-        let count = u32::from_le_bytes(self.bytes(what)?) as usize;
+    fn count(&mut self, field: &'static str, each: usize) -> Result<usize, Malformed> {
+        let count = u32::from_le_bytes(self.bytes(field)?) as usize;
         let fits = count.checked_mul(each).is_some_and(|bytes| bytes <= self.0.len());
-        if fits { Ok(count) } else { Err(Malformed(what)) }
+        if fits { Ok(count) } else { Err(Malformed(field)) }
     }
 
     fn covers(&mut self) -> Result<Vec<IdSpan>, Malformed> {
-        let what = "times";
+        let field = "times";
         let mut covers = Vec::<IdSpan>::new();
-        for _ in 0..self.count(what, 16)? {
-            let span = IdSpan { first: self.number(what)?, last: self.number(what)? };
+        for _ in 0..self.count(field, 16)? {
+            let span = IdSpan { first: self.number(field)?, last: self.number(field)? };
             let follows = covers.last().is_none_or(|before| before.last < span.first);
-            if !is_timed(span.first) || span.last < span.first || !follows {
-                return Err(Malformed(what));
+            if !is_synthetic_id(span.first) || span.last < span.first || !follows {
+                return Err(Malformed(field));
             }
             covers.push(span);
         }
@@ -186,13 +187,13 @@ impl<'a> Take<'a> {
         venue: Cow<'static, str>,
         symbol: &Symbol,
         covers: &[IdSpan],
-    ) -> Result<Trade, Malformed> {
+    ) -> Result<TableTrade, Malformed> {
         let (id, at_us) = (self.number("id")?, self.number("time")?);
         let fits = match covers {
-            [] => !is_timed(id),
+            [] => !is_synthetic_id(id),
             _ => {
                 let at = covers.partition_point(|it| it.last < id);
-                covers.get(at).is_some_and(|it| it.first <= id) && id >= by_time(at_us)
+                covers.get(at).is_some_and(|it| it.first <= id) && id >= synthetic_id_at(at_us)
             }
         };
         if !fits {
@@ -203,7 +204,7 @@ impl<'a> Take<'a> {
             self.bytes("quantity").map(i128::from_le_bytes)?,
         );
         let most = const { 10_i128.pow(38) };
-        if at_us >= 1 << (63 - PER_US)
+        if at_us >= 1 << (63 - SEQUENCE_BITS)
             || !(1..most).contains(&price)
             || !(0..most).contains(&quantity)
         {
@@ -215,7 +216,7 @@ impl<'a> Take<'a> {
             [2] => Taker::Unknown,
             _ => return Err(Malformed("taker")),
         };
-        Ok(Trade { venue, symbol: symbol.clone(), id, at_us, price, quantity, taker })
+        Ok(TableTrade { venue, symbol: symbol.clone(), id, at_us, price, quantity, taker })
     }
 }
 
@@ -230,9 +231,9 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_reads_back_and_a_damaged_one_is_no_other_in_silence() {
+    fn batch_round_trips_and_corruption_never_decodes_to_the_original() {
         let mut timed = group(1..4);
-        timed.trades.iter_mut().for_each(|it| it.id = by_time(it.at_us));
+        timed.trades.iter_mut().for_each(|it| it.id = synthetic_id_at(it.at_us));
         let [first, .., last] = &timed.trades[..] else { panic!() };
         timed.covers = vec![IdSpan { first: first.id, last: last.id }];
         timed.symbol = "ETH/USD".parse().unwrap();
@@ -244,12 +245,12 @@ mod tests {
             if let Ok(cut) = decode(&bytes[..at]) {
                 assert_eq!(cut, groups[..cut.len()], "cut at {at}");
             }
-            let mut bent = bytes.clone();
-            bent[at] ^= 0x21;
-            assert_ne!(decode(&bent).as_ref(), Ok(&groups), "byte {at} changed");
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= 0x21;
+            assert_ne!(decode(&corrupted).as_ref(), Ok(&groups), "byte {at} changed");
         }
         let mut mixed = group(5..9);
-        mixed.trades[2].id = by_time(mixed.trades[2].at_us);
+        mixed.trades[2].id = synthetic_id_at(mixed.trades[2].at_us);
         assert_eq!(decode(&encode(&[mixed])), Err(Malformed("id")));
         assert!(encode(&[group(0..ROWS_MAX as u64)]).len() < BYTES_MAX);
     }

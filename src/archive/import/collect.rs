@@ -2,9 +2,9 @@
 //!
 //! Rows without ids are compared by time, so all rows of one second of a source go into the same batch.
 
-use super::batch::{Group, ROWS_MAX, by_time};
-use super::source::Venue;
-use crate::trades::Trade;
+use super::batch::{Group, ROWS_MAX, synthetic_id_at};
+use super::source::VenueName;
+use crate::trades::TableTrade;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND_US: u64 = 1_000_000;
 /// How far a file's rows may be out of order; recorders write them as they arrive.
-const LATE_US: u64 = 60 * SECOND_US;
+const REORDER_WINDOW_US: u64 = 60 * SECOND_US;
 /// The maximum number of rows that are buffered for reordering.
-const HELD_MAX: usize = 10 * ROWS_MAX;
+const BUFFERED_ROWS_MAX: usize = 10 * ROWS_MAX;
 /// The maximum number of days per batch. Each day becomes a file, and live trades wait while they are written.
 const DAYS_MAX: usize = 200;
 const DAY_US: u64 = 24 * 60 * 60 * SECOND_US;
@@ -34,7 +34,7 @@ pub enum CollectError {
     #[error("{at} is more than a minute out of order: sort the file by time")]
     OutOfOrder { at: WallTime },
     #[error("too many rows have about the time {at}: is that column their time?")]
-    Crowded { at: WallTime },
+    TooDense { at: WallTime },
     #[error("nearly all rows of {source_name} repeat an earlier row")]
     Repetitive { source_name: String },
     #[error(
@@ -49,7 +49,7 @@ pub enum CollectError {
 
 /// The time order of the rows in a file without ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum RowOrder {
     OldestFirst,
     NewestFirst,
 }
@@ -57,51 +57,52 @@ pub enum Order {
 /// Detects a file's time order before any batch is sent.
 #[derive(Default)]
 pub struct OrderDetector {
-    sources: BTreeMap<SourceKey, Seen>,
+    sources: BTreeMap<SourceKey, SourceTimes>,
     /// The time of the first row that contradicts oldest-first order, and of the first that contradicts newest-first.
-    late: [Option<u64>; 2],
+    first_violations: [Option<u64>; 2],
 }
 
 /// The time range and row density of one source so far.
-struct Seen {
+struct SourceTimes {
     oldest_us: u64,
     newest_us: u64,
     /// For each of [`DENSITY_LIMITS`], a time and the number of consecutive rows near it.
-    crowds: [(u64, usize); 2],
+    densities: [(u64, usize); 2],
 }
 
 /// Pairs of a time span and the maximum number of rows that a [`Collector`] accepts within it.
-const CROWDS: [(u64, usize); 2] = [(SECOND_US, ROWS_MAX), (LATE_US, HELD_MAX)];
+const DENSITY_LIMITS: [(u64, usize); 2] =
+    [(SECOND_US, ROWS_MAX), (REORDER_WINDOW_US, BUFFERED_ROWS_MAX)];
 
 impl OrderDetector {
     /// Adds a row, and fails as soon as the file cannot be imported.
-    pub fn add(&mut self, trade: &Trade) -> Result<(), CollectError> {
+    pub fn add(&mut self, trade: &TableTrade) -> Result<(), CollectError> {
         let (at, source) = (trade.at_us, (trade.venue.clone(), trade.symbol.clone()));
-        let first = Seen { oldest_us: at, newest_us: at, crowds: [(at, 0); 2] };
-        let Seen { oldest_us: oldest, newest_us: newest, crowds } =
+        let first = SourceTimes { oldest_us: at, newest_us: at, densities: [(at, 0); 2] };
+        let SourceTimes { oldest_us: oldest, newest_us: newest, densities } =
             self.sources.entry(source).or_insert(first);
-        for ((near, rows), (span, most)) in crowds.iter_mut().zip(CROWDS) {
+        for ((near, rows), (span, most)) in densities.iter_mut().zip(DENSITY_LIMITS) {
             let distance = (at / SECOND_US).abs_diff(*near / SECOND_US);
             (*near, *rows) = if distance < span / SECOND_US { (*near, *rows + 1) } else { (at, 1) };
             if *rows > most {
-                return Err(CollectError::Crowded { at: WallTime(at / 1000) });
+                return Err(CollectError::TooDense { at: WallTime(at / 1000) });
             }
         }
         (*oldest, *newest) = (at.min(*oldest), at.max(*newest));
-        let [behind, before] = &mut self.late;
-        if *newest - at > LATE_US {
+        let [behind, before] = &mut self.first_violations;
+        if *newest - at > REORDER_WINDOW_US {
             behind.get_or_insert(at);
         }
-        if at - *oldest > LATE_US {
+        if at - *oldest > REORDER_WINDOW_US {
             before.get_or_insert(at);
         }
         self.order().map(drop)
     }
 
-    pub fn order(&self) -> Result<Order, CollectError> {
-        match self.late {
-            [None, _] => Ok(Order::OldestFirst),
-            [_, None] => Ok(Order::NewestFirst),
+    pub fn order(&self) -> Result<RowOrder, CollectError> {
+        match self.first_violations {
+            [None, _] => Ok(RowOrder::OldestFirst),
+            [_, None] => Ok(RowOrder::NewestFirst),
             [Some(at), _] => Err(CollectError::OutOfOrder { at: WallTime(at / 1000) }),
         }
     }
@@ -163,25 +164,25 @@ impl IdRuns {
 /// Collects the rows of one file into batches.
 pub struct Collector {
     /// `None` if the rows have ids.
-    order: Option<Order>,
-    held: BTreeMap<SourceKey, Held>,
+    order: Option<RowOrder>,
+    buffers: BTreeMap<SourceKey, SourceBuffer>,
     rows: usize,
     /// The number of buffered rows at which batches are produced.
-    enough: usize,
+    flush_threshold: usize,
     /// By source, the rows that were dropped because an equal row with the same id preceded them.
     pub repeated: BTreeMap<String, u64>,
 }
 
 #[derive(Default)]
-struct Held {
+struct SourceBuffer {
     /// The buffered trades, in file order.
-    trades: Vec<Trade>,
+    trades: Vec<TableTrade>,
     /// The second, since 1970, of the last row that was sent.
     sent_to: Option<u64>,
 }
 
 #[derive(Default)]
-struct Batches {
+struct BatchBuilder {
     done: Vec<Vec<Group>>,
     groups: Vec<Group>,
     rows: usize,
@@ -189,17 +190,23 @@ struct Batches {
 }
 
 impl Collector {
-    pub fn new(order: Option<Order>) -> Self {
-        Self { order, held: BTreeMap::new(), rows: 0, enough: ROWS_MAX, repeated: BTreeMap::new() }
+    pub fn new(order: Option<RowOrder>) -> Self {
+        Self {
+            order,
+            buffers: BTreeMap::new(),
+            rows: 0,
+            flush_threshold: ROWS_MAX,
+            repeated: BTreeMap::new(),
+        }
     }
 
     /// Adds a row, and returns batches once enough rows are buffered.
-    pub fn add(&mut self, trade: Trade) -> Result<Vec<Vec<Group>>, CollectError> {
+    pub fn add(&mut self, trade: TableTrade) -> Result<Vec<Vec<Group>>, CollectError> {
         let (at, second) = (WallTime(trade.at_us / 1000), second_of(&trade));
-        let held = self.held.entry((trade.venue.clone(), trade.symbol.clone())).or_default();
+        let held = self.buffers.entry((trade.venue.clone(), trade.symbol.clone())).or_default();
         let is_late = held.sent_to.is_some_and(|sent_to| match self.order {
-            Some(Order::OldestFirst) => second <= sent_to,
-            Some(Order::NewestFirst) => second >= sent_to,
+            Some(RowOrder::OldestFirst) => second <= sent_to,
+            Some(RowOrder::NewestFirst) => second >= sent_to,
             None => false,
         });
         if is_late {
@@ -207,28 +214,28 @@ impl Collector {
         }
         held.trades.push(trade);
         self.rows += 1;
-        if self.rows < self.enough {
+        if self.rows < self.flush_threshold {
             return Ok(Vec::new());
         }
-        let batches = self.take(false)?;
-        if self.rows >= HELD_MAX {
-            return Err(CollectError::Crowded { at });
+        let batches = self.flush(false)?;
+        if self.rows >= BUFFERED_ROWS_MAX {
+            return Err(CollectError::TooDense { at });
         }
-        self.enough = ROWS_MAX.max(self.rows * 2);
+        self.flush_threshold = ROWS_MAX.max(self.rows * 2);
         Ok(batches)
     }
 
     /// Returns the remaining batches.
-    pub fn end(&mut self) -> Result<Vec<Vec<Group>>, CollectError> {
-        self.take(true)
+    pub fn finish(&mut self) -> Result<Vec<Vec<Group>>, CollectError> {
+        self.flush(true)
     }
 
-    fn take(&mut self, is_end: bool) -> Result<Vec<Vec<Group>>, CollectError> {
-        let mut batches = Batches::default();
-        for ((venue, symbol), held) in &mut self.held {
+    fn flush(&mut self, is_end: bool) -> Result<Vec<Vec<Group>>, CollectError> {
+        let mut batches = BatchBuilder::default();
+        for ((venue, symbol), held) in &mut self.buffers {
             let source_name = format!("{venue}:{symbol}");
             let trades = match self.order {
-                Some(order) => held.ready(order, is_end),
+                Some(order) => held.take_ready(order, is_end),
                 None => {
                     let count = held.trades.len();
                     let trades = distinct(std::mem::take(&mut held.trades), &source_name)?;
@@ -241,18 +248,22 @@ impl Collector {
             };
             batches.add(trades, self.order.is_some())?;
         }
-        self.rows = self.held.values().map(|held| held.trades.len()).sum();
+        self.rows = self.buffers.values().map(|held| held.trades.len()).sum();
         batches.close();
         Ok(batches.done)
     }
 }
 
-impl Batches {
+impl BatchBuilder {
     /// Adds one source's rows, which are sorted by id.
-    fn add(&mut self, mut trades: Vec<Trade>, is_timed: bool) -> Result<(), CollectError> {
+    fn add(
+        &mut self,
+        mut trades: Vec<TableTrade>,
+        has_synthetic_ids: bool,
+    ) -> Result<(), CollectError> {
         while let Some(first) = trades.first() {
             let mut count = 0;
-            for unit in trades.chunk_by(|a, b| is_timed && second_of(a) == second_of(b)) {
+            for unit in trades.chunk_by(|a, b| has_synthetic_ids && second_of(a) == second_of(b)) {
                 let day = unit[0].at_us / DAY_US;
                 let is_full = self.days.len() == DAYS_MAX && !self.days.contains(&day);
                 if is_full
@@ -265,13 +276,13 @@ impl Batches {
                 count += unit.len();
             }
             if count == 0 && self.groups.is_empty() {
-                return Err(CollectError::Crowded { at: WallTime(first.at_us / 1000) });
+                return Err(CollectError::TooDense { at: WallTime(first.at_us / 1000) });
             }
             let rest = trades.split_off(count);
             if let (Some(first), Some(last)) = (trades.first(), trades.last())
-                && let Some(venue) = Venue::exact(&first.venue)
+                && let Some(venue) = VenueName::exact(&first.venue)
             {
-                let covers = is_timed
+                let covers = has_synthetic_ids
                     .then_some(IdSpan { first: first.id, last: last.id })
                     .into_iter()
                     .collect();
@@ -293,12 +304,12 @@ impl Batches {
     }
 }
 
-fn second_of(trade: &Trade) -> u64 {
+fn second_of(trade: &TableTrade) -> u64 {
     trade.at_us / SECOND_US
 }
 
 /// Sorts rows by id and drops exact repeats.
-fn distinct(mut trades: Vec<Trade>, source: &str) -> Result<Vec<Trade>, CollectError> {
+fn distinct(mut trades: Vec<TableTrade>, source: &str) -> Result<Vec<TableTrade>, CollectError> {
     if !trades.is_sorted_by_key(|trade| trade.id) {
         trades.sort_by_key(|trade| trade.id);
     }
@@ -312,27 +323,28 @@ fn distinct(mut trades: Vec<Trade>, source: &str) -> Result<Vec<Trade>, CollectE
     Ok(trades)
 }
 
-impl Held {
+impl SourceBuffer {
     /// Removes and returns the rows of the seconds that can receive no more rows, oldest first, with synthetic ids.
-    fn ready(&mut self, order: Order, is_end: bool) -> Vec<Trade> {
+    fn take_ready(&mut self, order: RowOrder, is_end: bool) -> Vec<TableTrade> {
         // Reverse first, so that the stable sort leaves rows with equal times in chronological order.
-        if order == Order::NewestFirst {
+        if order == RowOrder::NewestFirst {
             self.trades.reverse();
         }
         self.trades.sort_by_key(|trade| trade.at_us);
         let (Some(oldest), Some(newest)) = (self.trades.first(), self.trades.last()) else {
             return Vec::new();
         };
-        let (oldest, newest, late) = (second_of(oldest), second_of(newest), LATE_US / SECOND_US);
+        let (oldest, newest, late) =
+            (second_of(oldest), second_of(newest), REORDER_WINDOW_US / SECOND_US);
         let mut ready = match order {
             _ if is_end => std::mem::take(&mut self.trades),
-            Order::OldestFirst => {
+            RowOrder::OldestFirst => {
                 let waiting = self
                     .trades
                     .split_off(self.trades.partition_point(|it| second_of(it) + late < newest));
                 std::mem::replace(&mut self.trades, waiting)
             }
-            Order::NewestFirst => {
+            RowOrder::NewestFirst => {
                 let ready = self
                     .trades
                     .split_off(self.trades.partition_point(|it| second_of(it) <= oldest + late));
@@ -342,10 +354,10 @@ impl Held {
         };
         let mut next = 0;
         for trade in &mut ready {
-            trade.id = by_time(trade.at_us).max(next);
+            trade.id = synthetic_id_at(trade.at_us).max(next);
             next = trade.id + 1;
         }
-        let edge = if order == Order::OldestFirst { ready.last() } else { ready.first() };
+        let edge = if order == RowOrder::OldestFirst { ready.last() } else { ready.first() };
         self.sent_to = edge.map(second_of).or(self.sent_to);
         ready
     }
@@ -360,23 +372,26 @@ mod tests {
 
     const BEGIN: u64 = 1_700_000_000_000_000;
 
-    fn at(at_us: u64) -> Trade {
-        Trade { id: 0, at_us, quantity: i128::from(at_us), ..trade(0) }
+    fn at(at_us: u64) -> TableTrade {
+        TableTrade { id: 0, at_us, quantity: i128::from(at_us), ..trade(0) }
     }
 
-    fn all(order: Option<Order>, trades: &[Trade]) -> Result<Vec<Vec<Group>>, CollectError> {
+    fn all(
+        order: Option<RowOrder>,
+        trades: &[TableTrade],
+    ) -> Result<Vec<Vec<Group>>, CollectError> {
         let (mut collector, mut batches) = (Collector::new(order), Vec::new());
         for trade in trades {
             batches.extend(collector.add(trade.clone())?);
         }
-        batches.extend(collector.end()?);
+        batches.extend(collector.finish()?);
         let sent: usize = batches.iter().flatten().map(|group| group.trades.len()).sum();
         assert_eq!(sent as u64 + collector.repeated.values().sum::<u64>(), trades.len() as u64);
         Ok(batches)
     }
 
     #[test]
-    fn ids_that_identify_nothing_are_refused() {
+    fn conflicting_or_sparse_ids_are_rejected() {
         let of = |ids: &[u64]| ids.iter().map(|id| trade(*id)).collect::<Vec<_>>();
         let batches = all(None, &of(&[3, 1, 2, 2])).unwrap();
         assert_eq!(batches[0][0].trades, of(&[1, 2, 3]), "a repeated row is one trade");
@@ -399,10 +414,11 @@ mod tests {
     fn endless_equal_rows_are_refused_early() {
         let refused_at = |apart_us: u64| {
             let mut detector = OrderDetector::default();
-            (0..2 * HELD_MAX).find(|n| detector.add(&at(BEGIN + *n as u64 % 2 * apart_us)).is_err())
+            (0..2 * BUFFERED_ROWS_MAX)
+                .find(|n| detector.add(&at(BEGIN + *n as u64 % 2 * apart_us)).is_err())
         };
         assert_eq!(refused_at(0), Some(ROWS_MAX));
-        assert_eq!(refused_at(30 * SECOND_US), Some(HELD_MAX));
+        assert_eq!(refused_at(30 * SECOND_US), Some(BUFFERED_ROWS_MAX));
         assert_eq!(refused_at(DAY_US), Some(2));
         let numbered = vec![trade(1); ROWS_MAX];
         assert!(matches!(all(None, &numbered), Err(CollectError::Repetitive { .. })));
@@ -410,14 +426,14 @@ mod tests {
 
     #[test]
     fn a_second_is_never_split_between_batches() {
-        let mut rows: Vec<Trade> =
+        let mut rows: Vec<TableTrade> =
             (0..2 * ROWS_MAX as u64).map(|it| at(BEGIN + it / 7_000 * SECOND_US)).collect();
-        let batches = all(Some(Order::OldestFirst), &rows).unwrap();
+        let batches = all(Some(RowOrder::OldestFirst), &rows).unwrap();
         assert!(batches.len() > 2 && batches[..2].iter().all(|it| it[0].trades.len() % 7_000 == 0));
         rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = BEGIN + n * 1_000);
         rows.push(at(BEGIN));
         assert!(matches!(
-            all(Some(Order::OldestFirst), &rows),
+            all(Some(RowOrder::OldestFirst), &rows),
             Err(CollectError::OutOfOrder { .. })
         ));
     }
@@ -429,28 +445,28 @@ mod tests {
             second in prop::sample::select(vec![1_u64, 1_000_000, 40_000_000, 4_000_000_000]),
         ) {
             let mut now = BEGIN;
-            let times: Vec<Trade> = steps.iter().enumerate().map(|(n, step)| {
+            let times: Vec<TableTrade> = steps.iter().enumerate().map(|(n, step)| {
                 now += step * second;
-                Trade { quantity: n as i128, ..at(now) }
+                TableTrade { quantity: n as i128, ..at(now) }
             }).collect();
-            let sent = |order, trades: &[Trade], enough| {
-                let mut collector = Collector { enough, ..Collector::new(Some(order)) };
+            let sent = |order, trades: &[TableTrade], enough| {
+                let mut collector = Collector { flush_threshold: enough, ..Collector::new(Some(order)) };
                 let mut batches = Vec::new();
                 for trade in trades {
                     batches.extend(collector.add(trade.clone()).unwrap());
-                    collector.enough = collector.rows + enough;
+                    collector.flush_threshold = collector.rows + enough;
                 }
-                batches.extend(collector.end().unwrap());
+                batches.extend(collector.finish().unwrap());
                 let groups = batches.iter().flat_map(|batch| decode(&encode(batch)).unwrap());
-                let mut rows: Vec<Trade> = groups.flat_map(|it| it.trades).collect();
+                let mut rows: Vec<TableTrade> = groups.flat_map(|it| it.trades).collect();
                 rows.sort_by_key(|it| it.id);
                 rows
             };
-            let whole = sent(Order::OldestFirst, &times, 1_000);
+            let whole = sent(RowOrder::OldestFirst, &times, 1_000);
             prop_assert_eq!(whole.iter().map(|it| it.quantity).collect::<Vec<_>>(), (0..times.len() as i128).collect::<Vec<_>>());
-            prop_assert_eq!(&sent(Order::OldestFirst, &times, 7), &whole);
-            let back: Vec<Trade> = times.into_iter().rev().collect();
-            prop_assert_eq!(&sent(Order::NewestFirst, &back, 7), &whole);
+            prop_assert_eq!(&sent(RowOrder::OldestFirst, &times, 7), &whole);
+            let back: Vec<TableTrade> = times.into_iter().rev().collect();
+            prop_assert_eq!(&sent(RowOrder::NewestFirst, &back, 7), &whole);
         }
     }
 }

@@ -12,140 +12,161 @@ use parquet::schema::types::ColumnDescriptor;
 use std::fs::File;
 
 /// The number of rows that are read into memory at once.
-const ROWS: usize = 4_096;
+const BLOCK_ROWS: usize = 4_096;
 
-pub(super) struct Columnar {
+pub(super) struct ParquetRows {
     file: SerializedFileReader<File>,
     /// Indexes of the leaf columns that are neither nested nor repeated.
-    leaves: Vec<usize>,
+    flat_columns: Vec<usize>,
     /// Indexes of the leaf columns that are read.
-    chosen: Vec<usize>,
-    group: usize,
+    selected_columns: Vec<usize>,
+    next_group: usize,
     readers: Vec<ColumnReader>,
     /// The cells of the buffered rows, by column.
     block: Vec<Vec<String>>,
-    at: usize,
+    next_row: usize,
 }
 
-impl Columnar {
+impl ParquetRows {
     pub fn open(file: File) -> Result<Self, ImportError> {
-        let file = SerializedFileReader::new(file).map_err(failed)?;
+        let file = SerializedFileReader::new(file).map_err(parquet_error)?;
         let schema = file.metadata().file_metadata().schema_descr();
         let is_flat = |leaf: &usize| {
             let column = schema.column(*leaf);
             column.path().parts().len() == 1 && column.max_rep_level() == 0
         };
-        let leaves: Vec<usize> = (0..schema.num_columns()).filter(is_flat).collect();
-        let (chosen, readers, block) = (leaves.clone(), Vec::new(), Vec::new());
-        Ok(Self { file, leaves, chosen, group: 0, readers, block, at: 0 })
+        let flat_columns: Vec<usize> = (0..schema.num_columns()).filter(is_flat).collect();
+        let (selected_columns, readers, block) = (flat_columns.clone(), Vec::new(), Vec::new());
+        Ok(Self {
+            file,
+            flat_columns,
+            selected_columns,
+            next_group: 0,
+            readers,
+            block,
+            next_row: 0,
+        })
     }
 
     pub fn names(&self) -> Vec<String> {
         let schema = self.file.metadata().file_metadata().schema_descr();
-        self.leaves.iter().map(|leaf| schema.column(*leaf).name().to_owned()).collect()
+        self.flat_columns.iter().map(|leaf| schema.column(*leaf).name().to_owned()).collect()
     }
 
     /// Returns the first block of rows, with all columns. Call [`Self::select_columns`] afterwards to rewind.
     pub fn sample(&mut self) -> Result<Vec<Vec<String>>, ImportError> {
-        self.read()?;
+        self.read_block()?;
         let rows = self.block.first().map_or(0, Vec::len);
         Ok((0..rows).map(|row| self.block.iter().map(|it| it[row].clone()).collect()).collect())
     }
 
     /// Rewinds to the first row, and reads only these columns from then on.
-    pub fn choose(&mut self, columns: impl Iterator<Item = usize>) {
-        self.chosen = columns.map(|column| self.leaves[column]).collect();
-        (self.group, self.at) = (0, 0);
+    pub fn select_columns(&mut self, columns: impl Iterator<Item = usize>) {
+        self.selected_columns = columns.map(|column| self.flat_columns[column]).collect();
+        (self.next_group, self.next_row) = (0, 0);
         (self.readers, self.block) = (Vec::new(), Vec::new());
     }
 
     /// Returns the selected cells of the next row, or `None` at the end.
     pub fn next(&mut self) -> Result<Option<impl Iterator<Item = &str>>, ImportError> {
-        if self.at == self.block.first().map_or(0, Vec::len) && !self.read()? {
+        if self.next_row == self.block.first().map_or(0, Vec::len) && !self.read_block()? {
             return Ok(None);
         }
-        let row = self.at;
-        self.at += 1;
+        let row = self.next_row;
+        self.next_row += 1;
         Ok(Some(self.block.iter().map(move |column| column[row].as_str())))
     }
 
     /// Reads the next block of rows. Returns false at the end of the file.
-    fn read(&mut self) -> Result<bool, ImportError> {
-        self.at = 0;
+    fn read_block(&mut self) -> Result<bool, ImportError> {
+        self.next_row = 0;
         loop {
             let schema = self.file.metadata().file_metadata().schema_descr();
-            let columns = self.readers.iter_mut().zip(&self.chosen);
+            let columns = self.readers.iter_mut().zip(&self.selected_columns);
             let block = columns.map(|(reader, leaf)| read(reader, &schema.column(*leaf)));
-            self.block = block.collect::<Result<_, _>>().map_err(failed)?;
+            self.block = block.collect::<Result<_, _>>().map_err(parquet_error)?;
             let rows = self.block.first().map_or(0, Vec::len);
             if self.block.iter().any(|column| column.len() != rows) {
                 return Err(ImportError::file("its columns have different numbers of rows"));
             }
-            if rows > 0 || self.group == self.file.num_row_groups() {
+            if rows > 0 || self.next_group == self.file.num_row_groups() {
                 return Ok(rows > 0);
             }
-            let group = self.file.get_row_group(self.group).map_err(failed)?;
-            let readers = self.chosen.iter().map(|leaf| group.get_column_reader(*leaf));
-            self.readers = readers.collect::<Result<_, _>>().map_err(failed)?;
-            self.group += 1;
+            let group = self.file.get_row_group(self.next_group).map_err(parquet_error)?;
+            let readers = self.selected_columns.iter().map(|leaf| group.get_column_reader(*leaf));
+            self.readers = readers.collect::<Result<_, _>>().map_err(parquet_error)?;
+            self.next_group += 1;
         }
     }
 }
 
-fn failed(error: ParquetError) -> ImportError {
+fn parquet_error(error: ParquetError) -> ImportError {
     ImportError::file(format!("it cannot be read as Parquet: {:.200}", error.to_string()))
 }
 
-fn read(column: &mut ColumnReader, of: &ColumnDescriptor) -> Result<Vec<String>, ParquetError> {
+fn read(
+    column: &mut ColumnReader,
+    descriptor: &ColumnDescriptor,
+) -> Result<Vec<String>, ParquetError> {
     match column {
-        ColumnReader::BoolColumnReader(it) => texts(it, of, bool::to_string),
-        ColumnReader::Int32ColumnReader(it) => texts(it, of, |value| whole(of, i64::from(*value))),
-        ColumnReader::Int64ColumnReader(it) => texts(it, of, |value| whole(of, *value)),
-        ColumnReader::Int96ColumnReader(it) => texts(it, of, |value| value.to_nanos().to_string()),
+        ColumnReader::BoolColumnReader(it) => read_as_text(it, descriptor, bool::to_string),
+        ColumnReader::Int32ColumnReader(it) => {
+            read_as_text(it, descriptor, |value| format_integer(descriptor, i64::from(*value)))
+        }
+        ColumnReader::Int64ColumnReader(it) => {
+            read_as_text(it, descriptor, |value| format_integer(descriptor, *value))
+        }
+        ColumnReader::Int96ColumnReader(it) => {
+            read_as_text(it, descriptor, |value| value.to_nanos().to_string())
+        }
         // `to_string` gives the shortest digits that round-trip, which recovers the original decimal.
-        ColumnReader::FloatColumnReader(it) => texts(it, of, f32::to_string),
-        ColumnReader::DoubleColumnReader(it) => texts(it, of, f64::to_string),
-        ColumnReader::ByteArrayColumnReader(it) => texts(it, of, |value| bytes(of, value.data())),
+        ColumnReader::FloatColumnReader(it) => read_as_text(it, descriptor, f32::to_string),
+        ColumnReader::DoubleColumnReader(it) => read_as_text(it, descriptor, f64::to_string),
+        ColumnReader::ByteArrayColumnReader(it) => {
+            read_as_text(it, descriptor, |value| format_bytes(descriptor, value.data()))
+        }
         ColumnReader::FixedLenByteArrayColumnReader(it) => {
-            texts(it, of, |value| bytes(of, value.data()))
+            read_as_text(it, descriptor, |value| format_bytes(descriptor, value.data()))
         }
     }
 }
 
 /// Reads the next block of a column as text. A null becomes an empty string.
-fn texts<T: DataType>(
+fn read_as_text<T: DataType>(
     column: &mut ColumnReaderImpl<T>,
-    of: &ColumnDescriptor,
+    descriptor: &ColumnDescriptor,
     text: impl Fn(&T::T) -> String,
 ) -> Result<Vec<String>, ParquetError> {
     let (mut levels, mut values) = (Vec::new(), Vec::new());
-    let may_miss = of.max_def_level() > 0;
-    column.read_records(ROWS, may_miss.then_some(&mut levels), None, &mut values)?;
-    if !may_miss {
+    let is_nullable = descriptor.max_def_level() > 0;
+    column.read_records(BLOCK_ROWS, is_nullable.then_some(&mut levels), None, &mut values)?;
+    if !is_nullable {
         return Ok(values.iter().map(text).collect());
     }
     let mut values = values.iter();
-    let mut next = |is_there: bool| if is_there { values.next().map(&text) } else { None };
-    let is_there = |level: &i16| *level == of.max_def_level();
-    Ok(levels.iter().map(|level| next(is_there(level)).unwrap_or_default()).collect())
+    let mut next = |is_present: bool| if is_present { values.next().map(&text) } else { None };
+    let is_present = |level: &i16| *level == descriptor.max_def_level();
+    Ok(levels.iter().map(|level| next(is_present(level)).unwrap_or_default()).collect())
 }
 
-fn whole(of: &ColumnDescriptor, value: i64) -> String {
-    if let Some(LogicalType::Timestamp(time)) = of.logical_type_ref()
+fn format_integer(descriptor: &ColumnDescriptor, value: i64) -> String {
+    if let Some(LogicalType::Timestamp(time)) = descriptor.logical_type_ref()
         && !time.is_adjusted_to_u_t_c
     {
-        return clock(value, &time.unit);
+        return format_local_time(value, &time.unit);
     }
-    match of.converted_type() {
-        ConvertedType::DECIMAL => decimal(value.into(), of.type_scale()),
+    match descriptor.converted_type() {
+        ConvertedType::DECIMAL => format_decimal(value.into(), descriptor.type_scale()),
         ConvertedType::UINT_64 => value.cast_unsigned().to_string(),
-        ConvertedType::DATE => clock(value * 86_400_000, &TimeUnit::MILLIS)[..10].to_owned(),
+        ConvertedType::DATE => {
+            format_local_time(value * 86_400_000, &TimeUnit::MILLIS)[..10].to_owned()
+        }
         _ => value.to_string(),
     }
 }
 
 /// Formats a timestamp that has no time zone as a local date and time.
-fn clock(value: i64, unit: &TimeUnit) -> String {
+fn format_local_time(value: i64, unit: &TimeUnit) -> String {
     let per_second = match unit {
         TimeUnit::MILLIS => 1_000,
         TimeUnit::MICROS => 1_000_000,
@@ -158,8 +179,8 @@ fn clock(value: i64, unit: &TimeUnit) -> String {
     format!("{}.{part:0places$}", whole.trim_end_matches('Z'))
 }
 
-fn bytes(of: &ColumnDescriptor, value: &[u8]) -> String {
-    if of.converted_type() != ConvertedType::DECIMAL {
+fn format_bytes(descriptor: &ColumnDescriptor, value: &[u8]) -> String {
+    if descriptor.converted_type() != ConvertedType::DECIMAL {
         return String::from_utf8_lossy(value).into_owned();
     }
     let sign = if value.first().is_some_and(|first| *first >= 0x80) { 0xFF } else { 0 };
@@ -168,9 +189,9 @@ fn bytes(of: &ColumnDescriptor, value: &[u8]) -> String {
         Some(at) => wide[at..].copy_from_slice(value),
         None => return "too many digits".to_owned(), // This text fails to parse as a number.
     }
-    decimal(i128::from_be_bytes(wide), of.type_scale())
+    format_decimal(i128::from_be_bytes(wide), descriptor.type_scale())
 }
 
-fn decimal(value: i128, scale: i32) -> String {
+fn format_decimal(value: i128, scale: i32) -> String {
     render(value, u8::try_from(scale).unwrap_or(0))
 }

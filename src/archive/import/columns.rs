@@ -153,12 +153,12 @@ impl FromStr for ColumnOverrides {
 
 /// Whether the side column gives the taker's or the maker's side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SideOf {
+pub enum SidePerspective {
     Taker,
     Maker,
 }
 
-impl FromStr for SideOf {
+impl FromStr for SidePerspective {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -173,26 +173,27 @@ impl FromStr for SideOf {
 /// The zero-based column index of each role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
-    pub at: BTreeMap<ColumnRole, usize>,
+    pub indexes: BTreeMap<ColumnRole, usize>,
     /// Whether the file is Binance's list of individual fills, whose ids differ from those of aggregated trades.
-    pub is_of_fills: bool,
+    pub has_individual_fills: bool,
 }
 
-const SAY: &str = "name the columns, with - for those to ignore: --columns time,price,quantity,-";
+const COLUMNS_HINT: &str =
+    "name the columns, with - for those to ignore: --columns time,price,quantity,-";
 
 impl Columns {
     /// Detects the columns of a table with a header. `first` is its first data row.
-    pub(super) fn named(
+    pub(super) fn from_header(
         names: &[String],
         first: &[String],
-        said: Option<&ColumnOverrides>,
+        overrides: Option<&ColumnOverrides>,
     ) -> Result<Self, ImportError> {
-        let plain: Vec<String> = names.iter().map(|name| plain(name)).collect();
+        let plain: Vec<String> = names.iter().map(|name| normalize_name(name)).collect();
         let has = |name: &str| plain.iter().any(|it| it == name);
         if has("open") && has("high") && has("low") && has("close") {
             return Err(ImportError::file("it has candles: only single trades are imported"));
         }
-        let mut at = BTreeMap::new();
+        let mut indexes = BTreeMap::new();
         for role in ColumnRole::ALL {
             let known = role.names().iter();
             let found: Vec<usize> =
@@ -202,42 +203,42 @@ impl Columns {
                 // A `type` column may hold the order type instead of the side.
                 ColumnRole::Side => found
                     .iter()
-                    .find(|it| plain[**it].ends_with("side") || taker(shown(it)).is_some()),
+                    .find(|it| plain[**it].ends_with("side") || parse_taker(shown(it)).is_some()),
                 ColumnRole::Price | ColumnRole::Quantity
-                    if found.len() > 1 && !says(said, role) =>
+                    if found.len() > 1 && !is_overridden(overrides, role) =>
                 {
                     let (a, b) = (&names[found[0]], &names[found[1]]);
-                    let why = format!(
+                    let reason = format!(
                         "{} and {} may both be the {}",
                         quoted(a),
                         quoted(b),
                         role.as_str()
                     );
                     let hint = format!("choose one: --columns '{}={a}'", role.as_str());
-                    return Err(ImportError::file(why).hint(hint));
+                    return Err(ImportError::file(reason).hint(hint));
                 }
                 _ => found.first(),
             };
-            at.extend(column.map(|column| (role, *column)));
+            indexes.extend(column.map(|column| (role, *column)));
         }
         // The date column is needed only if the time column has just the time of day.
-        let time = at.get(&ColumnRole::Time).and_then(|column| first.get(*column));
-        if time.is_none_or(|time| !is_clock(time)) {
-            at.remove(&ColumnRole::Date);
+        let time = indexes.get(&ColumnRole::Time).and_then(|column| first.get(*column));
+        if time.is_none_or(|time| !is_time_of_day(time)) {
+            indexes.remove(&ColumnRole::Date);
         }
-        let is_of_fills = has("quoteqty") && !has("aggtradeid");
-        Self { at, is_of_fills }.with(said, names, &plain)
+        let has_individual_fills = has("quoteqty") && !has("aggtradeid");
+        Self { indexes, has_individual_fills }.with_overrides(overrides, names, &plain)
     }
 
     /// Detects the columns of a table without a header from its first row.
-    pub(super) fn unnamed(
+    pub(super) fn from_first_row(
         first: &[String],
-        said: Option<&ColumnOverrides>,
+        overrides: Option<&ColumnOverrides>,
     ) -> Result<Self, ImportError> {
         use ColumnRole::{BuyerMaker, Id, Price, Quantity, Time};
         let width = first.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
-        let is_word = |cell: &String| matches!(plain(cell).as_str(), "true" | "false");
-        let (at, is_of_fills) = match (width, first.iter().position(is_word)) {
+        let is_boolean = |cell: &String| matches!(normalize_name(cell).as_str(), "true" | "false");
+        let (indexes, has_individual_fills) = match (width, first.iter().position(is_boolean)) {
             // Kraken's downloads, and those of Bitcoincharts.
             (3, None) => (&[(Time, 0), (Price, 1), (Quantity, 2)][..], false),
             // Binance's `trades`, then its `aggTrades`.
@@ -249,80 +250,83 @@ impl Columns {
             }
             _ => (&[][..], false),
         };
-        let found = Self { at: at.iter().copied().collect(), is_of_fills };
+        let found = Self { indexes: indexes.iter().copied().collect(), has_individual_fills };
         let numbers: Vec<String> = (1..=first.len()).map(|number| number.to_string()).collect();
-        found.with(said, &numbers, &numbers)
+        found.with_overrides(overrides, &numbers, &numbers)
     }
 
     /// Applies the user's overrides, and checks that time, price and quantity each have a column.
-    fn with(
+    fn with_overrides(
         mut self,
-        said: Option<&ColumnOverrides>,
+        overrides: Option<&ColumnOverrides>,
         names: &[String],
         plain_names: &[String],
     ) -> Result<Self, ImportError> {
-        match said {
+        match overrides {
             None => {}
             Some(ColumnOverrides::InOrder(roles)) if roles.len() > names.len() => {
-                let why = format!("it has {} columns, not {}", names.len(), roles.len());
-                return Err(ImportError::file(why));
+                let reason = format!("it has {} columns, not {}", names.len(), roles.len());
+                return Err(ImportError::file(reason));
             }
             Some(ColumnOverrides::InOrder(roles)) => {
                 let of =
                     |(column, role): (usize, &Option<ColumnRole>)| role.map(|role| (role, column));
-                self = Self { at: roles.iter().enumerate().filter_map(of).collect(), ..self };
+                self = Self { indexes: roles.iter().enumerate().filter_map(of).collect(), ..self };
             }
             Some(ColumnOverrides::Named(roles)) => {
                 for (role, name) in roles {
-                    let by_name = plain_names.iter().position(|it| *it == plain(name));
+                    let by_name = plain_names.iter().position(|it| *it == normalize_name(name));
                     let number = name.parse::<usize>().ok().and_then(|it| it.checked_sub(1));
                     let column = by_name.or(number.filter(|it| *it < names.len()));
                     let column = column.ok_or_else(|| {
                         ImportError::file(format!(
                             "it has no column {}: {}",
                             quoted(name),
-                            list(names)
+                            format_names(names)
                         ))
                     })?;
-                    self.at.retain(|_, known| *known != column);
-                    self.at.insert(*role, column);
+                    self.indexes.retain(|_, known| *known != column);
+                    self.indexes.insert(*role, column);
                 }
             }
         }
-        let lacks = [ColumnRole::Time, ColumnRole::Price, ColumnRole::Quantity];
-        match lacks.into_iter().find(|role| !self.at.contains_key(role)) {
+        let required = [ColumnRole::Time, ColumnRole::Price, ColumnRole::Quantity];
+        match required.into_iter().find(|role| !self.indexes.contains_key(role)) {
             None => Ok(self),
             Some(role) => {
-                let why = format!("no {} column found among {}", role.as_str(), list(names));
-                Err(ImportError::file(why).hint(SAY))
+                let reason =
+                    format!("no {} column found among {}", role.as_str(), format_names(names));
+                Err(ImportError::file(reason).hint(COLUMNS_HINT))
             }
         }
     }
 }
 
 /// Returns whether the cells are a header: at least two of them are known column names.
-pub(super) fn are_names(cells: &[String]) -> bool {
+pub(super) fn is_header_row(cells: &[String]) -> bool {
     let known = |cell: &&String| {
-        let cell = plain(cell);
+        let cell = normalize_name(cell);
         ColumnRole::ALL.iter().any(|role| role.names().contains(&cell.as_str()))
     };
     cells.iter().filter(known).count() > 1
 }
 
-fn says(said: Option<&ColumnOverrides>, role: ColumnRole) -> bool {
-    match said {
+fn is_overridden(overrides: Option<&ColumnOverrides>, role: ColumnRole) -> bool {
+    match overrides {
         Some(ColumnOverrides::InOrder(_)) => true,
-        Some(ColumnOverrides::Named(roles)) => roles.iter().any(|(said, _)| *said == role),
+        Some(ColumnOverrides::Named(roles)) => {
+            roles.iter().any(|(overrides, _)| *overrides == role)
+        }
         None => false,
     }
 }
 
-fn list(names: &[String]) -> String {
+fn format_names(names: &[String]) -> String {
     let shown: Vec<String> = names.iter().take(12).map(|name| quoted(name)).collect();
     format!("{}{}", shown.join(", "), if names.len() > 12 { ", …" } else { "" })
 }
 
-fn plain(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     // OKX's older files add each name in Chinese: `price/价格`.
     let name =
         name.split_once('/').filter(|(_, rest)| !rest.is_ascii()).map_or(name, |(first, _)| first);
@@ -330,19 +334,19 @@ fn plain(name: &str) -> String {
 }
 
 /// Returns whether the text is a time of day without a date.
-fn is_clock(text: &str) -> bool {
+fn is_time_of_day(text: &str) -> bool {
     let text = text.trim();
     text.contains(':') && text.split(':').next().is_some_and(|hour| hour.len() <= 2)
 }
 
 /// Parses a side cell. An empty cell gives [`Taker::Unknown`].
-pub(super) fn taker(cell: &str) -> Option<Taker> {
+pub(super) fn parse_taker(cell: &str) -> Option<Taker> {
     let (buy, sell) = (["buy", "b", "buyer"], ["sell", "s", "seller"]);
     named(cell, [(&buy, Taker::Buy), (&sell, Taker::Sell), (&["", "unknown"], Taker::Unknown)])
 }
 
 /// Parses a buyer-is-maker flag into the taker's side.
-pub(super) fn taker_beside(cell: &str) -> Option<Taker> {
+pub(super) fn parse_buyer_maker(cell: &str) -> Option<Taker> {
     named(cell, [(&["true", "t", "1"], Taker::Sell), (&["false", "f", "0"], Taker::Buy)])
 }
 

@@ -3,8 +3,8 @@
 //! Every row is new, known, overlapping or conflicting. A row is known only if an equal trade is stored. Without ids,
 //! each stored trade matches at most one row.
 
-use super::batch::{by_time, is_timed};
-use crate::trades::{Taker, Trade};
+use super::batch::{is_synthetic_id, synthetic_id_at};
+use crate::trades::{TableTrade, Taker};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{IdSpan, ImportedRows};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,9 +26,9 @@ pub struct TableIds<'a> {
     pub live_from_us: Option<u64>,
 }
 
-pub struct Compared {
+pub struct ImportComparison {
     /// The rows to store, sorted by id.
-    pub new: Vec<Trade>,
+    pub new: Vec<TableTrade>,
     /// Ranges that contain the new ids and no stored id.
     pub ids: Vec<IdSpan>,
     pub counts: ImportedRows,
@@ -44,23 +44,23 @@ enum Verdict {
 }
 
 /// Keeps the stored trades that a comparison needs: those within a second of a row, and each row's neighbours.
-pub struct Nearby {
+pub struct NearbyTrades {
     times: Vec<u64>,
-    kept: Vec<Trade>,
+    kept: Vec<TableTrade>,
     /// The last trade offered, if it was not kept. `place` is its position among `times`.
-    previous: Option<Trade>,
+    previous: Option<TableTrade>,
     place: Option<usize>,
 }
 
-impl Nearby {
-    pub fn new(rows: &[Trade]) -> Self {
+impl NearbyTrades {
+    pub fn new(rows: &[TableTrade]) -> Self {
         let mut times: Vec<u64> = rows.iter().map(|row| row.at_us).collect();
         times.sort_unstable();
         Self { times, kept: Vec::new(), previous: None, place: None }
     }
 
     /// Offers the next stored trade, in file order.
-    pub fn offer(&mut self, stored: Trade) {
+    pub fn offer(&mut self, stored: TableTrade) {
         let place = self.times.partition_point(|at| *at < stored.at_us);
         let around = &self.times[place.saturating_sub(1)..self.times.len().min(place + 1)];
         let is_near = around.iter().any(|at| at.abs_diff(stored.at_us) <= SECOND_US);
@@ -77,20 +77,20 @@ impl Nearby {
         self.place = None;
     }
 
-    pub fn finish(mut self) -> Vec<Trade> {
+    pub fn finish(mut self) -> Vec<TableTrade> {
         self.end_of_file();
         self.kept
     }
 }
 
 /// The stored trades, indexed by id and by time.
-struct Stored {
+struct StoredTrades {
     /// The coarser of the time precisions of the imported rows and the stored trades.
     step_us: u64,
     /// The trades with venue ids, sorted by id.
-    numbered: Vec<Trade>,
-    timed: Vec<Trade>,
-    numbered_by_time: Vec<(u64, u64)>,
+    with_venue_ids: Vec<TableTrade>,
+    with_synthetic_ids: Vec<TableTrade>,
+    venue_ids_by_time: Vec<(u64, u64)>,
     /// Trades that no row has matched, by time, price and quantity, with their takers and ids.
     unmatched: BTreeMap<(u64, i128, i128), Vec<(Taker, u64)>>,
 }
@@ -98,31 +98,36 @@ struct Stored {
 /// Compares rows of one source, which either all have ids or all lack them.
 pub fn compare(
     source: String,
-    mut rows: Vec<Trade>,
-    stored: Vec<Trade>,
+    mut rows: Vec<TableTrade>,
+    stored: Vec<TableTrade>,
     table: &TableIds<'_>,
-) -> Compared {
+) -> ImportComparison {
     if !rows.is_sorted_by_key(|row| row.id) {
         rows.sort_by_key(|row| row.id);
     }
-    let has_ids = rows.first().is_some_and(|row| !is_timed(row.id));
-    let mut stored = Stored::new(stored, &rows, has_ids);
+    let has_ids = rows.first().is_some_and(|row| !is_synthetic_id(row.id));
+    let mut stored = StoredTrades::new(stored, &rows, has_ids);
     let matched: Vec<bool> = rows.iter().map(|row| stored.take_equal(row)).collect();
-    let taken: BTreeSet<u64> = stored.timed.iter().map(|it| it.id).collect();
-    let foreign: Vec<&Trade> = stored.numbered.iter().filter(|it| !(table.is_own)(it.id)).collect();
+    let taken: BTreeSet<u64> = stored.with_synthetic_ids.iter().map(|it| it.id).collect();
+    let foreign: Vec<&TableTrade> =
+        stored.with_venue_ids.iter().filter(|it| !(table.is_own)(it.id)).collect();
     let counts = ImportedRows { source, ..ImportedRows::default() };
-    let mut compared =
-        Compared { new: Vec::with_capacity(rows.len()), ids: Vec::new(), counts, conflict: None };
+    let mut compared = ImportComparison {
+        new: Vec::with_capacity(rows.len()),
+        ids: Vec::new(),
+        counts,
+        conflict: None,
+    };
     for (mut row, is_matched) in rows.into_iter().zip(matched) {
         let last = compared.ids.last().map(|ids| ids.last);
         let verdict = match has_ids {
             true if last == Some(row.id) => {
                 Verdict::Conflicting(format!("id {} is in the batch twice", row.id))
             }
-            true if (table.is_stored)(row.id) => stored.judge_by_id(&row),
+            true if (table.is_stored)(row.id) => stored.classify_by_id(&row),
             _ if is_matched => Verdict::Known,
-            true => stored.judge_unknown_id(&row, &foreign),
-            false => stored.judge_by_time(&row, table.live_from_us),
+            true => stored.classify_unknown_id(&row, &foreign),
+            false => stored.classify_by_time(&row, table.live_from_us),
         };
         let counts = &mut compared.counts;
         match verdict {
@@ -133,13 +138,13 @@ pub fn compare(
                 counts.overlapping_from =
                     Some(counts.overlapping_from.map_or(at, |from| from.min(at)));
             }
-            Verdict::Conflicting(why) => {
+            Verdict::Conflicting(reason) => {
                 counts.conflicting += 1;
-                compared.conflict.get_or_insert(why);
+                compared.conflict.get_or_insert(reason);
             }
             Verdict::New => {
                 if !has_ids {
-                    row.id = by_time(row.at_us).max(last.map_or(0, |last| last + 1));
+                    row.id = synthetic_id_at(row.at_us).max(last.map_or(0, |last| last + 1));
                     while taken.contains(&row.id) {
                         row.id += 1;
                     }
@@ -147,7 +152,7 @@ pub fn compare(
                 let continues = |ids: &&mut IdSpan| match has_ids {
                     true => ids.last + 1 == row.id,
                     false => {
-                        row.id - ids.last < by_time(GAP_US) - by_time(0)
+                        row.id - ids.last < synthetic_id_at(GAP_US) - synthetic_id_at(0)
                             && taken.range(ids.last..row.id).next().is_none()
                     }
                 };
@@ -163,42 +168,43 @@ pub fn compare(
     compared
 }
 
-impl Stored {
-    fn new(mut stored: Vec<Trade>, rows: &[Trade], has_ids: bool) -> Self {
+impl StoredTrades {
+    fn new(mut stored: Vec<TableTrade>, rows: &[TableTrade], has_ids: bool) -> Self {
         let step_us = if stored.is_empty() { 1 } else { precision(rows).max(precision(&stored)) };
         stored.sort_by_key(|it| it.id);
         let mut unmatched = BTreeMap::<_, Vec<_>>::new();
-        for it in stored.iter().filter(|it| !has_ids || is_timed(it.id)) {
+        for it in stored.iter().filter(|it| !has_ids || is_synthetic_id(it.id)) {
             unmatched
                 .entry((it.at_us / step_us, it.price, it.quantity))
                 .or_default()
                 .push((it.taker, it.id));
         }
-        let timed = stored.split_off(stored.partition_point(|it| !is_timed(it.id)));
-        let mut numbered_by_time: Vec<(u64, u64)> =
+        let with_synthetic_ids =
+            stored.split_off(stored.partition_point(|it| !is_synthetic_id(it.id)));
+        let mut venue_ids_by_time: Vec<(u64, u64)> =
             stored.iter().map(|it| (it.at_us, it.id)).collect();
-        numbered_by_time.sort_unstable();
-        Self { step_us, numbered: stored, timed, numbered_by_time, unmatched }
+        venue_ids_by_time.sort_unstable();
+        Self { step_us, with_venue_ids: stored, with_synthetic_ids, venue_ids_by_time, unmatched }
     }
 
-    fn take_equal(&mut self, row: &Trade) -> bool {
+    fn take_equal(&mut self, row: &TableTrade) -> bool {
         let key = (row.at_us / self.step_us, row.price, row.quantity);
         let Some(candidates) = self.unmatched.get_mut(&key) else { return false };
         let exact = candidates.iter().position(|(taker, _)| *taker == row.taker);
-        let found =
-            exact.or_else(|| candidates.iter().position(|(taker, _)| agree(*taker, row.taker)));
+        let found = exact
+            .or_else(|| candidates.iter().position(|(taker, _)| takers_match(*taker, row.taker)));
         found.map(|at| candidates.swap_remove(at)).is_some()
     }
 
-    fn judge_by_id(&self, row: &Trade) -> Verdict {
+    fn classify_by_id(&self, row: &TableTrade) -> Verdict {
         let found = self
-            .numbered
+            .with_venue_ids
             .binary_search_by_key(&row.id, |it| it.id)
             .ok()
-            .map(|at| &self.numbered[at]);
+            .map(|at| &self.with_venue_ids[at]);
         let is_equal = found.is_some_and(|it| {
             (it.price, it.quantity) == (row.price, row.quantity)
-                && agree(it.taker, row.taker)
+                && takers_match(it.taker, row.taker)
                 && it.at_us.abs_diff(row.at_us) < SECOND_US
         });
         match is_equal {
@@ -210,10 +216,12 @@ impl Stored {
         }
     }
 
-    fn judge_unknown_id(&self, row: &Trade, foreign: &[&Trade]) -> Verdict {
-        let place = self.timed.partition_point(|it| it.at_us < row.at_us);
-        let (before, after) =
-            (place.checked_sub(1).map(|at| self.timed[at].at_us), self.timed.get(place));
+    fn classify_unknown_id(&self, row: &TableTrade, foreign: &[&TableTrade]) -> Verdict {
+        let place = self.with_synthetic_ids.partition_point(|it| it.at_us < row.at_us);
+        let (before, after) = (
+            place.checked_sub(1).map(|at| self.with_synthetic_ids[at].at_us),
+            self.with_synthetic_ids.get(place),
+        );
         let after = after.map(|it| it.at_us);
         let is_between = before.zip(after).is_some_and(|(before, after)| after - before < GAP_US);
         if is_between || [before, after].into_iter().flatten().any(|at| same_second(at, row.at_us))
@@ -221,7 +229,7 @@ impl Stored {
             return Verdict::Overlapping;
         }
         let place = foreign.partition_point(|it| it.id < row.id);
-        let is_reversed = |lower: &Trade, higher: &Trade| {
+        let is_reversed = |lower: &TableTrade, higher: &TableTrade| {
             let steps_back = lower.at_us / self.step_us > higher.at_us / self.step_us;
             steps_back
                 && (higher.id - lower.id > JITTER_IDS || lower.at_us - higher.at_us > MARGIN_US)
@@ -236,10 +244,10 @@ impl Stored {
         }
     }
 
-    fn judge_by_time(&self, row: &Trade, live_from_us: Option<u64>) -> Verdict {
-        let place = self.numbered_by_time.partition_point(|(at, _)| *at < row.at_us);
-        let before = place.checked_sub(1).map(|at| self.numbered_by_time[at]);
-        let after = self.numbered_by_time.get(place).copied();
+    fn classify_by_time(&self, row: &TableTrade, live_from_us: Option<u64>) -> Verdict {
+        let place = self.venue_ids_by_time.partition_point(|(at, _)| *at < row.at_us);
+        let before = place.checked_sub(1).map(|at| self.venue_ids_by_time[at]);
+        let after = self.venue_ids_by_time.get(place).copied();
         if before.zip(after).is_some_and(|(before, after)| before.1 + 1 == after.1)
             || [before, after].into_iter().flatten().any(|(at, _)| same_second(at, row.at_us))
             || live_from_us.is_some_and(|from| row.at_us / SECOND_US >= from / SECOND_US)
@@ -260,7 +268,7 @@ impl Stored {
 }
 
 /// Returns the largest unit (second, millisecond or microsecond) that divides all the trades' times.
-fn precision(trades: &[Trade]) -> u64 {
+fn precision(trades: &[TableTrade]) -> u64 {
     let divides = |step: &u64| trades.iter().all(|it| it.at_us.is_multiple_of(*step));
     [SECOND_US, 1_000].into_iter().find(divides).unwrap_or(1)
 }
@@ -269,7 +277,7 @@ fn same_second(one_us: u64, other_us: u64) -> bool {
     one_us / SECOND_US == other_us / SECOND_US
 }
 
-fn agree(one: Taker, other: Taker) -> bool {
+fn takers_match(one: Taker, other: Taker) -> bool {
     one == other || one == Taker::Unknown || other == Taker::Unknown
 }
 
@@ -280,21 +288,21 @@ mod tests {
 
     const BEGIN: u64 = 1_690_000_000_000_000;
 
-    fn numbered(id: u64, ms: u64, quantity: i128) -> Trade {
-        Trade { id, at_us: BEGIN + ms * 1_000, quantity, ..trade(0) }
+    fn numbered(id: u64, ms: u64, quantity: i128) -> TableTrade {
+        TableTrade { id, at_us: BEGIN + ms * 1_000, quantity, ..trade(0) }
     }
 
-    fn timed(ms: u64, quantity: i128) -> Trade {
-        numbered(by_time(BEGIN + ms * 1_000), ms, quantity)
+    fn timed(ms: u64, quantity: i128) -> TableTrade {
+        numbered(synthetic_id_at(BEGIN + ms * 1_000), ms, quantity)
     }
 
     /// Returns the numbers of new, known, overlapping and conflicting rows.
-    fn counts(rows: &[Trade], stored: &[Trade]) -> [u64; 4] {
-        let mut nearby = Nearby::new(rows);
+    fn counts(rows: &[TableTrade], stored: &[TableTrade]) -> [u64; 4] {
+        let mut nearby = NearbyTrades::new(rows);
         stored.iter().cloned().for_each(|it| nearby.offer(it));
         let is_stored = |id| stored.iter().any(|it| it.id == id);
         let table = TableIds { is_stored: &is_stored, is_own: &|_| false, live_from_us: None };
-        let Compared { new, ids, counts, .. } =
+        let ImportComparison { new, ids, counts, .. } =
             compare(String::new(), rows.to_vec(), nearby.finish(), &table);
         let holds = |id: u64| ids.iter().any(|it| (it.first..=it.last).contains(&id));
         assert!(new.iter().all(|it| holds(it.id)) && !stored.iter().any(|it| holds(it.id)));
@@ -325,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn another_numbering_of_the_same_trades_is_not_stored_again() {
+    fn same_trades_under_different_ids_are_not_stored_again() {
         let fills = [
             numbered(8_000, 0, 2),
             numbered(8_001, 0, 2),

@@ -1,6 +1,6 @@
 //! Detects a text file's CSV dialect: its separator, its header and where its rows begin.
 
-use super::columns::are_names;
+use super::columns::is_header_row;
 use super::{ImportError, quoted};
 use csv::{ByteRecord, ReaderBuilder, Terminator};
 use std::collections::BTreeMap;
@@ -8,30 +8,34 @@ use std::collections::BTreeMap;
 /// Candidate separators, in order of preference. The comma is last because it also occurs in numbers.
 const SEPARATORS: [u8; 4] = *b"\t;|,";
 /// The number of records that are examined at the start of a file.
-const RECORDS: usize = 1_000;
+const SAMPLE_RECORDS: usize = 1_000;
 /// A trade has a time, a price and a quantity.
 const COLUMNS_MIN: usize = 3;
 
 pub(super) struct Dialect {
     pub separator: u8,
     /// The number of records before the first data row, including the header.
-    pub above: usize,
+    pub skipped_records: usize,
     pub names: Option<Vec<String>>,
     pub sample: Vec<Vec<String>>,
 }
 
 impl Dialect {
     /// Detects the dialect from the start of a file. `is_whole` is true if `text` is the entire file.
-    pub fn of(text: &[u8], is_whole: bool, said: Option<u8>) -> Result<Self, ImportError> {
-        let said = said.as_ref().map(std::slice::from_ref);
-        for &separator in said.unwrap_or(&SEPARATORS) {
+    pub fn detect(
+        text: &[u8],
+        is_whole: bool,
+        given_separator: Option<u8>,
+    ) -> Result<Self, ImportError> {
+        let given_separator = given_separator.as_ref().map(std::slice::from_ref);
+        for &separator in given_separator.unwrap_or(&SEPARATORS) {
             let records = records(text, is_whole, separator);
-            let width = usual_width(&records);
+            let width = most_common_width(&records);
             if width < COLUMNS_MIN {
                 continue;
             }
             let full = |cells: &Vec<String>| cells.iter().filter(|it| !it.is_empty()).count() > 1;
-            let begins = records.iter().position(|cells| full(cells) && are_names(cells));
+            let begins = records.iter().position(|cells| full(cells) && is_header_row(cells));
             let begins = begins
                 .or_else(|| records.iter().position(|cells| full(cells) && cells.len() == width));
             let Some(begins) = begins else { continue };
@@ -41,11 +45,11 @@ impl Dialect {
             let is_row = |cells: &Vec<String>| {
                 cells.iter().filter(|cell| is_value(cell)).count() >= COLUMNS_MIN
             };
-            let above =
+            let skipped_records =
                 records[..begins].iter().position(is_row).unwrap_or(begins + usize::from(is_named));
             let sample =
                 records.into_iter().skip(begins + usize::from(is_named)).filter(full).collect();
-            return Ok(Self { separator, above, names, sample });
+            return Ok(Self { separator, skipped_records, names, sample });
         }
         if !is_whole && !text.iter().any(|it| matches!(it, b'\n' | b'\r')) {
             return Err(ImportError::file("line 1 is longer than 256 KiB; is it a table?"));
@@ -55,8 +59,8 @@ impl Dialect {
             return Err(ImportError::empty_file());
         }
         let first = first.trim_start().lines().next().unwrap_or_default().trim();
-        let why = format!("no table with a time, a price and a quantity: {}", quoted(first));
-        Err(ImportError::file(why).hint("if it is a table, name its separator: --separator ';'"))
+        let reason = format!("no table with a time, a price and a quantity: {}", quoted(first));
+        Err(ImportError::file(reason).hint("if it is a table, name its separator: --separator ';'"))
     }
 }
 
@@ -74,7 +78,7 @@ pub(super) fn reader(separator: u8, text: &[u8]) -> ReaderBuilder {
 fn records(text: &[u8], is_whole: bool, separator: u8) -> Vec<Vec<String>> {
     let (mut reader, mut record) = (reader(separator, text).from_reader(text), ByteRecord::new());
     let mut records = Vec::new();
-    while records.len() <= RECORDS && reader.read_byte_record(&mut record).unwrap_or(false) {
+    while records.len() <= SAMPLE_RECORDS && reader.read_byte_record(&mut record).unwrap_or(false) {
         let cell = |cell: &[u8]| String::from_utf8_lossy(cell).trim().to_owned();
         records.push(record.iter().map(cell).collect());
     }
@@ -85,7 +89,7 @@ fn records(text: &[u8], is_whole: bool, separator: u8) -> Vec<Vec<String>> {
 }
 
 /// Returns the most common number of cells per record.
-fn usual_width(records: &[Vec<String>]) -> usize {
+fn most_common_width(records: &[Vec<String>]) -> usize {
     let mut counts = BTreeMap::<usize, usize>::new();
     records.iter().for_each(|cells| *counts.entry(cells.len()).or_default() += 1);
     counts.into_iter().max_by_key(|(_, count)| *count).map_or(0, |(width, _)| width)

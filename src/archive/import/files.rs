@@ -12,7 +12,7 @@ use zip::ZipArchive;
 
 /// One table to import: a file, or a member of a zip archive.
 #[derive(Clone, Debug)]
-pub struct Part {
+pub struct ImportFile {
     path: PathBuf,
     /// Keeps the temporary copy of a pipe from being deleted.
     _copy: Option<Arc<TempPath>>,
@@ -30,31 +30,33 @@ pub enum Body<'a> {
 }
 
 /// Lists the tables in a file; `-` is standard input. A pipe is first copied to a temporary file.
-pub fn parts(path: &Path) -> Result<Vec<Part>, ImportError> {
+pub fn list_import_files(path: &Path) -> Result<Vec<ImportFile>, ImportError> {
     let name = path.display().to_string();
     let copy = match path.metadata() {
-        _ if name == "-" => Some(copied(io::stdin().lock())?),
-        Ok(about) if about.is_dir() => {
+        _ if name == "-" => Some(copy_to_temp_file(io::stdin().lock())?),
+        Ok(metadata) if metadata.is_dir() => {
             return Err(ImportError::file("it is a folder: name its files"));
         }
-        Ok(about) if !about.is_file() => Some(copied(File::open(path).map_err(failed)?)?),
+        Ok(metadata) if !metadata.is_file() => {
+            Some(copy_to_temp_file(File::open(path).map_err(read_error)?)?)
+        }
         _ => None,
     };
     let path = copy.as_deref().map_or(path, |copy| copy);
-    let part = |entry, name, member| Part {
+    let part = |entry, name, member| ImportFile {
         path: path.to_owned(),
         _copy: copy.clone(),
         entry,
         name,
         member,
     };
-    let mut file = File::open(path).map_err(failed)?;
+    let mut file = File::open(path).map_err(read_error)?;
     let mut first = Vec::new();
-    file.by_ref().take(4).read_to_end(&mut first).map_err(failed)?;
+    file.by_ref().take(4).read_to_end(&mut first).map_err(read_error)?;
     if first != *b"PK\x03\x04" {
         return Ok(vec![part(None, name, None)]);
     }
-    let archive = ZipArchive::new(file).map_err(damaged)?;
+    let archive = ZipArchive::new(file).map_err(zip_error)?;
     if archive.file_names().any(|name| name == "[Content_Types].xml") {
         return Err(ImportError::file("it is a spreadsheet: save it as CSV"));
     }
@@ -72,7 +74,7 @@ pub fn parts(path: &Path) -> Result<Vec<Part>, ImportError> {
     Ok(parts)
 }
 
-fn copied(mut pipe: impl Read) -> Result<Arc<TempPath>, ImportError> {
+fn copy_to_temp_file(mut pipe: impl Read) -> Result<Arc<TempPath>, ImportError> {
     let cannot = |error| {
         ImportError::file(format!("it cannot be copied to a temporary file: {error}"))
             .hint("set TMPDIR to a folder with enough space")
@@ -83,12 +85,15 @@ fn copied(mut pipe: impl Read) -> Result<Arc<TempPath>, ImportError> {
 }
 
 /// Returns whether an archive is organised by pair: one of its members is named after the pair of `--source`.
-pub fn is_by_pair(parts: &[Part], options: &ImportOptions) -> bool {
+pub fn is_by_pair(parts: &[ImportFile], options: &ImportOptions) -> bool {
     let mut members = parts.iter().filter_map(|part| part.member.as_deref());
-    options.symbol.as_ref().is_some_and(|given| members.any(|it| instrument::spells(it, given)))
+    options
+        .symbol
+        .as_ref()
+        .is_some_and(|given| members.any(|it| instrument::contains_pair(it, given)))
 }
 
-impl Part {
+impl ImportFile {
     /// Checks a member that has no pair column: its path in the archive must not contradict the pair of `--source`.
     pub fn check_pair(&self, options: &ImportOptions, is_by_pair: bool) -> Result<(), ImportError> {
         let (Some(member), Some(venue), Some(given)) =
@@ -96,7 +101,7 @@ impl Part {
         else {
             return Ok(());
         };
-        if instrument::spells(member, given) {
+        if instrument::contains_pair(member, given) {
             return Ok(());
         }
         // Check the names of the member, its folders, and the archive itself.
@@ -114,43 +119,46 @@ impl Part {
     /// `bytes_read`.
     pub fn read<T>(
         &self,
-        done: &AtomicU64,
+        bytes_read: &AtomicU64,
         act: impl FnOnce(Body<'_>) -> Result<T, ImportError>,
     ) -> Result<T, ImportError> {
-        let file = File::open(&self.path).map_err(failed)?;
+        let file = File::open(&self.path).map_err(read_error)?;
         let Some(entry) = self.entry else {
-            let (magic, text) = begun(Counted { file: &file, done }).map_err(failed)?;
+            let (magic, text) =
+                peek_magic(CountingReader { file: &file, bytes_read }).map_err(read_error)?;
             return match &magic {
-                b"PAR1" => act(Body::Parquet(File::open(&self.path).map_err(failed)?)),
-                _ => act(Body::Text(unpacked(magic, text)?)),
+                b"PAR1" => act(Body::Parquet(File::open(&self.path).map_err(read_error)?)),
+                _ => act(Body::Text(decompress(magic, text)?)),
             };
         };
-        let mut archive = ZipArchive::new(Counted { file: &file, done }).map_err(damaged)?;
-        let (magic, text) = begun(archive.by_index(entry).map_err(damaged)?).map_err(failed)?;
+        let mut archive =
+            ZipArchive::new(CountingReader { file: &file, bytes_read }).map_err(zip_error)?;
+        let (magic, text) =
+            peek_magic(archive.by_index(entry).map_err(zip_error)?).map_err(read_error)?;
         match &magic {
             b"PAR1" => Err(ImportError::file("it is Parquet in an archive: unpack it first")),
-            _ => act(Body::Text(unpacked(magic, text)?)),
+            _ => act(Body::Text(decompress(magic, text)?)),
         }
     }
 }
 
 /// Returns the first four bytes, padded with zeros, and a reader that still yields the entire input.
-fn begun<'a>(mut from: impl Read + 'a) -> io::Result<([u8; 4], impl Read + 'a)> {
+fn peek_magic<'a>(mut from: impl Read + 'a) -> io::Result<([u8; 4], impl Read + 'a)> {
     let (mut first, mut magic) = (Vec::new(), [0; 4]);
     from.by_ref().take(4).read_to_end(&mut first)?;
     magic[..first.len()].copy_from_slice(&first);
     Ok((magic, Cursor::new(first).chain(from)))
 }
 
-fn unpacked<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + 'a>, ImportError> {
+fn decompress<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + 'a>, ImportError> {
     let inner: Box<dyn Read> = match magic {
         [0x1F, 0x8B, ..] => Box::new(MultiGzDecoder::new(text)),
-        [0x28, 0xB5, 0x2F, 0xFD] => Box::new(zstd::Decoder::new(text).map_err(failed)?),
+        [0x28, 0xB5, 0x2F, 0xFD] => Box::new(zstd::Decoder::new(text).map_err(read_error)?),
         _ => Box::new(text),
     };
-    let (magic, text) = begun(inner).map_err(failed)?;
-    let unsupported = |what: &str, hint: &str| {
-        Err(ImportError::file(format!("it is {what}, which is not supported")).hint(hint))
+    let (magic, text) = peek_magic(inner).map_err(read_error)?;
+    let unsupported = |format_name: &str, hint: &str| {
+        Err(ImportError::file(format!("it is {format_name}, which is not supported")).hint(hint))
     };
     match &magic {
         [b'B', b'Z', b'h', _]
@@ -172,29 +180,29 @@ fn unpacked<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + '
     }
 }
 
-pub(super) fn failed(error: io::Error) -> ImportError {
+pub(super) fn read_error(error: io::Error) -> ImportError {
     ImportError::file(format!("it cannot be read: {error}"))
 }
 
-fn damaged(error: zip::result::ZipError) -> ImportError {
+fn zip_error(error: zip::result::ZipError) -> ImportError {
     ImportError::file(format!("its archive cannot be read: {}", quoted(&error.to_string())))
 }
 
 /// A file reader that counts the bytes read, for progress reporting.
-struct Counted<'a> {
+struct CountingReader<'a> {
     file: &'a File,
-    done: &'a AtomicU64,
+    bytes_read: &'a AtomicU64,
 }
 
-impl Read for Counted<'_> {
+impl Read for CountingReader<'_> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(to)?;
-        self.done.fetch_add(count as u64, Ordering::Relaxed);
+        self.bytes_read.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
     }
 }
 
-impl Seek for Counted<'_> {
+impl Seek for CountingReader<'_> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.file.seek(to)
     }

@@ -1,6 +1,6 @@
 //! Reads the pair from a file's name or a symbol column. Ambiguous names and derivatives are refused.
 
-use super::source::Venue;
+use super::source::VenueName;
 use super::{ImportError, quoted};
 use cryptorun_core::types::symbol::Symbol;
 
@@ -17,9 +17,9 @@ const OTHER_QUOTES: [&str; 23] = [
 /// Venues that use none of the [`OTHER_QUOTES`] that could be confused with a common quote currency.
 const COMMON_QUOTE_VENUES: [&str; 2] = ["kraken", "coinbase"];
 /// Assets whose names read like a pair.
-const WRAPPED: [&str; 6] = ["STETH", "WSTETH", "WBETH", "CBETH", "WEETH", "CBBTC"];
+const WRAPPED_ASSETS: [&str; 6] = ["STETH", "WSTETH", "WBETH", "CBETH", "WEETH", "CBBTC"];
 /// Common words in file names that are not assets.
-const ORDINARY: [&str; 26] = [
+const ORDINARY_WORDS: [&str; 26] = [
     "trade", "trades", "data", "tick", "ticks", "spot", "all", "my", "old", "new", "raw", "dump",
     "okx", "history", "export", "price", "prices", "daily", "final", "test", "copy", "in", "to",
     "bybit", "gate", "huobi",
@@ -28,12 +28,12 @@ const DERIVATIVE_WORDS: [&str; 8] =
     ["SWAP", "PERP", "XPERP", "PERPETUAL", "FUTURE", "FUTURES", "DELIVERY", "OPTIONS"];
 const MONTHS: [&str; 12] =
     ["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"];
-const NAME_IT: &str = "specify it: --source VENUE:BASE/QUOTE";
+const SOURCE_HINT: &str = "specify it: --source VENUE:BASE/QUOTE";
 
 /// Returns the pair of a symbol column's cell. `given` is the pair from `--source`.
-pub(super) fn of_cell(
+pub(super) fn pair_from_cell(
     cell: &str,
-    venue: &Venue,
+    venue: &VenueName,
     given: Option<&Symbol>,
 ) -> Result<Symbol, ImportError> {
     let words = words(cell);
@@ -42,7 +42,7 @@ pub(super) fn of_cell(
         || venue.as_str().starts_with("bitmex") && words.len() == 1
         || words.len() > 1 && ["PF", "PI", "FF", "FI"].contains(&words[0]) && !is_quote(words[1]);
     if is_derivative {
-        let given = derivative(cell, venue, given)?;
+        let given = derivative_pair(cell, venue, given)?;
         let names_base = words.iter().any(|word| {
             let mut bases = (1..=word.len()).filter_map(|len| word.get(..len));
             bases.any(|base| pair(base, given.quote()).as_ref() == Some(&given))
@@ -53,7 +53,7 @@ pub(super) fn of_cell(
     }
     let readings = match cell.contains(['/', '-', '_']) {
         true => cell.parse().into_iter().collect(),
-        false => readings(cell, venue, true),
+        false => candidate_pairs(cell, venue, true),
     };
     let spells =
         |given: &Symbol| cell.eq_ignore_ascii_case(&format!("{}{}", given.base(), given.quote()));
@@ -63,20 +63,21 @@ pub(super) fn of_cell(
             Err(ImportError::file(format!("its pair is {read}, not {given}")))
         }
         (_, []) => {
-            Err(ImportError::file(format!("{} is not a known pair", quoted(cell))).hint(NAME_IT))
+            Err(ImportError::file(format!("{} is not a known pair", quoted(cell)))
+                .hint(SOURCE_HINT))
         }
-        (None, _) => only(cell, readings),
+        (None, _) => require_single_pair(cell, readings),
     }
 }
 
 /// Returns the pair of a file without a symbol column: the one in its name, or `given` unless the name contradicts it.
-pub(super) fn of_file(
+pub(super) fn pair_from_file_name(
     name: &str,
-    venue: &Venue,
+    venue: &VenueName,
     given: Option<&Symbol>,
 ) -> Result<Symbol, ImportError> {
     let words = words(name);
-    let is_pair = |word: &str| !readings(word, venue, false).is_empty();
+    let is_pair = |word: &str| !candidate_pairs(word, venue, false).is_empty();
     // A date may also be the trading day, so it is an expiry only directly after the pair and in a venue's format.
     let expires = words.windows(2).any(|two| {
         let is_joined = name.contains(&format!("{}_{}-", two[0], two[1])) || !is_digits(two[1]);
@@ -84,18 +85,18 @@ pub(super) fn of_file(
     });
     let is_marked = expires || words.iter().any(|word| marks_derivative(word));
     if is_marked && (!is_derivative_venue(venue) || expires) {
-        let given = derivative(name, venue, given)?;
+        let given = derivative_pair(name, venue, given)?;
         return check_name(name, venue, &given).map(|()| given);
     }
     match given {
         Some(given) => check_name(name, venue, given).map(|()| given.clone()),
-        None => only(name, pairs_in(name, venue)),
+        None => require_single_pair(name, pairs_in(name, venue)),
     }
 }
 
 /// Fails if a file or folder name contains a pair other than `given`.
-pub(super) fn check_name(name: &str, venue: &Venue, given: &Symbol) -> Result<(), ImportError> {
-    if spells(name, given) {
+pub(super) fn check_name(name: &str, venue: &VenueName, given: &Symbol) -> Result<(), ImportError> {
+    if contains_pair(name, given) {
         return Ok(());
     }
     let pairs = pairs_in(name, venue);
@@ -111,7 +112,7 @@ pub(super) fn check_name(name: &str, venue: &Venue, given: &Symbol) -> Result<()
 }
 
 /// Returns whether a name contains the pair, as one word or as two.
-pub(super) fn spells(name: &str, given: &Symbol) -> bool {
+pub(super) fn contains_pair(name: &str, given: &Symbol) -> bool {
     let is_given = |base: &str, quote: &str| {
         pair(base, quote).is_some_and(|it| it.as_str().eq_ignore_ascii_case(given.as_str()))
     };
@@ -124,11 +125,11 @@ pub(super) fn spells(name: &str, given: &Symbol) -> bool {
 }
 
 /// Returns every pair that a name can mean.
-fn pairs_in(name: &str, venue: &Venue) -> Vec<Symbol> {
+fn pairs_in(name: &str, venue: &VenueName) -> Vec<Symbol> {
     let words = words(name);
     let joined = |word: &str| match quote_of_market(word, venue) {
         Some(_) => Vec::new(),
-        None => readings(word.trim_end_matches(|c: char| !c.is_ascii()), venue, false),
+        None => candidate_pairs(word.trim_end_matches(|c: char| !c.is_ascii()), venue, false),
     };
     let is_base = |word: &str| {
         let is_asset = match word.bytes().any(|it| it.is_ascii_lowercase()) {
@@ -166,7 +167,7 @@ fn pairs_in(name: &str, venue: &Venue) -> Vec<Symbol> {
 }
 
 /// Returns the quote currency of a word that names a market and no asset, such as `bitstampUSD` or `tradesusd`.
-fn quote_of_market(word: &str, venue: &Venue) -> Option<String> {
+fn quote_of_market(word: &str, venue: &VenueName) -> Option<String> {
     let read = word.parse::<Symbol>().ok().filter(|_| !is_wrapped(word))?;
     let (base, quote) = word.split_at_checked(word.len().checked_sub(read.quote().len())?)?;
     let is_lower = base.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
@@ -176,26 +177,30 @@ fn quote_of_market(word: &str, venue: &Venue) -> Option<String> {
 }
 
 fn is_ordinary(word: &str) -> bool {
-    ORDINARY.iter().any(|it| it.eq_ignore_ascii_case(word))
+    ORDINARY_WORDS.iter().any(|it| it.eq_ignore_ascii_case(word))
 }
 
-fn is_venue(word: &str, venue: &Venue) -> bool {
+fn is_venue(word: &str, venue: &VenueName) -> bool {
     words(venue.as_str()).first().is_some_and(|it| it.eq_ignore_ascii_case(word))
 }
 
-fn only(text: &str, mut readings: Vec<Symbol>) -> Result<Symbol, ImportError> {
+fn require_single_pair(text: &str, mut readings: Vec<Symbol>) -> Result<Symbol, ImportError> {
     readings.sort();
     readings.dedup();
-    let why = match &readings[..] {
+    let reason = match &readings[..] {
         [only] => return Ok(only.clone()),
         [] => "nothing says which pair this is".to_owned(),
         [one, other, ..] => format!("{} may be {one} or {other}", quoted(text)),
     };
-    Err(ImportError::file(why).hint(NAME_IT))
+    Err(ImportError::file(reason).hint(SOURCE_HINT))
 }
 
 /// Returns the pair of a derivative. The user must give the pair and a separate venue name, such as `okx-swap`.
-fn derivative(text: &str, venue: &Venue, given: Option<&Symbol>) -> Result<Symbol, ImportError> {
+fn derivative_pair(
+    text: &str,
+    venue: &VenueName,
+    given: Option<&Symbol>,
+) -> Result<Symbol, ImportError> {
     given.filter(|_| is_derivative_venue(venue)).cloned().ok_or_else(|| {
         let apart = if is_derivative_venue(venue) { "" } else { "-swap" };
         ImportError::file(format!(
@@ -207,12 +212,12 @@ fn derivative(text: &str, venue: &Venue, given: Option<&Symbol>) -> Result<Symbo
 }
 
 /// Returns whether a venue's name has a word such as `swap` or `futures`.
-pub(super) fn is_derivative_venue(venue: &Venue) -> bool {
+pub(super) fn is_derivative_venue(venue: &VenueName) -> bool {
     words(venue.as_str()).into_iter().any(marks_derivative)
 }
 
 /// Returns every pair that one word can mean.
-fn readings(word: &str, venue: &Venue, is_cell: bool) -> Vec<Symbol> {
+fn candidate_pairs(word: &str, venue: &VenueName, is_cell: bool) -> Vec<Symbol> {
     if is_quote(word) || is_wrapped(word) && !is_cell {
         return Vec::new();
     }
@@ -247,7 +252,7 @@ fn is_quote(word: &str) -> bool {
 /// Returns whether a word is a wrapped asset, such as `WBTC` or `STETH`.
 fn is_wrapped(word: &str) -> bool {
     let word = word.to_ascii_uppercase();
-    WRAPPED.contains(&word.as_str())
+    WRAPPED_ASSETS.contains(&word.as_str())
         || word.len() == 4 && (word.ends_with("BTC") || word.ends_with("ETH"))
 }
 
@@ -275,8 +280,8 @@ mod tests {
     use super::*;
     use crate::import::source;
 
-    fn shown(read: Result<Symbol, ImportError>) -> String {
-        read.map_or_else(|error| error.why, |pair| pair.to_string())
+    fn pair_or_error(read: Result<Symbol, ImportError>) -> String {
+        read.map_or_else(|error| error.reason, |pair| pair.to_string())
     }
 
     #[test]
@@ -331,7 +336,7 @@ mod tests {
             ("SOL-USDT-SWAP-trades.csv", "okx-swap", "SOL/USDT"),
         ] {
             let (venue, given) = source::read(source).unwrap();
-            let found = shown(of_file(name, &venue, given.as_ref()));
+            let found = pair_or_error(pair_from_file_name(name, &venue, given.as_ref()));
             assert!(
                 found == expected || expected.contains(' ') && found.contains(expected),
                 "{name}: {found}"
@@ -358,7 +363,7 @@ mod tests {
             ("ETH-USDT-SWAP", "okx-swap:BTC/USDT", "not BTC/USDT"),
         ] {
             let (venue, given) = source::read(source).unwrap();
-            let found = shown(of_cell(cell, &venue, given.as_ref()));
+            let found = pair_or_error(pair_from_cell(cell, &venue, given.as_ref()));
             assert!(
                 found == expected || expected.contains(' ') && found.contains(expected),
                 "{cell}: {found}"

@@ -6,18 +6,18 @@ const HEADER: &[u8] = b"timestamp,id,order_type,side,price,amount,cost\n";
 
 /// Returns the rows of `[[timestamp, id, type, side, price, amount, cost], …]` under a header.
 pub(super) fn as_csv<'a>(json: impl Read + 'a) -> impl Read + 'a {
-    Cursor::new(HEADER).chain(Lists { from: BufReader::new(json), depth: 0, in_text: false })
+    Cursor::new(HEADER).chain(JsonToCsv { from: BufReader::new(json), depth: 0, in_string: false })
 }
 
-struct Lists<R> {
+struct JsonToCsv<R> {
     from: BufReader<R>,
     depth: u32,
-    in_text: bool,
+    in_string: bool,
 }
 
-impl<R: Read> Read for Lists<R> {
+impl<R: Read> Read for JsonToCsv<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        let invalid = |why| Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        let invalid = |reason| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         let mut count = 0;
         while count == 0 && !to.is_empty() {
             let input = self.from.fill_buf()?;
@@ -26,9 +26,9 @@ impl<R: Read> Read for Lists<R> {
             }
             let taken = input.len().min(to.len());
             for &byte in &input[..taken] {
-                let out = match (byte, self.in_text, self.depth) {
+                let out = match (byte, self.in_string, self.depth) {
                     (b'"', ..) => {
-                        self.in_text = !self.in_text;
+                        self.in_string = !self.in_string;
                         Some(byte)
                     }
                     (b'\\', true, _) | (b'{', false, _) | (b'[', false, 2) | (b']', false, 0) => {

@@ -5,9 +5,9 @@ use serde::Serialize;
 use std::str::FromStr;
 
 /// The number of fractional digits that are parsed, which is more than the table stores.
-const FINE: u32 = 24;
+const FRACTION_DIGITS_MAX: u32 = 24;
 /// The powers of ten that fit an `i128`.
-const POWERS: [i128; 39] = {
+const POWERS_OF_TEN: [i128; 39] = {
     let (mut powers, mut exponent) = ([1; 39], 1);
     while exponent < powers.len() {
         powers[exponent] = powers[exponent - 1] * 10;
@@ -33,7 +33,7 @@ impl DecimalSign {
     }
 
     /// Returns whether `c` can be the thousands separator with this decimal separator.
-    fn groups(self, c: char) -> bool {
+    fn is_thousands_separator(self, c: char) -> bool {
         match c {
             ',' => self == Self::Point,
             '.' => self == Self::Comma,
@@ -43,11 +43,11 @@ impl DecimalSign {
 
     /// Detects the decimal separator from sample cells. If it is ambiguous, as in `1.234`, returns such a cell as the
     /// error.
-    pub(super) fn of<'a>(
+    pub(super) fn detect<'a>(
         cells: impl Iterator<Item = &'a str>,
         separator: Option<u8>,
     ) -> Result<Self, String> {
-        let mut open = None;
+        let mut ambiguous = None;
         for cell in cells {
             let signs: Vec<char> = cell.chars().filter(|c| matches!(c, '.' | ',')).collect();
             let shown = match signs[..] {
@@ -59,7 +59,7 @@ impl DecimalSign {
                         (1..=3).contains(&head.len()) && !head.starts_with('0') && tail.len() == 3;
                     // Comma-separated files and Parquet do not use a point as the thousands separator.
                     if thousands && !(only == '.' && separator.is_none_or(|it| it == b',')) {
-                        open = open.or(Some(cell));
+                        ambiguous = ambiguous.or(Some(cell));
                         continue;
                     }
                     only
@@ -77,7 +77,7 @@ impl DecimalSign {
             };
             return Ok(if shown == '.' { Self::Point } else { Self::Comma });
         }
-        open.map_or(Ok(Self::Point), |cell| Err(cell.trim().to_owned()))
+        ambiguous.map_or(Ok(Self::Point), |cell| Err(cell.trim().to_owned()))
     }
 }
 
@@ -95,7 +95,7 @@ impl FromStr for DecimalSign {
 
 /// An exact decimal number: `digits` divided by 10^`scale`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Exact {
+pub(super) struct ExactDecimal {
     pub digits: i128,
     pub scale: u32,
 }
@@ -109,7 +109,7 @@ pub enum NumberError {
     Lossy,
 }
 
-impl Exact {
+impl ExactDecimal {
     pub fn read(text: &str, sign: DecimalSign) -> Result<Self, NumberError> {
         Self::read_plain(text, sign).map_or_else(|| Self::read_any(text, sign, false), Ok)
     }
@@ -162,7 +162,7 @@ impl Exact {
                 continue;
             }
             let fits = match between {
-                None => sign.groups(c) && (1..=3).contains(&run),
+                None => sign.is_thousands_separator(c) && (1..=3).contains(&run),
                 Some(before) => c == before && run == 3,
             };
             if !fits {
@@ -175,7 +175,7 @@ impl Exact {
         }
         for c in part.chars() {
             let digit = c.to_digit(10).ok_or(NumberError::Malformed)?;
-            if scale < FINE {
+            if scale < FRACTION_DIGITS_MAX {
                 let Some(finer) = more(digits, digit) else { continue };
                 (digits, scale) = (finer, scale + 1);
             }
@@ -196,20 +196,20 @@ impl Exact {
     pub fn in_units(self, scale: u32) -> Option<i128> {
         match self.scale.checked_sub(scale) {
             Some(0) => Some(self.digits),
-            Some(finer) => Some(POWERS.get(finer as usize).map_or(0, |by| self.digits / by)),
-            None => self.digits.checked_mul(*POWERS.get((scale - self.scale) as usize)?),
+            Some(finer) => Some(POWERS_OF_TEN.get(finer as usize).map_or(0, |by| self.digits / by)),
+            None => self.digits.checked_mul(*POWERS_OF_TEN.get((scale - self.scale) as usize)?),
         }
     }
 
     /// Returns the value as an integer, or `None` if it has a fractional part.
     pub fn as_integer(self) -> Option<i128> {
         let whole = self.in_units(0)?;
-        (whole * POWERS.get(self.scale as usize)? == self.digits).then_some(whole)
+        (whole * POWERS_OF_TEN.get(self.scale as usize)? == self.digits).then_some(whole)
     }
 
     /// Returns the value in the table's units of 10^-18, or `None` if it does not fit `DECIMAL(38,18)`.
-    pub fn in_table(self) -> Option<i128> {
-        let most = POWERS[38];
+    pub fn to_table_units(self) -> Option<i128> {
+        let most = POWERS_OF_TEN[38];
         self.in_units(SCALE.into()).filter(|it| (-most..most).contains(it))
     }
 }
@@ -222,7 +222,7 @@ mod tests {
     const ONE: i128 = 1_000_000_000_000_000_000;
 
     #[test]
-    fn a_number_is_the_same_however_it_is_written() {
+    fn all_number_notations_parse_to_the_same_value() {
         use DecimalSign::{Comma, Point};
         for (text, sign, value) in [
             ("45281.1", Point, 452_811 * ONE / 10),
@@ -236,23 +236,33 @@ mod tests {
             ("-.5", Point, -ONE / 2),
             ("0.0000000000000000019", Point, 1),
         ] {
-            assert_eq!(Exact::read(text, sign).unwrap().in_table(), Some(value), "{text}");
+            assert_eq!(
+                ExactDecimal::read(text, sign).unwrap().to_table_units(),
+                Some(value),
+                "{text}"
+            );
         }
         for text in
             ["", "-", ".", "1.2.3", "12,34.5", "1234,567", "1,23", "1,234 567", "x", "NaN", "0x1"]
         {
-            assert_eq!(Exact::read(text, Point), Err(NumberError::Malformed), "{text}");
+            assert_eq!(ExactDecimal::read(text, Point), Err(NumberError::Malformed), "{text}");
         }
-        assert_eq!(Exact::read_amount("1.70407E+12", Point), Err(NumberError::Lossy));
-        assert_eq!(Exact::read_amount("2.5e+06", Point).unwrap().in_table(), Some(2_500_000 * ONE));
-        assert_eq!(Exact::read("99999999999999999999999", Point).unwrap().in_table(), None);
+        assert_eq!(ExactDecimal::read_amount("1.70407E+12", Point), Err(NumberError::Lossy));
+        assert_eq!(
+            ExactDecimal::read_amount("2.5e+06", Point).unwrap().to_table_units(),
+            Some(2_500_000 * ONE)
+        );
+        assert_eq!(
+            ExactDecimal::read("99999999999999999999999", Point).unwrap().to_table_units(),
+            None
+        );
     }
 
     #[test]
-    fn the_decimal_sign_is_seen_or_asked_for() {
+    fn decimal_separator_is_detected_or_reported_as_ambiguous() {
         use DecimalSign::{Comma, Point};
         let of =
-            |cells: &[&str], separator| DecimalSign::of(cells.iter().copied(), Some(separator));
+            |cells: &[&str], separator| DecimalSign::detect(cells.iter().copied(), Some(separator));
         assert_eq!(of(&["1.234", "0,5"], b';'), Ok(Comma));
         assert_eq!(of(&["1.234", "45281.1"], b';'), Ok(Point));
         assert_eq!(of(&["1.234.567"], b';'), Ok(Comma));
@@ -275,7 +285,7 @@ mod tests {
             }
             text.push(sign.char());
             text.push_str(&format!("{part:06}"));
-            let read = Exact::read(&text, sign).unwrap();
+            let read = ExactDecimal::read(&text, sign).unwrap();
             prop_assert_eq!(read.in_units(6), Some(i128::from(whole) * 1_000_000 + i128::from(part)));
         }
     }

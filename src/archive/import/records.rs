@@ -9,36 +9,39 @@ use std::rc::Rc;
 pub(super) const LINE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Records<'a> {
-    reader: csv::Reader<Limited<'a>>,
-    since_record: Rc<Cell<usize>>,
+    reader: csv::Reader<LimitedReader<'a>>,
+    bytes_since_record: Rc<Cell<usize>>,
     separator: u8,
     pub record: ByteRecord,
 }
 
-struct Limited<'a> {
+struct LimitedReader<'a> {
     from: Box<dyn Read + 'a>,
-    since_record: Rc<Cell<usize>>,
+    bytes_since_record: Rc<Cell<usize>>,
 }
 
 impl<'a> Records<'a> {
     pub fn new(builder: &csv::ReaderBuilder, separator: u8, from: Box<dyn Read + 'a>) -> Self {
-        let since_record = Rc::new(Cell::new(0));
-        let reader = builder.from_reader(Limited { from, since_record: Rc::clone(&since_record) });
-        Self { reader, since_record, separator, record: ByteRecord::new() }
+        let bytes_since_record = Rc::new(Cell::new(0));
+        let reader = builder.from_reader(LimitedReader {
+            from,
+            bytes_since_record: Rc::clone(&bytes_since_record),
+        });
+        Self { reader, bytes_since_record, separator, record: ByteRecord::new() }
     }
 
     /// Reads the next record and returns its line, or `None` at the end. An error concerns the whole file.
     pub fn advance(&mut self) -> Result<Option<u64>, ImportError> {
         let first_line = self.reader.position().line();
-        self.since_record.set(0);
+        self.bytes_since_record.set(0);
         match self.reader.read_byte_record(&mut self.record) {
             Ok(false) => return Ok(None),
             Ok(true) => {}
-            Err(_) if self.since_record.get() > LINE_BYTES_MAX => {
-                let why = format!(
+            Err(_) if self.bytes_since_record.get() > LINE_BYTES_MAX => {
+                let reason = format!(
                     "line {first_line} is longer than 1 MiB; is the file incomplete, or a quote unclosed?"
                 );
-                return Err(ImportError::file(why));
+                return Err(ImportError::file(reason));
             }
             Err(error) => return Err(ImportError::file(format!("reading failed: {error}"))),
         }
@@ -64,13 +67,13 @@ impl<'a> Records<'a> {
     }
 }
 
-impl Read for Limited<'_> {
+impl Read for LimitedReader<'_> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        if self.since_record.get() > LINE_BYTES_MAX {
+        if self.bytes_since_record.get() > LINE_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let count = self.from.read(to)?;
-        self.since_record.set(self.since_record.get() + count);
+        self.bytes_since_record.set(self.bytes_since_record.get() + count);
         Ok(count)
     }
 }

@@ -6,9 +6,9 @@ use std::str::FromStr;
 
 /// A venue's name as stored in the tables. Imported history may come from venues that have no live adapter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Venue(String);
+pub struct VenueName(String);
 
-impl Venue {
+impl VenueName {
     const LEN_MAX: usize = 32;
 
     /// Parses a canonical name, without aliases or case folding.
@@ -21,7 +21,7 @@ impl Venue {
     }
 
     /// Parses a venue name in a query, where `binance` means Binance.US, as it does in the tables.
-    pub fn in_query(text: &str) -> Result<Self, String> {
+    pub fn parse_in_query(text: &str) -> Result<Self, String> {
         if text.trim().eq_ignore_ascii_case("binance") { "binance.us" } else { text }.parse()
     }
 
@@ -30,7 +30,7 @@ impl Venue {
     }
 }
 
-impl FromStr for Venue {
+impl FromStr for VenueName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -47,14 +47,14 @@ impl FromStr for Venue {
     }
 }
 
-impl fmt::Display for Venue {
+impl fmt::Display for VenueName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.0)
     }
 }
 
 /// Parses `VENUE:BASE/QUOTE`, such as `kraken:BTC/USD`, or a venue alone.
-pub fn read(text: &str) -> Result<(Venue, Option<Symbol>), String> {
+pub fn read(text: &str) -> Result<(VenueName, Option<Symbol>), String> {
     let (venue, symbol) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
     let symbol = symbol.map(|it| it.parse::<Symbol>().map_err(|error| error.to_string()));
     Ok((venue.parse()?, symbol.transpose()?))
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_venues_of_one_name_are_never_taken_for_each_other() {
+    fn binance_com_and_binance_us_are_never_confused() {
         assert!(read("binance:BTC/USDT").unwrap_err().contains("binance.com or binance.us"));
         assert_eq!(read("Binance.US").unwrap().0.as_str(), "binance");
         assert_eq!(read("binance.com:btcusdt").unwrap().1.unwrap().as_str(), "BTC/USDT");

@@ -1,9 +1,9 @@
 //! Import tests with files in the formats of exchanges, recorders and spreadsheets.
 
-use super::files::{Body, parts};
-use super::rows::{Row, Rows};
+use super::files::{Body, list_import_files};
+use super::rows::{ImportReader, ImportRow};
 use super::*;
-use crate::trades::{Taker, Trade};
+use crate::trades::{TableTrade, Taker};
 use std::io::Write;
 use std::sync::atomic::AtomicU64;
 
@@ -11,24 +11,28 @@ const ONE: i128 = 1_000_000_000_000_000_000;
 /// 2026-01-02T03:04:05Z
 const AT: u64 = 1_767_323_045_000_000;
 
-fn said(source: &str) -> ImportOptions {
+fn options_for(source: &str) -> ImportOptions {
     let (venue, symbol) = source::read(source).unwrap();
     ImportOptions { venue: Some(venue), symbol, ..ImportOptions::default() }
 }
 
-fn read(text: &str, name: &str, said: &ImportOptions) -> Result<Vec<Trade>, ImportError> {
-    let rows = Rows::open(Body::Text(Box::new(text.as_bytes())), name, said)?;
-    rows.map(|row| row.map(|Row { trade, .. }| trade)).collect()
+fn read(
+    text: &str,
+    name: &str,
+    import_options: &ImportOptions,
+) -> Result<Vec<TableTrade>, ImportError> {
+    let rows = ImportReader::open(Body::Text(Box::new(text.as_bytes())), name, import_options)?;
+    rows.map(|row| row.map(|ImportRow { trade, .. }| trade)).collect()
 }
 
-fn trade(id: u64, at_us: u64, price: i128, quantity: i128, taker: Taker) -> Trade {
+fn trade(id: u64, at_us: u64, price: i128, quantity: i128, taker: Taker) -> TableTrade {
     let (venue, symbol) = ("kraken".into(), "BTC/USD".parse().unwrap());
-    Trade { venue, symbol, id, at_us, price, quantity, taker }
+    TableTrade { venue, symbol, id, at_us, price, quantity, taker }
 }
 
 #[test]
-fn downloads_of_exchanges_are_read_as_they_come() {
-    let of = |venue: &'static str, trade: Trade| Trade { venue: venue.into(), ..trade };
+fn exchange_downloads_are_read_unmodified() {
+    let of = |venue: &'static str, trade: TableTrade| TableTrade { venue: venue.into(), ..trade };
     let (price, quantity) = (45_281 * ONE + ONE / 10, ONE / 200);
     let sold = trade(7, AT, price, quantity, Taker::Sell);
     let cases = [
@@ -74,18 +78,18 @@ fn downloads_of_exchanges_are_read_as_they_come() {
         ),
     ];
     for (text, name, source, wanted) in cases {
-        assert_eq!(read(text, name, &said(source)).as_deref(), Ok(&[wanted][..]), "{text}");
+        assert_eq!(read(text, name, &options_for(source)).as_deref(), Ok(&[wanted][..]), "{text}");
     }
     // Coinbase's own files give the maker's side.
     let text = "trade_id,side,size,price,time\n7,buy,0.005,45281.1,2026-01-02T03:04:05Z\n";
-    let mut of_coinbase = said("coinbase:BTC/USD");
+    let mut of_coinbase = options_for("coinbase:BTC/USD");
     assert!(read(text, "x.csv", &of_coinbase).unwrap_err().hint.unwrap().contains("--side"));
-    of_coinbase.side = Some(SideOf::Maker);
+    of_coinbase.side = Some(SidePerspective::Maker);
     assert_eq!(read(text, "x.csv", &of_coinbase), Ok(vec![of("coinbase", sold)]));
 }
 
 #[test]
-fn a_table_is_the_same_in_every_form() {
+fn all_csv_dialects_give_the_same_trades() {
     let rows = [
         ("2026-01-02 03:04:05.5", "45281.1", "0.005", "buy"),
         ("2026-01-02 03:04:06", "45280", "1234.5", "sell"),
@@ -103,7 +107,8 @@ fn a_table_is_the_same_in_every_form() {
         let rows = rows.map(|(a, b, c, d)| [a, b, c, d].map(cell).join(separator) + ends);
         format!("{names}{ends}{}", rows.concat())
     };
-    let said = ImportOptions { zone: Some("UTC".parse().unwrap()), ..said("kraken:BTC/USD") };
+    let import_options =
+        ImportOptions { zone: Some("UTC".parse().unwrap()), ..options_for("kraken:BTC/USD") };
     let wanted = vec![
         trade(0, AT + 500_000, 452_811 * ONE / 10, ONE / 200, Taker::Buy),
         trade(0, AT + 1_000_000, 45_280 * ONE, 12_345 * ONE / 10, Taker::Sell),
@@ -120,22 +125,22 @@ fn a_table_is_the_same_in_every_form() {
         format!("sep=;\n{}", form(";", "\n", "", false)),
         form(";", "\n", "", false) + form(";", "\n", "", false).lines().next().unwrap(),
     ] {
-        assert_eq!(read(&text, "x.csv", &said), Ok(wanted.clone()), "{text}");
+        assert_eq!(read(&text, "x.csv", &import_options), Ok(wanted.clone()), "{text}");
     }
     let named = ImportOptions {
         columns: Some("price=3,quantity=Menge,time=Wann".parse().unwrap()),
-        ..said
+        ..import_options
     };
     let text = "Wann;Art;Kurs;Menge\n2026-01-02 03:04:05,5;x;45281,1;0,005\n";
     let found = read(text, "x.csv", &named).unwrap();
-    assert_eq!(found, [Trade { taker: Taker::Unknown, ..wanted[0].clone() }]);
+    assert_eq!(found, [TableTrade { taker: Taker::Unknown, ..wanted[0].clone() }]);
 }
 
 #[test]
-fn what_is_not_understood_is_refused_with_its_line_and_a_way_out() {
+fn invalid_input_is_rejected_with_line_and_hint() {
     let names = "id,time,price,amount\n";
     let row = "1,1767323045,45281.1,0.005\n";
-    for (text, line, why, hint) in [
+    for (text, line, reason, hint) in [
         ("", None, "it is empty", None),
         ("time,open,high,low,close,volume\n1767323045,1,1,1,1,1\n", None, "candles", None),
         (
@@ -187,8 +192,8 @@ fn what_is_not_understood_is_refused_with_its_line_and_a_way_out() {
         ),
     ] {
         for text in [text.to_owned(), text.replace('\n', "\r\n")] {
-            let refused = read(&text, "x.csv", &said("kraken:BTC/USD")).unwrap_err();
-            assert!(refused.why.contains(why), "{text}: {refused}");
+            let refused = read(&text, "x.csv", &options_for("kraken:BTC/USD")).unwrap_err();
+            assert!(refused.reason.contains(reason), "{text}: {refused}");
             assert_eq!(refused.line, line, "{text}: {refused}");
             assert!(
                 refused.hint.clone().unwrap_or_default().contains(hint.unwrap_or_default()),
@@ -196,15 +201,16 @@ fn what_is_not_understood_is_refused_with_its_line_and_a_way_out() {
             );
         }
     }
-    let nobodys = read("1767323045,1.5,1\n", "trades.csv", &ImportOptions::default()).unwrap_err();
-    assert!(nobodys.hint.unwrap().contains("--source"));
+    let without_source =
+        read("1767323045,1.5,1\n", "trades.csv", &ImportOptions::default()).unwrap_err();
+    assert!(without_source.hint.unwrap().contains("--source"));
     let fills = "7,45281.1,0.005,226.4,1767323045000,True,True\n";
-    let fills = read(fills, "BTCUSD.csv", &said("binance.us")).unwrap_err();
+    let fills = read(fills, "BTCUSD.csv", &options_for("binance.us")).unwrap_err();
     assert!(fills.hint.unwrap().contains("aggTrades"));
 }
 
 #[test]
-fn packed_files_and_archives_are_read_as_what_is_in_them() {
+fn compressed_files_and_zip_archives_are_unpacked() {
     let folder = tempfile::tempdir().unwrap();
     let text = b"1767323045,45281.1,0.005\n1767323046,45281.1,0.005\n";
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -225,9 +231,10 @@ fn packed_files_and_archives_are_read_as_what_is_in_them() {
         let path = folder.path().join("XBTUSD.x");
         std::fs::write(&path, &bytes).unwrap();
         let mut found = Vec::new();
-        for part in parts(&path).unwrap() {
+        for part in list_import_files(&path).unwrap() {
             let rows = part.read(&AtomicU64::new(0), |body| {
-                Rows::open(body, &part.name, &said("kraken"))?.collect::<Result<Vec<Row>, _>>()
+                ImportReader::open(body, &part.name, &options_for("kraken"))?
+                    .collect::<Result<Vec<ImportRow>, _>>()
             });
             let rows = rows.unwrap();
             assert_eq!(rows.iter().map(|row| row.line).collect::<Vec<_>>(), [1, 2]);
@@ -238,10 +245,10 @@ fn packed_files_and_archives_are_read_as_what_is_in_them() {
 }
 
 #[test]
-fn no_row_is_dropped_in_silence() {
-    let options = said("x:A/USD");
+fn no_row_is_dropped_silently() {
+    let options = options_for("x:A/USD");
     let count =
-        |text: &str| read(text, "x.csv", &options).map(|rows| rows.len()).map_err(|it| it.why);
+        |text: &str| read(text, "x.csv", &options).map(|rows| rows.len()).map_err(|it| it.reason);
     let row = "10,12.5,2,25.0,1690000000000,True\n";
     assert_eq!(
         count(&format!("{row}{row}id,price,qty,quote_qty,time,is_buyer_maker\n{row}")),
@@ -264,11 +271,11 @@ fn no_row_is_dropped_in_silence() {
 }
 
 #[test]
-fn an_endless_line_is_refused_with_its_number() {
+fn endless_line_is_rejected_with_its_line_number() {
     let text = "1700000000,1.5,1\n".repeat(30_000);
     let body = Body::Text(Box::new(std::io::Read::chain(text.as_bytes(), std::io::repeat(0))));
-    let last = Rows::open(body, "x.csv", &said("x:A/B")).unwrap().last().unwrap();
-    assert!(last.unwrap_err().why.starts_with("line 30001 is longer than 1 MiB"));
+    let last = ImportReader::open(body, "x.csv", &options_for("x:A/B")).unwrap().last().unwrap();
+    assert!(last.unwrap_err().reason.starts_with("line 30001 is longer than 1 MiB"));
 }
 
 #[test]
@@ -277,9 +284,9 @@ fn freqtrade_lists_are_read_and_other_formats_are_named() {
     let read = |bytes: &[u8]| {
         let path = folder.path().join("BTC_USD-trades.json.zst");
         std::fs::write(&path, zstd::encode_all(bytes, 1).unwrap()).unwrap();
-        let part = parts(&path).unwrap().remove(0);
+        let part = list_import_files(&path).unwrap().remove(0);
         part.read(&AtomicU64::new(0), |body| {
-            Rows::open(body, &part.name, &said("kraken"))?
+            ImportReader::open(body, &part.name, &options_for("kraken"))?
                 .map(|row| Ok(row?.trade))
                 .collect::<Result<Vec<_>, _>>()
         })
@@ -290,6 +297,6 @@ fn freqtrade_lists_are_read_and_other_formats_are_named() {
         trade(8, AT, 3 * ONE, ONE, Taker::Buy),
     ];
     assert_eq!(read(json), Ok(expected));
-    assert!(read(&json[..json.len() - 1]).unwrap_err().why.contains("incomplete"));
-    assert!(read(b"ARROW1\0\0").unwrap_err().why.contains("Feather"));
+    assert!(read(&json[..json.len() - 1]).unwrap_err().reason.contains("incomplete"));
+    assert!(read(b"ARROW1\0\0").unwrap_err().reason.contains("Feather"));
 }

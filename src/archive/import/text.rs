@@ -3,7 +3,7 @@
 use std::io::{self, Cursor, Read};
 
 /// The number of UTF-16 code units that are decoded at once.
-const UNITS: usize = 4_096;
+const BLOCK_UNITS: usize = 4_096;
 
 pub(super) fn utf8<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut first = Vec::new();
@@ -20,9 +20,12 @@ pub(super) fn utf8<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a
     let all = Cursor::new(first.split_off(skip)).chain(from);
     Ok(match big_endian {
         None => Box::new(all),
-        Some(big_endian) => {
-            Box::new(Utf16 { from: all, big_endian, out: Cursor::default(), high: None })
-        }
+        Some(big_endian) => Box::new(Utf16 {
+            from: all,
+            big_endian,
+            out: Cursor::default(),
+            pending_surrogate: None,
+        }),
     })
 }
 
@@ -31,27 +34,27 @@ struct Utf16<R> {
     big_endian: bool,
     out: Cursor<Vec<u8>>,
     /// A high surrogate whose low surrogate is in the next block.
-    high: Option<u16>,
+    pending_surrogate: Option<u16>,
 }
 
 impl<R: Read> Read for Utf16<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         while self.out.position() == self.out.get_ref().len() as u64 {
             let mut bytes = Vec::new();
-            self.from.by_ref().take(UNITS as u64 * 2).read_to_end(&mut bytes)?;
-            if bytes.is_empty() && self.high.is_none() {
+            self.from.by_ref().take(BLOCK_UNITS as u64 * 2).read_to_end(&mut bytes)?;
+            if bytes.is_empty() && self.pending_surrogate.is_none() {
                 return Ok(0);
             }
-            let ends = bytes.len() < UNITS * 2;
+            let ends = bytes.len() < BLOCK_UNITS * 2;
             let unit = |pair: &[u8]| match pair {
                 [a, b] if self.big_endian => u16::from_be_bytes([*a, *b]),
                 [a, b] => u16::from_le_bytes([*a, *b]),
                 _ => 0xFFFD, // The input ends in the middle of a code unit.
             };
-            let mut units: Vec<u16> = self.high.take().into_iter().collect();
+            let mut units: Vec<u16> = self.pending_surrogate.take().into_iter().collect();
             units.extend(bytes.chunks(2).map(unit));
             if !ends {
-                self.high = units.pop_if(|last| (0xD800..0xDC00).contains(last));
+                self.pending_surrogate = units.pop_if(|last| (0xD800..0xDC00).contains(last));
             }
             let text: String = char::decode_utf16(units)
                 .map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER))
@@ -73,9 +76,9 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_in_every_encoding() {
+    fn all_encodings_decode_to_the_same_text() {
         // Put a surrogate pair at several offsets, including across a block boundary.
-        for before in [0, 1, UNITS - 1, UNITS, UNITS + 1] {
+        for before in [0, 1, BLOCK_UNITS - 1, BLOCK_UNITS, BLOCK_UNITS + 1] {
             let text = format!("time,price\n{}🦀1,2\n", "é".repeat(before));
             let units: Vec<u16> = text.encode_utf16().collect();
             let le: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();

@@ -5,7 +5,7 @@
 //! provide them, the user must.
 
 use super::ImportOptions;
-use super::numbers::{DecimalSign, Exact, NumberError};
+use super::numbers::{DecimalSign, ExactDecimal, NumberError};
 use cryptorun_core::types::time::WallTime;
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
@@ -17,14 +17,14 @@ const FIRST_US: u64 = 1_230_768_000_000_000;
 const END_US: u64 = 1 << 52;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum TimestampUnit {
     Seconds,
     Millis,
     Micros,
     Nanos,
 }
 
-impl Unit {
+impl TimestampUnit {
     /// Each unit with the number of digits of a current timestamp, and how many of those are below a second.
     const ALL: [(Self, u32, u32); 4] = [
         (Self::Seconds, 10, 0),
@@ -43,7 +43,7 @@ impl Unit {
     }
 }
 
-impl FromStr for Unit {
+impl FromStr for TimestampUnit {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -59,11 +59,11 @@ pub struct Zone(TimeZone);
 
 impl Zone {
     fn to_utc(&self, local_us: u64) -> Result<u64, TimeError> {
-        let local =
-            Timestamp::from_microsecond(local_us.cast_signed()).map_err(|_| TimeError::FarOff)?;
+        let local = Timestamp::from_microsecond(local_us.cast_signed())
+            .map_err(|_| TimeError::OutOfRange)?;
         let at = self.0.to_ambiguous_timestamp(Offset::UTC.to_datetime(local)).unambiguous();
         u64::try_from(at.map_err(|_| TimeError::ClockChange)?.as_microsecond())
-            .map_err(|_| TimeError::FarOff)
+            .map_err(|_| TimeError::OutOfRange)
     }
 }
 
@@ -118,13 +118,13 @@ pub enum TimeError {
     #[error("has lost its last digits, as happens in spreadsheets")]
     Lossy,
     #[error("is a day without a time")]
-    DayAlone,
+    DateWithoutTime,
     #[error("has no time zone")]
     NoZone,
     #[error("may begin with the day or with the month")]
-    DayOrMonth,
+    AmbiguousDayOrder,
     #[error("is before 2009 or after 2112")]
-    FarOff,
+    OutOfRange,
     #[error("is in the future")]
     Future,
     #[error("occurs twice or not at all, because the clocks change then")]
@@ -139,10 +139,12 @@ impl TimeError {
                 Some("check the column and its meaning: --columns, --unit, --zone or --dates")
             }
             Self::ClockChange => Some("export the times in UTC or with their offsets"),
-            Self::DayOrMonth => Some("specify it: --dates day-first, or --dates month-first"),
+            Self::AmbiguousDayOrder => {
+                Some("specify it: --dates day-first, or --dates month-first")
+            }
             Self::NoUnit => Some("if it is a time, specify its unit: --unit s"),
             Self::Lossy => Some("export it again, with that column as text"),
-            Self::Malformed | Self::DayAlone | Self::FarOff => None,
+            Self::Malformed | Self::DateWithoutTime | Self::OutOfRange => None,
         }
     }
 }
@@ -150,11 +152,11 @@ impl TimeError {
 /// Reads the times of a file.
 #[derive(Debug, Default)]
 pub(super) struct TimeParser {
-    pub unit: Option<Unit>,
+    pub unit: Option<TimestampUnit>,
     pub zone: Option<Zone>,
     pub days: Option<DayOrder>,
     /// The unit of the last time parsed; `None` if that was a date and time.
-    pub seen: Option<Unit>,
+    pub last_unit: Option<TimestampUnit>,
     latest_us: Option<u64>,
     /// The previous row's date with its midnight, and its zone. Most rows repeat them.
     midnight: Option<((u16, u16, u16), u64)>,
@@ -162,15 +164,15 @@ pub(super) struct TimeParser {
 }
 
 impl TimeParser {
-    pub fn of(said: &ImportOptions) -> Self {
-        let ImportOptions { unit, days, latest_us, .. } = *said;
-        Self { unit, zone: said.zone.clone(), days, latest_us, ..Self::default() }
+    pub fn of(given: &ImportOptions) -> Self {
+        let ImportOptions { unit, days, latest_us, .. } = *given;
+        Self { unit, zone: given.zone.clone(), days, latest_us, ..Self::default() }
     }
 
     /// Detects from sample cells whether the day or the month comes first, unless the order is already known.
-    pub fn learn<'a>(&mut self, cells: impl Iterator<Item = &'a str>) {
-        let sure = cells.filter_map(|cell| {
-            let ([a, b, _], ..) = date(cell.trim())?;
+    pub fn detect_day_order<'a>(&mut self, cells: impl Iterator<Item = &'a str>) {
+        let unambiguous = cells.filter_map(|cell| {
+            let ([a, b, _], ..) = split_date(cell.trim())?;
             let (a, b) = (a.parse::<u16>().ok()?, b.parse::<u16>().ok()?);
             match (a, b) {
                 (13..=31, _) => Some(DayOrder::DayFirst),
@@ -178,50 +180,51 @@ impl TimeParser {
                 _ => None,
             }
         });
-        self.days = self.days.or_else(|| sure.take(1).next());
+        self.days = self.days.or_else(|| unambiguous.take(1).next());
     }
 
     pub fn read(&mut self, text: &str) -> Result<u64, TimeError> {
         let text = text.trim();
-        let number = match Exact::read(text, DecimalSign::Point) {
-            Err(NumberError::Malformed) => Exact::read(text, DecimalSign::Comma),
+        let number = match ExactDecimal::read(text, DecimalSign::Point) {
+            Err(NumberError::Malformed) => ExactDecimal::read(text, DecimalSign::Comma),
             read => read,
         };
         let at = match number {
-            Ok(number) => self.count(number)?,
+            Ok(number) => self.parse_unix_time(number)?,
             Err(NumberError::Lossy) => return Err(TimeError::Lossy),
-            Err(NumberError::Malformed) => self.clock(text)?,
+            Err(NumberError::Malformed) => self.parse_date_time(text)?,
         };
         match (FIRST_US..END_US).contains(&at) {
             true if self.latest_us.is_some_and(|latest| at > latest) => Err(TimeError::Future),
             true => Ok(at),
-            false => Err(TimeError::FarOff),
+            false => Err(TimeError::OutOfRange),
         }
     }
 
-    fn count(&mut self, number: Exact) -> Result<u64, TimeError> {
+    fn parse_unix_time(&mut self, number: ExactDecimal) -> Result<u64, TimeError> {
         let whole = number.in_units(0).and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
         let digits = whole.checked_ilog10().map_or(0, |log| log + 1);
-        let fits = |(unit, len, _): &(Unit, u32, u32)| match self.unit {
-            Some(said) => *unit == said,
+        let fits = |(unit, len, _): &(TimestampUnit, u32, u32)| match self.unit {
+            Some(given) => *unit == given,
             None => *len == digits,
         };
-        let (unit, _, places) = Unit::ALL.into_iter().find(fits).ok_or(TimeError::NoUnit)?;
-        self.seen = Some(unit);
-        let seconds = Exact { scale: number.scale + places, ..number };
-        seconds.in_units(6).and_then(|at| u64::try_from(at).ok()).ok_or(TimeError::FarOff)
+        let (unit, _, places) =
+            TimestampUnit::ALL.into_iter().find(fits).ok_or(TimeError::NoUnit)?;
+        self.last_unit = Some(unit);
+        let seconds = ExactDecimal { scale: number.scale + places, ..number };
+        seconds.in_units(6).and_then(|at| u64::try_from(at).ok()).ok_or(TimeError::OutOfRange)
     }
 
-    fn clock(&mut self, text: &str) -> Result<u64, TimeError> {
-        let ([a, b, c], sign, rest) = date(text).ok_or(TimeError::Malformed)?;
-        let (year, in_year, in_month) = if a.len() == 4 && is_number(a) {
+    fn parse_date_time(&mut self, text: &str) -> Result<u64, TimeError> {
+        let ([a, b, c], separator, rest) = split_date(text).ok_or(TimeError::Malformed)?;
+        let (year, month_text, day_of_month) = if a.len() == 4 && is_number(a) {
             (a, b, c)
         } else if !is_number(a) {
             (c, a, b)
-        } else if !is_number(b) || sign == '.' {
+        } else if !is_number(b) || separator == '.' {
             (c, b, a)
         } else {
-            match self.days.ok_or(TimeError::DayOrMonth)? {
+            match self.days.ok_or(TimeError::AmbiguousDayOrder)? {
                 DayOrder::DayFirst => (c, b, a),
                 DayOrder::MonthFirst => (c, a, b),
             }
@@ -229,11 +232,11 @@ impl TimeParser {
         if year.len() != 4 {
             return Err(TimeError::Malformed);
         }
-        let month = month(in_year).ok_or(TimeError::Malformed)?;
-        let midnight = self.midnight((number(year)?, month, number(in_month)?))?;
+        let month = month(month_text).ok_or(TimeError::Malformed)?;
+        let midnight = self.midnight((number(year)?, month, number(day_of_month)?))?;
         let rest = rest.trim_start_matches(['T', 't', 'D', ' ', ',']);
         if rest.is_empty() {
-            return Err(TimeError::DayAlone);
+            return Err(TimeError::DateWithoutTime);
         }
         let end = rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c));
         let (clock, zone) = rest.split_at(end.unwrap_or(rest.len()));
@@ -257,7 +260,7 @@ impl TimeParser {
         }
         let fraction: u64 = format!("{fraction:0<6}")[..6].parse().unwrap_or(0);
         let local = midnight + ((hour * 60 + minute) * 60 + second) * 1_000_000 + fraction;
-        self.seen = None;
+        self.last_unit = None;
         self.offset(zone.trim())?.to_utc(local)
     }
 
@@ -265,8 +268,8 @@ impl TimeParser {
         if let Some((_, midnight)) = self.midnight.filter(|(known, _)| *known == day) {
             return Ok(midnight);
         }
-        let (year, month, in_month) = day;
-        let text = format!("{year:04}-{month:02}-{in_month:02}T00:00:00Z");
+        let (year, month, day_of_month) = day;
+        let text = format!("{year:04}-{month:02}-{day_of_month:02}T00:00:00Z");
         let midnight = WallTime::parse(&text).map_err(|_| TimeError::Malformed)?.0 * 1000;
         self.midnight = Some((day, midnight));
         Ok(midnight)
@@ -291,18 +294,18 @@ impl TimeParser {
 }
 
 /// Splits off a leading date. Returns its three parts, their separator, and the remaining text.
-fn date(text: &str) -> Option<([&str; 3], char, &str)> {
-    let sign = text.chars().find(|c| !c.is_ascii_alphanumeric())?;
-    if !matches!(sign, '-' | '/' | '.' | ' ') {
+fn split_date(text: &str) -> Option<([&str; 3], char, &str)> {
+    let separator = text.chars().find(|c| !c.is_ascii_alphanumeric())?;
+    if !matches!(separator, '-' | '/' | '.' | ' ') {
         return None;
     }
-    let (a, rest) = text.split_once(sign)?;
-    let (b, rest) = rest.split_once(sign)?;
+    let (a, rest) = text.split_once(separator)?;
+    let (b, rest) = rest.split_once(separator)?;
     let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
     let (c, rest) = rest.split_at(end);
     let b = b.trim_end_matches(','); // `Jan 2, 2026`
     let fits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric());
-    [a, b, c].into_iter().all(fits).then_some(([a, b, c], sign, rest))
+    [a, b, c].into_iter().all(fits).then_some(([a, b, c], separator, rest))
 }
 
 fn is_number(text: &str) -> bool {
@@ -328,7 +331,7 @@ mod tests {
     const AT: u64 = 1_767_323_045_123_456; // 2026-01-02T03:04:05.123456Z
 
     #[test]
-    fn a_time_is_the_same_however_it_is_written() {
+    fn all_time_notations_parse_to_the_same_instant() {
         let mut times = TimeParser { days: Some(DayOrder::MonthFirst), ..TimeParser::default() };
         for text in [
             "1767323045.123456",
@@ -367,28 +370,28 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_two_times_is_none() {
+    fn ambiguous_or_invalid_times_are_rejected() {
         let mut times = TimeParser::default();
-        for (text, why) in [
+        for (text, expected_error) in [
             ("2026-01-02 03:04:05", TimeError::NoZone),
-            ("01/02/2026 03:04:05Z", TimeError::DayOrMonth),
-            ("2026-01-02", TimeError::DayAlone),
+            ("01/02/2026 03:04:05Z", TimeError::AmbiguousDayOrder),
+            ("2026-01-02", TimeError::DateWithoutTime),
             ("1.76732E+12", TimeError::Lossy),
             ("46024.127", TimeError::NoUnit),
             ("176732304512", TimeError::NoUnit),
-            ("1167323045", TimeError::FarOff),
+            ("1167323045", TimeError::OutOfRange),
             ("2026-02-30T00:00:00Z", TimeError::Malformed),
             ("2026-01-02T24:00:00Z", TimeError::Malformed),
-            ("26-01-02T03:04:05Z", TimeError::DayOrMonth),
+            ("26-01-02T03:04:05Z", TimeError::AmbiguousDayOrder),
             ("yesterday", TimeError::Malformed),
             ("", TimeError::Malformed),
         ] {
-            assert_eq!(times.read(text), Err(why), "{text}");
+            assert_eq!(times.read(text), Err(expected_error), "{text}");
         }
-        times.learn(["01/02/2026 1:00Z", "14/02/2026 1:00Z"].into_iter());
+        times.detect_day_order(["01/02/2026 1:00Z", "14/02/2026 1:00Z"].into_iter());
         assert_eq!(times.read("01/02/2026 00:00Z"), times.read("2026-02-01 00:00Z"));
         assert_eq!(times.read("02/14/2026 00:00Z"), Err(TimeError::Malformed));
-        times.unit = Some(Unit::Millis);
-        assert_eq!(times.read("1767323045"), Err(TimeError::FarOff));
+        times.unit = Some(TimestampUnit::Millis);
+        assert_eq!(times.read("1767323045"), Err(TimeError::OutOfRange));
     }
 }

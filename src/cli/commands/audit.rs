@@ -9,17 +9,17 @@ mod report;
 mod verify;
 mod who;
 
-pub use prove::Proof;
-pub use report::{Phase, Report};
+pub use prove::ExportProof;
+pub use report::{PhaseDuration, PromotionAudit};
 pub use verify::FileVerdict;
-pub use who::Acts;
+pub use who::ActorHistory;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use crate::output::screen::Screen;
 use clap::Subcommand;
 use cryptorun_view::args::{ClientArgs, Format};
-use cryptorun_view::audit::Gap;
+use cryptorun_view::audit::AuditGap;
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -53,7 +53,7 @@ impl Verb {
     }
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::List(args) => list::run(args, context).await,
         Verb::Verify(args) => verify::run(args, context).await,
@@ -66,7 +66,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
 }
 
 /// Runs a subcommand that reads a file instead of querying the cluster.
-pub fn offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended {
+pub fn offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
     let format: Format = client.output;
     match verb {
         Verb::Verify(args) => verify::offline(args, format, screen),
@@ -80,13 +80,14 @@ pub fn offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended {
 }
 
 /// Prints the ranges of audit entries that the node could not supply. Returns whether there were any.
-fn report_gaps(gaps: &[Gap], screen: &mut Screen) -> bool {
+fn report_gaps(gaps: &[AuditGap], screen: &mut Screen) -> bool {
     for gap in gaps {
-        screen
-            .say(format_args!("gap: {gap} not available from this node; the output is incomplete"));
+        screen.print_stderr(format_args!(
+            "gap: {gap} not available from this node; the output is incomplete"
+        ));
     }
     if !gaps.is_empty() {
-        screen.say("hint: ask another node: --endpoints HOST:PORT");
+        screen.print_stderr("hint: ask another node: --endpoints HOST:PORT");
     }
     !gaps.is_empty()
 }

@@ -15,7 +15,7 @@ mod status;
 mod transfer_leader;
 mod upgrade;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::{Context, Host};
 use clap::Subcommand;
 
@@ -52,7 +52,7 @@ pub enum Verb {
     Upgrade(upgrade::Upgrade),
 }
 
-pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Init(args) => init::run(args, host, context).await,
         Verb::Status(args) => status::run(args, context).await,

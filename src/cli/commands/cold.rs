@@ -5,8 +5,8 @@ mod import;
 mod imports;
 mod rollback;
 
-use crate::Ended;
-use crate::commands::copies::{Regions, each_region};
+use crate::CommandResult;
+use crate::commands::copies::{ProbedRegions, each_region};
 use crate::invocation::Context;
 use clap::{Args, Subcommand};
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -17,14 +17,14 @@ use cryptorun_view::client::query;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{list, moment, or_none};
-use cryptorun_view::workers::Answers;
+use cryptorun_view::render::text::{format_time, list, or_none};
+use cryptorun_view::workers::RegionResponses;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Request timeout, equal to the longest time that a worker takes to respond.
-const READ_WITHIN: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -91,9 +91,9 @@ pub struct MarkLost {
 }
 
 /// Asks the scope's holder to remove files from their table. It does so only if no region has the file.
-async fn mark_lost(args: MarkLost, context: &mut Context) -> Ended {
+async fn mark_lost(args: MarkLost, context: &mut Context) -> CommandResult {
     let count = args.files.len();
-    if !args.yes && !context.screen.facts.interactive {
+    if !args.yes && !context.screen.terminal.interactive {
         let hint = "check them first: cryptorun cold backfill".to_owned();
         let text = "marking files as lost in a script needs --yes".to_owned();
         return Err(Failure::usage_hint(text, hint));
@@ -101,10 +101,11 @@ async fn mark_lost(args: MarkLost, context: &mut Context) -> Ended {
     if !args.yes
         && !context.screen.confirm(&format!("permanently remove the rows of {count} files?"))
     {
-        context.screen.say("nothing was changed");
+        context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Done);
     }
-    let (worker, scope) = crate::commands::warm::worker(&scope(&args.group), None, context).await?;
+    let (worker, scope) =
+        crate::commands::warm::find_worker(&scope(&args.group), None, context).await?;
     let (worker, scope) = (context.client.at(&worker), query(&scope.to_string()));
     let mut lost: Vec<LostFile> = Vec::new();
     for file in &args.files {
@@ -121,16 +122,16 @@ async fn mark_lost(args: MarkLost, context: &mut Context) -> Ended {
                 format!("{} {}", it.scope, it.table).into(),
                 (&it.file).into(),
                 it.rows.into(),
-                moment(it.first).into(),
-                moment(it.last).into(),
+                format_time(it.first).into(),
+                format_time(it.last).into(),
             ]);
         }
-        table.draw(&screen.facts) + "the next table version omits them\n"
+        table.draw(&screen.terminal) + "the next table version omits them\n"
     })?;
     Ok(Exit::Done)
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     let mut tables: Vec<ColdTable> = Vec::new();
     let (which, act) = match verb {
         Verb::Ls(which) => (which, None),
@@ -147,39 +148,43 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
         Verb::MarkLost(args) => return mark_lost(args, context).await,
         Verb::Import(args) => return import::run(*args, context).await,
     };
-    let Regions { responding, silent } = each_region(which.region.as_ref(), context).await?;
+    let ProbedRegions { responding, unavailable } =
+        each_region(which.region.as_ref(), context).await?;
     for workers in responding {
         let screen = RefCell::new(&mut context.screen);
-        let of_region = workers.ask(async |worker| {
-            let worker = worker.clone().within(READ_WITHIN);
+        let of_region = workers.query_all(async |worker| {
+            let worker = worker.clone().within(REQUEST_TIMEOUT);
             let Some(path) = &act else { return worker.get("/v1/cold/tables").await };
             let (mut all, mut from) = (Vec::new(), (String::new(), String::new()));
             loop {
                 let part = format!("{path}&table={}&from={}", query(&from.0), query(&from.1));
-                let Some(next) = add(&mut all, worker.ask(&part, &()).await?) else {
+                let Some(next) = merge_page(&mut all, worker.ask(&part, &()).await?) else {
                     return Ok(all);
                 };
                 let mut screen = screen.borrow_mut();
-                if screen.facts.stderr_terminal {
+                if screen.terminal.stderr_terminal {
                     let (table, day) = &next;
-                    screen.say(format_args!("{}: {table} before {day}: done", workers.region));
+                    screen.print_stderr(format_args!(
+                        "{}: {table} before {day}: done",
+                        workers.region
+                    ));
                 }
                 from = next;
             }
         });
         tables.extend(of_region.await?);
     }
-    let differ = differing(&tables);
-    context.show(&tables, |tables, screen| draw(tables, &differ).draw(&screen.facts))?;
+    let differ = diverged_tables(&tables);
+    context.show(&tables, |tables, screen| draw(tables, &differ).draw(&screen.terminal))?;
     if act.is_some() {
-        Answers::<()> { rows: Vec::new(), silent }.require_all()?;
+        RegionResponses::<()> { rows: Vec::new(), unavailable }.require_all()?;
     }
-    let whole = tables.iter().all(|it| it.missing == 0 && it.breaks_at.is_none());
-    Ok(if whole && differ.is_empty() { Exit::Done } else { Exit::CheckFailed })
+    let is_intact = tables.iter().all(|it| it.missing == 0 && it.breaks_at.is_none());
+    Ok(if is_intact && differ.is_empty() { Exit::Done } else { Exit::CheckFailed })
 }
 
 /// Merges one page of a worker's table report into `all`. Returns the table and day at which the next page starts.
-fn add(all: &mut Vec<ColdTable>, part: Vec<ColdTable>) -> Option<(String, String)> {
+fn merge_page(all: &mut Vec<ColdTable>, part: Vec<ColdTable>) -> Option<(String, String)> {
     let last = part.last();
     let next = last.and_then(|table| Some((table.table.clone(), table.next.clone()?)));
     for mut table in part {
@@ -209,7 +214,7 @@ fn path(verb: &str, group: &str, at: Option<WallTime>) -> String {
 }
 
 /// Returns the names of tables for which two regions have the same version count but different histories.
-fn differing(tables: &[ColdTable]) -> Vec<String> {
+fn diverged_tables(tables: &[ColdTable]) -> Vec<String> {
     let mut heads = BTreeMap::new();
     let mut names = Vec::new();
     for it in tables {
@@ -255,7 +260,7 @@ fn draw(tables: &[ColdTable], differ: &[String]) -> Table {
             it.region.to_string().into(),
             name.into(),
             or_none(last).into(),
-            or_none(last.map(|_| moment(it.at))).into(),
+            or_none(last.map(|_| format_time(it.at))).into(),
             it.files.into(),
             it.rows.into(),
             it.bytes.into(),
@@ -297,15 +302,15 @@ mod tests {
     }
 
     #[test]
-    fn only_tables_of_one_version_can_differ() {
+    fn only_tables_at_the_same_version_are_compared() {
         let same = [table("a", 3, b"x"), table("b", 3, b"x"), table("c", 2, b"y")];
-        assert!(differing(&same).is_empty());
+        assert!(diverged_tables(&same).is_empty());
         let differ = [table("a", 3, b"x"), table("b", 3, b"z")];
-        assert_eq!(differing(&differ), ["cold/global trades"]);
+        assert_eq!(diverged_tables(&differ), ["cold/global trades"]);
     }
 
     #[test]
-    fn parts_of_a_table_are_one_in_the_end() {
+    fn pages_of_a_table_are_merged() {
         let part = |name: &str, next: Option<&str>, missing: u64| ColdTable {
             table: name.to_owned(),
             next: next.map(str::to_owned),
@@ -316,14 +321,17 @@ mod tests {
         };
         let mut all = Vec::new();
         let first = vec![part("candles", None, 1), part("trades", Some("2026-01-10"), 2)];
-        assert_eq!(add(&mut all, first), Some(("trades".to_owned(), "2026-01-10".to_owned())));
-        assert_eq!(add(&mut all, vec![part("trades", None, 3)]), None);
+        assert_eq!(
+            merge_page(&mut all, first),
+            Some(("trades".to_owned(), "2026-01-10".to_owned()))
+        );
+        assert_eq!(merge_page(&mut all, vec![part("trades", None, 3)]), None);
         let found: Vec<_> = all.iter().map(|it| (it.missing, it.fetched, it.named.len())).collect();
         assert_eq!(found, [(1, 1, 1), (5, 2, 2)]);
     }
 
     #[test]
-    fn a_group_is_also_known_by_the_scopes_name() {
+    fn group_accepts_a_full_scope_name() {
         assert_eq!(path("verify", "eu", None), "/v1/cold/verify?scope=cold%2Feu");
         assert_eq!(path("backfill", "cold/eu", None), "/v1/cold/backfill?scope=cold%2Feu");
     }

@@ -1,6 +1,6 @@
 //! `completions`: prints a shell completion script.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Host;
 use crate::output::screen::Screen;
 use clap::Args;
@@ -14,7 +14,7 @@ pub struct Completions {
     shell: Shell,
 }
 
-pub fn run(args: &Completions, host: &Host, screen: &mut Screen) -> Ended {
+pub fn run(args: &Completions, host: &Host, screen: &mut Screen) -> CommandResult {
     let mut grammar = host.grammar.clone();
     let name = grammar.get_name().to_owned();
     let mut script = Vec::new();

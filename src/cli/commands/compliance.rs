@@ -1,6 +1,6 @@
 //! `cryptorun compliance`: checks data residency for auditors.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Subcommand;
 use cryptorun_core::model::scope::ScopeId;
@@ -20,7 +20,7 @@ pub enum Verb {
 
 /// One region's copy of a scope.
 #[derive(Serialize)]
-struct Copy {
+struct ScopeCopy {
     scope: ScopeId,
     residency: RegionName,
     region: RegionName,
@@ -30,11 +30,11 @@ struct Copy {
     allowed: bool,
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     let Verb::Residency = verb;
     let status: Status = context.client.get("/v1/status").await?;
     let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
-    let copies: Vec<Copy> =
+    let copies: Vec<ScopeCopy> =
         status.scopes.iter().flat_map(|scope| copies(scope, &sessions)).collect();
     context.show(&copies, |copies, screen| {
         if copies.is_empty() {
@@ -56,17 +56,17 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
                 },
             ]);
         }
-        table.draw(&screen.facts)
+        table.draw(&screen.terminal)
     })?;
     Ok(if copies.iter().all(|copy| copy.allowed) { Exit::Done } else { Exit::CheckFailed })
 }
 
 /// Lists the copies of a scope with a residency: those that workers in any region report, plus those last known in
 /// regions without such a worker.
-fn copies(scope: &ScopeStatus, sessions: &[SessionStatus]) -> Vec<Copy> {
+fn copies(scope: &ScopeStatus, sessions: &[SessionStatus]) -> Vec<ScopeCopy> {
     let residency = scope.residency.as_ref().filter(|_| !scope.scope.is_application());
     let Some(residency) = residency else { return Vec::new() };
-    let copy = |region: &RegionName, worker: Option<String>| Copy {
+    let copy = |region: &RegionName, worker: Option<String>| ScopeCopy {
         scope: scope.scope.clone(),
         residency: residency.clone(),
         region: region.clone(),
@@ -75,7 +75,7 @@ fn copies(scope: &ScopeStatus, sessions: &[SessionStatus]) -> Vec<Copy> {
     };
     let keeps = |it: &&SessionStatus| !it.barred && it.scopes.contains(&scope.scope);
     let kept = sessions.iter().filter(keeps);
-    let mut copies: Vec<Copy> =
+    let mut copies: Vec<ScopeCopy> =
         kept.map(|it| copy(&it.region, Some(it.session.worker.to_string()))).collect();
     for (region, sink) in &scope.regions {
         if sink.end.seq > 0 && copies.iter().all(|copy| copy.region != *region) {

@@ -8,7 +8,7 @@ mod history;
 mod revert;
 mod show;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::replication::rules;
 use crate::invocation::{Context, Host};
 use clap::Subcommand;
@@ -18,7 +18,7 @@ use cryptorun_core::model::config::edit::Edit;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::failure::problem;
+use cryptorun_view::failure::settings_failure;
 use std::path::Path;
 
 /// The subcommands.
@@ -40,7 +40,7 @@ pub enum Verb {
     Explain(explain::Explain),
 }
 
-pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Check(args) => check::run(args, context.format, host, &mut context.screen),
         Verb::Show => show::run(host, context).await,
@@ -57,10 +57,10 @@ async fn fetch(context: &Context) -> Result<ClusterConfig, Failure> {
 }
 
 /// Returns the edits that would turn the replicated configuration into the one in `file`.
-async fn edits(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>, Failure> {
-    let wanted = host.checker.cluster(file).map_err(problem)?;
+async fn diff_file(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>, Failure> {
+    let wanted = host.checker.read_cluster_config(file).map_err(settings_failure)?;
     let config = fetch(context).await?;
-    let edits = config.edits_to(&wanted.clone().beside(&config)).map_err(|fixed| {
+    let edits = config.edits_to(&wanted.clone().comparable_to(&config)).map_err(|fixed| {
         let lines = fixed.iter().map(|line| format!("\n  {line}")).collect::<String>();
         Failure::usage_hint(
             format!(
@@ -70,7 +70,7 @@ async fn edits(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>,
             "start from a copy of: cryptorun config show",
         )
     })?;
-    if config.hidden().is_none() {
+    if config.first_redacted_driver().is_none() {
         return Ok(edits);
     }
     // Secrets are redacted here, so only the server can tell whether one changed.
@@ -79,33 +79,35 @@ async fn edits(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>,
 }
 
 /// Renders edits with one line per changed value.
-fn lines(edits: &[Edit]) -> String {
+fn format_edits(edits: &[Edit]) -> String {
     edits.iter().flat_map(Edit::lines).map(|line| format!("  {line}\n")).collect()
 }
 
 /// Requests the edits or, without `execute`, shows them along with the command that would request them.
-async fn ask(
+async fn request_edits(
     edits: Vec<Edit>,
     (execute, reason): (bool, Option<String>),
-    again: &str,
+    command: &str,
     context: &mut Context,
-) -> Ended {
+) -> CommandResult {
     if !execute {
-        let edits: Vec<Edit> = edits.iter().map(Edit::shown).collect();
-        let people = fetch(context).await?.people_for_rules();
+        let edits: Vec<Edit> = edits.iter().map(Edit::redacted).collect();
+        let approvals = fetch(context).await?.approvals_for_rule_change();
         context.show(&edits, |edits, _| {
             format!(
-                "dry run: nothing was changed\n{}needs {people} approvals, including yours\nto do it:  \
-                 {again} --execute --reason \"…\"\n",
-                lines(edits)
+                "dry run: nothing was changed\n{}needs {approvals} approvals, including yours\nto do it:  \
+                 {command} --execute --reason \"…\"\n",
+                format_edits(edits)
             )
         })?;
         return Ok(Exit::Done);
     }
-    let reason = context.reason(reason);
+    let reason = context.optional_reason(reason);
     let request = RuleRequest { change: RuleAsked::Configuration { edits }, reason };
     let accepted = context.client.change(Method::Post, "/v1/rules", &request).await?;
-    let (id, missing) = rules::asked(&accepted)?;
-    context.show(&accepted, |_, _| rules::waits(id, missing, "change the configuration"))?;
+    let (id, missing) = rules::id_and_missing_approvals(&accepted)?;
+    context.show(&accepted, |_, _| {
+        rules::requested_message(id, missing, "change the configuration")
+    })?;
     Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
 }

@@ -1,13 +1,13 @@
 //! `cryptorun context`: adds, selects, lists and removes contexts.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::show;
 use crate::output::screen::Screen;
 use clap::Subcommand;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::contexts::{
-    CURRENT, Profile, cannot_write, current, existing, folder, link, make_current, names, read,
-    save,
+    CURRENT, Profile, cannot_write, current, existing_context_path, folder, link, make_current,
+    names, read, save,
 };
 use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
@@ -40,13 +40,13 @@ pub enum Verb {
 }
 
 #[derive(Serialize)]
-struct Listed {
+struct ContextRow {
     current: bool,
     #[serde(flatten)]
     profile: Profile,
 }
 
-pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended {
+pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
     let line = match verb {
         Verb::Add { bundle, name } => {
             let name = match bundle {
@@ -62,7 +62,7 @@ pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended
         }
         Verb::Use { name } => make_current(&name)?,
         Verb::Remove { name } => {
-            let path = existing(&name)?;
+            let path = existing_context_path(&name)?;
             std::fs::remove_file(&path).map_err(cannot_write(&path))?;
             if current()?.as_ref() == Some(&name) {
                 let path = folder()?.join(CURRENT);
@@ -76,22 +76,22 @@ pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended
     Ok(Exit::Done)
 }
 
-fn list(client: &ClientArgs, screen: &mut Screen) -> Ended {
+fn list(client: &ClientArgs, screen: &mut Screen) -> CommandResult {
     let (current, mut all) = (current()?, Vec::new());
     for name in names()? {
-        match read(&existing(&name)?) {
+        match read(&existing_context_path(&name)?) {
             Ok(profile) => {
-                all.push(Listed {
+                all.push(ContextRow {
                     current: current.as_ref() == Some(&name),
                     profile: Profile { name, ..profile },
                 });
             }
-            Err(failure) => screen.say(format_args!("warning: context {name}: {failure}")),
+            Err(failure) => screen.print_stderr(format_args!("warning: context {name}: {failure}")),
         }
     }
     show(client.output, screen, &all, |all, screen| {
-        let mut table = Table::default().column("CURRENT").column("NAME").sentences("ENDPOINTS");
-        for Listed { current, profile } in all {
+        let mut table = Table::default().column("CURRENT").column("NAME").text_column("ENDPOINTS");
+        for ContextRow { current, profile } in all {
             let mark = if *current { "*" } else { "" };
             table.row(vec![
                 mark.into(),
@@ -99,7 +99,7 @@ fn list(client: &ClientArgs, screen: &mut Screen) -> Ended {
                 profile.endpoints.join(", ").into(),
             ]);
         }
-        table.draw(&screen.facts)
+        table.draw(&screen.terminal)
     })?;
     Ok(Exit::Done)
 }

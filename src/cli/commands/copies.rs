@@ -9,7 +9,9 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::SessionStatus;
 use cryptorun_view::client::Client;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::workers::{Workers, lookup, named, scope_named, without_worker, workers};
+use cryptorun_view::workers::{
+    Workers, lookup, regions_without_worker, resolve_region, resolve_scope, workers,
+};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::de::IgnoredAny;
@@ -18,28 +20,28 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// How long a copy may take to respond before another is used. A new connection takes three round trips.
-const PREFER_WITHIN: Duration = Duration::from_secs(3);
+const PREFERRED_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a listing of all regions waits for each region's workers.
-const LIST_WITHIN: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A route that every release serves from memory.
 const PROBE_PATH: &str = "/v1/certs";
 
 /// The regions to list, split by whether their workers respond.
-pub(crate) struct Regions {
+pub(crate) struct ProbedRegions {
     pub responding: Vec<Workers>,
     /// Regions that cannot be read, each with the cause.
-    pub silent: BTreeMap<RegionName, String>,
+    pub unavailable: BTreeMap<RegionName, String>,
 }
 
 /// Returns a worker with a copy of the scope, preferably the holder, and the scope's canonical name.
-pub(crate) async fn of_scope(
-    asked: &ScopeId,
+pub(crate) async fn connect_to_scope(
+    requested: &ScopeId,
     region: Option<&RegionName>,
     context: &mut Context,
 ) -> Result<(Client, ScopeId), Failure> {
-    let region = named(region, &context.client).await?;
+    let region = resolve_region(region, &context.client).await?;
     let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", &context.client).await?;
-    let scope = scope_named(asked, &sessions, &context.client).await?;
+    let scope = resolve_scope(requested, &sessions, &context.client).await?;
     let holds = |it: &SessionStatus| it.holds.iter().any(|lease| lease.scope == scope);
     // Nodes of the first release report no scopes, so an empty list may include any scope.
     let keeps = |it: &SessionStatus| it.scopes.is_empty() || it.scopes.contains(&scope);
@@ -62,7 +64,7 @@ pub(crate) async fn of_scope(
     };
     if region.is_none() && !holds(&sessions[chosen]) {
         let copy = &sessions[chosen].region;
-        context.screen.say(format_args!("warning: {cause}; reading the copy in {copy}"));
+        context.screen.print_stderr(format_args!("warning: {cause}; reading the copy in {copy}"));
     }
     Ok((clients.swap_remove(chosen).remove(0), scope))
 }
@@ -76,7 +78,9 @@ pub(crate) async fn one_region(
     let chosen = first_responding(all.iter().map(|it| it.all.as_slice())).await?;
     if chosen > 0 {
         let (first, copy) = (&all[0].region, &all[chosen].region);
-        context.screen.say(format_args!("warning: {first} does not respond; reading from {copy}"));
+        context
+            .screen
+            .print_stderr(format_args!("warning: {first} does not respond; reading from {copy}"));
     }
     Ok(all.swap_remove(chosen))
 }
@@ -85,18 +89,22 @@ pub(crate) async fn one_region(
 pub(crate) async fn each_region(
     region: Option<&RegionName>,
     context: &mut Context,
-) -> Result<Regions, Failure> {
+) -> Result<ProbedRegions, Failure> {
     let all = workers(region, &context.client).await?;
     let soon =
-        |it: &Workers| Vec::from_iter(it.all.iter().map(|it| it.clone().within(LIST_WITHIN)));
+        |it: &Workers| Vec::from_iter(it.all.iter().map(|it| it.clone().within(LIST_TIMEOUT)));
     let probes = join_all(all.iter().map(async |it| probe(&soon(it)).await));
-    let (probed, silent) = tokio::join!(probes, without_worker(&all, region, &context.client));
-    let (mut regions, mut failure) = (Regions { responding: Vec::new(), silent: silent? }, None);
+    let (probed, silent) =
+        tokio::join!(probes, regions_without_worker(&all, region, &context.client));
+    let (mut regions, mut failure) =
+        (ProbedRegions { responding: Vec::new(), unavailable: silent? }, None);
     for (workers, probed) in all.into_iter().zip(probed) {
         match probed {
             Ok(()) => regions.responding.push(workers),
             Err(error) => {
-                regions.silent.insert(workers.region, "its worker does not respond".to_owned());
+                regions
+                    .unavailable
+                    .insert(workers.region, "its worker does not respond".to_owned());
                 failure = Some(error);
             }
         }
@@ -104,15 +112,15 @@ pub(crate) async fn each_region(
     if let Some(failure) = failure.filter(|_| regions.responding.is_empty()) {
         return Err(failure);
     }
-    for (region, cause) in &regions.silent {
-        context.screen.say(format_args!("warning: {region} is left out: {cause}"));
+    for (region, cause) in &regions.unavailable {
+        context.screen.print_stderr(format_args!("warning: {region} is left out: {cause}"));
     }
     Ok(regions)
 }
 
 /// Returns whether a worker responds within [`PREFERRED_COPY_TIMEOUT`].
 pub(crate) async fn responds(worker: &Client) -> bool {
-    probe(&[worker.clone().within(PREFER_WITHIN)]).await.is_ok()
+    probe(&[worker.clone().within(PREFERRED_COPY_TIMEOUT)]).await.is_ok()
 }
 
 /// Succeeds if all of these workers respond. A refusal is a response.
@@ -128,7 +136,7 @@ async fn probe(workers: &[Client]) -> Result<(), Failure> {
 async fn first_responding(candidates: impl Iterator<Item = &[Client]>) -> Result<usize, Failure> {
     let numbered = candidates.enumerate().map(async |(at, workers)| (at, probe(workers).await));
     let mut probes: FuturesUnordered<_> = numbered.collect();
-    let (deadline, mut results) = (Instant::now() + PREFER_WITHIN, BTreeMap::new());
+    let (deadline, mut results) = (Instant::now() + PREFERRED_COPY_TIMEOUT, BTreeMap::new());
     loop {
         let best = results.iter().find(|(_, result)| matches!(result, Ok(()))).map(|(at, _)| *at);
         let next = match best {

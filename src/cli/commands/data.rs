@@ -4,7 +4,7 @@ mod checks;
 mod conflicts;
 mod coverage;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::{Args, Subcommand};
 use cryptorun_core::types::region::RegionName;
@@ -28,7 +28,7 @@ pub struct RegionArgs {
     region: Option<RegionName>,
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Coverage(args) => coverage::run(args, context).await,
         Verb::Checks(args) => checks::run(args, context).await,

@@ -4,13 +4,13 @@ mod cluster;
 
 use crate::invocation::{Context, Host, show};
 use crate::output::screen::Screen;
-use crate::{Connect, Ended};
+use crate::{CommandResult, Connect};
 use clap::Args;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::contexts;
 use cryptorun_view::exit::Exit;
-use cryptorun_view::render::table::{Tone, painted};
+use cryptorun_view::render::table::{Tone, colourize};
 use cryptorun_view::terminal::TerminalInfo;
 use serde::Serialize;
 use std::fmt::Display;
@@ -52,12 +52,12 @@ pub enum FindingLevel {
 }
 
 /// Creates the findings of one check about one subject.
-pub struct Probe {
+pub struct FindingBuilder {
     check: &'static str,
     subject: String,
 }
 
-impl Probe {
+impl FindingBuilder {
     pub fn new(check: &'static str, subject: impl Display) -> Self {
         Self { check, subject: subject.to_string() }
     }
@@ -105,21 +105,21 @@ pub(crate) async fn run(
                 screen = context.screen;
             }
             Err(failure) => findings.push(
-                Probe::new("client", "this user")
+                FindingBuilder::new("client", "this user")
                     .fail(failure, "add your bundle: cryptorun context add FOLDER"),
             ),
         }
     }
     let ended = report(&findings, &args.client, &mut screen);
-    crate::told(ended, &mut screen)
+    crate::report_result(ended, &mut screen)
 }
 
-fn report(findings: &Vec<Finding>, client: &ClientArgs, screen: &mut Screen) -> Ended {
+fn report(findings: &Vec<Finding>, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
     let count = |level| findings.iter().filter(|it| it.level == level).count();
     let (passed, warnings, failed) =
         (count(FindingLevel::Ok), count(FindingLevel::Warning), count(FindingLevel::Failure));
     show(client.output, screen, findings, |findings, screen| {
-        let lines: String = findings.iter().map(|it| line(it, &screen.facts)).collect();
+        let lines: String = findings.iter().map(|it| line(it, &screen.terminal)).collect();
         format!("{lines}\n{passed} passed, {warnings} warnings, {failed} failed\n")
     })?;
     Ok(if failed > 0 { Exit::CheckFailed } else { Exit::Done })
@@ -128,8 +128,8 @@ fn report(findings: &Vec<Finding>, client: &ClientArgs, screen: &mut Screen) -> 
 fn line(Finding { level, check, subject, message, fix }: &Finding, facts: &TerminalInfo) -> String {
     let word = match level {
         FindingLevel::Ok => "ok  ".to_owned(),
-        FindingLevel::Warning => painted("WARN", Tone::Warn, facts),
-        FindingLevel::Failure => painted("FAIL", Tone::Bad, facts),
+        FindingLevel::Warning => colourize("WARN", Tone::Warn, facts),
+        FindingLevel::Failure => colourize("FAIL", Tone::Bad, facts),
     };
     let fix = fix.as_ref().map(|fix| format!("{:18}fix: {fix}\n", "")).unwrap_or_default();
     format!("{word}  {check:<11} {subject}: {message}\n{fix}")
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn round_trip_time_does_not_count_as_clock_offset() {
         let level = |remote| {
-            Probe::new("clock", "n")
+            FindingBuilder::new("clock", "n")
                 .clock(WallTime(remote), (WallTime(10_000), WallTime(13_000)))
                 .level
         };

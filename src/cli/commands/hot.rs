@@ -7,7 +7,7 @@ mod quotes;
 mod reconcile;
 mod tail;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Subcommand;
 
@@ -28,7 +28,7 @@ pub enum Verb {
     Reconcile(reconcile::Reconcile),
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Tail(args) => tail::run(args, context).await,
         Verb::Quotes(args) => quotes::run(args, context).await,

@@ -8,7 +8,7 @@ mod processes;
 mod wrapper;
 
 use clap::{Args, Subcommand};
-use cryptorun_platform::telemetry::{self, Format};
+use cryptorun_platform::telemetry::{self, LogFormat};
 use cryptorun_view::args::ClientArgs;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
@@ -50,7 +50,7 @@ pub fn run(LeaseArgs { client, verb }: LeaseArgs) -> ExitCode {
 }
 
 fn start_logging() -> Result<(), Failure> {
-    telemetry::start(Format::Text, "info").map_err(Failure::usage)
+    telemetry::start(LogFormat::Text, "info").map_err(Failure::usage)
 }
 
 fn block_on(command: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {

@@ -1,6 +1,6 @@
 //! `cryptorun notify`: lists notification drivers and deliveries, and sends test notifications.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use crate::output::notify as render;
 use clap::{Args, Subcommand};
@@ -23,21 +23,21 @@ pub struct Test {
     driver: Option<String>,
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::List => {
             let status: NotifyStatus = context.client.get("/v1/notify").await?;
-            context.show(&status, |status, screen| render::status(status, &screen.facts))?;
+            context.show(&status, |status, screen| render::status(status, &screen.terminal))?;
             Ok(Exit::Done)
         }
         Verb::Test(args) => test(args, context).await,
     }
 }
 
-async fn test(args: Test, context: &mut Context) -> Ended {
+async fn test(args: Test, context: &mut Context) -> CommandResult {
     let body = NotifyTestRequest { driver: args.driver };
     let tried: Vec<DriverTried> = context.client.ask("/v1/notify/test", &body).await?;
-    context.show(&tried, |tried, _| render::tried(tried))?;
+    context.show(&tried, |tried, _| render::test_results(tried))?;
     match tried.iter().any(|driver| driver.failed.is_some()) {
         true => Ok(Exit::CheckFailed),
         false => Ok(Exit::Done),

@@ -1,6 +1,6 @@
 //! `cryptorun reconcile`: previews and merges forks, and reports the results.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::{Args, Subcommand};
 use cryptorun_client::api::transport::Method;
@@ -12,7 +12,7 @@ use cryptorun_view::args::ScopeArgs;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{list, moment};
+use cryptorun_view::render::text::{format_time, list};
 use cryptorun_view::terminal::TerminalInfo;
 use std::time::{Duration, Instant};
 
@@ -52,10 +52,10 @@ pub struct Apply {
 }
 
 /// Minimum length of the hash prefix in `--forks`; a shorter prefix could match by chance.
-const DIGITS_MIN: usize = 4;
-const LOOK: Duration = Duration::from_millis(300);
+const MIN_HASH_PREFIX_LEN: usize = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Plan(args) => plan(args, context).await,
         Verb::Apply(args) => apply(args, context).await,
@@ -64,28 +64,29 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
 }
 
 /// Fetches the merge plan from the scope's holder.
-async fn look(scope: &ScopeArgs, context: &Context) -> Result<ReconciliationPlan, Failure> {
-    let (worker, id) = crate::commands::warm::worker(&scope.id(), None, context).await?;
+async fn fetch_plan(scope: &ScopeArgs, context: &Context) -> Result<ReconciliationPlan, Failure> {
+    let (worker, id) = crate::commands::warm::find_worker(&scope.id(), None, context).await?;
     let path =
         format!("/v1/warm/reconciliation?scope={}", cryptorun_view::client::query(&id.to_string()));
     context.client.at(&worker).get(&path).await
 }
 
-async fn plan(args: Plan, context: &mut Context) -> Ended {
-    let plan = look(&args.scope, context).await?;
-    context.show(&plan, |plan, screen| told(plan, &screen.facts))?;
+async fn plan(args: Plan, context: &mut Context) -> CommandResult {
+    let plan = fetch_plan(&args.scope, context).await?;
+    context.show(&plan, |plan, screen| format_plan(plan, &screen.terminal))?;
     Ok(if plan.unheard.is_empty() { Exit::Done } else { Exit::CheckFailed })
 }
 
-async fn apply(args: Apply, context: &mut Context) -> Ended {
-    let plan = look(&args.scope, context).await?;
+async fn apply(args: Apply, context: &mut Context) -> CommandResult {
+    let plan = fetch_plan(&args.scope, context).await?;
     let (digest, scope) = (plan.digest.to_string(), &args.scope);
     if plan.forks.is_empty() {
-        context.show(&plan, |plan, screen| told(plan, &screen.facts))?;
+        context.show(&plan, |plan, screen| format_plan(plan, &screen.terminal))?;
         return Ok(Exit::Done);
     }
     match &args.forks {
-        Some(named) if named.len() >= DIGITS_MIN && digest.starts_with(named.as_str()) => {}
+        Some(named) if named.len() >= MIN_HASH_PREFIX_LEN && digest.starts_with(named.as_str()) => {
+        }
         Some(named) => {
             return Err(Failure::usage_hint(
                 format!("the forks are {}, not '{named}'", plan.digest.short()),
@@ -93,22 +94,22 @@ async fn apply(args: Apply, context: &mut Context) -> Ended {
             ));
         }
         None if args.yes => {}
-        None if !context.screen.facts.interactive => {
+        None if !context.screen.terminal.interactive => {
             return Err(Failure::usage_hint(
                 "a script must name the forks that it reviewed with --forks DIGITS, or pass --yes",
                 format!("their hash is printed by: cryptorun reconcile plan --tier {}", scope.tier),
             ));
         }
         None => {
-            let text = told(&plan, &context.screen.facts);
-            context.screen.say(text.trim_end());
+            let text = format_plan(&plan, &context.screen.terminal);
+            context.screen.print_stderr(text.trim_end());
             if !context.screen.confirm("merge them?") {
-                context.screen.say("nothing was changed");
+                context.screen.print_stderr("nothing was changed");
                 return Ok(Exit::Pending);
             }
         }
     }
-    let reason = crate::commands::replication::reason_needed(args.reason, "reconcile", context)?;
+    let reason = crate::commands::replication::require_reason(args.reason, "reconcile", context)?;
     let (tier, group) = (scope.tier, scope.group.clone());
     let request = ReconcileRequest { tier, group, forks: plan.digest, reason };
     let accepted: Accepted =
@@ -129,14 +130,16 @@ async fn apply(args: Apply, context: &mut Context) -> Ended {
             return Ok(exit);
         }
         if begun.elapsed() >= args.timeout {
-            context.screen.say("the holder has not reported yet; see: cryptorun reconcile report");
+            context
+                .screen
+                .print_stderr("the holder has not reported yet; see: cryptorun reconcile report");
             return Ok(Exit::Pending);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn report(context: &mut Context) -> Ended {
+async fn report(context: &mut Context) -> CommandResult {
     let all: Vec<Reconciliation> = context.client.get("/v1/reconciliations").await?;
     context.show(&all, |all, _| match all.is_empty() {
         true => "no forks have been merged yet\n".to_owned(),
@@ -154,10 +157,10 @@ fn line(known: &Reconciliation) -> String {
         Some((end, _)) => end.to_string(),
         None => "waits for the scope's holder".to_owned(),
     };
-    format!("{scope} {} by {by}: {reason}\n  {end}\n", moment(at.wall))
+    format!("{scope} {} by {by}: {reason}\n  {end}\n", format_time(at.wall))
 }
 
-fn told(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
+fn format_plan(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
     let mut text = String::new();
     if !plan.unheard.is_empty() {
         text.push_str(&format!(
@@ -193,7 +196,7 @@ fn told(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
             for (what, row) in rows.chain(quarantined.iter().map(|row| ("contradicts", row))) {
                 let CandleRow { open_time, symbol, trades, low, high, volume, .. } = row;
                 table.row(vec![
-                    moment(*open_time).into(),
+                    format_time(*open_time).into(),
                     symbol.into(),
                     what.into(),
                     (*trades).into(),

@@ -4,7 +4,7 @@ mod drain;
 mod failover;
 mod restore;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Subcommand;
 use cryptorun_core::model::drain::{Move, Stage};
@@ -24,7 +24,7 @@ pub enum Verb {
     Restore(restore::Restore),
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Failover(args) => failover::run(args, context).await,
         Verb::Drain(args) => drain::run(args, context).await,
@@ -32,7 +32,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     }
 }
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn path(region: &RegionName) -> String {
     format!("/v1/regions/{region}/drain")
@@ -43,21 +43,21 @@ async fn fetch(region: &RegionName, context: &Context) -> Result<DrainStatus, Fa
 }
 
 /// Polls the drain status until `is_done` holds, printing scope moves as they happen. Returns `None` on timeout.
-async fn until(
+async fn poll_until(
     region: &RegionName,
     timeout: Option<Duration>,
     context: &mut Context,
-    so: impl Fn(&DrainStatus) -> bool,
+    is_done: impl Fn(&DrainStatus) -> bool,
 ) -> Result<Option<DrainStatus>, Failure> {
     let begun = std::time::Instant::now();
     let mut before: Option<DrainStatus> = None;
     loop {
         match fetch(region, context).await {
             Ok(now) => {
-                for line in before.iter().flat_map(|before| news(before, &now)) {
-                    context.screen.say(line);
+                for line in before.iter().flat_map(|before| describe_moves(before, &now)) {
+                    context.screen.print_stderr(line);
                 }
-                if so(&now) {
+                if is_done(&now) {
                     return Ok(Some(now));
                 }
                 before = Some(now);
@@ -69,12 +69,12 @@ async fn until(
         if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
             return Ok(None);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns one line for each scope that left or returned to the region between two polls.
-fn news(before: &DrainStatus, now: &DrainStatus) -> Vec<String> {
+fn describe_moves(before: &DrainStatus, now: &DrainStatus) -> Vec<String> {
     let holds = |status: &DrainStatus, it: &Move| status.moves.iter().any(|m| m.scope == it.scope);
     let gone = before.moves.iter().filter(|it| !holds(now, it));
     let come = now.moves.iter().filter(|it| !holds(before, it));
@@ -93,7 +93,7 @@ fn is_restored(status: &DrainStatus) -> bool {
 }
 
 /// Returns a message suffix that names the scopes that cannot move, if any.
-fn staying(status: &DrainStatus) -> String {
+fn unmovable_scopes_note(status: &DrainStatus) -> String {
     let stay = status.moves.iter().filter(|it| it.stays);
     let stay: Vec<String> = stay.map(|it| it.scope.to_string()).collect();
     match stay.is_empty() {

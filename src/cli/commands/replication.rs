@@ -21,7 +21,7 @@ pub(crate) mod status;
 mod switchover;
 mod watch;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::{Context, Host};
 use clap::Subcommand;
 
@@ -75,7 +75,7 @@ impl Verb {
     }
 }
 
-pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Status(args) => status::run(args, context).await,
         Verb::Simulate(args) => simulate::run(args, host, context).await,
@@ -98,14 +98,14 @@ pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> Ended {
 }
 
 /// Returns the given reason, or prompts for one on a terminal. Fails if there is none.
-pub(crate) fn reason_needed(
+pub(crate) fn require_reason(
     given: Option<String>,
     what: &str,
     context: &mut Context,
 ) -> Result<String, cryptorun_view::failure::Failure> {
     given
         .filter(|reason| !reason.trim().is_empty())
-        .or_else(|| context.screen.ask(&format!("why {what}?")))
+        .or_else(|| context.screen.prompt(&format!("why {what}?")))
         .ok_or_else(|| {
             cryptorun_view::failure::Failure::usage_hint(
                 format!("{what} needs a reason"),

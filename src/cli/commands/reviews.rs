@@ -1,6 +1,6 @@
 //! `cryptorun reviews`: lists, claims and decides reviews of diverged writes that need a human decision.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::{Args, Subcommand};
 use cryptorun_client::api::transport::Method;
@@ -8,7 +8,7 @@ use cryptorun_core::model::record::Review;
 use cryptorun_core::wire::{Accepted, ReasonRequest};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::render::text::moment;
+use cryptorun_view::render::text::format_time;
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -42,7 +42,7 @@ pub struct Decide {
     reason: String,
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::List(args) => list(args, context).await,
         Verb::Claim(args) => claim(args, context).await,
@@ -50,7 +50,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     }
 }
 
-async fn list(args: List, context: &mut Context) -> Ended {
+async fn list(args: List, context: &mut Context) -> CommandResult {
     let mut reviews: Vec<Review> = context.client.get("/v1/reviews").await?;
     reviews.retain(|review| args.id.is_none_or(|id| id == review.id));
     if let (Some(id), true) = (args.id, reviews.is_empty()) {
@@ -58,37 +58,37 @@ async fn list(args: List, context: &mut Context) -> Ended {
     }
     context.show(&reviews, |reviews, _| match reviews.is_empty() {
         true => "no reviews\n".to_owned(),
-        false => reviews.iter().map(told).collect(),
+        false => reviews.iter().map(format_review).collect(),
     })?;
     Ok(Exit::Done)
 }
 
-fn told(review: &Review) -> String {
+fn format_review(review: &Review) -> String {
     let Review { id, scope, what, at, claimed, decided } = review;
     let next = match (decided, claimed) {
-        (Some((who, decision, at)), _) => format!("{who}, {}: {decision}", moment(at.wall)),
-        (None, Some((who, since))) => format!("claimed by {who} since {}", moment(since.wall)),
+        (Some((who, decision, at)), _) => format!("{who}, {}: {decision}", format_time(at.wall)),
+        (None, Some((who, since))) => format!("claimed by {who} since {}", format_time(since.wall)),
         (None, None) => format!(
             "inspect: cryptorun reconcile plan --tier {} --group {}\n  decide:  cryptorun reviews decide \
              {id} --reason \"…\"",
             scope.tier, scope.group
         ),
     };
-    format!("{id} {scope} {} {what}\n  {next}\n", moment(at.wall))
+    format!("{id} {scope} {} {what}\n  {next}\n", format_time(at.wall))
 }
 
-async fn claim(args: Claim, context: &mut Context) -> Ended {
-    let (id, word) = (args.id, ReasonRequest::default());
+async fn claim(args: Claim, context: &mut Context) -> CommandResult {
+    let (id, request) = (args.id, ReasonRequest::default());
     let path = format!("/v1/reviews/{id}/claim");
-    let accepted: Accepted = context.client.change(Method::Post, &path, &word).await?;
+    let accepted: Accepted = context.client.change(Method::Post, &path, &request).await?;
     context.show(&accepted, |_, _| format!("review {id} is yours\n"))?;
     Ok(Exit::Done)
 }
 
-async fn decide(args: Decide, context: &mut Context) -> Ended {
-    let (id, word) = (args.id, ReasonRequest { reason: Some(args.reason) });
+async fn decide(args: Decide, context: &mut Context) -> CommandResult {
+    let (id, request) = (args.id, ReasonRequest { reason: Some(args.reason) });
     let path = format!("/v1/reviews/{id}/decide");
-    let accepted: Accepted = context.client.change(Method::Post, &path, &word).await?;
+    let accepted: Accepted = context.client.change(Method::Post, &path, &request).await?;
     context.show(&accepted, |_, _| format!("review {id} is decided\n"))?;
     Ok(Exit::Done)
 }

@@ -9,12 +9,12 @@ use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_view::client::{Client, query};
 use cryptorun_view::failure::Failure;
-use cryptorun_view::render::text::moment;
+use cryptorun_view::render::text::format_time;
 use std::str::FromStr;
 use std::time::Duration;
 
 /// Timeout for a response, and for each further chunk of it.
-const READ_WITHIN: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Which copy to read.
 #[derive(Clone, Debug, Args)]
@@ -46,14 +46,15 @@ impl CopyArgs {
         group: &str,
         context: &mut Context,
     ) -> Result<(Client, String), Failure> {
-        let asked = ScopeId::new(tier, group);
+        let requested = ScopeId::new(tier, group);
         let (worker, scope) = match &self.worker {
-            Some(worker) => (context.client.at(worker), asked),
+            Some(worker) => (context.client.at(worker), requested),
             None => {
-                crate::commands::copies::of_scope(&asked, self.region.as_ref(), context).await?
+                crate::commands::copies::connect_to_scope(&requested, self.region.as_ref(), context)
+                    .await?
             }
         };
-        Ok((worker.within(READ_WITHIN), format!("group={}", query(&scope.group))))
+        Ok((worker.within(READ_TIMEOUT), format!("group={}", query(&scope.group))))
     }
 }
 
@@ -66,7 +67,7 @@ impl SourceArgs {
 }
 
 /// Returns query parameters for the times that are given.
-pub fn times<const N: usize>(times: [(&str, Option<WallTime>); N]) -> String {
+pub fn time_params<const N: usize>(times: [(&str, Option<WallTime>); N]) -> String {
     times.into_iter().filter_map(|(name, at)| Some(format!("&{name}={}", at?))).collect()
 }
 
@@ -76,12 +77,12 @@ pub fn origin_line(origin: &DataOrigin) -> String {
         origin;
     let line = format!(
         "{region} · {authority} · token {token} · position {position} · {staleness} old · complete to {}\n",
-        moment(proven_to.unwrap_or(*watermark))
+        format_time(proven_to.unwrap_or(*watermark))
     );
     match origin.withheld.iter().map(|it| it.time).min() {
         Some(first) => format!(
             "{line}damaged or quarantined candles are withheld, from {} on\n",
-            moment(first)
+            format_time(first)
         ),
         None => line,
     }

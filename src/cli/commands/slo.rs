@@ -1,6 +1,6 @@
 //! `cryptorun slo`: shows each service level objective, with its worst current value and where that was measured.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::model::slo::Level;
@@ -19,18 +19,19 @@ pub struct Slo {
     check: bool,
 }
 
-pub(crate) async fn run(args: Slo, context: &mut Context) -> Ended {
-    let standings = measure(&context.client).await?;
-    let past = standings.iter().any(|it| it.level > Some(Level::Ok) || !it.unmeasured.is_empty());
-    context.show(&standings, |standings, screen| {
+pub(crate) async fn run(args: Slo, context: &mut Context) -> CommandResult {
+    let objectives = measure(&context.client).await?;
+    let is_failing =
+        objectives.iter().any(|it| it.level > Some(Level::Ok) || !it.unmeasured.is_empty());
+    context.show(&objectives, |objectives, screen| {
         let mut table = Table::default();
         for title in ["TIER", "WHAT", "NOW", "LEVEL", "TARGET", "WARNING", "CRITICAL", "RECOVERY"] {
             table = table.column(title);
         }
-        standings.iter().for_each(|it| table.row(row(it)));
-        table.draw(&screen.facts)
+        objectives.iter().for_each(|it| table.row(row(it)));
+        table.draw(&screen.terminal)
     })?;
-    Ok(if args.check && past { Exit::CheckFailed } else { Exit::Done })
+    Ok(if args.check && is_failing { Exit::CheckFailed } else { Exit::Done })
 }
 
 fn row(it: &SloStatus) -> Vec<Cell> {

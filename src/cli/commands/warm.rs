@@ -4,14 +4,14 @@ mod digest;
 mod get;
 mod scan;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Subcommand;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::SessionStatus;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::workers::{named, scope_named};
+use cryptorun_view::workers::{resolve_region, resolve_scope};
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -24,7 +24,7 @@ pub enum Verb {
     Digest(digest::Digest),
 }
 
-pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+pub async fn run(verb: Verb, context: &mut Context) -> CommandResult {
     match verb {
         Verb::Get(args) => get::run(args, context).await,
         Verb::Scan(args) => scan::run(args, context).await,
@@ -33,20 +33,23 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
 }
 
 /// Resolves a scope as typed to its canonical name.
-pub(crate) async fn known(asked: &ScopeId, context: &Context) -> Result<ScopeId, Failure> {
-    scope_named(asked, &[], &context.client).await
+pub(crate) async fn canonical_scope(
+    requested: &ScopeId,
+    context: &Context,
+) -> Result<ScopeId, Failure> {
+    resolve_scope(requested, &[], &context.client).await
 }
 
 /// Returns the address of the region's worker, or else of the holder, and the scope's canonical name. Reads that any
 /// copy can serve use [`crate::commands::copies`] instead.
-pub(crate) async fn worker(
-    asked: &ScopeId,
+pub(crate) async fn find_worker(
+    requested: &ScopeId,
     region: Option<&RegionName>,
     context: &Context,
 ) -> Result<(String, ScopeId), Failure> {
-    let region = named(region, &context.client).await?;
+    let region = resolve_region(region, &context.client).await?;
     let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
-    let scope = scope_named(asked, &sessions, &context.client).await?;
+    let scope = resolve_scope(requested, &sessions, &context.client).await?;
     let fits = |s: &&SessionStatus| match &region {
         Some(region) => s.region == *region && (s.scopes.is_empty() || s.scopes.contains(&scope)),
         None => s.holds.iter().any(|lease| lease.scope == scope),

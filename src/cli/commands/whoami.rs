@@ -1,12 +1,12 @@
 //! `whoami`: shows the caller's identity, roles and pending approvals.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use cryptorun_core::wire::WhoAmI;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::render::text::list;
 
-pub async fn run(context: &mut Context) -> Ended {
+pub async fn run(context: &mut Context) -> CommandResult {
     let me: WhoAmI = context.client.get("/v1/whoami").await?;
     context.show(&me, |me, _| text(me))?;
     Ok(Exit::Done)

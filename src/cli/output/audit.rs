@@ -1,15 +1,17 @@
 //! Renders audit entries, promotion reports and verification results as text.
 
-use crate::commands::audit::file::Damage;
-use crate::commands::audit::{Acts, FileVerdict, Phase, Proof, Report};
-use cryptorun_core::model::audit::sentence::conditions;
+use crate::commands::audit::file::DamagedLine;
+use crate::commands::audit::{
+    ActorHistory, ExportProof, FileVerdict, PhaseDuration, PromotionAudit,
+};
+use cryptorun_core::model::audit::sentence::parse_conditions;
 use cryptorun_core::model::audit::{AuditEntry, Proof as ShortProof};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{AuditPage, PromotionStatus};
 use cryptorun_platform::identity::SpiffeId;
-use cryptorun_view::render::promotion::{lost, state, step};
+use cryptorun_view::render::promotion::{actual_loss, state, step};
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{list, measured, moment};
+use cryptorun_view::render::text::{format_measured_ms, format_time, list};
 use cryptorun_view::terminal::TerminalInfo;
 use std::fmt::Display;
 
@@ -18,7 +20,7 @@ pub fn page(page: &AuditPage, facts: &TerminalInfo) -> String {
     if page.entries.is_empty() {
         return format!("no entries here; the chain holds {}\n", page.end.seq);
     }
-    let mut text = entries(&page.entries, moment, facts);
+    let mut text = entries(&page.entries, format_time, facts);
     text.push_str(&format!("chain ends at {}, {}\n", page.end.seq, page.end.hash.short()));
     text
 }
@@ -32,12 +34,12 @@ fn entries<'e>(
     for title in ["SEQ", "AT", "WHO", "ACTION", "SUBJECT"] {
         table = table.column(title);
     }
-    table = table.sentences("DETAIL");
+    table = table.text_column("DETAIL");
     for entry in entries {
         let tone = if entry.action == "refused" { Tone::Warn } else { Tone::Plain };
         // Evidence is too long for a table cell; `audit report` prints it in full.
         let detail = match entry.action == "evidence" {
-            true => format!("{} conditions", conditions(&entry.detail).count()),
+            true => format!("{} conditions", parse_conditions(&entry.detail).count()),
             false => entry.detail.clone(),
         };
         table.row(vec![
@@ -53,10 +55,10 @@ fn entries<'e>(
 }
 
 /// Renders the output of `audit who`.
-pub fn acts(acts: &Acts, facts: &TerminalInfo) -> String {
+pub fn actor_history(acts: &ActorHistory, facts: &TerminalInfo) -> String {
     let mut text = match acts.entries.is_empty() {
         true => String::new(),
-        false => entries(&acts.entries, moment, facts),
+        false => entries(&acts.entries, format_time, facts),
     };
     let (who, count) = (&acts.who, acts.entries.len());
     let what = match (count, acts.refused) {
@@ -78,19 +80,20 @@ pub fn acts(acts: &Acts, facts: &TerminalInfo) -> String {
 }
 
 /// Renders the output of `audit report`.
-pub fn report(report: &Report, facts: &TerminalInfo) -> String {
+pub fn report(report: &PromotionAudit, facts: &TerminalInfo) -> String {
     let mut text = heading(report);
     text.push('\n');
     text.push_str(&entries(&report.entries, |at| at.to_string(), facts));
     text.push('\n');
     evidence(&mut text, &report.entries);
     if !report.phases.is_empty() {
-        let say = |p: &Phase| format!("{} after {}", p.until, measured(p.took.0));
-        let phases: Vec<String> = report.phases.iter().map(say).collect();
+        let format_phase =
+            |p: &PhaseDuration| format!("{} after {}", p.until, format_measured_ms(p.took.0));
+        let phases: Vec<String> = report.phases.iter().map(format_phase).collect();
         field(&mut text, "phases", phases.join(" · "));
     }
     match &report.record {
-        Some(status) => kept(&mut text, status),
+        Some(status) => append_record_details(&mut text, status),
         None => text.push_str(
             "  its record is no longer kept, and the audit log lacks verdicts, individual steps and the \
              final loss\n",
@@ -113,13 +116,13 @@ fn evidence(text: &mut String, entries: &[AuditEntry]) {
         if entry.action == "evidence" {
             let did = if before.action == "approve" { "approved" } else { "asked" };
             text.push_str(&format!("evidence when {} {did}, {}\n", before.actor, entry.at.wall));
-            conditions(&entry.detail).for_each(|line| text.push_str(&format!("  {line}\n")));
+            parse_conditions(&entry.detail).for_each(|line| text.push_str(&format!("  {line}\n")));
             text.push('\n');
         }
     }
 }
 
-fn heading(report: &Report) -> String {
+fn heading(report: &PromotionAudit) -> String {
     let id = report.promotion;
     let Some(asked) = &report.asked else {
         return format!("{id}: the entry of its request is not available\n");
@@ -140,7 +143,7 @@ fn heading(report: &Report) -> String {
 }
 
 /// Appends the steps and measurements, which are in the promotion's record but not in the audit log.
-fn kept(text: &mut String, status: &PromotionStatus) {
+fn append_record_details(text: &mut String, status: &PromotionStatus) {
     let p = &status.promotion;
     for record in &p.steps {
         let when = record.started.map(|at| at.wall.to_string()).unwrap_or_default();
@@ -150,21 +153,21 @@ fn kept(text: &mut String, status: &PromotionStatus) {
         field(text, "unsealed", list(&p.unsealed));
     }
     field(text, "loss", p.loss.describe(p.scope.tier));
-    if let Some(lost) = lost(p) {
+    if let Some(lost) = actual_loss(p) {
         field(text, "lost", lost);
     }
     if let Some(ms) = p.measured.write_pause_ms {
-        field(text, "pause", format!("{} without writes", measured(ms)));
+        field(text, "pause", format!("{} without writes", format_measured_ms(ms)));
     }
     if let Some(ms) = p.measured.move_ms {
-        field(text, "moved in", measured(ms));
+        field(text, "moved in", format_measured_ms(ms));
     }
 }
 
-fn ending(report: &Report) -> String {
+fn ending(report: &PromotionAudit) -> String {
     match (&report.record, &report.outcome, &report.why) {
         (Some(status), ..) => state(&status.promotion),
-        (None, Some(word), Some(why)) => format!("{} {word}: {why}", report.promotion),
+        (None, Some(outcome), Some(why)) => format!("{} {outcome}: {why}", report.promotion),
         _ => format!("{} is still open at the end of these entries", report.promotion),
     }
 }
@@ -177,7 +180,7 @@ fn field(text: &mut String, name: &str, value: impl Display) {
 pub fn file(verdict: &FileVerdict) -> String {
     let file = verdict.file.display();
     let mut text = match (&verdict.damage, &verdict.of) {
-        (Some(damage), _) => broken(&verdict.file.display(), damage),
+        (Some(damage), _) => damage_report(&verdict.file.display(), damage),
         (None, Some(of)) => format!(
             "{file} ok: {} entries, {} to {}, of {} ({}), taken {} · ends with {}\n",
             verdict.checked,
@@ -209,8 +212,8 @@ pub fn file(verdict: &FileVerdict) -> String {
     text
 }
 
-fn broken(file: &impl Display, damage: &Damage) -> String {
-    let Damage { entry, line, expected, found } = damage;
+fn damage_report(file: &impl Display, damage: &DamagedLine) -> String {
+    let DamagedLine { entry, line, expected, found } = damage;
     let at = entry.map_or(format!("line {line}"), |seq| format!("entry {seq} (line {line})"));
     let mut text = format!("{file} IS DAMAGED at {at}\n");
     field(&mut text, "expected", expected);
@@ -238,10 +241,10 @@ pub fn short_proof(
 }
 
 /// Renders the result of `audit prove` for an export.
-pub fn proof(proof: &Proof, facts: &TerminalInfo) -> String {
+pub fn proof(proof: &ExportProof, facts: &TerminalInfo) -> String {
     let (seq, file, head) = (proof.seq, proof.file.display(), proof.head);
     let mut text = match (&proof.entry, &proof.damage) {
-        (_, Some(damage)) => broken(&file, damage),
+        (_, Some(damage)) => damage_report(&file, damage),
         (Some(entry), None) => entries([entry], |at| at.to_string(), facts),
         (None, None) => String::new(),
     };

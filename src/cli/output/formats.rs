@@ -6,7 +6,7 @@ use cryptorun_view::render::text;
 use serde::Serialize;
 
 /// Serializes a result as JSON or YAML, with a trailing newline.
-pub fn data<T: Serialize>(format: Format, value: &T) -> Result<String, Failure> {
+pub fn serialize_result<T: Serialize>(format: Format, value: &T) -> Result<String, Failure> {
     if format == Format::Yaml {
         let text = serde_yaml_ng::to_string(value).map_err(std::io::Error::other)?;
         // The YAML serializer leaves some hidden characters unescaped. In that case emit escaped JSON, which is valid
@@ -18,12 +18,12 @@ pub fn data<T: Serialize>(format: Format, value: &T) -> Result<String, Failure> 
         return Ok(escaped(&text, |c| format!("\\U{:08x}", u32::from(c))) + "\n");
     }
     let text = serde_json::to_string_pretty(value).map_err(std::io::Error::other)?;
-    Ok(escaped(&text, in_json) + "\n")
+    Ok(escaped(&text, json_escape) + "\n")
 }
 
 /// Serializes a value as a single line of JSON.
 pub fn json_line<T: Serialize>(value: &T) -> Result<String, Failure> {
-    Ok(escaped(&serde_json::to_string(value).map_err(std::io::Error::other)?, in_json))
+    Ok(escaped(&serde_json::to_string(value).map_err(std::io::Error::other)?, json_escape))
 }
 
 /// Escapes control and invisible characters in serialized text, without changing its decoded value.
@@ -38,7 +38,7 @@ fn escaped(text: &str, escape: impl Fn(char) -> String) -> String {
     shown
 }
 
-fn in_json(c: char) -> String {
+fn json_escape(c: char) -> String {
     c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")).collect()
 }
 
@@ -47,10 +47,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_for_programs_keeps_its_values_and_hides_nothing() {
+    fn json_and_yaml_escape_hidden_characters_and_round_trip() {
         let reason = "a\u{1b}[2J\u{202e}b\u{e0041}\r\n\u{7f}";
         for format in [Format::Json, Format::Yaml] {
-            let text = data(format, &[reason]).unwrap();
+            let text = serialize_result(format, &[reason]).unwrap();
             assert!(!text.chars().any(text::is_hidden), "{text:?}");
             let read: Vec<String> = match format {
                 Format::Yaml => serde_yaml_ng::from_str(&text).unwrap(),

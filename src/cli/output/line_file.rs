@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 
 /// A running hash of lines: `hash(n) = BLAKE3( hash(n−1) | line )`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Chain {
+pub struct LineHashChain {
     /// Number of lines hashed.
     pub lines: u64,
     pub hash: Hash,
 }
 
-impl Chain {
+impl LineHashChain {
     /// Adds a line, given without its newline.
     pub fn add(&mut self, line: &[u8]) {
         let mut bytes = Vec::with_capacity(32 + line.len());
@@ -35,31 +35,31 @@ impl Chain {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Last {
+enum Trailer {
     End { lines: u64, hash: Hash },
 }
 
 /// Writes a file under a `.part` name, and renames it when it is complete.
-pub struct Writer {
+pub struct LineFileWriter {
     out: Option<BufWriter<File>>,
     part: PathBuf,
     path: PathBuf,
-    chain: Chain,
+    chain: LineHashChain,
 }
 
-impl Writer {
+impl LineFileWriter {
     /// Starts a new file. Fails if `path` exists.
     pub fn create(path: &Path) -> Result<Self, Failure> {
-        is_free(path)?;
+        ensure_absent(path)?;
         let mut part = path.as_os_str().to_owned();
         part.push(".part");
         let part = PathBuf::from(part);
         let file = private::create(&part).map_err(|e| file_error("write", &part, &e))?;
         let out = BufWriter::new(file);
-        Ok(Self { out: Some(out), part, path: path.to_owned(), chain: Chain::default() })
+        Ok(Self { out: Some(out), part, path: path.to_owned(), chain: LineHashChain::default() })
     }
 
-    pub fn line(&mut self, line: &impl Serialize) -> Result<(), Failure> {
+    pub fn write_line(&mut self, line: &impl Serialize) -> Result<(), Failure> {
         let written =
             serde_json::to_vec(line).map_err(std::io::Error::other).and_then(|mut bytes| {
                 self.chain.add(&bytes);
@@ -71,9 +71,9 @@ impl Writer {
 
     /// Writes the trailer, syncs the file and renames it to its final path. Returns the hash of the lines.
     pub fn finish(mut self) -> Result<Hash, Failure> {
-        let Chain { lines, hash } = self.chain;
-        self.line(&Last::End { lines, hash })?;
-        is_free(&self.path)?; // The path may have been created in the meantime.
+        let LineHashChain { lines, hash } = self.chain;
+        self.write_line(&Trailer::End { lines, hash })?;
+        ensure_absent(&self.path)?; // The path may have been created in the meantime.
         let named = match self.out.take() {
             None => Ok(()),
             Some(out) => out
@@ -91,7 +91,7 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for LineFileWriter {
     /// Removes an unfinished file.
     fn drop(&mut self) {
         if let Some(out) = self.out.take() {
@@ -101,7 +101,7 @@ impl Drop for Writer {
     }
 }
 
-fn is_free(path: &Path) -> Result<(), Failure> {
+fn ensure_absent(path: &Path) -> Result<(), Failure> {
     match path.symlink_metadata() {
         Err(_) => Ok(()), // Any error other than "not found" recurs when the file is opened.
         Ok(_) => Err(Failure::usage_hint(
@@ -129,21 +129,21 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_file_that_was_not_ended_leaves_nothing_behind() {
+    fn unfinished_file_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.jsonl");
-        let mut writer = Writer::create(&path).unwrap();
-        writer.line(&"one").unwrap();
+        let mut writer = LineFileWriter::create(&path).unwrap();
+        writer.write_line(&"one").unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
         drop(writer);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
     #[test]
-    fn a_file_that_is_carried_away_is_readable_by_its_owner_alone() {
+    fn file_is_readable_only_by_its_owner() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.jsonl");
-        let writer = Writer::create(&path).unwrap();
+        let writer = LineFileWriter::create(&path).unwrap();
         let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
         assert_eq!(
             mode(&dir.path().join("a.jsonl.part")),
@@ -155,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_came_in_between_is_not_overwritten() {
+    fn concurrently_created_file_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.jsonl");
-        let writer = Writer::create(&path).unwrap();
+        let writer = LineFileWriter::create(&path).unwrap();
         std::fs::write(&path, "theirs").unwrap();
         assert!(writer.finish().is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "theirs");
-        assert!(Writer::create(&path).is_err());
+        assert!(LineFileWriter::create(&path).is_err());
         assert_eq!(
             std::fs::read_dir(dir.path()).unwrap().count(),
             1,

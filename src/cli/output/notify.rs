@@ -3,7 +3,7 @@
 use cryptorun_core::model::notify::Receipt;
 use cryptorun_core::wire::{DriverTried, NotifyStatus};
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{list, moment};
+use cryptorun_view::render::text::{format_time, list};
 use cryptorun_view::terminal::TerminalInfo;
 
 /// Renders the output of `notify list`.
@@ -12,7 +12,7 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
         return "no notifications are sent: `notify` in cluster.yaml names no driver\n".to_owned();
     }
     let mut drivers = Table::default().column("DRIVER").column("WAY").column("TO").column("WHEN");
-    drivers = drivers.sentences("LAST");
+    drivers = drivers.text_column("LAST");
     for driver in &status.drivers {
         let after: Vec<String> = status
             .ladder
@@ -28,7 +28,7 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
             driver.way.as_str().into(),
             driver.to.as_str().into(),
             after.join(", ").into(),
-            driver.last.as_ref().map_or("–".into(), last),
+            driver.last.as_ref().map_or("–".into(), last_delivery_cell),
         ]);
     }
     let mut text = drivers.draw(facts);
@@ -41,15 +41,15 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
     }
     if !status.receipts.is_empty() {
         let mut table = Table::default().column("WHEN").column("DRIVER").column("ABOUT");
-        table = table.column("NEWS").sentences("HOW");
+        table = table.column("NEWS").text_column("HOW");
         for receipt in &status.receipts {
             let notice = &receipt.call.notice;
             table.row(vec![
-                moment(receipt.at.wall).into(),
+                format_time(receipt.at.wall).into(),
                 receipt.call.driver.as_str().into(),
                 notice.subject.as_str().into(),
                 notice.event.into(),
-                how(receipt),
+                delivery_cell(receipt),
             ]);
         }
         text.push('\n');
@@ -58,15 +58,15 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
     text
 }
 
-fn last(receipt: &Receipt) -> Cell {
-    let when = moment(receipt.at.wall);
+fn last_delivery_cell(receipt: &Receipt) -> Cell {
+    let when = format_time(receipt.at.wall);
     match &receipt.failed {
         None => format!("{when} delivered").into(),
         Some(why) => Cell::toned(format!("{when} failed: {why}"), Tone::Bad),
     }
 }
 
-fn how(receipt: &Receipt) -> Cell {
+fn delivery_cell(receipt: &Receipt) -> Cell {
     match (&receipt.failed, receipt.tries) {
         (None, 1) => "delivered".into(),
         (None, tries) => format!("delivered on attempt {tries}").into(),
@@ -75,7 +75,7 @@ fn how(receipt: &Receipt) -> Cell {
 }
 
 /// Renders the output of `notify test`.
-pub fn tried(tried: &[DriverTried]) -> String {
+pub fn test_results(tried: &[DriverTried]) -> String {
     let mut text = String::new();
     for driver in tried {
         let (sign, how) = match &driver.failed {

@@ -6,7 +6,7 @@
 //! - Control characters in untrusted text are escaped.
 //! - The result of a committed change goes to stderr if stdout cannot be written.
 
-pub use cryptorun_view::render::text::visible;
+pub use cryptorun_view::render::text::escape_hidden;
 
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::COLOURS;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Command groups that accept client options after the group's name.
-const FAMILIES: [&str; 13] = [
+const COMMAND_GROUPS: [&str; 13] = [
     "data",
     "status",
     "replication",
@@ -35,14 +35,14 @@ const FAMILIES: [&str; 13] = [
 
 /// The input and output streams of a command.
 pub struct Screen {
-    pub facts: TerminalInfo,
+    pub terminal: TerminalInfo,
     out: Box<dyn Write + Send>,
     err: Box<dyn Write + Send>,
     input: Box<dyn BufRead + Send>,
     changed: Arc<AtomicBool>,
-    settings: String,
+    client_options: String,
     /// Whether a result went to stderr, because stdout could not be written.
-    astray: bool,
+    stdout_failed: bool,
     /// The last CSV header that was written.
     header: String,
 }
@@ -59,19 +59,19 @@ impl Screen {
     }
 
     pub fn new(
-        facts: TerminalInfo,
+        terminal: TerminalInfo,
         out: Box<dyn Write + Send>,
         err: Box<dyn Write + Send>,
         input: Box<dyn BufRead + Send>,
     ) -> Self {
         Self {
-            facts,
+            terminal,
             out,
             err,
             input,
             changed: Arc::default(),
-            settings: String::new(),
-            astray: false,
+            client_options: String::new(),
+            stdout_failed: false,
             header: String::new(),
         }
     }
@@ -83,36 +83,36 @@ impl Screen {
     }
 
     /// Sets the client options to insert into suggested commands, so that those reach the same cluster when pasted.
-    pub fn runs_with(&mut self, settings: String) {
-        self.settings = settings;
+    pub fn set_client_options(&mut self, settings: String) {
+        self.client_options = settings;
     }
 
     /// Inserts the client options into each suggested command in `text`.
-    fn to_paste(&self, text: String) -> String {
-        if self.settings.is_empty() {
+    fn insert_client_options(&self, text: String) -> String {
+        if self.client_options.is_empty() {
             return text;
         }
-        FAMILIES.iter().fold(text, |text, family| {
+        COMMAND_GROUPS.iter().fold(text, |text, family| {
             let line = format!("cryptorun {family} ");
-            text.replace(&line, &format!("cryptorun {family}{} ", self.settings))
+            text.replace(&line, &format!("cryptorun {family}{} ", self.client_options))
         })
     }
 
     /// Returns whether a result went to stderr because stdout could not be written.
     pub fn output_failed(&self) -> bool {
-        self.astray
+        self.stdout_failed
     }
 
     /// Writes a result; `text` ends with a newline or is empty.
     pub fn result(&mut self, text: &str) -> Result<(), Failure> {
-        let written = self.write(&self.to_paste(obeyed(text, self.facts.colour)));
+        let written = self.write(&self.insert_client_options(sanitize(text, self.terminal.colour)));
         if !self.changed.load(Ordering::Relaxed) {
             return written;
         }
         // Do not return the error: the change is committed, and a failure would invite the user to repeat it.
         if let Err(failure) = written {
-            self.astray |= !matches!(failure, Failure::BrokenPipe);
-            self.say(format_args!("{failure}; the change was made:\n{}", text.trim_end()));
+            self.stdout_failed |= !matches!(failure, Failure::BrokenPipe);
+            self.print_stderr(format_args!("{failure}; the change was made:\n{}", text.trim_end()));
         }
         Ok(())
     }
@@ -142,23 +142,23 @@ impl Screen {
     }
 
     /// Prints a progress message or warning to stderr, ignoring write errors.
-    pub fn say(&mut self, line: impl Display) {
-        let text = self.to_paste(visible(&line.to_string()).into_owned());
+    pub fn print_stderr(&mut self, line: impl Display) {
+        let text = self.insert_client_options(escape_hidden(&line.to_string()).into_owned());
         let _ = writeln!(self.err, "{text}");
     }
 
     /// Prints a failure to stderr.
-    pub fn fail(&mut self, failure: &Failure) {
-        let text = self.to_paste(visible(&failure.text()).into_owned());
+    pub fn print_failure(&mut self, failure: &Failure) {
+        let text = self.insert_client_options(escape_hidden(&failure.text()).into_owned());
         let _ = self.err.write_all(text.as_bytes());
     }
 
     /// Prompts for a line of text. Returns `None` if the session is not interactive or the line is empty.
-    pub fn ask(&mut self, question: &str) -> Option<String> {
-        if !self.facts.interactive {
+    pub fn prompt(&mut self, question: &str) -> Option<String> {
+        if !self.terminal.interactive {
             return None;
         }
-        let _ = write!(self.err, "{} ", visible(question));
+        let _ = write!(self.err, "{} ", escape_hidden(question));
         let _ = self.err.flush();
         let mut line = String::new();
         self.input.read_line(&mut line).ok()?;
@@ -168,13 +168,13 @@ impl Screen {
 
     /// Prompts for confirmation, which defaults to no.
     pub fn confirm(&mut self, question: &str) -> bool {
-        self.ask(&format!("{question} [y/N]"))
+        self.prompt(&format!("{question} [y/N]"))
             .is_some_and(|answer| matches!(answer.to_lowercase().as_str(), "y" | "yes"))
     }
 
     /// Clears the terminal, or prints an empty line if stdout is not a terminal.
     pub fn clear(&mut self) -> Result<(), Failure> {
-        match self.facts.stdout_terminal {
+        match self.terminal.stdout_terminal {
             true => self.write("\x1b[H\x1b[2J"),
             false => self.line(""),
         }
@@ -182,13 +182,13 @@ impl Screen {
 }
 
 /// Escapes all control sequences, except the CLI's own colour codes if `colour` is set.
-fn obeyed(text: &str, colour: bool) -> String {
+fn sanitize(text: &str, colour: bool) -> String {
     let mut parts = text.split('\x1b');
-    let mut shown = visible(parts.next().unwrap_or_default()).into_owned();
+    let mut shown = escape_hidden(parts.next().unwrap_or_default()).into_owned();
     for part in parts {
         let ours = COLOURS.into_iter().find(|code| colour && part.starts_with(code));
         shown.push_str(if ours.is_some() { "\x1b" } else { "\\u{1b}" });
-        shown.push_str(&visible(part));
+        shown.push_str(&escape_hidden(part));
     }
     shown
 }

@@ -1,15 +1,15 @@
 //! Tests of listing, reporting, exporting and proving audit entries.
 
-use super::fixtures::{NOW, at, done, problem, promotion, shown};
-use super::world::{Cluster, Ran, run, run_on, run_with};
-use crate::commands::audit::file::Reader;
+use super::fixtures::{NOW, at, done, problem, promotion, promotion_status};
+use super::world::{CliOutput, MockCluster, run, run_on, run_with};
+use crate::commands::audit::file::ExportReader;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use cryptorun_core::model::audit::sentence::{RequestSummary, approval};
-use cryptorun_core::model::audit::{AuditEntry, AuditHead, Filter};
+use cryptorun_core::model::audit::sentence::{RequestSummary, format_approval};
+use cryptorun_core::model::audit::{AuditEntry, AuditFilter, AuditHead};
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::promotion::Promotion;
 use cryptorun_core::types::position::{Hash, Position};
@@ -23,12 +23,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Entries that the mock node scans per response; small enough to force paging.
-const SCAN: u64 = 5;
+const SCAN_LIMIT: u64 = 5;
 
 /// Returns an audit log with promotion P-3 from request to completion, among unrelated entries.
-fn story() -> (Vec<AuditEntry>, AuditHead) {
+fn sample_log() -> (Vec<AuditEntry>, AuditHead) {
     let asked = RequestSummary::of(&promotion()).to_string();
-    let agreed = approval(&done(), Some("seen"));
+    let agreed = format_approval(&done(), Some("seen"));
     let held = "w1.0000000000000001 token=0.3";
     let mut head = AuditHead::default();
     let lines: [(u64, &str, &str, &str, &str); 14] = [
@@ -64,12 +64,12 @@ fn story() -> (Vec<AuditEntry>, AuditHead) {
 }
 
 /// Returns a mock node that serves these entries and, optionally, a promotion's record.
-fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> Cluster {
+fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> MockCluster {
     let end = head.end;
     let page = async move |Query(query): Query<BTreeMap<String, String>>| {
         let number = |name: &str| query.get(name).map(|text| text.parse::<u64>().unwrap());
         let time = |name: &str| query.get(name).map(|text| WallTime::parse(text).unwrap());
-        let filter = Filter {
+        let filter = AuditFilter {
             by: query.get("by").map(|text| text.parse().unwrap()),
             about: query.get("about").cloned(),
             search: query.get("search").cloned(),
@@ -77,9 +77,9 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> C
             until: time("until"),
         };
         let from = number("from").unwrap_or(end.seq);
-        let limit = number("limit").unwrap().min(SCAN) as usize;
+        let limit = number("limit").unwrap().min(SCAN_LIMIT) as usize;
         let some = entries.iter().filter(|e| e.seq >= from).take(limit).cloned();
-        if filter.is_open() {
+        if filter.is_empty() {
             return Json(AuditPage {
                 entries: some.collect(),
                 start: Position::START,
@@ -90,12 +90,12 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> C
         let seen: Vec<AuditEntry> =
             (from..).zip(some).take_while(|(seq, e)| e.seq == *seq).map(|(_, e)| e).collect();
         let through = Some(seen.last().map_or(from - 1, |entry| entry.seq));
-        let entries = seen.into_iter().filter(|entry| filter.takes(entry)).collect();
+        let entries = seen.into_iter().filter(|entry| filter.matches(entry)).collect();
         Json(AuditPage { entries, start: Position::START, end, through })
     };
     let record = async move || -> Response {
         match kept {
-            Some(kept) => Json(shown(kept)).into_response(),
+            Some(kept) => Json(promotion_status(kept)).into_response(),
             None => {
                 let detail = "there is no P-3";
                 (StatusCode::NOT_FOUND, Json(problem(404, "not_found", detail))).into_response()
@@ -112,7 +112,7 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> C
         config_version: 1,
         state_hash: Hash::ZERO,
     };
-    Cluster::of(
+    MockCluster::of(
         Router::new()
             .route("/v1/audit", get(page))
             .route("/v1/cluster", get(async move || Json(status)))
@@ -120,28 +120,29 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> C
     )
 }
 
-fn whole() -> Cluster {
-    let (entries, head) = story();
+fn intact_cluster() -> MockCluster {
+    let (entries, head) = sample_log();
     node(entries, head, None)
 }
 
 /// Runs a command line without a cluster or client settings.
-async fn alone(line: &str) -> Ran {
-    let nobody = |_: &_| Err(Failure::usage("this needs no cluster"));
-    run_with(&nobody, line, TerminalInfo::default(), "").await
+async fn run_offline(line: &str) -> CliOutput {
+    let no_cluster = |_: &_| Err(Failure::usage("this needs no cluster"));
+    run_with(&no_cluster, line, TerminalInfo::default(), "").await
 }
 
 /// Exports the sample log. Returns the temporary folder, the file's path and the command's output.
-async fn exported(options: &str) -> (tempfile::TempDir, String, Ran) {
+async fn exported(options: &str) -> (tempfile::TempDir, String, CliOutput) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.audit").display().to_string();
-    let ran = run(&whole(), &format!("cryptorun audit export --out {path}{options}")).await;
+    let ran =
+        run(&intact_cluster(), &format!("cryptorun audit export --out {path}{options}")).await;
     (folder, path, ran)
 }
 
 #[tokio::test]
-async fn a_promotion_is_told_from_the_audit_alone() {
-    let ran = run(&whole(), "cryptorun audit report P-3").await;
+async fn report_works_from_audit_entries_alone() {
+    let ran = run(&intact_cluster(), "cryptorun audit report P-3").await;
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""), "{ran:?}");
     assert_snapshot!(ran.out, @r"
     P-3 switchover warm/global us-east-1 → us-west-2
@@ -170,8 +171,8 @@ async fn a_promotion_is_told_from_the_audit_alone() {
 }
 
 #[tokio::test]
-async fn a_promotion_that_is_still_kept_is_told_with_its_steps_and_what_was_bound() {
-    let (entries, head) = story();
+async fn report_includes_steps_and_bound_facts_from_the_record() {
+    let (entries, head) = sample_log();
     let cluster = node(entries, head, Some(done()));
     let ran = run(&cluster, "cryptorun audit report P-3").await;
     for part in ["bound     primary yes", "✓ drain 0.06 s", "lost      0 candles", "0.39 s without"]
@@ -187,8 +188,8 @@ async fn a_promotion_that_is_still_kept_is_told_with_its_steps_and_what_was_boun
 }
 
 #[tokio::test]
-async fn a_promotion_that_never_was_is_no_report() {
-    let ran = run(&whole(), "cryptorun audit report P-9").await;
+async fn report_of_unknown_promotion_is_a_usage_error() {
+    let ran = run(&intact_cluster(), "cryptorun audit report P-9").await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
     assert_eq!(
         ran.err,
@@ -198,8 +199,8 @@ async fn a_promotion_that_never_was_is_no_report() {
 }
 
 #[tokio::test]
-async fn who_shows_what_somebody_did_and_was_refused() {
-    let cluster = whole();
+async fn audit_who_lists_actions_and_refusals() {
+    let cluster = intact_cluster();
     let ran = run(&cluster, "cryptorun audit who eve").await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
     assert_snapshot!(ran.out, @r"
@@ -228,7 +229,7 @@ async fn who_shows_what_somebody_did_and_was_refused() {
 
 #[tokio::test]
 async fn list_finds_entries_by_words_and_time() {
-    let cluster = whole();
+    let cluster = intact_cluster();
     let middle = WallTime(NOW + 5_000);
     for (options, expected) in [
         ("--search PAUSE".to_owned(), vec![2, 6, 13]),
@@ -245,8 +246,8 @@ async fn list_finds_entries_by_words_and_time() {
 }
 
 #[tokio::test]
-async fn what_is_not_to_be_had_is_named_and_the_rest_is_shown() {
-    let (mut entries, head) = story();
+async fn gaps_are_reported_and_available_entries_are_shown() {
+    let (mut entries, head) = sample_log();
     entries.drain(4..6);
     let ran = run(&node(entries, head, None), "cryptorun audit who ben").await;
     assert_eq!(ran.exit, Exit::CheckFailed);
@@ -263,29 +264,30 @@ async fn what_is_not_to_be_had_is_named_and_the_rest_is_shown() {
 }
 
 #[tokio::test]
-async fn an_export_holds_and_proves_without_a_cluster() {
+async fn export_verifies_and_proves_entries_offline() {
     let (_folder, path, ran) = exported("").await;
-    let (entries, head) = story();
+    let (entries, head) = sample_log();
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""), "{ran:?}");
     assert_snapshot!(ran.out.replace(&path, "FILE"), @r"
     audit of demo (00000000000000000000000000000007), entries 1 to 14, ends with d6c715e9ccd694371b227db7d261899757ce88b720c37b93738ccb034df21bfe
     in FILE
     check it anywhere with: cryptorun audit verify FILE --head d6c715e9ccd694371b227db7d261899757ce88b720c37b93738ccb034df21bfe
     ");
-    let verified = alone(&format!("cryptorun audit verify {path} --head {}", head.end.hash)).await;
+    let verified =
+        run_offline(&format!("cryptorun audit verify {path} --head {}", head.end.hash)).await;
     assert_eq!((verified.exit, verified.err.as_str()), (Exit::Done, ""), "{verified:?}");
     assert_snapshot!(verified.out.replace(&path, "FILE"), @r"
     FILE ok: 14 entries, 1 to 14, of demo (00000000000000000000000000000007), taken 2026-01-02T14:02:31Z · ends with d6c715e9ccd694371b227db7d261899757ce88b720c37b93738ccb034df21bfe
     its last entry is the head d6c715e9
     ");
 
-    let told = alone(&format!("cryptorun audit report P-3 --file {path}")).await;
-    assert_eq!(told.out, run(&whole(), "cryptorun audit report P-3").await.out);
-    let acts = alone(&format!("cryptorun audit who eve --file {path}")).await;
-    assert_eq!(acts.out, run(&whole(), "cryptorun audit who eve").await.out);
+    let report = run_offline(&format!("cryptorun audit report P-3 --file {path}")).await;
+    assert_eq!(report.out, run(&intact_cluster(), "cryptorun audit report P-3").await.out);
+    let acts = run_offline(&format!("cryptorun audit who eve --file {path}")).await;
+    assert_eq!(acts.out, run(&intact_cluster(), "cryptorun audit who eve").await.out);
 
     let prove = async |seq: u64, head: Hash| {
-        alone(&format!("cryptorun audit prove {seq} --file {path} --head {head}")).await
+        run_offline(&format!("cryptorun audit prove {seq} --file {path} --head {head}")).await
     };
     let proven = prove(7, head.end.hash).await;
     assert_eq!(proven.exit, Exit::Done, "{proven:?}");
@@ -295,23 +297,23 @@ async fn an_export_holds_and_proves_without_a_cluster() {
     proven: entry 7 and the 7 after it lead to the head d6c715e9ccd694371b227db7d261899757ce88b720c37b93738ccb034df21bfe
     ");
     assert_eq!(prove(14, head.end.hash).await.exit, Exit::Done);
-    for (seq, head, says) in [
+    for (seq, head, expected_text) in [
         (7, Hash::of(b"another"), "no chain leads from entry 7 to the head"),
         (7, entries[5].hash, "the head is entry 6, and entry 7 comes after it"),
         (15, Hash::of(b"another"), "holds no entry 15"),
     ] {
         let ran = prove(seq, head).await;
-        assert!(ran.exit == Exit::CheckFailed && ran.out.contains(says), "{ran:?}");
+        assert!(ran.exit == Exit::CheckFailed && ran.out.contains(expected_text), "{ran:?}");
     }
     let foreign = Hash::of(b"another");
-    let ran = alone(&format!("cryptorun audit verify {path} --head {foreign}")).await;
+    let ran = run_offline(&format!("cryptorun audit verify {path} --head {foreign}")).await;
     assert!(ran.exit == Exit::CheckFailed && ran.out.contains("NO VALID ENTRY"), "{ran:?}");
 }
 
 #[tokio::test]
-async fn a_range_is_exported_with_where_it_hangs() {
+async fn range_export_records_the_preceding_chain_position() {
     let (_folder, path, ran) = exported(" --from 3 --to 12 -o json").await;
-    let (entries, _) = story();
+    let (entries, _) = sample_log();
     let written: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
     assert_eq!((&written["first"], &written["last"]["seq"]), (&3.into(), &12.into()));
     let text = std::fs::read_to_string(&path).unwrap();
@@ -320,28 +322,28 @@ async fn a_range_is_exported_with_where_it_hangs() {
     assert_eq!(header["before"]["hash"], entries[1].hash.to_string());
     assert_eq!(header["last"]["hash"], entries[11].hash.to_string());
     assert_eq!(header["id"], ClusterId(7).to_string());
-    assert_eq!(alone(&format!("cryptorun audit verify {path}")).await.exit, Exit::Done);
-    for (options, says) in [
+    assert_eq!(run_offline(&format!("cryptorun audit verify {path}")).await.exit, Exit::Done);
+    for (options, expected_text) in [
         (" --from 15", "no entries 15 to 14: the audit holds 1 to 14"),
         (" --to 15", "no entries 1 to 15"),
         (" --from 5 --to 4", "no entries 5 to 4"),
     ] {
         let (folder, _, ran) = exported(options).await;
-        assert!(ran.exit == Exit::Usage && ran.err.contains(says), "{ran:?}");
+        assert!(ran.exit == Exit::Usage && ran.err.contains(expected_text), "{ran:?}");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left");
     }
 }
 
 #[tokio::test]
-async fn an_export_takes_nobodys_place_and_says_what_it_could_not_get() {
+async fn export_never_overwrites_and_reports_missing_or_edited_entries() {
     let (folder, path, _) = exported("").await;
-    let ran = run(&whole(), &format!("cryptorun audit export --out {path}")).await;
+    let ran = run(&intact_cluster(), &format!("cryptorun audit export --out {path}")).await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.err.contains("already exists") && ran.err.contains("choose another name"));
 
     let out = folder.path().join("b.audit").display().to_string();
     let export = format!("cryptorun audit export --out {out}");
-    let (mut holes, head) = story();
+    let (mut holes, head) = sample_log();
     holes.drain(4..6);
     let ran = run(&node(holes, head, None), &export).await;
     assert_eq!(ran.exit, Exit::CheckFailed);
@@ -351,26 +353,26 @@ async fn an_export_takes_nobodys_place_and_says_what_it_could_not_get() {
           or export what comes after it: --from 8
           or what comes before it: --to 4
     ");
-    let (mut edited, head) = story();
+    let (mut edited, head) = sample_log();
     edited[6].detail.push('!');
     let ran = run(&node(edited, head, None), &export).await;
     assert!(ran.exit == Exit::CheckFailed && ran.err.contains("entry 7 is edited"), "{ran:?}");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "only the first");
 
     let facts = TerminalInfo { stderr_terminal: true, ..TerminalInfo::default() };
-    let ran = run_on(&whole(), &export, facts, "").await;
+    let ran = run_on(&intact_cluster(), &export, facts, "").await;
     assert_eq!(ran.err, "entry 5 of 1 to 14\nentry 10 of 1 to 14\nentry 14 of 1 to 14\n");
 }
 
-async fn verify(path: &Path) -> Ran {
-    alone(&format!("cryptorun audit verify {}", path.display())).await
+async fn verify(path: &Path) -> CliOutput {
+    run_offline(&format!("cryptorun audit verify {}", path.display())).await
 }
 
 /// Returns whether an export verifies to its end.
-fn holds(bytes: &[u8]) -> bool {
-    let Ok(mut reader) = Reader::new(bytes, Path::new("a")) else { return false };
+fn is_valid_export(bytes: &[u8]) -> bool {
+    let Ok(mut reader) = ExportReader::new(bytes, Path::new("a")) else { return false };
     loop {
-        match reader.entry() {
+        match reader.next_entry() {
             Ok(Some(_)) => {}
             Ok(None) => return true,
             Err(_) => return false,
@@ -379,7 +381,7 @@ fn holds(bytes: &[u8]) -> bool {
 }
 
 #[tokio::test]
-async fn no_changed_byte_and_no_missing_line_of_an_export_goes_unnoticed() {
+async fn verify_detects_every_changed_byte_and_missing_line() {
     let (folder, path, _) = exported("").await;
     let good = std::fs::read(&path).unwrap();
     let bad = folder.path().join("bad.audit");
@@ -392,22 +394,22 @@ async fn no_changed_byte_and_no_missing_line_of_an_export_goes_unnoticed() {
     for at in 0..good.len() {
         let mut bytes = good.clone();
         bytes[at] ^= 1;
-        assert!(!holds(&bytes), "byte {at}");
-        assert!(!holds(&good[..at]), "cut to {at}");
+        assert!(!is_valid_export(&bytes), "byte {at}");
+        assert!(!is_valid_export(&good[..at]), "cut to {at}");
     }
     let lines: Vec<&[u8]> = good.split_inclusive(|byte| *byte == b'\n').collect();
     for n in 0..lines.len() {
         let mut other = lines.clone();
         other.remove(n);
-        assert!(!holds(&other.concat()), "without line {n}");
+        assert!(!is_valid_export(&other.concat()), "without line {n}");
         other.insert(n, lines[n]);
         other.insert(n, lines[n]);
-        assert!(!holds(&other.concat()), "line {n} twice");
+        assert!(!is_valid_export(&other.concat()), "line {n} twice");
         let mut other = lines.clone();
         other.swap(n, (n + 1) % lines.len());
-        assert!(!holds(&other.concat()), "line {n} in another place");
+        assert!(!is_valid_export(&other.concat()), "line {n} in another place");
     }
-    assert!(holds(&good) && !holds(&[&good[..], b"\n"].concat()), "more");
+    assert!(is_valid_export(&good) && !is_valid_export(&[&good[..], b"\n"].concat()), "more");
 
     let edit = |from: &str, to: &str| {
         let text = String::from_utf8(good.clone()).unwrap();
@@ -446,7 +448,7 @@ async fn no_changed_byte_and_no_missing_line_of_an_export_goes_unnoticed() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_not_called_damaged() {
+async fn unreadable_export_is_not_reported_as_damaged() {
     let (folder, path, _) = exported("").await;
     let later = std::fs::read_to_string(&path).unwrap().replacen("\"format\":1", "\"format\":9", 1);
     let other = folder.path().join("later.audit");
@@ -461,7 +463,8 @@ async fn what_cannot_be_read_is_not_called_damaged() {
     std::fs::write(&other, "candles\n").unwrap();
     let ran = verify(&other).await;
     assert!(ran.exit == Exit::CheckFailed && ran.out.contains("IS DAMAGED at line 1"), "{ran:?}");
-    let told = alone(&format!("cryptorun audit report P-3 --file {}", other.display())).await;
-    assert_eq!((told.exit, told.out.as_str()), (Exit::CheckFailed, ""), "{told:?}");
-    assert!(told.err.contains("is damaged: at line 1 expected"), "{told:?}");
+    let report =
+        run_offline(&format!("cryptorun audit report P-3 --file {}", other.display())).await;
+    assert_eq!((report.exit, report.out.as_str()), (Exit::CheckFailed, ""), "{report:?}");
+    assert!(report.err.contains("is damaged: at line 1 expected"), "{report:?}");
 }

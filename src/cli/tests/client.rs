@@ -1,35 +1,35 @@
 //! Tests of the client against endpoints that redirect, are down, refuse, or lose the response.
 
-use super::fixtures::{problem, promotion, shown, status};
-use super::world::{Cluster, Node, run};
+use super::fixtures::{problem, promotion, promotion_status, status};
+use super::world::{MockCluster, Node, run};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cryptorun_core::model::command::{Answer, Outcome};
+use cryptorun_core::model::command::{CommandResult, Outcome};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::Accepted;
 use cryptorun_view::exit::Exit;
 use std::sync::{Arc, Mutex};
 
-const ASK: &str = "cryptorun replication failover --tier warm --promote us-west \
+const FAILOVER_COMMAND: &str = "cryptorun replication failover --tier warm --promote us-west \
                    --demote us-east --dry-run=false --reason test";
 
-fn answers() -> Router {
+fn status_router() -> Router {
     Router::new().route("/v1/status", get(async || Json(status())))
 }
 
-fn no(status: u16, kind: &str, detail: &str) -> Response {
+fn problem_response(status: u16, kind: &str, detail: &str) -> Response {
     let code = StatusCode::from_u16(status).unwrap();
     (code, Json(problem(status, kind, detail))).into_response()
 }
 
 /// The mock cluster's idempotency keys and their outcomes, in order of arrival.
-type Log = Arc<Mutex<Vec<(String, Answer)>>>;
+type Log = Arc<Mutex<Vec<(String, CommandResult)>>>;
 
 /// Returns a router that responds to promotion requests with `answer`, and records each idempotency key once.
-fn opens(log: Log, answer: Answer) -> Router {
+fn promotion_router(log: Log, answer: CommandResult) -> Router {
     let outcome = answer.clone();
     let open = async move |State(log): State<Log>, headers: HeaderMap| {
         let key = headers["idempotency-key"].to_str().unwrap().to_owned();
@@ -41,7 +41,7 @@ fn opens(log: Log, answer: Answer) -> Router {
             Ok(outcome) => {
                 (StatusCode::ACCEPTED, Json(Accepted { index: 7, outcome })).into_response()
             }
-            Err(refusal) => no(409, refusal.kind(), &refusal.to_string()),
+            Err(refusal) => problem_response(409, refusal.kind(), &refusal.to_string()),
         }
     };
     let known = async |State(log): State<Log>,
@@ -50,32 +50,34 @@ fn opens(log: Log, answer: Answer) -> Router {
             Some((_, answer)) => {
                 Json(serde_json::json!({"index": 7, "answer": answer})).into_response()
             }
-            None => no(404, "not_found", "no such request"),
+            None => problem_response(404, "not_found", "no such request"),
         }
     };
     Router::new()
         .route("/v1/promotions", post(open))
-        .route("/v1/promotions/P-3", get(async || Json(shown(promotion()))))
+        .route("/v1/promotions/P-3", get(async || Json(promotion_status(promotion()))))
         .route("/v1/requests/{key}", get(known))
         .with_state(log)
 }
 
-fn opened() -> Answer {
+fn opened_outcome() -> CommandResult {
     Ok(Outcome::Promotion { id: PromotionId(3), people_missing: 1 })
 }
 
 #[tokio::test]
-async fn endpoints_are_tried_in_order_and_each_says_why_not() {
-    let cluster = Cluster::default()
+async fn endpoints_are_tried_in_order_and_each_failure_is_listed() {
+    let cluster = MockCluster::default()
         .node("a:1", Node::Down)
-        .node("b:1", Node::Up(answers()))
-        .node("c:1", Node::Up(answers()));
+        .node("b:1", Node::Up(status_router()))
+        .node("c:1", Node::Up(status_router()));
     assert_eq!(run(&cluster, "cryptorun replication status").await.exit, Exit::Done);
     assert_eq!(cluster.sent().len(), 2, "{:?}", cluster.sent());
 
-    let busy = Router::new()
-        .route("/v1/status", get(async || no(503, "no_leader", "no leader is known to this node")));
-    let gone = Cluster::default().node("a:1", Node::Down).node("b:1", Node::Up(busy));
+    let busy = Router::new().route(
+        "/v1/status",
+        get(async || problem_response(503, "no_leader", "no leader is known to this node")),
+    );
+    let gone = MockCluster::default().node("a:1", Node::Down).node("b:1", Node::Up(busy));
     let ran = run(&gone, "cryptorun replication status").await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unreachable, ""));
     assert_eq!(
@@ -87,8 +89,9 @@ async fn endpoints_are_tried_in_order_and_each_says_why_not() {
 }
 
 #[tokio::test]
-async fn local_asks_the_first_endpoint_alone() {
-    let cluster = Cluster::default().node("a:1", Node::Down).node("b:1", Node::Up(answers()));
+async fn local_queries_only_the_first_endpoint() {
+    let cluster =
+        MockCluster::default().node("a:1", Node::Down).node("b:1", Node::Up(status_router()));
     let ran = run(&cluster, "cryptorun replication status --local").await;
     assert_eq!(ran.exit, Exit::Unreachable);
     assert_eq!(cluster.sent(), ["a:1 GET /v1/status?consistency=stale"]);
@@ -102,10 +105,11 @@ async fn a_redirect_leads_to_the_leader() {
     };
     let follower = Router::new()
         .route("/v1/promotions", post(elsewhere))
-        .route("/v1/promotions/P-3", get(async || Json(shown(promotion()))));
+        .route("/v1/promotions/P-3", get(async || Json(promotion_status(promotion()))));
     let log = Log::default();
-    let cluster = Cluster::of(follower).hidden("l:9", Node::Up(opens(log.clone(), opened())));
-    let ran = run(&cluster, ASK).await;
+    let cluster = MockCluster::of(follower)
+        .unlisted_node("l:9", Node::Up(promotion_router(log.clone(), opened_outcome())));
+    let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
     let sent = cluster.sent();
     let posts: Vec<_> = sent.iter().filter(|it| it.contains(" POST ")).collect();
@@ -114,7 +118,7 @@ async fn a_redirect_leads_to_the_leader() {
 }
 
 #[tokio::test]
-async fn nodes_that_point_at_each_other_are_left_alone() {
+async fn redirect_loop_is_abandoned() {
     let to = |host: &str| {
         let location = format!("https://{host}/v1/status");
         Router::new().route(
@@ -122,17 +126,18 @@ async fn nodes_that_point_at_each_other_are_left_alone() {
             get(async move || (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)])),
         )
     };
-    let cluster = Cluster::of(to("b:1")).hidden("b:1", Node::Up(to("a:1")));
+    let cluster = MockCluster::of(to("b:1")).unlisted_node("b:1", Node::Up(to("a:1")));
     let ran = run(&cluster, "cryptorun replication status").await;
     assert_eq!(ran.exit, Exit::Unreachable);
     assert!(ran.err.contains("redirected more than 3 times"), "{}", ran.err);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_learnt_by_its_key() {
+async fn lost_response_is_recovered_by_idempotency_key() {
     let log = Log::default();
-    let cluster = Cluster::default().node("a:1", Node::Mute(opens(log.clone(), opened())));
-    let ran = run(&cluster, ASK).await;
+    let cluster = MockCluster::default()
+        .node("a:1", Node::LosesResponses(promotion_router(log.clone(), opened_outcome())));
+    let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
     assert!(ran.out.contains("P-3 waits for 1 more person"), "{}", ran.out);
     assert_eq!(cluster.sent().iter().filter(|line| line.contains("POST")).count(), 1);
@@ -143,8 +148,9 @@ async fn a_lost_refusal_is_still_a_refusal() {
     let refusal =
         cryptorun_core::model::refusal::Refusal::AlreadyAsked { promotion: PromotionId(2) };
     let log = Log::default();
-    let cluster = Cluster::default().node("a:1", Node::Mute(opens(log, Err(refusal))));
-    let ran = run(&cluster, ASK).await;
+    let cluster = MockCluster::default()
+        .node("a:1", Node::LosesResponses(promotion_router(log, Err(refusal))));
+    let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(
         (ran.exit, ran.err.as_str()),
         (Exit::Refused, "refused: P-2 asks for the same already\n")
@@ -152,23 +158,25 @@ async fn a_lost_refusal_is_still_a_refusal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_cluster_never_saw_is_sent_again_under_its_key() {
-    let black_hole = Router::new().fallback(async || no(503, "no_leader", "no leader"));
+async fn unreceived_request_is_resent_with_the_same_key() {
+    let black_hole =
+        Router::new().fallback(async || problem_response(503, "no_leader", "no leader"));
     let log = Log::default();
-    let cluster = Cluster::default()
-        .node("a:1", Node::Mute(black_hole))
-        .node("b:1", Node::Up(opens(log.clone(), opened())));
-    let ran = run(&cluster, ASK).await;
+    let cluster = MockCluster::default()
+        .node("a:1", Node::LosesResponses(black_hole))
+        .node("b:1", Node::Up(promotion_router(log.clone(), opened_outcome())));
+    let ran = run(&cluster, FAILOVER_COMMAND).await;
     assert_eq!(ran.exit, Exit::Pending, "{ran:?}");
     let log = log.lock().unwrap();
     assert_eq!(log.len(), 1, "one key, one request");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outcome_nobody_can_tell_is_unknown_and_names_its_key() {
-    let black_hole = Router::new().fallback(async || no(503, "no_leader", "no leader"));
-    let cluster = Cluster::default().node("a:1", Node::Mute(black_hole));
-    let ran = run(&cluster, &format!("{ASK} --request my-key")).await;
+async fn unknown_outcome_is_reported_with_its_idempotency_key() {
+    let black_hole =
+        Router::new().fallback(async || problem_response(503, "no_leader", "no leader"));
+    let cluster = MockCluster::default().node("a:1", Node::LosesResponses(black_hole));
+    let ran = run(&cluster, &format!("{FAILOVER_COMMAND} --request my-key")).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unknown, ""));
     assert_eq!(
         ran.err,
@@ -180,16 +188,18 @@ async fn an_outcome_nobody_can_tell_is_unknown_and_names_its_key() {
 }
 
 #[tokio::test]
-async fn refusals_keep_their_words_and_their_codes() {
+async fn refusals_keep_their_message_and_map_to_exit_codes() {
     for (status, kind, exit, word) in [
         (409, "not_the_holder", Exit::Refused, "refused"),
         (403, "not_allowed", Exit::Refused, "refused"),
         (400, "unknown_region", Exit::Usage, "error"),
         (404, "no_scope", Exit::Usage, "error"),
     ] {
-        let says = Router::new()
-            .route("/v1/promotions", post(async move || no(status, kind, "so and so")));
-        let ran = run(&Cluster::of(says), ASK).await;
+        let router = Router::new().route(
+            "/v1/promotions",
+            post(async move || problem_response(status, kind, "so and so")),
+        );
+        let ran = run(&MockCluster::of(router), FAILOVER_COMMAND).await;
         assert_eq!((ran.exit, ran.err), (exit, format!("{word}: so and so\n")), "{kind}");
     }
 }

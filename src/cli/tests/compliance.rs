@@ -2,26 +2,26 @@
 
 use super::fixtures;
 use super::rendering::sessions;
-use super::world::{Cluster, run};
+use super::world::{MockCluster, run};
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::wire::SessionStatus;
 use cryptorun_view::exit::Exit;
 
-fn says(sessions: Vec<SessionStatus>) -> Cluster {
+fn cluster_with_sessions(sessions: Vec<SessionStatus>) -> MockCluster {
     let router = Router::new()
         .route("/v1/status", get(async || Json(fixtures::status())))
         .route("/v1/sessions", get(async move || Json(sessions)));
-    Cluster::of(router)
+    MockCluster::of(router)
 }
 
 #[tokio::test]
-async fn a_copy_outside_its_residency_is_named_whoever_keeps_it() {
+async fn copy_outside_its_residency_is_reported() {
     let line = "cryptorun compliance residency";
     let words = |out: &str| -> Vec<String> {
         out.lines().skip(1).map(|it| it.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     };
-    let away = run(&says(sessions()), line).await;
+    let away = run(&cluster_with_sessions(sessions()), line).await;
     assert_eq!(
         (away.exit, words(&away.out)),
         (Exit::Done, vec!["warm/eu eu-west-1 eu-west-1 – ok".to_owned()])
@@ -29,7 +29,7 @@ async fn a_copy_outside_its_residency_is_named_whoever_keeps_it() {
 
     let mut sessions = sessions();
     sessions[1].scopes.push("warm/eu".parse().unwrap());
-    let found = run(&says(sessions), line).await;
+    let found = run(&cluster_with_sessions(sessions), line).await;
     assert_eq!(found.exit, Exit::CheckFailed);
     assert!(
         words(&found.out).contains(&"warm/eu eu-west-1 us-west-2 w2 NOT ALLOWED".to_owned()),

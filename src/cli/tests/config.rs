@@ -1,7 +1,7 @@
 //! Tests of `config diff`, `config apply` and `config explain`.
 
 use super::fixtures;
-use super::world::{Cluster, run};
+use super::world::{MockCluster, run};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
@@ -13,7 +13,7 @@ use cryptorun_view::exit::Exit;
 
 /// Returns a cluster with the fixture configuration modified by `change`, and a file that reads as the unmodified
 /// fixture.
-fn cluster(change: impl FnOnce(&mut ClusterConfig)) -> (Cluster, tempfile::TempDir, String) {
+fn cluster(change: impl FnOnce(&mut ClusterConfig)) -> (MockCluster, tempfile::TempDir, String) {
     let mut config = fixtures::config();
     change(&mut config);
     let config = get(async move || Json(config));
@@ -26,11 +26,11 @@ fn cluster(change: impl FnOnce(&mut ClusterConfig)) -> (Cluster, tempfile::TempD
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("cluster.yaml");
     std::fs::write(&file, "name: demo\n").unwrap();
-    (Cluster::of(router), folder, file.display().to_string())
+    (MockCluster::of(router), folder, file.display().to_string())
 }
 
 #[tokio::test]
-async fn a_file_is_compared_tried_and_asked_for() {
+async fn file_is_diffed_dry_run_and_submitted() {
     let (same, _folder, file) = cluster(|_| {});
     let ran = run(&same, &format!("cryptorun config diff {file}")).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Done, "no difference\n"));
@@ -54,7 +54,7 @@ async fn a_file_is_compared_tried_and_asked_for() {
 }
 
 #[tokio::test]
-async fn what_cannot_change_is_refused_with_what_to_do() {
+async fn change_of_fixed_setting_is_refused_with_a_hint() {
     let (moved, _folder, file) = cluster(|config| config.name = "other".to_owned());
     let ran = run(&moved, &format!("cryptorun config apply {file}")).await;
     assert_eq!(ran.exit, Exit::Usage);
@@ -63,7 +63,7 @@ async fn what_cannot_change_is_refused_with_what_to_do() {
 }
 
 #[tokio::test]
-async fn the_timeline_names_an_unknown_scope_and_those_there_are() {
+async fn explain_shows_timeline_or_lists_known_scopes() {
     let scoped = |config: &mut ClusterConfig| {
         config.scopes.insert(fixtures::warm(), fixtures::policy());
     };

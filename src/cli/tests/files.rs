@@ -1,7 +1,7 @@
 //! Tests of settings files, audit chain verification and shell completions.
 
 use super::fixtures::at;
-use super::world::{Cluster, run};
+use super::world::{MockCluster, run};
 use axum::extract::Query;
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -30,25 +30,25 @@ fn folder() -> (tempfile::TempDir, String, String) {
 #[tokio::test]
 async fn config_check_names_every_problem_of_every_file() {
     let (folder, good, bad) = folder();
-    let nobody = Cluster::default();
-    let ran = run(&nobody, &format!("cryptorun config check {good} {bad}")).await;
+    let no_cluster = MockCluster::default();
+    let ran = run(&no_cluster, &format!("cryptorun config check {good} {bad}")).await;
     assert_eq!(ran.exit, Exit::CheckFailed);
     assert!(ran.out.contains("good.yaml: ok, demo\n"), "{}", ran.out);
     assert!(ran.out.contains("2 problems") && ran.out.contains("nam"), "{}", ran.out);
 
-    let json = run(&nobody, &format!("cryptorun config check {bad} -o json")).await;
+    let json = run(&no_cluster, &format!("cryptorun config check {bad} -o json")).await;
     let read: serde_json::Value = serde_json::from_str(&json.out).unwrap();
     assert_eq!(read[0]["ok"], false);
     assert_eq!(read[0]["problems"].as_array().unwrap().len(), 2);
 
     let missing = folder.path().join("missing.yaml");
-    let ran = run(&nobody, &format!("cryptorun config check {}", missing.display())).await;
+    let ran = run(&no_cluster, &format!("cryptorun config check {}", missing.display())).await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.out.contains("cannot read settings"), "{}", ran.out);
 }
 
 #[tokio::test]
-async fn init_sends_what_the_file_says_and_nothing_that_is_wrong() {
+async fn init_sends_only_a_valid_configuration() {
     let (_folder, good, bad) = folder();
     let got = Arc::new(Mutex::new(Vec::new()));
     let log = got.clone();
@@ -56,7 +56,7 @@ async fn init_sends_what_the_file_says_and_nothing_that_is_wrong() {
         log.lock().unwrap().push((request.expect, request.config.name));
         Json(Accepted { index: 2, outcome: Outcome::Done })
     };
-    let cluster = Cluster::of(Router::new().route("/v1/cluster/init", post(init)));
+    let cluster = MockCluster::of(Router::new().route("/v1/cluster/init", post(init)));
     let ran = run(&cluster, &format!("cryptorun cluster init --expect 3 --config {bad}")).await;
     assert_eq!((ran.exit, got.lock().unwrap().len()), (Exit::Usage, 0));
     let ran = run(&cluster, &format!("cryptorun cluster init --expect 3 --config {good}")).await;
@@ -85,7 +85,7 @@ fn chain(count: u64) -> (Vec<AuditEntry>, AuditHead) {
 }
 
 /// Returns a mock node that always reports an intact chain and, like an old release, ignores search filters.
-fn node(entries: Vec<AuditEntry>, head: AuditHead) -> Cluster {
+fn node(entries: Vec<AuditEntry>, head: AuditHead) -> MockCluster {
     let end = head.end;
     let verdict = AuditVerdict { checked: end.seq, start: Position::START, end, broken_at: None };
     let page = async move |Query(query): Query<BTreeMap<String, String>>| {
@@ -96,7 +96,7 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead) -> Cluster {
         let some = entries.iter().filter(|e| e.seq >= from).take(limit).cloned().collect();
         Json(AuditPage { entries: some, start: Position::START, end, through: None })
     };
-    Cluster::of(
+    MockCluster::of(
         Router::new()
             .route("/v1/audit", get(page))
             .route("/v1/audit/verify", get(async move || Json(verdict))),
@@ -104,7 +104,7 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead) -> Cluster {
 }
 
 #[tokio::test]
-async fn an_edited_entry_is_found_even_if_the_node_does_not_say_so() {
+async fn edited_entry_is_detected_although_node_reports_ok() {
     let (entries, head) = chain(1500);
     let whole = run(&node(entries.clone(), head.clone()), "cryptorun audit verify").await;
     assert_eq!(whole.exit, Exit::Done, "{whole:?}");
@@ -122,7 +122,7 @@ async fn an_edited_entry_is_found_even_if_the_node_does_not_say_so() {
 }
 
 #[tokio::test]
-async fn audit_list_finds_what_is_about_one_thing() {
+async fn audit_list_filters_by_subject() {
     let (entries, head) = chain(1500);
     let cluster = node(entries, head);
     let line = "cryptorun audit list --subject P-3 --limit 2 -o json";
@@ -139,7 +139,7 @@ async fn audit_list_finds_what_is_about_one_thing() {
 
 #[tokio::test]
 async fn completions_cover_the_whole_program() {
-    let ran = run(&Cluster::default(), "cryptorun completions bash").await;
+    let ran = run(&MockCluster::default(), "cryptorun completions bash").await;
     assert_eq!(ran.exit, Exit::Done);
     assert!(ran.out.contains("cryptorun__subcmd__node") || ran.out.contains("cryptorun__node"));
     assert!(ran.out.contains("switchover"));

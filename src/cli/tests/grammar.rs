@@ -2,13 +2,13 @@
 
 use super::world::Program;
 use clap::{CommandFactory, Parser};
-use cryptorun_view::args::Window;
+use cryptorun_view::args::TimeWindow;
 
 fn parses(line: &str) -> bool {
     Program::try_parse_from(line.split_whitespace()).is_ok()
 }
 
-fn wrong(line: &str) -> (i32, String) {
+fn parse_error(line: &str) -> (i32, String) {
     let error = Program::try_parse_from(line.split_whitespace()).unwrap_err();
     (error.exit_code(), error.to_string())
 }
@@ -19,7 +19,7 @@ fn the_grammar_is_consistent() {
 }
 
 #[test]
-fn the_lines_that_were_asked_for_parse_letter_for_letter() {
+fn required_command_lines_parse_verbatim() {
     for line in [
         "cryptorun replication status --tier warm --region us-east-1",
         "cryptorun replication simulate --from eu-central --to us-east --tier warm --window \
@@ -32,7 +32,7 @@ fn the_lines_that_were_asked_for_parse_letter_for_letter() {
 }
 
 #[test]
-fn every_verb_has_its_spelling() {
+fn example_command_lines_parse() {
     for line in [
         "cryptorun replication switchover --tier warm --to us-west-2 --plan 4c1e --execute",
         "cryptorun replication failover --tier warm --to us-west-2 --kind emergency --dry-run",
@@ -86,8 +86,8 @@ fn every_verb_has_its_spelling() {
 }
 
 #[test]
-fn mistakes_are_usage_errors_that_say_what_is_right() {
-    for (line, says) in [
+fn invalid_arguments_are_usage_errors_with_guidance() {
+    for (line, expected) in [
         ("cryptorun replication status --tier tepid", "known: hot, warm, cold"),
         (
             "cryptorun replication simulate --tier warm --from a --to b --window yesterday",
@@ -104,15 +104,15 @@ fn mistakes_are_usage_errors_that_say_what_is_right() {
         ("cryptorun audit prove 3 --file a --head 1a2b", "is not a hash of 64 hex digits"),
         ("cryptorun audit export --from 0 --out a", "0 is not in 1.."),
     ] {
-        let (code, text) = wrong(line);
-        assert!(code == 2 && text.contains(says), "{line}: {code} {text}");
+        let (code, text) = parse_error(line);
+        assert!(code == 2 && text.contains(expected), "{line}: {code} {text}");
     }
 }
 
 #[test]
 fn a_window_ends_after_it_starts() {
-    let window: Window = "2025-01-01T00:00:00Z/2025-01-01T06:00:00Z".parse().unwrap();
+    let window: TimeWindow = "2025-01-01T00:00:00Z/2025-01-01T06:00:00Z".parse().unwrap();
     assert_eq!(window.end.since(window.start).0, 6 * 3_600_000);
-    let backwards = "2025-01-01T06:00:00Z/2025-01-01T00:00:00Z".parse::<Window>();
+    let backwards = "2025-01-01T06:00:00Z/2025-01-01T00:00:00Z".parse::<TimeWindow>();
     assert!(backwards.unwrap_err().contains("which is not after"));
 }

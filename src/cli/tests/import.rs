@@ -1,7 +1,7 @@
 //! Tests of `cold import`.
 
 use super::rendering::sessions;
-use super::world::{Cluster, Node, run};
+use super::world::{MockCluster, Node, run};
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex};
 
 /// Returns a cluster that first names the former holder `w1` and then the current holder `w2`, and the list of trade
 /// groups that `w2` receives.
-fn cluster() -> (Cluster, Arc<Mutex<Vec<Group>>>) {
-    let came: Arc<Mutex<Vec<Group>>> = Arc::default();
+fn cluster() -> (MockCluster, Arc<Mutex<Vec<Group>>>) {
+    let received: Arc<Mutex<Vec<Group>>> = Arc::default();
     let holders = Arc::new(Mutex::new(vec!["w2", "w1"]));
     let listed = async move || {
         let mut holders = holders.lock().unwrap();
@@ -33,23 +33,23 @@ fn cluster() -> (Cluster, Arc<Mutex<Vec<Group>>>) {
         let detail = "somebody else writes now".to_owned();
         (StatusCode::CONFLICT, Json(Problem { kind, detail, status: 409, ..Problem::default() }))
     };
-    let list = came.clone();
+    let list = received.clone();
     let writer = async move |body: Bytes| {
         let groups = decode(&body).unwrap();
-        let told = groups.iter().map(|group| ImportedRows {
+        let counts = groups.iter().map(|group| ImportedRows {
             source: group.source(),
             new: group.trades.len() as u64 - 1,
             known: 1,
             ..ImportedRows::default()
         });
-        let told = Json(told.collect::<Vec<_>>());
+        let counts = Json(counts.collect::<Vec<_>>());
         list.lock().unwrap().extend(groups);
-        told
+        counts
     };
     let path = "/v1/cold/import";
-    let cluster = Cluster::of(Router::new().route("/v1/sessions", get(listed)))
-        .hidden("w1:7410", Node::Up(Router::new().route(path, post(former))))
-        .hidden(
+    let cluster = MockCluster::of(Router::new().route("/v1/sessions", get(listed)))
+        .unlisted_node("w1:7410", Node::Up(Router::new().route(path, post(former))))
+        .unlisted_node(
             "w2:7410",
             Node::Up(
                 Router::new()
@@ -57,15 +57,15 @@ fn cluster() -> (Cluster, Arc<Mutex<Vec<Group>>>) {
                     .route("/v1/cold/imports/finish", post(async || r#"{"done":true}"#)),
             ),
         );
-    (cluster, came)
+    (cluster, received)
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_import_follows_the_writer_and_a_file_that_is_not_understood_changes_nothing() {
+async fn import_follows_the_holder_and_unreadable_file_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("XBTUSD.csv");
     let line = format!("cryptorun cold import {} --source kraken", file.display());
-    let (cluster, came) = cluster();
+    let (cluster, received) = cluster();
     std::fs::write(&file, "1767323045,45281.1,0.005\n1767323046,x,1\n").unwrap();
     let ran = run(&cluster, &line).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
@@ -74,7 +74,7 @@ async fn an_import_follows_the_writer_and_a_file_that_is_not_understood_changes_
 
     let ran = run(&cluster, &format!("{line} --skip-unreadable")).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
-    assert_eq!(came.lock().unwrap().len(), 1);
+    assert_eq!(received.lock().unwrap().len(), 1);
 
     std::fs::write(&file, "1767323045,45281.1,0.005\n1767323046.5,45282,1\n").unwrap();
     let ran = run(&cluster, &format!("{line} --dry-run")).await;
@@ -95,7 +95,7 @@ async fn an_import_follows_the_writer_and_a_file_that_is_not_understood_changes_
 }
 
 #[tokio::test(start_paused = true)]
-async fn skipping_rows_hides_no_refusal_of_a_file_and_restarting_ids_are_found_before_sending() {
+async fn skip_unreadable_still_rejects_bad_files_and_reused_ids() {
     let (folder, (cluster, _)) = (tempfile::tempdir().unwrap(), cluster());
     let write = |name: &str, text: &str| {
         std::fs::write(folder.path().join(name), text).unwrap();
@@ -129,7 +129,7 @@ async fn import_archive(
     members: &[(&str, bool)],
     options: &str,
 ) -> Result<Vec<String>, String> {
-    let (folder, (cluster, came)) = (tempfile::tempdir().unwrap(), cluster());
+    let (folder, (cluster, received)) = (tempfile::tempdir().unwrap(), cluster());
     let path = folder.path().join(name);
     let mut archive = zip::ZipWriter::new(std::fs::File::create(&path).unwrap());
     for (member, has_trade) in members {
@@ -142,7 +142,7 @@ async fn import_archive(
     }
     archive.finish().unwrap();
     let ran = run(&cluster, &format!("cryptorun cold import {} {options}", path.display())).await;
-    let sources: Vec<String> = came.lock().unwrap().iter().map(Group::source).collect();
+    let sources: Vec<String> = received.lock().unwrap().iter().map(Group::source).collect();
     if ran.exit == Exit::Done {
         return Ok(sources);
     }
@@ -151,7 +151,7 @@ async fn import_archive(
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_of_an_archive_are_filed_only_under_their_own_pairs() {
+async fn archive_members_are_imported_only_under_their_own_pairs() {
     let members = [
         ("q/XBTUSD.csv", true),
         ("q/XBTEUR.csv", false),
@@ -175,7 +175,7 @@ async fn members_of_an_archive_are_filed_only_under_their_own_pairs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_names_of_an_archive_and_its_folders_can_contradict_the_source() {
+async fn archive_or_folder_name_contradicting_the_source_is_rejected() {
     for (archive, member) in [("ETHUSD.zip", "2024.csv"), ("all.zip", "ETH-USD/2024.csv")] {
         let import = async |source| import_archive(archive, &[(member, true)], source).await;
         assert_eq!(import("--source x:ETH/USD").await.unwrap(), ["x:ETH/USD"]);

@@ -2,7 +2,7 @@
 
 use super::fixtures;
 use super::rendering::{regions, sessions};
-use super::world::{Cluster, Node, run};
+use super::world::{MockCluster, Node, run};
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::routing::get;
@@ -27,7 +27,7 @@ const READS: [(&str, &str); 10] = [
 
 /// Builds a two-region cluster. us-east-1 has the first endpoint and the worker `w1`, which holds both scopes unless
 /// `is_vacant` is set.
-fn cluster(east: &Node, is_vacant: bool, has_quorum: bool) -> Cluster {
+fn cluster(east: &Node, is_vacant: bool, has_quorum: bool) -> MockCluster {
     let mut listed = sessions();
     let mut cold = listed[0].holds[0].clone();
     cold.scope = "cold/global".parse().unwrap();
@@ -44,25 +44,25 @@ fn cluster(east: &Node, is_vacant: bool, has_quorum: bool) -> Cluster {
         .route("/v1/sessions", get(sessions))
         .route("/v1/regions", get(async || Json(regions())))
         .route("/v1/status", get(async || Json(fixtures::status())));
-    Cluster::default()
+    MockCluster::default()
         .node("east:1", east.clone())
         .node("west:1", Node::Up(node))
-        .hidden("w1:7410", east.clone())
-        .hidden("w2:7410", Node::Up(Router::new().fallback(async || "[]")))
+        .unlisted_node("w1:7410", east.clone())
+        .unlisted_node("w2:7410", Node::Up(Router::new().fallback(async || "[]")))
 }
 
-fn asked(cluster: &Cluster, worker: &str, route: &str) -> bool {
+fn was_requested(cluster: &MockCluster, worker: &str, route: &str) -> bool {
     cluster.sent().iter().any(|line| line.starts_with(&format!("{worker}:7410 GET {route}")))
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_read_uses_another_region_and_says_so() {
+async fn every_read_falls_back_to_another_region_and_warns() {
     for (east, has_quorum) in [(Node::Frozen, true), (Node::Down, true), (Node::Frozen, false)] {
         for (read, route) in READS {
             let (cluster, begun) = (cluster(&east, false, has_quorum), Instant::now());
             let ran = run(&cluster, &format!("cryptorun {read}")).await;
             assert!(
-                asked(&cluster, "w2", route) && !asked(&cluster, "w1", route),
+                was_requested(&cluster, "w2", route) && !was_requested(&cluster, "w1", route),
                 "{read}: {ran:?}"
             );
             let mut warnings = ran.err.lines().filter(|line| line.starts_with("warning: "));
@@ -85,12 +85,12 @@ async fn a_named_region_is_never_replaced() {
         let cluster = cluster(&Node::Frozen, false, true);
         let ran = run(&cluster, &format!("cryptorun {read} --region us-east-1")).await;
         assert_eq!(ran.exit, Exit::Unreachable, "{read}: {ran:?}");
-        assert!(!asked(&cluster, "w2", "/"), "{read}");
+        assert!(!was_requested(&cluster, "w2", "/"), "{read}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_check_does_not_pass_without_a_region() {
+async fn checks_fail_while_a_region_is_unavailable() {
     let cluster = cluster(&Node::Frozen, false, true);
     assert_eq!(run(&cluster, "cryptorun cold ls").await.exit, Exit::Done);
     for check in ["cold verify", "hot gaps"] {
@@ -105,9 +105,9 @@ async fn a_holder_that_is_slower_than_a_replica_is_still_preferred() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         "[]"
     };
-    let cluster =
-        cluster(&Node::Down, false, true).hidden("w1:7410", Node::Up(Router::new().fallback(slow)));
+    let cluster = cluster(&Node::Down, false, true)
+        .unlisted_node("w1:7410", Node::Up(Router::new().fallback(slow)));
     let ran = run(&cluster, "cryptorun cold imports").await;
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""));
-    assert!(asked(&cluster, "w1", "/v1/cold/imports"));
+    assert!(was_requested(&cluster, "w1", "/v1/cold/imports"));
 }

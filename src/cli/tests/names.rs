@@ -1,7 +1,7 @@
 //! Tests of name resolution: letter case, full names and typos.
 
-use super::fixtures::{config, promotion, shown, status, warm};
-use super::world::{Cluster, Node, run};
+use super::fixtures::{config, promotion, promotion_status, status, warm};
+use super::world::{MockCluster, Node, run};
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -13,42 +13,45 @@ use cryptorun_view::exit::Exit;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-fn cluster() -> Cluster {
-    Cluster::of(
+fn cluster() -> MockCluster {
+    MockCluster::of(
         Router::new()
             .route("/v1/status", get(async || Json(status())))
-            .route("/v1/promotions", get(async || Json(vec![shown(promotion())])))
-            .route("/v1/config", get(async || Json(with_ana())))
-            .route("/v1/audit", get(async || Json(nothing()))),
+            .route("/v1/promotions", get(async || Json(vec![promotion_status(promotion())])))
+            .route("/v1/config", get(async || Json(config_with_user_ana())))
+            .route("/v1/audit", get(async || Json(empty_audit_page()))),
     )
 }
 
-fn with_ana() -> ClusterConfig {
+fn config_with_user_ana() -> ClusterConfig {
     ClusterConfig { people: BTreeMap::from([("ana".into(), Default::default())]), ..config() }
 }
 
 /// Returns a page of an empty audit log.
-fn nothing() -> AuditPage {
+fn empty_audit_page() -> AuditPage {
     let end = AuditHead::default().end;
     AuditPage { entries: Vec::new(), start: end, end, through: Some(0) }
 }
 
 #[tokio::test]
-async fn a_scope_is_found_in_any_letter_case_and_by_its_whole_name() {
+async fn scope_resolves_in_any_case_and_by_full_name() {
     let cluster = cluster();
-    let told = run(&cluster, "cryptorun replication status --tier warm --group global").await;
-    assert!(told.out.contains("warm/global") && !told.out.contains("warm/eu"), "{told:?}");
+    let expected = run(&cluster, "cryptorun replication status --tier warm --group global").await;
+    assert!(
+        expected.out.contains("warm/global") && !expected.out.contains("warm/eu"),
+        "{expected:?}"
+    );
     for line in [
         "cryptorun replication status --tier warm/global",
         "cryptorun replication status --tier WARM --group Global",
         "cryptorun replication status --tier Warm/GLOBAL --group global",
     ] {
-        assert_eq!(run(&cluster, line).await, told, "{line}");
+        assert_eq!(run(&cluster, line).await, expected, "{line}");
     }
 }
 
 #[tokio::test]
-async fn a_scope_that_nobody_has_lists_those_there_are() {
+async fn unknown_scope_error_lists_known_scopes() {
     for line in [
         "cryptorun replication status --group golbal",
         "cryptorun replication status --tier cold",
@@ -64,7 +67,7 @@ async fn a_scope_that_nobody_has_lists_those_there_are() {
 }
 
 #[test]
-fn a_whole_name_leaves_no_doubt_about_the_group() {
+fn full_scope_name_determines_the_group() {
     assert!("warm/global".parse::<TierOrScope>().is_ok());
     assert!("tepid/global".parse::<TierOrScope>().is_err());
     assert_eq!(warm_group("warm/eu"), Ok("eu".to_owned()));
@@ -73,7 +76,7 @@ fn a_whole_name_leaves_no_doubt_about_the_group() {
 }
 
 #[tokio::test]
-async fn a_person_whom_nobody_knows_is_a_slip_and_not_somebody_who_did_nothing() {
+async fn unknown_user_is_a_usage_error() {
     let ran = run(&cluster(), "cryptorun audit who anna").await;
     assert_eq!(ran.exit, Exit::Usage, "{ran:?}");
     assert!(ran.err.starts_with("error: unknown identity 'anna'; known: "), "{}", ran.err);
@@ -84,9 +87,9 @@ async fn a_person_whom_nobody_knows_is_a_slip_and_not_somebody_who_did_nothing()
 }
 
 #[tokio::test]
-async fn a_symbol_is_asked_for_by_the_name_that_it_is_kept_under() {
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let log = asked.clone();
+async fn symbol_is_requested_by_its_canonical_name() {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let log = requests.clone();
     let candles = async move |Query(query): Query<BTreeMap<String, String>>| {
         log.lock().unwrap().push((query["symbol"].clone(), query["group"].clone()));
         Json(Candles {
@@ -101,12 +104,12 @@ async fn a_symbol_is_asked_for_by_the_name_that_it_is_kept_under() {
         })
     };
     let worker = Node::Up(Router::new().route("/v1/warm/candles", get(candles)));
-    let cluster = Cluster::of(Router::new()).hidden("w1:7410", worker);
+    let cluster = MockCluster::of(Router::new()).unlisted_node("w1:7410", worker);
     for symbol in ["btc/usd", "XBT/USD", "BTC-USD"] {
         let line =
             format!("cryptorun warm get --symbol {symbol} --group {} --worker w1:7410", warm());
         assert_eq!(run(&cluster, &line).await.exit, Exit::Done);
     }
     let name = ("BTC/USD".to_owned(), "global".to_owned());
-    assert_eq!(*asked.lock().unwrap(), vec![name; 3]);
+    assert_eq!(*requests.lock().unwrap(), vec![name; 3]);
 }

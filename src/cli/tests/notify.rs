@@ -1,7 +1,7 @@
 //! Tests of the output of `notify`, and of notifications in a promotion's history.
 
-use super::fixtures::{at, promotion, read_at, shown};
-use super::world::{Cluster, run};
+use super::fixtures::{at, promotion, promotion_status, read_at};
+use super::world::{MockCluster, run};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_core::machine::silence::Silence;
@@ -51,13 +51,13 @@ fn status() -> NotifyStatus {
 
 async fn list(status: NotifyStatus) -> String {
     let router = Router::new().route("/v1/notify", get(async move || Json(status)));
-    let ran = run(&Cluster::of(router), "cryptorun notify list").await;
+    let ran = run(&MockCluster::of(router), "cryptorun notify list").await;
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""));
     ran.out
 }
 
 #[tokio::test]
-async fn drivers_what_is_due_and_what_was_notified_stand_on_one_page() {
+async fn list_shows_drivers_due_notifications_and_deliveries() {
     assert_snapshot!(list(status()).await, @r"
     DRIVER  WAY      TO                   WHEN         LAST
     pager   webhook  pager.example        at once      2026-01-02T14:02:31Z delivered
@@ -69,12 +69,12 @@ async fn drivers_what_is_due_and_what_was_notified_stand_on_one_page() {
     2026-01-02T14:07:31Z  phone   P-3    asked  delivery failed: /usr/local/bin/page ended with 3: no modem
     2026-01-02T14:02:31Z  pager   P-3    asked  delivered on attempt 2
     ");
-    let nobody = NotifyStatus { drivers: Vec::new(), ..status() };
-    assert_snapshot!(list(nobody).await, @"no notifications are sent: `notify` in cluster.yaml names no driver");
+    let no_drivers = NotifyStatus { drivers: Vec::new(), ..status() };
+    assert_snapshot!(list(no_drivers).await, @"no notifications are sent: `notify` in cluster.yaml names no driver");
 }
 
 #[tokio::test]
-async fn a_try_says_how_each_did_and_fails_with_any() {
+async fn notify_test_reports_each_driver_and_fails_if_any_fails() {
     let tried = |driver: &str, failed: Option<&str>| DriverTried {
         delivered_by: Vec::new(),
         driver: driver.to_owned(),
@@ -85,7 +85,7 @@ async fn a_try_says_how_each_did_and_fails_with_any() {
     let answer =
         vec![tried("pager", None), tried("chat", Some("chat.example answered 403 Forbidden"))];
     let router = Router::new().route("/v1/notify/test", post(async move || Json(answer)));
-    let ran = run(&Cluster::of(router), "cryptorun notify test").await;
+    let ran = run(&MockCluster::of(router), "cryptorun notify test").await;
     assert_eq!(ran.exit, Exit::CheckFailed);
     assert_snapshot!(ran.out, @r"
     ✓ pager (webhook) delivered, 210 ms
@@ -94,15 +94,15 @@ async fn a_try_says_how_each_did_and_fails_with_any() {
 }
 
 #[tokio::test]
-async fn a_promotion_shows_who_was_notified_and_what_silence_does() {
-    let mut status = shown(promotion());
+async fn history_shows_notifications_and_the_no_response_policy() {
+    let mut status = promotion_status(promotion());
     status.rung =
         vec![receipt("pager", 900, 2, None), receipt("phone", 300_000, 4, Some("no modem"))];
     status.silence =
         Some(Silence { people: 1, after: Millis::mins(10), at: Some(at(600_900)), too_much: None });
     let path = "/v1/promotions/P-3";
     let router = Router::new().route(path, get(async move || Json(status)));
-    let ran = run(&Cluster::of(router), "cryptorun replication history P-3").await;
+    let ran = run(&MockCluster::of(router), "cryptorun replication history P-3").await;
     let lines: Vec<&str> = ran
         .out
         .lines()

@@ -1,7 +1,7 @@
 //! Tests of output handling: a full disk, a closed pipe, untrusted text and suggested commands.
 
-use super::fixtures::{decision, promotion, shown, status};
-use super::world::{Cluster, run, run_to};
+use super::fixtures::{decision, promotion, promotion_status, status};
+use super::world::{MockCluster, run, run_to};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
@@ -13,9 +13,9 @@ use cryptorun_view::terminal::TerminalInfo;
 use std::io::{Error, ErrorKind, Write};
 
 /// A writer whose every write fails with the given error.
-struct Full(ErrorKind);
+struct FailingWriter(ErrorKind);
 
-impl Write for Full {
+impl Write for FailingWriter {
     fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
         Err(Error::from(self.0))
     }
@@ -25,28 +25,28 @@ impl Write for Full {
     }
 }
 
-fn cluster() -> Cluster {
+fn cluster() -> MockCluster {
     let accepted = async || Json(Accepted { index: 9, outcome: Outcome::Done });
-    Cluster::of(
+    MockCluster::of(
         Router::new()
             .route("/v1/pauses", post(accepted))
             .route("/v1/promotions/P-3/cancel", post(accepted))
-            .route("/v1/promotions/P-3", get(async || Json(shown(promotion()))))
+            .route("/v1/promotions/P-3", get(async || Json(promotion_status(promotion()))))
             .route("/v1/status", get(async || Json(status()))),
     )
 }
 
-async fn run_into(why: ErrorKind, line: &str) -> (Exit, String) {
+async fn run_with_failing_stdout(error_kind: ErrorKind, line: &str) -> (Exit, String) {
     let client = cluster().client();
     let connect = move |_: &ClientArgs| Ok(client.clone());
-    run_to(&connect, line, TerminalInfo::default(), "", Box::new(Full(why))).await
+    run_to(&connect, line, TerminalInfo::default(), "", Box::new(FailingWriter(error_kind))).await
 }
 
-const PAUSE: &str = "cryptorun replication pause --tier warm --for 5m --reason x";
+const PAUSE_COMMAND: &str = "cryptorun replication pause --tier warm --for 5m --reason x";
 
 #[tokio::test]
-async fn what_was_done_reaches_stderr_where_the_disk_is_full() {
-    let (exit, err) = run_into(ErrorKind::StorageFull, PAUSE).await;
+async fn committed_change_is_reported_on_stderr_when_disk_is_full() {
+    let (exit, err) = run_with_failing_stdout(ErrorKind::StorageFull, PAUSE_COMMAND).await;
     assert_eq!(exit, Exit::CheckFailed);
     assert!(err.starts_with("cannot write the output"), "{err}");
     assert!(
@@ -56,28 +56,29 @@ async fn what_was_done_reaches_stderr_where_the_disk_is_full() {
 }
 
 #[tokio::test]
-async fn a_reader_that_went_away_makes_no_failure_of_what_was_done() {
-    let (exit, err) = run_into(ErrorKind::BrokenPipe, PAUSE).await;
+async fn closed_pipe_does_not_fail_a_committed_change() {
+    let (exit, err) = run_with_failing_stdout(ErrorKind::BrokenPipe, PAUSE_COMMAND).await;
     assert_eq!(exit, Exit::Done);
     assert!(err.contains("warm/global is paused"), "{err}");
 }
 
 #[tokio::test]
-async fn looking_fails_where_nothing_can_be_shown() {
-    let (exit, err) = run_into(ErrorKind::StorageFull, "cryptorun replication status").await;
+async fn read_command_fails_when_stdout_is_unwritable() {
+    let (exit, err) =
+        run_with_failing_stdout(ErrorKind::StorageFull, "cryptorun replication status").await;
     assert_eq!(exit, Exit::CheckFailed);
     assert!(err.starts_with("error: cannot write the output\n"), "{err}");
 }
 
 #[tokio::test]
-async fn a_reason_can_neither_move_the_cursor_nor_write_a_line_of_ours() {
+async fn control_characters_and_newlines_in_reasons_are_escaped() {
     let forged = "ok\u{1b}[2J\r\u{202e}\nP-3 done";
     let asked = Promotion { reason: Some(forged.to_owned()), ..promotion() };
-    let told = shown(asked.clone());
+    let response = promotion_status(asked.clone());
     let router = Router::new()
-        .route("/v1/promotions/P-3", get(async move || Json(told)))
-        .route("/v1/promotions", get(async move || Json(vec![shown(asked)])));
-    let cluster = Cluster::of(router);
+        .route("/v1/promotions/P-3", get(async move || Json(response)))
+        .route("/v1/promotions", get(async move || Json(vec![promotion_status(asked)])));
+    let cluster = MockCluster::of(router);
     for line in ["cryptorun replication history", "cryptorun replication history P-3"] {
         let ran = run(&cluster, line).await;
         assert!(ran.out.contains(r"ok\u{1b}[2J\r\u{202e}\nP-3 done"), "{}", ran.out);
@@ -90,7 +91,7 @@ async fn a_reason_can_neither_move_the_cursor_nor_write_a_line_of_ours() {
 }
 
 #[tokio::test]
-async fn a_line_to_paste_carries_the_settings_that_were_typed() {
+async fn suggested_command_includes_the_given_client_options() {
     let explained = async || {
         Json(Explanation {
             command: Some("cryptorun replication approve P-3".to_owned()),
@@ -98,7 +99,7 @@ async fn a_line_to_paste_carries_the_settings_that_were_typed() {
             ..super::fixtures::explanation()
         })
     };
-    let cluster = Cluster::of(Router::new().route("/v1/explain", get(explained)));
+    let cluster = MockCluster::of(Router::new().route("/v1/explain", get(explained)));
     let line = "cryptorun replication explain --tier warm --to us-west-2";
     let plain = run(&cluster, line).await.out;
     assert!(plain.contains("do: cryptorun replication approve P-3\n"), "{plain}");

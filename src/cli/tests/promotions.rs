@@ -1,7 +1,7 @@
 //! Tests of requesting, approving and following promotions.
 
-use super::fixtures::{at, done, dry_run, problem, promotion, running, shown, status};
-use super::world::{Cluster, run, run_on};
+use super::fixtures::{at, done, dry_run, problem, promotion, promotion_status, running, status};
+use super::world::{MockCluster, run, run_on};
 use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -18,7 +18,7 @@ use cryptorun_view::terminal::TerminalInfo;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-const PERSON: TerminalInfo = TerminalInfo {
+const INTERACTIVE: TerminalInfo = TerminalInfo {
     interactive: true,
     stdout_terminal: false,
     stderr_terminal: false,
@@ -26,36 +26,36 @@ const PERSON: TerminalInfo = TerminalInfo {
     colour: false,
 };
 
-type Said = Arc<Mutex<Vec<Option<String>>>>;
+type ReceivedReasons = Arc<Mutex<Vec<Option<String>>>>;
 
 /// Returns a cluster that serves P-3 as `before` until it receives an action such as an approval, and as `after` from
 /// then on. Also returns the reasons received.
-fn world(before: Promotion, after: Promotion) -> (Cluster, Said) {
-    let said = Said::default();
-    let (heard, look) = (said.clone(), said.clone());
-    let say = async move |Json(word): Json<ReasonRequest>| {
-        heard.lock().unwrap().push(word.reason);
+fn promotion_cluster(before: Promotion, after: Promotion) -> (MockCluster, ReceivedReasons) {
+    let reasons = ReceivedReasons::default();
+    let (recorder, observer) = (reasons.clone(), reasons.clone());
+    let record_action = async move |Json(request): Json<ReasonRequest>| {
+        recorder.lock().unwrap().push(request.reason);
         (StatusCode::OK, Json(Accepted { index: 9, outcome: Outcome::Done }))
     };
     let show = async move || {
-        let told = !look.lock().unwrap().is_empty();
-        Json(shown(if told { after } else { before }))
+        let told = !observer.lock().unwrap().is_empty();
+        Json(promotion_status(if told { after } else { before }))
     };
     let router = Router::new()
         .route("/v1/promotions/P-3", get(show))
-        .route("/v1/promotions/P-3/{word}", post(say));
-    (Cluster::of(router), said)
+        .route("/v1/promotions/P-3/{word}", post(record_action));
+    (MockCluster::of(router), reasons)
 }
 
 #[tokio::test]
 async fn a_dry_run_is_the_default_and_changes_nothing() {
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let log = asked.clone();
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let log = requests.clone();
     let ask = async move |Json(request): Json<PromotionRequest>| {
         log.lock().unwrap().push(request);
         Json(dry_run(Kind::Switchover))
     };
-    let cluster = Cluster::of(Router::new().route("/v1/promotions", post(ask)));
+    let cluster = MockCluster::of(Router::new().route("/v1/promotions", post(ask)));
     for line in [
         "cryptorun replication failover --tier warm --promote us-west-2",
         "cryptorun replication failover --tier warm --promote us-west-2 --dry-run",
@@ -66,34 +66,36 @@ async fn a_dry_run_is_the_default_and_changes_nothing() {
         assert!(ran.out.starts_with("dry run: nothing was changed\nplan "), "{}", ran.out);
         assert!(ran.out.contains(": switchover warm/global us-east-1 → us-west-2"), "{}", ran.out);
     }
-    assert!(asked.lock().unwrap().iter().all(|request| request.dry_run && request.kind.is_none()));
+    assert!(
+        requests.lock().unwrap().iter().all(|request| request.dry_run && request.kind.is_none())
+    );
 }
 
 #[tokio::test]
-async fn nobody_is_asked_to_move_data_out_of_the_region_that_it_stays_in() {
-    let asked = Arc::new(Mutex::new(0));
-    let count = asked.clone();
+async fn residency_violation_is_refused_before_sending_the_request() {
+    let requests = Arc::new(Mutex::new(0));
+    let count = requests.clone();
     let ask = async move || *count.lock().unwrap() += 1;
     let eu = status().scopes.into_iter().find(|scope| scope.residency.is_some()).unwrap();
     let router = Router::new()
         .route("/v1/scopes/warm/eu", get(async move || Json(eu)))
         .route("/v1/promotions", post(ask));
-    let cluster = Cluster::of(router);
+    let cluster = MockCluster::of(router);
     let line = "cryptorun replication switchover --tier warm --group eu --execute --reason x --to";
     let ran = run(&cluster, &format!("{line} us-west-2")).await;
-    assert_eq!((ran.exit, *asked.lock().unwrap()), (Exit::Refused, 0), "{ran:?}");
+    assert_eq!((ran.exit, *requests.lock().unwrap()), (Exit::Refused, 0), "{ran:?}");
     assert!(ran.err.contains("its data stays in eu-west-1"), "{}", ran.err);
     run(&cluster, &format!("{line} eu-west-1")).await;
-    assert_eq!(*asked.lock().unwrap(), 1, "a move within the residency is requested");
+    assert_eq!(*requests.lock().unwrap(), 1, "a move within the residency is requested");
 }
 
 #[tokio::test]
-async fn a_dry_run_that_would_be_refused_says_3() {
+async fn dry_run_that_would_be_refused_exits_3() {
     let mut run_of = dry_run(Kind::Switchover);
     run_of.refusal = Some("eu-west-1 does not hold warm/global".to_owned());
     let router = Router::new().route("/v1/promotions", post(async move || Json(run_of)));
     let line = "cryptorun replication failover --tier warm --promote us-west-2 --demote eu-central";
-    let ran = run(&Cluster::of(router), line).await;
+    let ran = run(&MockCluster::of(router), line).await;
     assert_eq!(ran.exit, Exit::Refused);
     assert!(ran.out.contains("would be refused: eu-west-1 does not hold"), "{}", ran.out);
 }
@@ -101,52 +103,52 @@ async fn a_dry_run_that_would_be_refused_says_3() {
 #[tokio::test]
 async fn execute_and_a_dry_run_contradict_each_other() {
     let line = "cryptorun replication failover --tier warm --to us-west-2 --execute --dry-run";
-    let ran = run(&Cluster::of(Router::new()), line).await;
+    let ran = run(&MockCluster::of(Router::new()), line).await;
     assert_eq!(ran.exit, Exit::Usage);
 }
 
 #[tokio::test]
-async fn a_script_must_say_yes_and_gives_its_reason() {
-    let (cluster, said) = world(promotion(), running());
+async fn scripted_approval_needs_yes_and_sends_its_reason() {
+    let (cluster, reasons) = promotion_cluster(promotion(), running());
     let ran = run(&cluster, "cryptorun replication approve P-3").await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.err.contains("--yes") && said.lock().unwrap().is_empty(), "{}", ran.err);
+    assert!(ran.err.contains("--yes") && reasons.lock().unwrap().is_empty(), "{}", ran.err);
 
     let ran = run(&cluster, "cryptorun replication approve P-3 --yes --reason seen").await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Done, "P-3 is approved and running\n"));
-    assert_eq!(*said.lock().unwrap(), [Some("seen".to_owned())]);
+    assert_eq!(*reasons.lock().unwrap(), [Some("seen".to_owned())]);
 }
 
 #[tokio::test]
 async fn an_approval_that_is_not_enough_stays_pending() {
-    let (cluster, _) = world(promotion(), promotion());
+    let (cluster, _) = promotion_cluster(promotion(), promotion());
     let ran = run(&cluster, "cryptorun replication approve P-3 --yes").await;
     assert_eq!(ran.exit, Exit::Pending);
     assert!(ran.out.contains("approve with:  cryptorun replication approve P-3"), "{}", ran.out);
 }
 
 #[tokio::test]
-async fn who_approves_what_gave_no_reason_gives_one() {
+async fn approving_a_request_without_a_reason_requires_one() {
     let unexplained = Promotion { reason: None, ..promotion() };
-    let (cluster, said) = world(unexplained, running());
+    let (cluster, reasons) = promotion_cluster(unexplained, running());
     let ran = run(&cluster, "cryptorun replication approve P-3 --yes").await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(said.lock().unwrap().is_empty() && ran.err.contains("--reason"), "{}", ran.err);
+    assert!(reasons.lock().unwrap().is_empty() && ran.err.contains("--reason"), "{}", ran.err);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_person_sees_what_is_bound_and_is_asked() {
-    let (cluster, said) = world(promotion(), done());
-    let no = run_on(&cluster, "cryptorun replication approve P-3", PERSON, "\n").await;
+async fn interactive_approval_shows_bound_facts_and_prompts() {
+    let (cluster, reasons) = promotion_cluster(promotion(), done());
+    let no = run_on(&cluster, "cryptorun replication approve P-3", INTERACTIVE, "\n").await;
     assert_eq!(no.exit, Exit::Pending);
     assert!(
         no.err.contains("kernel update") && no.err.contains("bound     primary yes"),
         "{}",
         no.err
     );
-    assert!(said.lock().unwrap().is_empty());
+    assert!(reasons.lock().unwrap().is_empty());
 
-    let yes = run_on(&cluster, "cryptorun replication approve P-3", PERSON, "y\n").await;
+    let yes = run_on(&cluster, "cryptorun replication approve P-3", INTERACTIVE, "y\n").await;
     assert_eq!(
         (yes.exit, yes.out.as_str()),
         (Exit::Done, "P-3 done in 0.71 s · write pause 0.39 s · lost 0\n")
@@ -155,17 +157,17 @@ async fn a_person_sees_what_is_bound_and_is_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn patience_ends_without_ending_the_promotion() {
-    let (cluster, said) = world(promotion(), promotion());
+async fn wait_timeout_does_not_cancel_the_promotion() {
+    let (cluster, reasons) = promotion_cluster(promotion(), promotion());
     let line = "cryptorun replication approve P-3 --yes --timeout 3s";
     let ran = run(&cluster, line).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Pending, ""));
     assert!(ran.err.contains("cancel:  cryptorun replication cancel P-3"), "{}", ran.err);
-    assert_eq!(said.lock().unwrap().len(), 1, "one approval, no cancel");
+    assert_eq!(reasons.lock().unwrap().len(), 1, "one approval, no cancel");
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_end_has_its_code() {
+async fn each_outcome_maps_to_its_exit_code() {
     let by = cryptorun_core::model::users::OperatorId("eve".to_owned());
     for (end, exit) in [
         (End::Done, Exit::Done),
@@ -175,7 +177,7 @@ async fn each_end_has_its_code() {
         (End::Void { differences: Vec::new() }, Exit::Refused),
     ] {
         let after = Promotion { state: State::Ended(end), ..running() };
-        let (cluster, _) = world(promotion(), after);
+        let (cluster, _) = promotion_cluster(promotion(), after);
         let ran = run(&cluster, "cryptorun replication approve P-3 --yes --wait").await;
         assert_eq!(ran.exit, exit, "{ran:?}");
     }
@@ -183,7 +185,7 @@ async fn each_end_has_its_code() {
 
 #[tokio::test]
 async fn deny_pause_and_emergency_need_a_reason() {
-    let (cluster, said) = world(promotion(), promotion());
+    let (cluster, reasons) = promotion_cluster(promotion(), promotion());
     for line in [
         "cryptorun replication deny P-3",
         "cryptorun replication pause --tier warm --for 10m",
@@ -193,13 +195,13 @@ async fn deny_pause_and_emergency_need_a_reason() {
         assert_eq!(ran.exit, Exit::Usage, "{line}");
         assert!(ran.err.contains("hint: give a reason with --reason"), "{}", ran.err);
     }
-    let told = run_on(&cluster, "cryptorun replication deny P-3", PERSON, "not now\n").await;
+    let told = run_on(&cluster, "cryptorun replication deny P-3", INTERACTIVE, "not now\n").await;
     assert_eq!(told.exit, Exit::Done);
-    assert_eq!(*said.lock().unwrap(), [Some("not now".to_owned())]);
+    assert_eq!(*reasons.lock().unwrap(), [Some("not now".to_owned())]);
 }
 
 #[tokio::test]
-async fn approve_alone_lists_what_waits_for_me() {
+async fn approve_without_id_lists_pending_approvals() {
     let me = WhoAmI {
         wall: None,
         spiffe: "spiffe://demo/cryptorun/demo/person/-/ben".to_owned(),
@@ -209,19 +211,19 @@ async fn approve_alone_lists_what_waits_for_me() {
     };
     let router = Router::new()
         .route("/v1/whoami", get(async move || Json(me)))
-        .route("/v1/promotions/P-3", get(async || Json(shown(promotion()))));
-    let ran = run(&Cluster::of(router.clone()), "cryptorun replication approve").await;
+        .route("/v1/promotions/P-3", get(async || Json(promotion_status(promotion()))));
+    let ran = run(&MockCluster::of(router.clone()), "cryptorun replication approve").await;
     assert_eq!(ran.exit, Exit::Done);
     assert!(ran.out.ends_with("approve with: cryptorun replication approve P-3\n"), "{}", ran.out);
-    let json = run(&Cluster::of(router), "cryptorun replication approve -o json").await;
+    let json = run(&MockCluster::of(router), "cryptorun replication approve -o json").await;
     let read: Vec<PromotionStatus> = serde_json::from_str(&json.out).unwrap();
     assert_eq!(read[0].promotion, promotion());
 }
 
 #[tokio::test]
-async fn a_pause_has_an_end_and_can_be_ended() {
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let (first, second) = (asked.clone(), asked.clone());
+async fn pause_sends_its_duration_and_resume_ends_it() {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let (first, second) = (requests.clone(), requests.clone());
     let accepted = || Json(Accepted { index: 9, outcome: Outcome::Done });
     let pause = async move |Json(request): Json<PauseRequest>| {
         first.lock().unwrap().push(format!("{} {}", request.group, request.for_ms));
@@ -232,7 +234,7 @@ async fn a_pause_has_an_end_and_can_be_ended() {
         accepted()
     };
     let router = Router::new().route("/v1/pauses", post(pause).delete(resume));
-    let cluster = Cluster::of(router);
+    let cluster = MockCluster::of(router);
     let line = "cryptorun replication pause --tier warm --group eu --for 2h --reason disk";
     let ran = run(&cluster, line).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
@@ -243,11 +245,11 @@ async fn a_pause_has_an_end_and_can_be_ended() {
     );
     let ran = run(&cluster, "cryptorun replication resume --tier warm --group eu").await;
     assert_eq!(ran.out, "warm/eu is not paused\n");
-    assert_eq!(*asked.lock().unwrap(), ["eu 7200000", r#"{"group": "eu", "tier": "warm"} 0"#]);
+    assert_eq!(*requests.lock().unwrap(), ["eu 7200000", r#"{"group": "eu", "tier": "warm"} 0"#]);
 }
 
 #[tokio::test]
-async fn to_end_a_pause_that_has_ended_is_no_error() {
+async fn resume_of_an_unpaused_scope_succeeds() {
     let refused = async || {
         let no = problem(400, "invalid", "warm/global: is not paused");
         (StatusCode::BAD_REQUEST, Json(no))
@@ -262,7 +264,7 @@ async fn to_end_a_pause_that_has_ended_is_no_error() {
                 scope.pause = Some(Pause { owner, reason, at: at(0), until_log, until_wall });
             });
         }
-        Cluster::of(
+        MockCluster::of(
             Router::new()
                 .route("/v1/pauses", delete(refused))
                 .route("/v1/status", get(async move || Json(answer))),

@@ -1,7 +1,7 @@
 //! Tests of signed checkpoints and short proofs, which are verified with the CA certificate.
 
 use super::fixtures::at;
-use super::world::{Cluster, Ran, run, run_with};
+use super::world::{CliOutput, MockCluster, run, run_with};
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -45,7 +45,7 @@ fn chain(detail: &str) -> (Vec<AuditEntry>, AuditHead) {
 fn signed(head: &AuditHead, folder: &Path) -> Signed {
     let authority = Authority::new("test.example", "demo").unwrap();
     let id = SpiffeId::new("test.example", "demo", Class::Node, "us-east-1", "n1").unwrap();
-    let validity = Validity::lasting(Duration::from_secs(3600));
+    let validity = Validity::from_now(Duration::from_secs(3600));
     authority.issue(&id, validity).unwrap().write(&authority, folder).unwrap();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let at = WallTime(u64::try_from(now.as_millis()).unwrap());
@@ -55,21 +55,21 @@ fn signed(head: &AuditHead, folder: &Path) -> Signed {
 }
 
 fn proof(entries: &[AuditEntry], seq: u64, under: Signed) -> Proof {
-    let mut way = ProofBuilder::of(seq, 0, &MerkleTree::default());
-    entries.iter().for_each(|entry| way.pass(entry.hash));
+    let mut builder = ProofBuilder::of(seq, 0, &MerkleTree::default());
+    entries.iter().for_each(|entry| builder.push(entry.hash));
     let of = |seq: u64| entries.iter().find(|entry| entry.seq == seq).cloned();
     let before = of(seq - 1).map_or(Hash::ZERO, |entry| entry.hash);
-    Proof { entry: of(seq).unwrap(), before, beside: way.end().unwrap(), under }
+    Proof { entry: of(seq).unwrap(), before, beside: builder.finish().unwrap(), under }
 }
 
 /// Runs a command line without a cluster.
-async fn alone(line: &str) -> Ran {
-    let nobody = |_: &_| Err(Failure::usage("this needs no cluster"));
-    run_with(&nobody, line, TerminalInfo::default(), "").await
+async fn run_offline(line: &str) -> CliOutput {
+    let no_cluster = |_: &_| Err(Failure::usage("this needs no cluster"));
+    run_with(&no_cluster, line, TerminalInfo::default(), "").await
 }
 
 #[tokio::test]
-async fn an_entry_is_proven_by_a_file_and_the_authoritys_certificate() {
+async fn saved_proof_verifies_against_the_ca_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let (entries, head) = chain("seen");
     let proof = proof(&entries, 7, signed(&head, folder.path()));
@@ -77,12 +77,12 @@ async fn an_entry_is_proven_by_a_file_and_the_authoritys_certificate() {
     let ca = folder.path().join("ca.pem").display().to_string();
     let check = async |proof: &Proof, seq: u64, ca: &str| {
         std::fs::write(&file, serde_json::to_string(proof).unwrap()).unwrap();
-        alone(&format!("cryptorun audit prove {seq} --proof {file} --ca {ca}")).await
+        run_offline(&format!("cryptorun audit prove {seq} --proof {file} --ca {ca}")).await
     };
     let ran = check(&proof, 7, &ca).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
-    let says = "proven: entry 7 is among the 20 that n1 of us-east-1 signed on ";
-    assert!(ran.out.contains(says), "{}", ran.out);
+    let expected = "proven: entry 7 is among the 20 that n1 of us-east-1 signed on ";
+    assert!(ran.out.contains(expected), "{}", ran.out);
 
     let mut edited = proof.clone();
     edited.entry.detail = "never".to_owned();
@@ -90,19 +90,19 @@ async fn an_entry_is_proven_by_a_file_and_the_authoritys_certificate() {
     moved.beside.swap(0, 1);
     let other = tempfile::tempdir().unwrap();
     let strange = Proof { under: signed(&head, other.path()), ..proof.clone() };
-    for (proof, seq, says) in [
+    for (proof, seq, expected) in [
         (&edited, 7, "the entry's content does not match its hash"),
         (&moved, 7, "the entry does not lead to the root that was signed"),
         (&strange, 7, "is not from a CA in"),
         (&proof, 8, "it is of entry 7"),
     ] {
         let ran = check(proof, seq, &ca).await;
-        assert!(ran.exit == Exit::CheckFailed && ran.out.contains(says), "{ran:?}");
+        assert!(ran.exit == Exit::CheckFailed && ran.out.contains(expected), "{ran:?}");
     }
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_was_kept_shows_an_audit_written_anew() {
+async fn saved_checkpoint_detects_a_rewritten_audit_log() {
     let folder = tempfile::tempdir().unwrap();
     let (_, head) = chain("seen");
     let kept = folder.path().join("kept.json").display().to_string();
@@ -112,7 +112,7 @@ async fn a_checkpoint_that_was_kept_shows_an_audit_written_anew() {
         "cryptorun audit verify --checkpoint {kept} --ca {}",
         folder.path().join("ca.pem").display()
     );
-    for (detail, exit, says) in [
+    for (detail, exit, expected) in [
         ("seen", Exit::Done, "it extends entry 20, which n1 on "),
         // A rewritten chain is consistent in itself, but does not match the checkpoint.
         ("never", Exit::CheckFailed, "entry 20 IS NOT THE ONE that n1 on "),
@@ -125,12 +125,12 @@ async fn a_checkpoint_that_was_kept_shows_an_audit_written_anew() {
         };
         let verdict =
             AuditVerdict { checked: end.seq, start: Position::START, end, broken_at: None };
-        let cluster = Cluster::of(
+        let cluster = MockCluster::of(
             Router::new()
                 .route("/v1/audit", get(page))
                 .route("/v1/audit/verify", get(async move || Json(verdict))),
         );
         let ran = run(&cluster, &line).await;
-        assert!(ran.exit == exit && ran.err.contains(says), "{ran:?}");
+        assert!(ran.exit == exit && ran.err.contains(expected), "{ran:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::fixtures::{NOW, at, fork, region, warm};
 use super::rendering::sessions;
-use super::world::{Cluster, Node, run};
+use super::world::{MockCluster, Node, run};
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
@@ -37,7 +37,7 @@ fn row(trades: u64) -> CandleRow {
 }
 
 /// Returns a cluster with one fork to merge, and the list of merge requests that it receives.
-fn cluster(quarantined: u64) -> (Cluster, Arc<Mutex<Vec<ReconcileRequest>>>) {
+fn cluster(quarantined: u64) -> (MockCluster, Arc<Mutex<Vec<ReconcileRequest>>>) {
     let fates = Fates { merged: 2, duplicate: 1, superseded: 4, quarantined };
     let forks = Hash([0x4c; 32]);
     let plan = ReconciliationPlan {
@@ -56,7 +56,7 @@ fn cluster(quarantined: u64) -> (Cluster, Arc<Mutex<Vec<ReconcileRequest>>>) {
         unheard: Vec::new(),
     };
     let worker = Router::new().route("/v1/warm/reconciliation", get(async move || Json(plan)));
-    let asked: Arc<Mutex<Vec<ReconcileRequest>>> = Arc::default();
+    let requests: Arc<Mutex<Vec<ReconcileRequest>>> = Arc::default();
     let known = Reconciliation {
         scope: warm(),
         order: Order { id: 900, forks },
@@ -65,7 +65,7 @@ fn cluster(quarantined: u64) -> (Cluster, Arc<Mutex<Vec<ReconcileRequest>>>) {
         at: at(0),
         ended: Some((End::Settled { fates, trades: 3, at: Position::START }, at(400))),
     };
-    let log = asked.clone();
+    let log = requests.clone();
     let order = async move |Json(request): Json<ReconcileRequest>| {
         log.lock().unwrap().push(request);
         Json(Accepted { index: 900, outcome: Outcome::Done })
@@ -73,11 +73,11 @@ fn cluster(quarantined: u64) -> (Cluster, Arc<Mutex<Vec<ReconcileRequest>>>) {
     let control = Router::new()
         .route("/v1/sessions", get(async || Json(sessions())))
         .route("/v1/reconciliations", get(async move || Json([known])).post(order));
-    (Cluster::of(control).hidden("w1:7410", Node::Up(worker)), asked)
+    (MockCluster::of(control).unlisted_node("w1:7410", Node::Up(worker)), requests)
 }
 
 #[tokio::test]
-async fn a_plan_says_what_would_change_and_how_to_do_it() {
+async fn plan_shows_changes_and_the_apply_command() {
     let ran = run(&cluster(0).0, "cryptorun reconcile plan --tier warm").await;
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""), "{ran:?}");
     assert_snapshot!(ran.out, @r#"
@@ -91,20 +91,20 @@ async fn a_plan_says_what_would_change_and_how_to_do_it() {
 }
 
 #[tokio::test]
-async fn a_script_says_which_forks_it_looked_at() {
-    let (cluster, asked) = cluster(0);
+async fn scripted_apply_must_name_the_reviewed_forks() {
+    let (cluster, requests) = cluster(0);
     let apply = "cryptorun reconcile apply --tier warm --reason looked";
-    for (line, says) in [
+    for (line, expected) in [
         (apply.to_owned(), "a script must name the forks that it reviewed"),
         (format!("{apply} --forks 4c4d"), "the forks are 4c4c4c4c, not '4c4d'"),
     ] {
         let ran = run(&cluster, &line).await;
-        assert!(ran.exit == Exit::Usage && ran.err.contains(says), "{ran:?}");
+        assert!(ran.exit == Exit::Usage && ran.err.contains(expected), "{ran:?}");
     }
-    assert!(asked.lock().unwrap().is_empty());
+    assert!(requests.lock().unwrap().is_empty());
     let ran = run(&cluster, &format!("{apply} --forks 4c4c")).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
-    assert_eq!(asked.lock().unwrap()[0].forks, Hash([0x4c; 32]));
+    assert_eq!(requests.lock().unwrap()[0].forks, Hash([0x4c; 32]));
     assert_snapshot!(ran.out, @r"
     warm/global 2026-01-02T14:02:31Z by ana: looked
       7 rows: 2 merged, 1 duplicate, 4 superseded, 0 quarantined; 3 trades that were missing, by record 0
@@ -112,7 +112,7 @@ async fn a_script_says_which_forks_it_looked_at() {
 }
 
 #[tokio::test]
-async fn what_is_left_to_people_is_no_success() {
+async fn merge_with_quarantined_rows_exits_1() {
     let (cluster, _) = cluster(1);
     let line = "cryptorun reconcile apply --tier warm --reason looked --forks 4c4c4c4c";
     let ran = run(&cluster, line).await;

@@ -1,8 +1,10 @@
 //! Tests of how API responses are rendered.
 
 pub use super::fixtures::sessions;
-use super::fixtures::{self, done, dry_run, explanation, lost, promotion, shown, status};
-use super::world::{Cluster, Node, Ran, run, run_on};
+use super::fixtures::{
+    self, done, dry_run, explanation, promotion, promotion_status, region_lost_status, status,
+};
+use super::world::{CliOutput, MockCluster, Node, run, run_on};
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -40,23 +42,23 @@ pub fn regions() -> Vec<RegionStatus> {
         .collect()
 }
 
-fn says(status: Status) -> Cluster {
-    Cluster::of(
+fn cluster_with_status(status: Status) -> MockCluster {
+    MockCluster::of(
         Router::new()
             .route("/v1/status", get(async move || Json(status)))
             .route("/v1/regions", get(async || Json(regions()))),
     )
 }
 
-async fn out(cluster: &Cluster, line: &str) -> String {
+async fn out(cluster: &MockCluster, line: &str) -> String {
     let ran = run(cluster, line).await;
     assert_eq!((ran.exit, ran.err.as_str()), (Exit::Done, ""), "{line}: {}", ran.out);
     ran.out
 }
 
 #[tokio::test]
-async fn status_tells_the_truth_in_two_lines() {
-    assert_snapshot!(out(&says(status()), "cryptorun replication status").await, @r"
+async fn status_starts_with_a_two_line_summary() {
+    assert_snapshot!(out(&cluster_with_status(status()), "cryptorun replication status").await, @r"
     demo · leader us-east-1 · term 4 · index 10733 · 3/3 voters · read 2026-01-02T14:02:31Z, 0.1 s old, via us-east-1
     all within target · YOU: nothing to do
 
@@ -67,12 +69,12 @@ async fn status_tells_the_truth_in_two_lines() {
 }
 
 #[tokio::test]
-async fn a_copy_without_a_report_is_not_said_to_catch_up() {
+async fn unreported_copy_is_not_shown_as_catching_up() {
     let mut status = status();
     let copy = status.scopes[1].regions.values_mut().next().unwrap();
     (copy.role, copy.reported, copy.age) = (Default::default(), None, None);
     copy.level = cryptorun_core::model::slo::Level::Crit;
-    let text = out(&says(status), "cryptorun replication status").await;
+    let text = out(&cluster_with_status(status), "cryptorun replication status").await;
     assert_eq!(text.matches("no report CRIT").count(), 2, "{text}");
     assert!(!text.contains("catching_up"), "{text}");
 }
@@ -80,7 +82,7 @@ async fn a_copy_without_a_report_is_not_said_to_catch_up() {
 #[tokio::test]
 async fn status_of_one_region_shows_age_behind_and_state() {
     let line = "cryptorun replication status --tier warm --region us-east-1";
-    let text = out(&says(status()), line).await;
+    let text = out(&cluster_with_status(status()), line).await;
     assert_snapshot!(text, @r"
     demo · leader us-east-1 · term 4 · index 10733 · 3/3 voters · read 2026-01-02T14:02:31Z, 0.1 s old, via us-east-1
     all within target · YOU: nothing to do
@@ -89,12 +91,12 @@ async fn status_of_one_region_shows_age_behind_and_state() {
     warm/global  us-east-1  primary  ok     8.0 s  0       812       1.2 s ago  0       approve  active  us-east-1  3      8.1 s
     ");
     let alias = "cryptorun replication status --tier warm --region us-east";
-    assert_eq!(out(&says(status()), alias).await, text);
+    assert_eq!(out(&cluster_with_status(status()), alias).await, text);
 }
 
 #[tokio::test]
-async fn status_at_three_in_the_morning() {
-    assert_snapshot!(out(&says(lost()), "cryptorun replication status").await, @r"
+async fn status_shows_a_lost_region() {
+    assert_snapshot!(out(&cluster_with_status(region_lost_status()), "cryptorun replication status").await, @r"
     demo · leader us-east-1 · term 4 · index 10733 · 3/3 voters · read 2026-01-02T14:02:31Z, 0.1 s old, via us-east-1
     LOST us-east-1 since 2026-01-02T13:59:31Z (180 s; us-west-2 and eu-west-1 agree; no data of it) · YOU: P-2 waits for 1 more person
     link_cut eu-west-1 ⇹ us-east-1 since 2026-01-02T14:02:11Z (20 s), relayed via us-west-2
@@ -108,18 +110,21 @@ async fn status_at_three_in_the_morning() {
     fork warm-global-0.3-us-east-1 of 14 rows kept in us-east-1
     open: P-2
     ");
-    let checked = run(&says(lost()), "cryptorun replication status --check").await;
+    let checked =
+        run(&cluster_with_status(region_lost_status()), "cryptorun replication status --check")
+            .await;
     assert_eq!(checked.exit, Exit::CheckFailed);
-    let well = run(&says(status()), "cryptorun replication status --check").await;
-    assert_eq!(well.exit, Exit::Done);
+    let healthy = run(&cluster_with_status(status()), "cryptorun replication status --check").await;
+    assert_eq!(healthy.exit, Exit::Done);
 }
 
 #[tokio::test]
-async fn a_misspelt_region_lists_what_is_known() {
-    let ran = run(&says(status()), "cryptorun replication status --region us-est").await;
+async fn misspelt_region_error_lists_known_regions() {
+    let ran =
+        run(&cluster_with_status(status()), "cryptorun replication status --region us-est").await;
     assert_eq!(
         ran,
-        Ran {
+        CliOutput {
             exit: Exit::Usage,
             out: String::new(),
             err: "error: no region 'us-est'; known: eu-west-1 (eu-west, eu-central), us-east-1 \
@@ -130,10 +135,17 @@ async fn a_misspelt_region_lists_what_is_known() {
 }
 
 #[tokio::test]
-async fn a_narrow_terminal_shortens_sentences_and_then_stacks() {
+async fn narrow_terminal_truncates_text_and_then_stacks_columns() {
     let on = async |width| {
         let facts = TerminalInfo { width: Some(width), ..TerminalInfo::default() };
-        run_on(&says(status()), "cryptorun replication status --tier warm", facts, "").await.out
+        run_on(
+            &cluster_with_status(status()),
+            "cryptorun replication status --tier warm",
+            facts,
+            "",
+        )
+        .await
+        .out
     };
     let narrow = on(106).await;
     assert!(narrow.lines().skip(3).all(|line| line.chars().count() <= 106), "{narrow}");
@@ -174,28 +186,32 @@ async fn a_narrow_terminal_shortens_sentences_and_then_stacks() {
 }
 
 #[tokio::test]
-async fn colour_stays_within_a_terminal() {
+async fn colour_is_used_only_on_a_terminal() {
     let facts = TerminalInfo { colour: true, stdout_terminal: true, ..TerminalInfo::default() };
     let line = "cryptorun replication status";
-    let coloured = run_on(&says(lost()), line, facts, "").await.out;
+    let coloured = run_on(&cluster_with_status(region_lost_status()), line, facts, "").await.out;
     assert!(coloured.contains("\x1b[1;31mLOST us-east-1\x1b[0m"), "{coloured}");
-    let plain = out(&says(lost()), line).await;
+    let plain = out(&cluster_with_status(region_lost_status()), line).await;
     assert!(!plain.contains('\x1b'));
 }
 
 #[tokio::test]
-async fn programs_get_the_shapes_of_the_api() {
-    let json = out(&says(lost()), "cryptorun replication status -o json").await;
-    assert_eq!(serde_json::from_str::<Status>(&json).unwrap(), lost());
-    let yaml = out(&says(lost()), "cryptorun replication status -o yaml").await;
-    assert_eq!(serde_yaml_ng::from_str::<Status>(&yaml).unwrap(), lost());
+async fn json_and_yaml_output_match_the_api_types() {
+    let json =
+        out(&cluster_with_status(region_lost_status()), "cryptorun replication status -o json")
+            .await;
+    assert_eq!(serde_json::from_str::<Status>(&json).unwrap(), region_lost_status());
+    let yaml =
+        out(&cluster_with_status(region_lost_status()), "cryptorun replication status -o yaml")
+            .await;
+    assert_eq!(serde_yaml_ng::from_str::<Status>(&yaml).unwrap(), region_lost_status());
 }
 
 #[tokio::test]
-async fn explain_says_what_to_type() {
+async fn explain_prints_the_next_command() {
     let router = Router::new().route("/v1/explain", get(async || Json(explanation())));
     let line = "cryptorun replication explain --tier warm --target us-west-2";
-    assert_snapshot!(out(&Cluster::of(router), line).await, @r"
+    assert_snapshot!(out(&MockCluster::of(router), line).await, @r"
     warm/global → us-west-2: a failover would proceed with 1 more person
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
@@ -209,11 +225,11 @@ async fn explain_says_what_to_type() {
 }
 
 #[tokio::test]
-async fn a_dry_run_prints_the_line_that_does_it() {
+async fn dry_run_prints_the_execute_command() {
     let ask = async || Json(dry_run(Kind::Switchover));
     let router = Router::new().route("/v1/promotions", post(ask));
     let line = "cryptorun replication switchover --tier warm --to us-west-2";
-    assert_snapshot!(out(&Cluster::of(router), line).await, @r"
+    assert_snapshot!(out(&MockCluster::of(router), line).await, @r"
     dry run: nothing was changed
     plan b7993dee: switchover warm/global us-east-1 → us-west-2 · preflight PASS · drain · reserve · seal · fetch_tail · grant · activate · invalidate_caches · redirect · validate · report
     loss at most 14 candles, over 9.0 s · write pause about 520 ms · needs 2 sealed of 3 sinks · needs 2 approvals, including yours
@@ -226,11 +242,14 @@ async fn a_dry_run_prints_the_line_that_does_it() {
 }
 
 #[tokio::test]
-async fn history_lists_and_shows_one_whole() {
+async fn history_lists_promotions_and_shows_details() {
     let router = Router::new()
-        .route("/v1/promotions", get(async || Json([shown(promotion()), shown(done())])))
-        .route("/v1/promotions/P-3", get(async || Json(shown(done()))));
-    let cluster = Cluster::of(router);
+        .route(
+            "/v1/promotions",
+            get(async || Json([promotion_status(promotion()), promotion_status(done())])),
+        )
+        .route("/v1/promotions/P-3", get(async || Json(promotion_status(done()))));
+    let cluster = MockCluster::of(router);
     assert_snapshot!(out(&cluster, "cryptorun replication history").await, @r"
     ID   ASKED                 KIND        SCOPE        FROM       TO         BY   STATE                    WRITE PAUSE  LOST  REASON
     P-3  2026-01-02T14:02:31Z  switchover  warm/global  us-east-1  us-west-2  ana  waits for 1 more person  –            –     kernel update
@@ -295,7 +314,7 @@ fn simulation(reports: u64) -> Simulation {
     }
 }
 
-fn ask(start_s: u64, then: Afterwards) -> SimulatedAsk {
+fn simulated_request(start_s: u64, then: Afterwards) -> SimulatedAsk {
     let start = WallTime::parse("2025-01-01T00:00:00Z").unwrap() + Millis::secs(start_s);
     SimulatedAsk {
         at: start,
@@ -310,7 +329,7 @@ fn ask(start_s: u64, then: Afterwards) -> SimulatedAsk {
 }
 
 #[tokio::test]
-async fn refusals_say_from_when_to_when_what_was_missing() {
+async fn refusals_show_time_spans_and_unmet_conditions() {
     let start = 1_767_362_400_000;
     let mut decision = Decision { choice: Choice::Refuse, ..fixtures::decision(Kind::Emergency) };
     decision.predicates[0].verdict = Verdict::No;
@@ -329,7 +348,7 @@ async fn refusals_say_from_when_to_when_what_was_missing() {
     let none = Refusals { covered: None, refusals: Vec::new(), ..refused.clone() };
     let line = "cryptorun replication refusals --tier warm";
     let answering = |refused: Refusals| {
-        Cluster::of(Router::new().route("/v1/refusals", get(async move || Json(refused))))
+        MockCluster::of(Router::new().route("/v1/refusals", get(async move || Json(refused))))
     };
     assert_snapshot!(out(&answering(refused), line).await, @r"
     warm/global: 2026-01-02T14:00:00Z to 2026-01-02T15:00:00Z
@@ -348,9 +367,9 @@ const SIMULATE: &str = "cryptorun replication simulate --from eu-central --to us
                         --window 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z";
 
 #[tokio::test]
-async fn simulate_without_reports_says_so_and_exits_1() {
+async fn simulate_without_reports_exits_1() {
     let router = Router::new().route("/v1/simulations", post(async || Json(simulation(0))));
-    let ran = run(&Cluster::of(router), SIMULATE).await;
+    let ran = run(&MockCluster::of(router), SIMULATE).await;
     assert_eq!(ran.exit, Exit::CheckFailed);
     assert_eq!(
         ran.out,
@@ -361,7 +380,7 @@ async fn simulate_without_reports_says_so_and_exits_1() {
 #[tokio::test]
 async fn simulate_shows_each_moment_with_its_predicates() {
     let router = Router::new().route("/v1/simulations", post(async || Json(simulation(90))));
-    assert_snapshot!(out(&Cluster::of(router), SIMULATE).await, @r"
+    assert_snapshot!(out(&MockCluster::of(router), SIMULATE).await, @r"
     warm/global eu-west-1 → us-east-1 · 90 reports replayed · 2025-01-01T00:00:00Z to 2025-01-01T00:01:00Z · decisions c54e065f
 
     2025-01-01T00:01:01Z  a failover would proceed with 1 more person · P-2 was opened
@@ -375,16 +394,22 @@ async fn simulate_shows_each_moment_with_its_predicates() {
 }
 
 /// Returns a simulation with two requests under each policy, of which only the first matches between the policies.
-fn compared() -> Simulation {
-    let asks = vec![ask(60, Afterwards::CameBack), ask(600, Afterwards::Moved)];
-    let others = vec![ask(50, Afterwards::CameBack), ask(300, Afterwards::CameBack)];
+fn policy_comparison() -> Simulation {
+    let asks = vec![
+        simulated_request(60, Afterwards::CameBack),
+        simulated_request(600, Afterwards::Moved),
+    ];
+    let others = vec![
+        simulated_request(50, Afterwards::CameBack),
+        simulated_request(300, Afterwards::CameBack),
+    ];
     Simulation { asks, by_policy: Some(others), moments: Vec::new(), ..simulation(90) }
 }
 
 #[tokio::test]
-async fn simulate_compares_what_would_have_been_asked_for() {
-    let router = Router::new().route("/v1/simulations", post(async || Json(compared())));
-    assert_snapshot!(out(&Cluster::of(router), SIMULATE).await, @r"
+async fn simulate_compares_requests_between_policies() {
+    let router = Router::new().route("/v1/simulations", post(async || Json(policy_comparison())));
+    assert_snapshot!(out(&MockCluster::of(router), SIMULATE).await, @r"
     warm/global eu-west-1 → us-east-1 · 90 reports replayed · 2025-01-01T00:00:00Z to 2025-01-01T00:01:00Z · decisions c54e065f
     the decision never changed
 
@@ -400,9 +425,10 @@ async fn simulate_compares_what_would_have_been_asked_for() {
 }
 
 #[tokio::test]
-async fn a_backtest_fails_where_more_was_asked_for_in_vain_than_allowed() {
-    let by_policy = Router::new().route("/v1/simulations", post(async || Json(compared())));
-    let held = Simulation { by_policy: None, ..compared() };
+async fn simulate_fails_when_unnecessary_requests_exceed_max_false() {
+    let by_policy =
+        Router::new().route("/v1/simulations", post(async || Json(policy_comparison())));
+    let held = Simulation { by_policy: None, ..policy_comparison() };
     let alone = Router::new().route("/v1/simulations", post(async || Json(held)));
     for (router, most, exit) in [
         (&by_policy, 2, Exit::Done),
@@ -411,17 +437,17 @@ async fn a_backtest_fails_where_more_was_asked_for_in_vain_than_allowed() {
         (&alone, 0, Exit::CheckFailed),
     ] {
         let line = format!("{SIMULATE} --max-false {most}");
-        assert_eq!(run(&Cluster::of(router.clone()), &line).await.exit, exit, "{most}");
+        assert_eq!(run(&MockCluster::of(router.clone()), &line).await.exit, exit, "{most}");
     }
 }
 
 #[tokio::test]
 async fn forks_are_listed_with_their_count() {
-    assert_snapshot!(out(&says(lost()), "cryptorun replication forks list").await, @r"
+    assert_snapshot!(out(&cluster_with_status(region_lost_status()), "cryptorun replication forks list").await, @r"
     NAME                       SCOPE        REGION     TOKEN  RECORDS  ROWS  BYTES
     warm-global-0.3-us-east-1  warm/global  us-east-1  0.3    813–814  14    2048
     ");
-    let none = out(&says(status()), "cryptorun replication forks list").await;
+    let none = out(&cluster_with_status(status()), "cryptorun replication forks list").await;
     assert_eq!(none, "no forks\n");
 }
 
@@ -459,9 +485,9 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     let control = Router::new()
         .route("/v1/sessions", get(async || Json(sessions())))
         .route("/v1/regions", get(async || Json(regions())));
-    let cluster = Cluster::of(control)
-        .hidden("w1:7410", worker("primary"))
-        .hidden("w2:7410", worker("replica"));
+    let cluster = MockCluster::of(control)
+        .unlisted_node("w1:7410", worker("primary"))
+        .unlisted_node("w2:7410", worker("replica"));
     let line = "cryptorun warm get --symbol BTC/USD --since 2026-01-01T00:00:00Z --limit 5";
     assert_snapshot!(out(&cluster, line).await, @r"
     primary · token 0.3 · position 812 · 8.0 s old · complete to 2026-01-02T14:02:31Z
@@ -473,12 +499,14 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     let asked = "w1:7410 GET /v1/warm/candles?group=global&symbol=BTC%2FUSD&limit=5\
                  &since=2026-01-01T00:00:00Z";
     assert_eq!(cluster.sent()[1..3], ["w1:7410 GET /v1/certs", asked]);
-    let nobody = run(&cluster, "cryptorun warm get --symbol BTC/USD --region eu-west").await;
-    assert_eq!(nobody.exit, Exit::CheckFailed);
+    let no_worker = run(&cluster, "cryptorun warm get --symbol BTC/USD --region eu-west").await;
+    assert_eq!(no_worker.exit, Exit::CheckFailed);
     assert!(
-        nobody.err.starts_with("error: no worker in eu-west-1 with a session serves warm/global"),
+        no_worker
+            .err
+            .starts_with("error: no worker in eu-west-1 with a session serves warm/global"),
         "{}",
-        nobody.err
+        no_worker.err
     );
 }
 
@@ -510,8 +538,8 @@ async fn leases(Query(query): Query<BTreeMap<String, u64>>) -> Response {
 }
 
 #[tokio::test(start_paused = true)]
-async fn watch_goes_on_after_the_last_index_it_showed() {
-    let cluster = Cluster::of(Router::new().route("/v1/leases", get(leases)));
+async fn watch_resumes_after_the_last_shown_index() {
+    let cluster = MockCluster::of(Router::new().route("/v1/leases", get(leases)));
     let ran = run(&cluster, "cryptorun replication watch --count 3").await;
     assert_eq!(ran.exit, Exit::Done);
     assert_snapshot!(ran.out, @r"
@@ -526,9 +554,9 @@ async fn watch_goes_on_after_the_last_index_it_showed() {
 }
 
 /// A writer that behaves like a closed pipe.
-struct Closed;
+struct ClosedPipe;
 
-impl std::io::Write for Closed {
+impl std::io::Write for ClosedPipe {
     fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
         Err(std::io::ErrorKind::BrokenPipe.into())
     }
@@ -539,12 +567,12 @@ impl std::io::Write for Closed {
 }
 
 #[test]
-fn a_reader_that_went_away_ends_the_command_quietly() {
+fn closed_pipe_ends_the_command_quietly() {
     let input = Box::new(std::io::empty());
     let mut screen = crate::output::screen::Screen::new(
         TerminalInfo::default(),
-        Box::new(Closed),
-        Box::new(Closed),
+        Box::new(ClosedPipe),
+        Box::new(ClosedPipe),
         input,
     );
     let failure = screen.line("more").unwrap_err();

@@ -1,7 +1,7 @@
 //! Tests of the output and exit code of `slo`.
 
 use super::fixtures;
-use super::world::{Cluster, run};
+use super::world::{MockCluster, run};
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::model::report::RegionReport;
@@ -12,9 +12,9 @@ use cryptorun_view::exit::Exit;
 use std::collections::BTreeMap;
 
 #[tokio::test]
-async fn each_level_has_what_it_is_now_or_says_that_nobody_measures_it() {
-    let way = (fixtures::region("us-west-2"), Path::up(210_000));
-    let report = RegionReport { control: BTreeMap::from([way]), ..RegionReport::default() };
+async fn each_objective_shows_its_value_or_not_measured() {
+    let link = (fixtures::region("us-west-2"), Path::up(210_000));
+    let report = RegionReport { control: BTreeMap::from([link]), ..RegionReport::default() };
     let region = RegionStatus {
         region: fixtures::region("eu-west-1"),
         aliases: Vec::new(),
@@ -27,7 +27,7 @@ async fn each_level_has_what_it_is_now_or_says_that_nobody_measures_it() {
     let router = Router::new()
         .route("/v1/status", get(async || Json(fixtures::status())))
         .route("/v1/regions", get(async move || Json(vec![region])));
-    let cluster = Cluster::of(router);
+    let cluster = MockCluster::of(router);
     let ran = run(&cluster, "cryptorun slo").await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
     let line = |what: &str| {

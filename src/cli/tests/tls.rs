@@ -1,13 +1,13 @@
 //! Tests of the client over real sockets with mutual TLS.
 
 use super::fixtures::status;
-use super::world::{Ran, run_with};
+use super::world::{CliOutput, run_with};
 use axum::extract::ConnectInfo;
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::wire::WhoAmI;
 use cryptorun_platform::identity::{Class, SpiffeId};
-use cryptorun_platform::listener::{Limits, MtlsListener};
+use cryptorun_platform::listener::{ListenerLimits, MtlsListener};
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::tls::{Expect, Protocol, TlsFiles, TlsStore};
@@ -26,8 +26,12 @@ fn authority(cluster: &str) -> Authority {
 fn issue(authority: &Authority, root: &Path, class: Class, name: &str) -> PathBuf {
     let id = SpiffeId::new("test.example", authority.cluster(), class, "us-east-1", name).unwrap();
     let folder = root.join(format!("{}-{name}", authority.cluster()));
-    let validity = Validity::lasting(Duration::from_secs(3600));
-    authority.issue_for(&id, &["localhost"], validity).unwrap().write(authority, &folder).unwrap();
+    let validity = Validity::from_now(Duration::from_secs(3600));
+    authority
+        .issue_with_hosts(&id, &["localhost"], validity)
+        .unwrap()
+        .write(authority, &folder)
+        .unwrap();
     folder
 }
 
@@ -38,7 +42,7 @@ async fn node(credentials: &Path) -> SocketAddr {
     let listener = MtlsListener::bind(
         SocketAddr::from(([127, 0, 0, 1], 0)),
         tls.server(expect, Protocol::Http),
-        Limits::default(),
+        ListenerLimits::default(),
     )
     .await
     .unwrap();
@@ -60,7 +64,7 @@ async fn node(credentials: &Path) -> SocketAddr {
     addr
 }
 
-async fn ask(line: &str, endpoints: &str, credentials: &Path) -> Ran {
+async fn run_over_tls(line: &str, endpoints: &str, credentials: &Path) -> CliOutput {
     let files = TlsFiles::in_folder(credentials);
     let crl = files.crl.map(|list| format!(" --crl {}", list.display())).unwrap_or_default();
     let line = format!(
@@ -73,25 +77,25 @@ async fn ask(line: &str, endpoints: &str, credentials: &Path) -> Ran {
 }
 
 #[tokio::test]
-async fn my_certificate_says_who_i_am_to_the_first_node_that_answers() {
+async fn client_certificate_identifies_the_user_to_first_reachable_node() {
     let root = tempfile::tempdir().unwrap();
     let authority = authority("demo");
     let at = node(&issue(&authority, root.path(), Class::Node, "1")).await;
     let ana = issue(&authority, root.path(), Class::Person, "ana");
     // Nothing listens on port 1, so the client moves on to the next endpoint.
-    let ran = ask("cryptorun whoami", &format!("127.0.0.1:1,https://{at}"), &ana).await;
+    let ran = run_over_tls("cryptorun whoami", &format!("127.0.0.1:1,https://{at}"), &ana).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
     assert!(ran.out.starts_with("spiffe://test.example/cryptorun/demo/person/"), "{}", ran.out);
 }
 
 #[tokio::test]
-async fn each_endpoint_says_why_it_is_of_no_use() {
+async fn error_lists_the_cause_for_each_endpoint() {
     let root = tempfile::tempdir().unwrap();
     let (demo, other) = (authority("demo"), authority("other"));
     let at = node(&issue(&other, root.path(), Class::Node, "1")).await;
     let ana = issue(&demo, root.path(), Class::Person, "ana");
     let endpoints = format!("127.0.0.1:1,{at}");
-    let ran = ask("cryptorun replication status", &endpoints, &ana).await;
+    let ran = run_over_tls("cryptorun replication status", &endpoints, &ana).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unreachable, ""));
     let lines: Vec<&str> = ran.err.lines().collect();
     assert_eq!(lines[0], "error: no endpoint answered");
@@ -101,19 +105,19 @@ async fn each_endpoint_says_why_it_is_of_no_use() {
 }
 
 #[tokio::test]
-async fn missing_settings_name_the_variable() {
+async fn invalid_endpoint_or_missing_file_is_a_usage_error() {
     let root = tempfile::tempdir().unwrap();
     let ana = issue(&authority("demo"), root.path(), Class::Person, "ana");
-    let ran = ask("cryptorun whoami", "localhost", &ana).await;
+    let ran = run_over_tls("cryptorun whoami", "localhost", &ana).await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.err.contains("'localhost' is not an endpoint like"), "{}", ran.err);
-    let ran = ask("cryptorun whoami", "localhost:1", &root.path().join("nowhere")).await;
+    let ran = run_over_tls("cryptorun whoami", "localhost:1", &root.path().join("nowhere")).await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.err.contains("cannot read"), "{}", ran.err);
 }
 
 #[tokio::test]
-async fn a_node_whose_certificate_was_taken_back_is_not_believed() {
+async fn node_with_revoked_certificate_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let (authority, folder) = (authority("demo"), root.path().join("authority"));
     authority.write(&folder).unwrap();
@@ -122,7 +126,7 @@ async fn a_node_whose_certificate_was_taken_back_is_not_believed() {
     let ana = issue(&authority, root.path(), Class::Person, "ana");
     let whoami = async || {
         std::fs::copy(folder.join("crl.pem"), ana.join("crl.pem")).unwrap();
-        ask("cryptorun whoami", &at, &ana).await
+        run_over_tls("cryptorun whoami", &at, &ana).await
     };
     assert_eq!(whoami().await.exit, Exit::Done);
     authority.add_to_crl(&folder, &credentials.join("cert.pem")).unwrap();

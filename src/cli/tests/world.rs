@@ -32,11 +32,11 @@ use tower::ServiceExt;
 #[command(name = "cryptorun")]
 pub struct Program {
     #[command(subcommand)]
-    pub verb: Word,
+    pub verb: ProgramCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Word {
+pub enum ProgramCommand {
     /// Run a node
     Node {
         /// Like the client's, and not it
@@ -57,18 +57,18 @@ pub enum Node {
     /// Accepts connections and never responds.
     Frozen,
     /// Handles every request, but loses the response to anything other than a GET.
-    Mute(Router),
+    LosesResponses(Router),
 }
 
 /// Mock endpoints by address, with the order in which the client tries them.
 #[derive(Clone, Default)]
-pub struct Cluster {
+pub struct MockCluster {
     nodes: BTreeMap<String, Node>,
     order: Vec<String>,
     sent: Arc<Mutex<Vec<String>>>,
 }
 
-impl Cluster {
+impl MockCluster {
     /// Returns a cluster of one healthy node.
     pub fn of(router: Router) -> Self {
         Self::default().node("a:1", Node::Up(router))
@@ -76,13 +76,13 @@ impl Cluster {
 
     /// Appends an endpoint to the client's list.
     pub fn node(self, at: &str, node: Node) -> Self {
-        let mut more = self.hidden(at, node);
+        let mut more = self.unlisted_node(at, node);
         more.order.push(at.to_owned());
         more
     }
 
     /// Adds a process that is not in the client's endpoint list, such as a worker or a redirect target.
-    pub fn hidden(mut self, at: &str, node: Node) -> Self {
+    pub fn unlisted_node(mut self, at: &str, node: Node) -> Self {
         self.nodes.insert(at.to_owned(), node);
         self
     }
@@ -100,7 +100,7 @@ impl Cluster {
 }
 
 #[async_trait]
-impl Transport for Cluster {
+impl Transport for MockCluster {
     async fn send(
         &self,
         at: &str,
@@ -109,7 +109,7 @@ impl Transport for Cluster {
     ) -> Result<Reply, SendError> {
         let line = format!("{at} {} {}", request.method.as_str(), request.path);
         self.sent.lock().unwrap_or_else(PoisonError::into_inner).push(line);
-        let (router, heard) = match self.nodes.get(at) {
+        let (router, delivers_response) = match self.nodes.get(at) {
             None => return Err(SendError::NotSent(format!("{at} is no host"))),
             Some(Node::Down) => return Err(SendError::NotSent("connection refused".to_owned())),
             Some(Node::Frozen) => {
@@ -117,7 +117,7 @@ impl Transport for Cluster {
                 return Err(SendError::NoAnswer("timed out".to_owned()));
             }
             Some(Node::Up(router)) => (router, true),
-            Some(Node::Mute(router)) => (router, request.method == Method::Get),
+            Some(Node::LosesResponses(router)) => (router, request.method == Method::Get),
         };
         let mut made =
             axum::http::Request::builder().method(request.method.as_str()).uri(&request.path);
@@ -126,7 +126,7 @@ impl Transport for Cluster {
         }
         let made = made.body(Body::from(request.body.clone())).unwrap();
         let reply = router.clone().oneshot(made).await.unwrap();
-        if !heard {
+        if !delivers_response {
             return Err(SendError::NoAnswer("connection reset".to_owned()));
         }
         let (parts, body) = reply.into_parts();
@@ -154,19 +154,24 @@ impl Transport for Cluster {
 
 /// The exit code and captured output of a command.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Ran {
+pub struct CliOutput {
     pub exit: Exit,
     pub out: String,
     pub err: String,
 }
 
 /// Runs a command line non-interactively, with unlimited output width.
-pub async fn run(cluster: &Cluster, line: &str) -> Ran {
+pub async fn run(cluster: &MockCluster, line: &str) -> CliOutput {
     run_on(cluster, line, TerminalInfo::default(), "").await
 }
 
 /// Runs a command line, split at whitespace, on the given terminal with `input` as stdin.
-pub async fn run_on(cluster: &Cluster, line: &str, facts: TerminalInfo, input: &str) -> Ran {
+pub async fn run_on(
+    cluster: &MockCluster,
+    line: &str,
+    facts: TerminalInfo,
+    input: &str,
+) -> CliOutput {
     let client = cluster.client();
     let connect = move |args: &ClientArgs| Ok(client.clone().with_request(args.request.clone()));
     run_with(&connect, line, facts, input).await
@@ -178,10 +183,10 @@ pub async fn run_with(
     line: &str,
     facts: TerminalInfo,
     input: &str,
-) -> Ran {
-    let out = Paper::default();
+) -> CliOutput {
+    let out = CapturedOutput::default();
     let (exit, err) = run_to(connect, line, facts, input, Box::new(out.clone())).await;
-    Ran { exit, out: out.text(), err }
+    CliOutput { exit, out: out.text(), err }
 }
 
 /// Like [`run_with`], but writes stdout to `out`. Returns the exit code and stderr.
@@ -196,8 +201,8 @@ pub async fn run_to(
         Ok(program) => program,
         Err(e) => panic!("{line}: {e}"),
     };
-    let Word::Client(verb) = program.verb else { panic!("{line} is no client's verb") };
-    let err = Paper::default();
+    let ProgramCommand::Client(verb) = program.verb else { panic!("{line} is no client's verb") };
+    let err = CapturedOutput::default();
     let input = Box::new(Cursor::new(input.to_owned()));
     let screen = Screen::new(facts, out, Box::new(err.clone()), input);
     let exit = crate::dispatch(*verb, &host(), screen, connect).await;
@@ -205,13 +210,13 @@ pub async fn run_to(
 }
 
 pub fn host() -> Host {
-    Host { grammar: Program::command(), checker: Box::new(OneKey) }
+    Host { grammar: Program::command(), checker: Box::new(StubChecker) }
 }
 
 /// A [`Checker`] for files with a single key, `name`.
-struct OneKey;
+struct StubChecker;
 
-impl Checker for OneKey {
+impl Checker for StubChecker {
     fn check(&self, path: &Path) -> Result<String, SettingsError> {
         let text = std::fs::read_to_string(path)
             .map_err(|source| SettingsError::Unreadable { path: path.to_owned(), source })?;
@@ -219,11 +224,11 @@ impl Checker for OneKey {
         Ok(reader.build(|r| r.string("name").example("demo").required())?)
     }
 
-    fn cluster(&self, path: &Path) -> Result<ClusterConfig, SettingsError> {
+    fn read_cluster_config(&self, path: &Path) -> Result<ClusterConfig, SettingsError> {
         self.check(path).map(|_| super::fixtures::config())
     }
 
-    fn written(&self, config: &ClusterConfig) -> String {
+    fn format_cluster_config(&self, config: &ClusterConfig) -> String {
         format!("cluster: {}\n", config.name)
     }
 
@@ -233,15 +238,15 @@ impl Checker for OneKey {
 }
 
 #[derive(Clone, Default)]
-struct Paper(Arc<Mutex<Vec<u8>>>);
+struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-impl Paper {
+impl CapturedOutput {
     fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
 
-impl Write for Paper {
+impl Write for CapturedOutput {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())

@@ -45,8 +45,8 @@ impl Transport for Https {
             headers: request.headers.clone(),
             body: request.body.clone(),
         };
-        let reply = self.client.send(endpoint, request, timeout).await.map_err(cause)?;
-        Ok(of(reply))
+        let reply = self.client.send(endpoint, request, timeout).await.map_err(to_send_error)?;
+        Ok(to_reply(reply))
     }
 
     async fn download(
@@ -55,10 +55,10 @@ impl Transport for Https {
         path: &str,
         idle: Duration,
     ) -> Result<Result<Download, Reply>, SendError> {
-        let body = self.client.download(endpoint, path, idle).await.map_err(cause)?;
+        let body = self.client.download(endpoint, path, idle).await.map_err(to_send_error)?;
         Ok(body
             .map(|parts| parts.map(|part| part.map_err(|it| it.to_string())).boxed())
-            .map_err(of))
+            .map_err(to_reply))
     }
 
     async fn events(&self, endpoint: &str, path: &str) -> Result<Result<Events, Reply>, SendError> {
@@ -75,13 +75,13 @@ impl Transport for Https {
                 let once = Event::parse(&String::from_utf8_lossy(&response.body));
                 Ok(Ok(futures_util::stream::iter(once.map(Ok)).boxed()))
             }
-            Err(HttpError::NotEvents { response, .. }) => Ok(Err(of(*response))),
-            Err(other) => Err(cause(other)),
+            Err(HttpError::NotEvents { response, .. }) => Ok(Err(to_reply(*response))),
+            Err(other) => Err(to_send_error(other)),
         }
     }
 }
 
-fn of(reply: https::Response) -> Reply {
+fn to_reply(reply: https::Response) -> Reply {
     let text = |value: &hyper::header::HeaderValue| value.to_str().unwrap_or_default().to_owned();
     Reply {
         status: reply.status.as_u16(),
@@ -91,7 +91,7 @@ fn of(reply: https::Response) -> Reply {
 }
 
 /// Converts an HTTP error, keeping only its cause because the caller adds the endpoint.
-fn cause(error: HttpError) -> SendError {
+fn to_send_error(error: HttpError) -> SendError {
     let text = error.cause().map_or_else(|| error.to_string(), ToString::to_string);
     match error.is_safe_to_retry() {
         true => SendError::NotSent(text),

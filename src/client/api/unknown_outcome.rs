@@ -1,24 +1,24 @@
 //! Resolves the outcome of a change that was sent but got no response.
 
 use super::transport::{Method, Reply, Request};
-use super::{ApiError, Client, FailedEndpoint, Heard, accepted};
-use cryptorun_core::model::command::Answer;
+use super::{ApiError, Client, EndpointOutcome, FailedEndpoint, decode_accepted};
+use cryptorun_core::model::command::CommandResult;
 use cryptorun_core::wire::{Accepted, Problem};
 use serde::Deserialize;
 use std::time::Duration;
 
 /// Number of passes over all endpoints. With the pauses between them, this outlasts an election in any profile.
 const ROUNDS: u32 = 5;
-const PAUSE: Duration = Duration::from_secs(2);
+const ROUND_DELAY: Duration = Duration::from_secs(2);
 
 /// The response to `GET /v1/requests/{key}`.
 #[derive(Deserialize)]
-struct Known {
+struct RequestRecord {
     index: u64,
-    answer: Answer,
+    answer: CommandResult,
 }
 
-enum Told {
+enum KeyLookup {
     Answer(Result<Accepted, ApiError>),
     /// A quorum confirmed that no request with this key has been committed.
     Absent,
@@ -26,7 +26,7 @@ enum Told {
 }
 
 impl<E: From<ApiError>> Client<E> {
-    pub(super) async fn settle(
+    pub(super) async fn resolve_unknown_outcome(
         &self,
         request: &Request,
         key: &str,
@@ -34,17 +34,19 @@ impl<E: From<ApiError>> Client<E> {
     ) -> Result<Accepted, ApiError> {
         for round in 0..ROUNDS {
             if round > 0 {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ROUND_DELAY).await;
             }
             for endpoint in &self.endpoints {
-                match self.told(endpoint, key).await {
-                    Told::Answer(answer) => return answer,
-                    Told::Nothing(one) => note(&mut tried, one),
+                match self.look_up_key(endpoint, key).await {
+                    KeyLookup::Answer(answer) => return answer,
+                    KeyLookup::Nothing(failure) => record_failure(&mut tried, failure),
                     // Resend with the same key: if the original still arrives, only one of the two takes effect.
-                    Told::Absent => match self.hear(endpoint, request).await {
-                        Heard::Answer(reply) => return accepted(&reply, key),
-                        Heard::No(problem) => return Err(ApiError::Refused(problem)),
-                        Heard::Later(one) | Heard::Open(one) => note(&mut tried, one),
+                    KeyLookup::Absent => match self.try_endpoint(endpoint, request).await {
+                        EndpointOutcome::Answer(reply) => return decode_accepted(&reply, key),
+                        EndpointOutcome::No(problem) => return Err(ApiError::Refused(problem)),
+                        EndpointOutcome::Later(failure) | EndpointOutcome::Open(failure) => {
+                            record_failure(&mut tried, failure)
+                        }
                     },
                 }
             }
@@ -52,25 +54,29 @@ impl<E: From<ApiError>> Client<E> {
         Err(ApiError::Unknown { key: key.to_owned(), tried })
     }
 
-    async fn told(&self, endpoint: &str, key: &str) -> Told {
+    async fn look_up_key(&self, endpoint: &str, key: &str) -> KeyLookup {
         let path = format!("/v1/requests/{key}?consistency=linearizable");
-        match self.hear(endpoint, &Request::new(Method::Get, &path)).await {
-            Heard::Answer(reply) => read(&reply, endpoint),
-            Heard::No(problem) if problem.status == 404 => Told::Absent,
-            Heard::No(problem) => Told::Nothing(FailedEndpoint {
+        match self.try_endpoint(endpoint, &Request::new(Method::Get, &path)).await {
+            EndpointOutcome::Answer(reply) => decode_lookup(&reply, endpoint),
+            EndpointOutcome::No(problem) if problem.status == 404 => KeyLookup::Absent,
+            EndpointOutcome::No(problem) => KeyLookup::Nothing(FailedEndpoint {
                 endpoint: endpoint.to_owned(),
                 cause: problem.detail,
             }),
-            Heard::Later(one) | Heard::Open(one) => Told::Nothing(one),
+            EndpointOutcome::Later(failure) | EndpointOutcome::Open(failure) => {
+                KeyLookup::Nothing(failure)
+            }
         }
     }
 }
 
-fn read(reply: &Reply, endpoint: &str) -> Told {
-    match serde_json::from_slice::<Known>(&reply.body) {
-        Ok(Known { index, answer: Ok(outcome) }) => Told::Answer(Ok(Accepted { index, outcome })),
-        Ok(Known { answer: Err(refusal), .. }) => {
-            Told::Answer(Err(ApiError::Refused(Box::new(Problem {
+fn decode_lookup(reply: &Reply, endpoint: &str) -> KeyLookup {
+    match serde_json::from_slice::<RequestRecord>(&reply.body) {
+        Ok(RequestRecord { index, answer: Ok(outcome) }) => {
+            KeyLookup::Answer(Ok(Accepted { index, outcome }))
+        }
+        Ok(RequestRecord { answer: Err(refusal), .. }) => {
+            KeyLookup::Answer(Err(ApiError::Refused(Box::new(Problem {
                 kind: format!("https://cryptorun.dev/problems/{}", refusal.kind()),
                 title: refusal.kind().replace('_', " "),
                 status: 409,
@@ -79,7 +85,7 @@ fn read(reply: &Reply, endpoint: &str) -> Told {
                 ..Problem::default()
             }))))
         }
-        Err(e) => Told::Nothing(FailedEndpoint {
+        Err(e) => KeyLookup::Nothing(FailedEndpoint {
             endpoint: endpoint.to_owned(),
             cause: format!("cannot decode its response about the request: {e}"),
         }),
@@ -87,9 +93,9 @@ fn read(reply: &Reply, endpoint: &str) -> Told {
 }
 
 /// Records a failure. Keeps the latest cause for each endpoint, in the order in which they were first tried.
-fn note(tried: &mut Vec<FailedEndpoint>, one: FailedEndpoint) {
-    match tried.iter_mut().find(|known| known.endpoint == one.endpoint) {
-        Some(known) => *known = one,
-        None => tried.push(one),
+fn record_failure(tried: &mut Vec<FailedEndpoint>, failure: FailedEndpoint) {
+    match tried.iter_mut().find(|known| known.endpoint == failure.endpoint) {
+        Some(known) => *known = failure,
+        None => tried.push(failure),
     }
 }

@@ -4,7 +4,7 @@
 //! started, or at most `wait` before. Each run needs a grant, so two processes that start within `wait` of each other
 //! never both run.
 
-use super::standing::Changes;
+use super::standing::ChangeWatcher;
 use super::{Candidate, LeaseError, Tenure};
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::application::JobState;
@@ -36,9 +36,9 @@ impl Candidate {
     /// # Errors
     /// As for [`Candidate::acquire`].
     pub async fn acquire_once(&self, wait: Duration) -> Result<Turn, LeaseError> {
-        let (standing, state) = (&self.standing, &self.standing.state);
+        let (standing, state) = (&self.shared, &self.shared.state);
         standing.set_job(JobState::Due);
-        let (started, mut changes) = (standing.clock.boot(), Changes::of(standing));
+        let (started, mut changes) = (standing.clock.boot(), ChangeWatcher::of(standing));
         let mut timeout = std::pin::pin!(tokio::time::sleep(wait));
         let mut granted = None;
         loop {
@@ -69,7 +69,7 @@ impl Candidate {
 
     /// Returns the region of another process that was granted the scope in this period.
     fn served_in(&self, started: BootTime, wait: Duration) -> Option<RegionName> {
-        let (standing, state) = (&self.standing, &self.standing.state);
+        let (standing, state) = (&self.shared, &self.shared.state);
         let directive = state.directive(&standing.scope)?;
         let period = Millis::from(standing.clock.boot() - started + wait);
         let mut epochs = directive.epochs.iter().rev().peekable();

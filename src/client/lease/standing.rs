@@ -18,9 +18,9 @@ use tokio::sync::watch;
 
 /// Work must stop when the lease has its TTL divided by this number left. Earlier notice would stop a healthy holder
 /// during an election.
-const NOTICE_PER_TTL: u32 = 20;
+const EXPIRY_NOTICE_DIVISOR: u32 = 20;
 
-pub(super) struct Standing {
+pub(super) struct CandidateState {
     pub scope: ScopeId,
     pub state: Arc<SessionState>,
     pub clock: Arc<dyn Clock>,
@@ -40,13 +40,13 @@ struct Work {
 }
 
 /// Wakes on every change of the directives, the lease or the work.
-pub(super) struct Changes {
+pub(super) struct ChangeWatcher {
     directives: watch::Receiver<Arc<BTreeMap<ScopeId, Directive>>>,
     leases: watch::Receiver<u64>,
     work: watch::Receiver<Work>,
 }
 
-impl Standing {
+impl CandidateState {
     pub fn new(scope: ScopeId, state: Arc<SessionState>, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self { scope, state, clock, work: watch::Sender::default() })
     }
@@ -54,8 +54,9 @@ impl Standing {
     /// Returns the token that work may start under now.
     pub fn startable(&self) -> Option<Token> {
         let token = self.state.holds(&self.scope)?.token;
-        let is_told = matches!(self.want()?, Want::Primary { token: told, .. } if told == token);
-        (is_told && self.stop_reason(token).is_none()).then_some(token)
+        let is_directed =
+            matches!(self.want()?, Want::Primary { token: told, .. } if told == token);
+        (is_directed && self.stop_reason(token).is_none()).then_some(token)
     }
 
     /// Marks work as running. Returns false if it already runs, or if a higher token was held or sealed.
@@ -116,7 +117,7 @@ impl Standing {
     }
 
     pub fn expiry_notice(&self) -> Duration {
-        self.timing().ttl.to_duration() / NOTICE_PER_TTL
+        self.timing().ttl.to_duration() / EXPIRY_NOTICE_DIVISOR
     }
 
     pub fn stop_reason(&self, token: Token) -> Option<StopReason> {
@@ -174,7 +175,7 @@ impl Standing {
 }
 
 #[async_trait::async_trait]
-impl Reporter for Standing {
+impl Reporter for CandidateState {
     async fn report(&self) -> WorkerReport {
         WorkerReport::of_application(self.scope.clone(), self.scope_report())
     }
@@ -184,12 +185,12 @@ impl Reporter for Standing {
     }
 }
 
-impl Changes {
-    pub fn of(standing: &Standing) -> Self {
+impl ChangeWatcher {
+    pub fn of(candidate: &CandidateState) -> Self {
         Self {
-            directives: standing.state.watch_directives(),
-            leases: standing.state.watch_changes(),
-            work: standing.work.subscribe(),
+            directives: candidate.state.watch_directives(),
+            leases: candidate.state.watch_changes(),
+            work: candidate.work.subscribe(),
         }
     }
 

@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 const TOKEN: Token = Token { incarnation: 0, epoch: 4 };
 
 /// Returns a candidate that holds the lease and is directed to be primary.
-fn holding() -> (Arc<Standing>, Arc<ManualClock>) {
+fn holding() -> (Arc<CandidateState>, Arc<ManualClock>) {
     let scope: ScopeId = "app/scanner".parse().unwrap();
     let clock = Arc::new(ManualClock::new(WallTime(1_000)));
     let state = SessionState::new(clock.clone());
@@ -27,69 +27,73 @@ fn holding() -> (Arc<Standing>, Arc<ManualClock>) {
     state.opened(&renewed(0, vec![]), Timing::of(Profile::Wan), Limits::default());
     let lease = Extended { scope: scope.clone(), token: TOKEN, start: Position::START };
     assert!(state.answered(&renewed(state.attempt(), vec![lease])));
-    let standing = Standing::new(scope, state, clock.clone());
-    tell(&standing, 1, Want::Primary { token: TOKEN, start: Position::START });
-    (standing, clock)
+    let candidate = CandidateState::new(scope, state, clock.clone());
+    send_directive(&candidate, 1, Want::Primary { token: TOKEN, start: Position::START });
+    (candidate, clock)
 }
 
-fn tell(standing: &Standing, rev: u64, want: Want) {
-    standing.state.direct(vec![Directive::new(standing.scope.clone(), rev, want)]);
+fn send_directive(candidate: &CandidateState, rev: u64, want: Want) {
+    candidate.state.direct(vec![Directive::new(candidate.scope.clone(), rev, want)]);
 }
 
-fn tenure(standing: &Arc<Standing>) -> Option<Tenure> {
-    let token = standing.startable().filter(|token| standing.begin(*token))?;
-    Some(Tenure { standing: standing.clone(), token, fencing_token: 4 })
+fn tenure(candidate: &Arc<CandidateState>) -> Option<Tenure> {
+    let token = candidate.startable().filter(|token| candidate.begin(*token))?;
+    Some(Tenure { shared: candidate.clone(), token, fencing_token: 4 })
 }
 
 #[test]
 fn barrier_and_seal_are_reported_only_after_the_work_has_stopped() {
-    let (standing, _) = holding();
-    let running = tenure(&standing).unwrap();
-    assert!(tenure(&standing).is_none(), "one tenure at a time");
+    let (candidate, _) = holding();
+    let running = tenure(&candidate).unwrap();
+    assert!(tenure(&candidate).is_none(), "one tenure at a time");
     let (promotion, end, seal) = (PromotionId(1), Position::START, Some(TOKEN.next()));
-    tell(&standing, 2, Want::HandOver(HandOver { promotion, token: TOKEN, end, seal }));
+    send_directive(&candidate, 2, Want::HandOver(HandOver { promotion, token: TOKEN, end, seal }));
     assert_eq!(running.stop_reason(), Some(StopReason::Requested));
-    let report = standing.scope_report();
+    let report = candidate.scope_report();
     assert_eq!((report.barrier, report.sealed), (None, None));
-    assert!(standing.stopped().now_or_never().is_none(), "the session must not end yet");
+    assert!(candidate.stopped().now_or_never().is_none(), "the session must not end yet");
     drop(running);
-    let report = standing.scope_report();
+    let report = candidate.scope_report();
     assert_eq!((report.barrier, report.sealed.map(|it| it.token)), (Some(end), seal));
-    tell(&standing, 3, Want::Primary { token: TOKEN, start: end });
-    assert!(tenure(&standing).is_none(), "the old token is sealed off");
+    send_directive(&candidate, 3, Want::Primary { token: TOKEN, start: end });
+    assert!(tenure(&candidate).is_none(), "the old token is sealed off");
 }
 
 #[test]
 fn a_cancelled_drain_lets_the_work_start_again() {
-    let (standing, _) = holding();
+    let (candidate, _) = holding();
     let (promotion, deadline) = (PromotionId(1), Millis::secs(30));
-    tell(&standing, 2, Want::Drain { promotion, token: TOKEN, deadline });
-    assert!(tenure(&standing).is_none());
-    tell(&standing, 3, Want::Primary { token: TOKEN, start: Position::START });
-    assert!(tenure(&standing).is_some());
+    send_directive(&candidate, 2, Want::Drain { promotion, token: TOKEN, deadline });
+    assert!(tenure(&candidate).is_none());
+    send_directive(&candidate, 3, Want::Primary { token: TOKEN, start: Position::START });
+    assert!(tenure(&candidate).is_some());
 }
 
 #[test]
 fn work_is_stopped_before_the_lease_expires() {
-    let (standing, clock) = holding();
-    let running = tenure(&standing).unwrap();
+    let (candidate, clock) = holding();
+    let running = tenure(&candidate).unwrap();
     clock.advance(Duration::from_millis(8_899));
     assert_eq!(running.stop_reason(), None);
     clock.advance(Duration::from_millis(1));
     assert_eq!(running.stop_reason(), Some(StopReason::Expiring));
     assert_eq!(running.valid_for(), Duration::from_millis(500));
     drop(running);
-    assert!(tenure(&standing).is_none(), "too little of the lease is left");
+    assert!(tenure(&candidate).is_none(), "too little of the lease is left");
 }
 
 #[test]
-fn a_failure_degrades_only_a_holder_and_ends_when_another_one_holds_the_scope() {
-    let (standing, clock) = holding();
-    standing.set_failure(Some(("exited with code 3".to_owned(), true)));
-    let report = standing.scope_report();
-    assert_eq!(report.read_only().as_deref(), Some("exited with code 3"));
+fn failure_degrades_only_a_holder_and_clears_after_a_move() {
+    let (candidate, clock) = holding();
+    candidate.set_failure(Some(("exited with code 3".to_owned(), true)));
+    let report = candidate.scope_report();
+    assert_eq!(report.read_only_cause().as_deref(), Some("exited with code 3"));
     clock.advance(Duration::from_secs(10));
-    assert_eq!(standing.scope_report().read_only(), None);
-    tell(&standing, 2, Want::Replica { upstream: Some("us-west-2".into()), token: TOKEN.next() });
-    assert_eq!(standing.scope_report().program_failure(), None);
+    assert_eq!(candidate.scope_report().read_only_cause(), None);
+    send_directive(
+        &candidate,
+        2,
+        Want::Replica { upstream: Some("us-west-2".into()), token: TOKEN.next() },
+    );
+    assert_eq!(candidate.scope_report().program_failure(), None);
 }

@@ -48,17 +48,17 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 /// Delay between attempts to open a session.
-const OPEN_AGAIN: Duration = Duration::from_millis(500);
+const OPEN_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Delay after a failed renewal attempt, before the next endpoint is tried.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Delay before a directive stream is reopened.
-const STREAM_AGAIN: Duration = Duration::from_millis(300);
+const STREAM_RECONNECT_DELAY: Duration = Duration::from_millis(300);
 /// The local region's node is tried first again after every this many renewals.
-const HOME_EVERY: u64 = 15;
+const PREFER_LOCAL_EVERY_RENEWALS: u64 = 15;
 /// The retry deadline for releasing a lease. After it, the lease expires by itself.
-const GIVE_BACK_FOR: Duration = Duration::from_secs(10);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to send a background report.
-const TELL_AGAIN: Duration = Duration::from_secs(10);
+const REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The refusals that only a change of the configuration can lift.
 const APPLICATION_REJECTED: [&str; 3] = ["no_scope", "not_a_member", NOT_GRANTED];
 
@@ -90,7 +90,7 @@ pub struct SessionClient {
     rejection: tokio::sync::watch::Sender<Option<Problem>>,
     session: Mutex<Option<Session>>,
     /// The log index of the directives that this session has received.
-    directed: Mutex<Option<u64>>,
+    directives_index: Mutex<Option<u64>>,
     /// The scopes that this process has held since it last lost a session; `None` before the first loss.
     held_since_loss: Mutex<Option<BTreeSet<ScopeId>>>,
     session_changed: tokio::sync::watch::Sender<Option<SessionKey>>,
@@ -104,7 +104,7 @@ struct Session {
 }
 
 /// The reason why a session must be replaced.
-enum Lost {
+enum SessionLoss {
     RunOut,
     /// This host's clock rate is wrong, so lease deadlines measured with it are unsafe.
     Suspended(String),
@@ -137,7 +137,7 @@ impl SessionClient {
             participant,
             rejection: tokio::sync::watch::Sender::new(None),
             session: Mutex::default(),
-            directed: Mutex::default(),
+            directives_index: Mutex::default(),
             held_since_loss: Mutex::default(),
             session_changed: tokio::sync::watch::Sender::new(None),
         })
@@ -154,7 +154,7 @@ impl SessionClient {
             });
             self.platform.spawn.spawn("directives", task)
         };
-        stop.run_until_cancelled(self.keep()).await;
+        stop.run_until_cancelled(self.maintain_session()).await;
         stream.abort();
     }
 
@@ -166,7 +166,7 @@ impl SessionClient {
         problem.ok().and_then(|problem| problem.clone()).unwrap_or_default()
     }
 
-    async fn keep(&self) {
+    async fn maintain_session(&self) {
         let mut is_first = true;
         loop {
             self.state.resumed().await;
@@ -174,15 +174,15 @@ impl SessionClient {
             tracing::info!(session = %session.key, cluster = %session.cluster, "session opened");
             let lost = self.renew(session.clone()).await;
             let why = match &lost {
-                Lost::RunOut => {
+                SessionLoss::RunOut => {
                     tracing::warn!(session = %session.key, "lease expired");
                     "a lease expired before the cluster responded"
                 }
-                Lost::Suspended(why) => {
+                SessionLoss::Suspended(why) => {
                     tracing::warn!(session = %session.key, why, "session abandoned");
                     why
                 }
-                Lost::Refused(why) => {
+                SessionLoss::Refused(why) => {
                     tracing::warn!(session = %session.key, why, "session ended by the cluster");
                     why
                 }
@@ -194,7 +194,7 @@ impl SessionClient {
             *self.held_since_loss.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some(BTreeSet::new());
             // Nothing acts under the session any more, so end it: its leases are free as soon as this request arrives.
-            if matches!(lost, Lost::RunOut | Lost::Suspended(_)) {
+            if matches!(lost, SessionLoss::RunOut | SessionLoss::Suspended(_)) {
                 let call = delete(format!("/v1/sessions/{}", session.key));
                 let timeout = session.timing.renew_timeout.to_duration();
                 let _: Answer<Box<RawValue>> = self.caller.ask(call, timeout).await;
@@ -209,7 +209,7 @@ impl SessionClient {
             let random = self.platform.random.next_u64();
             let (boot, addresses, scope) = match &self.participant {
                 Participant::Worker { addresses, instance } => {
-                    (SessionKey::boot_of(*instance, random), addresses.clone(), None)
+                    (SessionKey::boot_id(*instance, random), addresses.clone(), None)
                 }
                 Participant::Application(scope) => {
                     (random, WorkerAddresses::default(), Some(scope.clone()))
@@ -220,7 +220,7 @@ impl SessionClient {
                 Answer::Done(opened) if opened.renewed.session.boot == boot => {
                     self.state.opened(&opened.renewed, opened.timing, opened.limits);
                     self.state.direct(opened.directives);
-                    self.set_directed(None);
+                    self.set_directives_index(None);
                     let Renewed { cluster, session: key, .. } = opened.renewed;
                     self.set_configuration(cluster, opened.people, opened.assignment);
                     let session = Session { cluster, key, timing: opened.timing };
@@ -228,7 +228,7 @@ impl SessionClient {
                     return session;
                 }
                 Answer::Done(other) => {
-                    self.no_session(format!(
+                    self.record_open_failure(format!(
                         "answer for another session, {}",
                         other.renewed.session
                     ));
@@ -247,23 +247,23 @@ impl SessionClient {
                         self.rejection.send_replace(Some(problem.clone()));
                         std::future::pending::<()>().await;
                     }
-                    self.no_session(problem.detail);
+                    self.record_open_failure(problem.detail);
                 }
-                Answer::NoAnswer(failed) => self.no_session(failed.what),
+                Answer::NoAnswer(failed) => self.record_open_failure(failed.what),
             }
             let jitter = Duration::from_millis(self.platform.random.below(200));
-            tokio::time::sleep(OPEN_AGAIN + jitter).await;
+            tokio::time::sleep(OPEN_RETRY_DELAY + jitter).await;
         }
     }
 
     /// Records why there is no session. Each cause is logged only once, because attempts repeat twice a second.
-    fn no_session(&self, why: String) {
+    fn record_open_failure(&self, why: String) {
         if self.state.in_trouble(why.clone()) {
             tracing::warn!(why, "no session with the cluster; retrying");
         }
     }
 
-    async fn renew(&self, session: Session) -> Lost {
+    async fn renew(&self, session: Session) -> SessionLoss {
         let every = session.timing.renew_every.to_duration();
         loop {
             let begun = self.platform.clock.boot();
@@ -272,7 +272,9 @@ impl SessionClient {
                     self.state.renewals().lost.fetch_add(1, Ordering::Relaxed);
                     return lost;
                 }
-                Ok(seq) if seq.is_multiple_of(HOME_EVERY) => self.caller.prefer_local_node(),
+                Ok(seq) if seq.is_multiple_of(PREFER_LOCAL_EVERY_RENEWALS) => {
+                    self.caller.prefer_local_node()
+                }
                 Ok(_) => {}
             }
             // Measure the interval from start to start. Otherwise less of the lease would remain when a leader is lost.
@@ -299,77 +301,86 @@ impl SessionClient {
     }
 
     /// Performs one renewal, including all retries, and returns its sequence number.
-    async fn renew_once(&self, session: &Session) -> Result<u64, Lost> {
+    async fn renew_once(&self, session: &Session) -> Result<u64, SessionLoss> {
         let mut report = self.reporter.report().await;
         self.mark_resumed(&mut report);
         // Read the clock before the first attempt. Retries keep that time, because the first attempt may have
         // committed.
         let seq = self.state.attempt();
         let request = RenewRequest { cluster: session.cluster, seq, report };
-        let path = format!("/v1/sessions/{}/renew{}", session.key, self.known(session.cluster));
+        let path = format!(
+            "/v1/sessions/{}/renew{}",
+            session.key,
+            self.known_versions_query(session.cluster)
+        );
         let call = post(path, &request);
         let timeout = session.timing.renew_timeout.to_duration();
         let (count, first) = (self.caller.control().endpoints().max(1), self.caller.preferred());
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         for attempt in 0.. {
             if let Some(why) = self.state.suspended() {
-                return Err(Lost::Suspended(why));
+                return Err(SessionLoss::Suspended(why));
             }
             if self.state.has_expired() {
-                return Err(Lost::RunOut);
+                return Err(SessionLoss::RunOut);
             }
-            if under_way.len() < count {
+            if in_flight.len() < count {
                 self.state.attempt();
                 let endpoint = (first + attempt) % count;
-                let patience = timeout * u32::try_from(count).unwrap_or(u32::MAX);
-                let asked = self.platform.clock.boot();
-                let answer = self.caller.once::<RenewAnswer>(endpoint, call.clone(), patience);
-                under_way.push(async move { (asked, answer.await) });
+                let attempt_timeout = timeout * u32::try_from(count).unwrap_or(u32::MAX);
+                let sent_at = self.platform.clock.boot();
+                let response =
+                    self.caller.once::<RenewAnswer>(endpoint, call.clone(), attempt_timeout);
+                in_flight.push(async move { (sent_at, response.await) });
             }
             // Accept a response to any attempt: an earlier one that already timed out may complete first.
-            let answer = tokio::time::timeout(timeout, under_way.next()).await;
-            if let Ok(Some((asked, answer))) = answer
-                && self.heard(asked, answer, timeout)?
+            let response = tokio::time::timeout(timeout, in_flight.next()).await;
+            if let Ok(Some((sent_at, response))) = response
+                && self.handle_renew_response(sent_at, response, timeout)?
             {
                 let renewals = self.state.renewals();
                 let count = if attempt == 0 { &renewals.answered } else { &renewals.retried };
                 count.fetch_add(1, Ordering::Relaxed);
                 return Ok(seq);
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             // If no lease is held and no node responds, the same renewal is retried indefinitely.
-            self.wait_between(attempt, count).await;
+            self.pause_after_round(attempt, count).await;
         }
-        Err(Lost::RunOut)
+        Err(SessionLoss::RunOut)
     }
 
     /// Processes the response to one attempt. Returns whether it completed the outstanding renewal.
-    fn heard(
+    fn handle_renew_response(
         &self,
-        asked: BootTime,
-        answer: Answer<RenewAnswer>,
+        sent_at: BootTime,
+        response: Answer<RenewAnswer>,
         timeout: Duration,
-    ) -> Result<bool, Lost> {
-        match answer {
-            Answer::Done(answer) if self.state.answered(&answer.renewed) => {
-                let round_trip = self.platform.clock.boot() - asked;
+    ) -> Result<bool, SessionLoss> {
+        match response {
+            Answer::Done(response) if self.state.answered(&response.renewed) => {
+                let round_trip = self.platform.clock.boot() - sent_at;
                 if round_trip <= timeout {
                     // A slower response may have waited for a leader, and is useless for measuring the clock offset.
-                    self.state.set_clock_offset(answer.wall, round_trip);
+                    self.state.set_clock_offset(response.wall, round_trip);
                 }
-                self.state.direct(answer.directives);
-                self.set_directed(answer.directed);
-                self.set_configuration(answer.renewed.cluster, answer.people, answer.assignment);
-                for (scope, why) in &answer.renewed.withheld {
+                self.state.direct(response.directives);
+                self.set_directives_index(response.directed);
+                self.set_configuration(
+                    response.renewed.cluster,
+                    response.people,
+                    response.assignment,
+                );
+                for (scope, why) in &response.renewed.withheld {
                     tracing::warn!(%scope, ?why, "lease not extended");
                 }
                 Ok(true)
             }
-            Answer::Done(answer) => {
-                tracing::warn!(seq = answer.renewed.seq, "answer for another renewal ignored");
+            Answer::Done(response) => {
+                tracing::warn!(seq = response.renewed.seq, "answer for another renewal ignored");
                 Ok(false)
             }
-            Answer::Refused(problem) => Err(Lost::Refused(problem.detail)),
+            Answer::Refused(problem) => Err(SessionLoss::Refused(problem.detail)),
             Answer::NoAnswer(failed) => {
                 tracing::debug!(error = %failed, "renewal not answered");
                 Ok(false)
@@ -378,8 +389,8 @@ impl SessionClient {
     }
 
     /// Returns a renewal's query string, which lists the versions that the node need not send again.
-    fn known(&self, cluster: ClusterId) -> String {
-        let directed = *self.directed.lock().unwrap_or_else(PoisonError::into_inner);
+    fn known_versions_query(&self, cluster: ClusterId) -> String {
+        let directed = *self.directives_index.lock().unwrap_or_else(PoisonError::into_inner);
         let directed = directed.map(|index| format!("directed={index}"));
         // The saved user table may be newer than the assignment that a lagging node has sent.
         let people = self.state.people_version(cluster);
@@ -403,14 +414,14 @@ impl SessionClient {
         }
     }
 
-    fn set_directed(&self, index: Option<u64>) {
-        *self.directed.lock().unwrap_or_else(PoisonError::into_inner) = index;
+    fn set_directives_index(&self, index: Option<u64>) {
+        *self.directives_index.lock().unwrap_or_else(PoisonError::into_inner) = index;
     }
 
     /// Pauses after each full round of endpoints without a response.
-    async fn wait_between(&self, attempt: usize, count: usize) {
+    async fn pause_after_round(&self, attempt: usize, count: usize) {
         if (attempt + 1).is_multiple_of(count) {
-            tokio::time::sleep(RETRY_AFTER * 5).await;
+            tokio::time::sleep(RETRY_DELAY * 5).await;
         }
     }
 
@@ -425,7 +436,7 @@ impl SessionClient {
     ) -> ReleaseOutcome {
         self.state.relinquish(scope);
         let request = HandoverRequest { promotion, token, end };
-        self.give_back("handover", scope, token, &request).await
+        self.send_release("handover", scope, token, &request).await
     }
 
     /// Releases a lease. `keep_for` asks the cluster to reserve the scope for this worker's return.
@@ -440,10 +451,10 @@ impl SessionClient {
         self.state.relinquish(scope);
         let keep_for_ms = keep_for.map(|span| span.0);
         let request = ReleaseRequest { scope: scope.clone(), token, end, keep_for_ms };
-        self.give_back("release", scope, token, &request).await
+        self.send_release("release", scope, token, &request).await
     }
 
-    async fn give_back(
+    async fn send_release(
         &self,
         verb: &str,
         scope: &ScopeId,
@@ -455,7 +466,7 @@ impl SessionClient {
         let path = format!("/v1/sessions/{}/{verb}", session.key);
         let call = Call { idempotency: Some(key), ..post(path, request) };
         let timeout = session.timing.renew_timeout.to_duration();
-        let until = self.platform.clock.boot() + GIVE_BACK_FOR;
+        let until = self.platform.clock.boot() + RELEASE_TIMEOUT;
         while self.platform.clock.boot() < until {
             match self.caller.ask::<Accepted>(call.clone(), timeout).await {
                 Answer::Done(Accepted { outcome, index }) => {
@@ -471,7 +482,7 @@ impl SessionClient {
                 }
                 Answer::NoAnswer(failed) => {
                     tracing::warn!(%scope, %token, verb, error = %failed, "no answer");
-                    tokio::time::sleep(RETRY_AFTER * 5).await;
+                    tokio::time::sleep(RETRY_DELAY * 5).await;
                 }
             }
         }
@@ -486,13 +497,13 @@ impl SessionClient {
     ) {
         while let Some(found) = compared.recv().await {
             let key = format!("compared-{:016x}", self.platform.random.next_u64());
-            while !self.told_compared(&key, &found).await {
-                tokio::time::sleep(TELL_AGAIN).await;
+            while !self.try_report_comparison(&key, &found).await {
+                tokio::time::sleep(REPORT_RETRY_DELAY).await;
             }
         }
     }
 
-    async fn told_compared(&self, key: &str, found: &ComparedTrades) -> bool {
+    async fn try_report_comparison(&self, key: &str, found: &ComparedTrades) -> bool {
         let Some(session) = self.current() else { return false };
         let path = format!("/v1/sessions/{}/comparisons", session.key);
         let call = Call { idempotency: Some(key.to_owned()), ..post(path, found) };
@@ -561,12 +572,12 @@ impl SessionClient {
                         _ = sessions.changed() => break,
                     };
                     match event {
-                        Some(Ok(event)) => self.state.direct(directives_in(&event.data)),
+                        Some(Ok(event)) => self.state.direct(parse_directives(&event.data)),
                         Some(Err(_)) | None => break,
                     }
                 }
             }
-            tokio::time::sleep(STREAM_AGAIN).await;
+            tokio::time::sleep(STREAM_RECONNECT_DELAY).await;
         }
     }
 
@@ -582,7 +593,7 @@ impl SessionClient {
 }
 
 /// Parses an event's data, which is one directive or a list of directives.
-fn directives_in(data: &str) -> Vec<Directive> {
+fn parse_directives(data: &str) -> Vec<Directive> {
     serde_json::from_str::<Vec<Directive>>(data)
         .or_else(|_| serde_json::from_str::<Directive>(data).map(|one| vec![one]))
         .unwrap_or_else(|error| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-const CLOCKS_EVERY: Duration = Duration::from_secs(1);
+const RATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Compares the boot clock's rate with the hardware oscillator until `stop` is cancelled.
 #[boxed]
@@ -21,7 +21,7 @@ pub async fn watch_clocks(platform: Platform, state: Arc<SessionState>, stop: Ca
         let off = meter.observe(platform.clock.as_ref()).filter(|ppm| ppm.abs() > allowed);
         state.suspend(off.map(|_| format!("the boot clock runs off by more than {allowed} ppm")));
         tokio::select! {
-            () = tokio::time::sleep(CLOCKS_EVERY) => {}
+            () = tokio::time::sleep(RATE_CHECK_INTERVAL) => {}
             () = stop.cancelled() => {}
         }
     }

@@ -33,7 +33,7 @@ impl LeaseHistory {
     pub fn holds(&mut self, now: BootNs, scope: &ScopeId, held: &HeldLease) {
         let same =
             |b: &&mut LeaseSpan| b.token == held.token && !b.let_go && now <= b.until_boot_ns;
-        let last = self.0.iter_mut().rev().find(|belief| belief.scope == *scope);
+        let last = self.0.iter_mut().rev().find(|span| span.scope == *scope);
         if let Some(last) = last.filter(same) {
             last.until_boot_ns = held.deadline;
             return;
@@ -55,9 +55,9 @@ impl LeaseHistory {
 
     /// Ends the open span of `scope` at `now`, or those of all scopes if it is `None`.
     pub fn record_release(&mut self, now: BootNs, scope: Option<&ScopeId>) {
-        let of = |belief: &&mut LeaseSpan| scope.is_none_or(|scope| belief.scope == *scope);
-        for belief in self.0.iter_mut().filter(of).filter(|belief| now < belief.until_boot_ns) {
-            (belief.until_boot_ns, belief.let_go) = (now, true);
+        let of = |span: &&mut LeaseSpan| scope.is_none_or(|scope| span.scope == *scope);
+        for span in self.0.iter_mut().filter(of).filter(|span| now < span.until_boot_ns) {
+            (span.until_boot_ns, span.let_go) = (now, true);
         }
     }
 
@@ -81,37 +81,37 @@ mod tests {
         HeldLease { token: Token { incarnation: 0, epoch }, start: Position::START, deadline }
     }
 
-    fn spans(beliefs: &LeaseHistory) -> Vec<(u64, BootNs, BootNs, bool)> {
-        let all = beliefs.all();
+    fn spans(history: &LeaseHistory) -> Vec<(u64, BootNs, BootNs, bool)> {
+        let all = history.all();
         all.iter().map(|b| (b.token.epoch, b.from_boot_ns, b.until_boot_ns, b.let_go)).collect()
     }
 
     #[test]
     fn renewals_make_one_span_that_ends_with_the_last_deadline() {
-        let mut beliefs = LeaseHistory::default();
-        beliefs.holds(10, &warm(), &held(1, 100));
-        beliefs.holds(60, &warm(), &held(1, 150));
-        assert_eq!(spans(&beliefs), [(1, 10, 150, false)]);
+        let mut history = LeaseHistory::default();
+        history.holds(10, &warm(), &held(1, 100));
+        history.holds(60, &warm(), &held(1, 150));
+        assert_eq!(spans(&history), [(1, 10, 150, false)]);
         // After the deadline has passed, a renewal starts a new span even under the same token.
-        beliefs.holds(160, &warm(), &held(1, 250));
-        assert_eq!(spans(&beliefs), [(1, 10, 150, false), (1, 160, 250, false)]);
+        history.holds(160, &warm(), &held(1, 250));
+        assert_eq!(spans(&history), [(1, 10, 150, false), (1, 160, 250, false)]);
     }
 
     #[test]
-    fn what_was_let_go_ends_then_and_is_not_taken_up_again() {
-        let mut beliefs = LeaseHistory::default();
-        beliefs.holds(10, &warm(), &held(1, 100));
-        beliefs.record_release(40, Some(&warm()));
-        beliefs.record_release(50, None);
-        assert_eq!(spans(&beliefs), [(1, 10, 40, true)]);
-        beliefs.holds(70, &warm(), &held(1, 170));
-        assert_eq!(spans(&beliefs), [(1, 10, 40, true), (1, 70, 170, false)]);
+    fn release_ends_a_span_and_a_renewal_starts_another() {
+        let mut history = LeaseHistory::default();
+        history.holds(10, &warm(), &held(1, 100));
+        history.record_release(40, Some(&warm()));
+        history.record_release(50, None);
+        assert_eq!(spans(&history), [(1, 10, 40, true)]);
+        history.holds(70, &warm(), &held(1, 170));
+        assert_eq!(spans(&history), [(1, 10, 40, true), (1, 70, 170, false)]);
     }
 
     #[test]
-    fn an_answer_that_came_after_its_deadline_is_no_belief() {
-        let mut beliefs = LeaseHistory::default();
-        beliefs.holds(100, &warm(), &held(1, 100));
-        assert_eq!(spans(&beliefs), []);
+    fn response_after_its_deadline_records_no_span() {
+        let mut history = LeaseHistory::default();
+        history.holds(100, &warm(), &held(1, 100));
+        assert_eq!(spans(&history), []);
     }
 }

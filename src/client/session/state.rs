@@ -38,7 +38,7 @@ pub type LeaseCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 const CAUSES_MAX: usize = 16;
 /// How long after the start readers wait for the cluster's time. If it does not arrive, a venue's time is known by
 /// then.
-const FIRST_TIME_WITHIN: Duration = Duration::from_secs(3);
+const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The user table, and the cluster that it came from. Versions are comparable only within one cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ pub enum ClockState {
 pub struct SessionState {
     clock: Arc<dyn Clock>,
     started: BootTime,
-    book: Mutex<LeaseTable>,
+    table: Mutex<LeaseTable>,
     directives: watch::Sender<Arc<BTreeMap<ScopeId, Directive>>>,
     people: watch::Sender<Option<Arc<KnownPeople>>>,
     assignment: watch::Sender<Option<Assignment>>,
@@ -99,10 +99,10 @@ struct LeaseTable {
     venue_time: Option<(WallTime, BootTime)>,
     answered_at: Option<BootTime>,
     /// The reason why there is currently no session.
-    trouble: Option<String>,
+    session_error: Option<String>,
     /// The distinct errors since a session was last opened, up to [`CAUSES_MAX`].
     causes: BTreeSet<String>,
-    beliefs: LeaseHistory,
+    history: LeaseHistory,
 }
 
 impl SessionState {
@@ -110,7 +110,7 @@ impl SessionState {
         Arc::new(Self {
             started: clock.boot(),
             clock,
-            book: Mutex::default(),
+            table: Mutex::default(),
             directives: watch::Sender::default(),
             people: watch::Sender::default(),
             assignment: watch::Sender::default(),
@@ -122,7 +122,7 @@ impl SessionState {
 
     /// Returns the lease on `scope`, if it is valid at this instant.
     pub fn holds(&self, scope: &ScopeId) -> Option<HeldLease> {
-        let book = self.book();
+        let book = self.table();
         let leases = book.leases.as_ref().filter(|_| book.suspended.is_none())?;
         let token = leases.may_act(scope, self.clock.boot().0)?;
         leases.held(scope).filter(|held| held.token == token)
@@ -130,54 +130,54 @@ impl SessionState {
 
     /// Returns a check for a write to carry, which tests whether the lease is still valid under exactly this token.
     pub fn lease_check(self: &Arc<Self>, scope: &ScopeId, token: Token) -> LeaseCheck {
-        let (standing, scope) = (Arc::clone(self), scope.clone());
-        Arc::new(move || standing.holds(&scope).is_some_and(|held| held.token == token))
+        let (state, scope) = (Arc::clone(self), scope.clone());
+        Arc::new(move || state.holds(&scope).is_some_and(|held| held.token == token))
     }
 
     /// Stops acting under the scope's current token. Call it before sending the release or handover.
     pub fn relinquish(&self, scope: &ScopeId) {
-        let mut book = self.book();
+        let mut book = self.table();
         if let Some(leases) = &mut book.leases {
             leases.relinquish(scope);
         }
         // Read the clock after relinquishing, so that the lease was no longer held at the recorded time.
-        book.beliefs.record_release(self.clock.boot().0, Some(scope));
+        book.history.record_release(self.clock.boot().0, Some(scope));
         drop(book);
-        self.changed();
+        self.notify_change();
     }
 
     /// Records that the cluster refused a release or handover, so that a later renewal may list the lease again.
     pub fn refused(&self, scope: &ScopeId, token: Token) {
-        if let Some(leases) = &mut self.book().leases {
-            leases.refused(scope, token);
+        if let Some(leases) = &mut self.table().leases {
+            leases.undo_relinquish(scope, token);
         }
-        self.changed();
+        self.notify_change();
         self.renew_now();
     }
 
     /// Sets or clears the reason for suspending leases. Setting it drops all leases, and none is held until it is
     /// cleared.
     pub fn suspend(&self, why: Option<String>) {
-        let mut book = self.book();
+        let mut book = self.table();
         if book.suspended == why {
             return;
         }
         if let Some(why) = &why {
             tracing::error!(why, "leases dropped");
             if let Some(leases) = &mut book.leases {
-                leases.drop_all();
+                leases.relinquish_all();
             }
-            book.beliefs.record_release(self.clock.boot().0, None);
+            book.history.record_release(self.clock.boot().0, None);
         }
         book.suspended = why;
         drop(book);
-        self.changed();
+        self.notify_change();
         self.renew_now(); // The session client then ends the session, which frees its leases at once.
     }
 
     /// Returns the reason why leases are suspended, if they are.
     pub fn suspended(&self) -> Option<String> {
-        self.book().suspended.clone()
+        self.table().suspended.clone()
     }
 
     /// Waits until leases are not suspended.
@@ -191,57 +191,57 @@ impl SessionState {
 
     /// Returns whether leases have expired because the cluster stopped responding.
     pub fn has_expired(&self) -> bool {
-        let (now, book) = (self.clock.boot().0, self.book());
+        let (now, book) = (self.clock.boot().0, self.table());
         book.leases.as_ref().is_some_and(|leases| leases.has_session_expired(now))
     }
 
     /// Records a newly opened session, which holds no leases yet.
     pub fn opened(&self, renewed: &Renewed, timing: Timing, limits: Limits) {
-        let mut book = self.book();
+        let mut book = self.table();
         let before = book.leases.as_ref().map(HeldLeases::cluster);
         book.leases = Some(HeldLeases::new(timing, renewed));
         (book.timing, book.limits) = (Some(timing), Some(limits));
-        book.trouble = None;
+        book.session_error = None;
         book.causes.clear();
         book.answered_at = Some(self.clock.boot());
         drop(book);
         if before.is_some_and(|cluster| cluster != renewed.cluster) {
             self.directives.send_replace(Arc::default()); // Another cluster's directives do not apply.
         }
-        self.changed();
+        self.notify_change();
     }
 
     /// Records that the session has ended. Drops all leases, and a late response cannot restore their tokens.
     pub fn closed(&self) {
-        let mut book = self.book();
+        let mut book = self.table();
         if let Some(leases) = &mut book.leases {
-            leases.drop_all();
+            leases.relinquish_all();
         }
-        book.beliefs.record_release(self.clock.boot().0, None);
+        book.history.record_release(self.clock.boot().0, None);
         drop(book);
-        self.changed();
+        self.notify_change();
     }
 
     /// Returns the sequence number to send. Call it before each renewal attempt; the first call records the send time.
     pub fn attempt(&self) -> u64 {
         let now = self.clock.boot().0;
-        self.book().leases.as_mut().map_or(0, |leases| leases.attempt(now))
+        self.table().leases.as_mut().map_or(0, |leases| leases.begin_attempt(now))
     }
 
     /// Applies a renewal response. Returns whether it matched the outstanding renewal.
     pub fn answered(&self, renewed: &Renewed) -> bool {
-        let mut book = self.book();
-        let counts = book.leases.as_mut().is_some_and(|leases| leases.answered(renewed));
+        let mut book = self.table();
+        let counts = book.leases.as_mut().is_some_and(|leases| leases.apply_response(renewed));
         if counts {
             let now = self.clock.boot();
             book.answered_at = Some(now);
-            let LeaseTable { leases, beliefs, .. } = &mut *book;
+            let LeaseTable { leases, history, .. } = &mut *book;
             for (scope, held) in leases.iter().flat_map(HeldLeases::all) {
-                beliefs.holds(now.0, scope, held);
+                history.holds(now.0, scope, held);
             }
         }
         drop(book);
-        self.changed();
+        self.notify_change();
         counts
     }
 
@@ -249,13 +249,13 @@ impl SessionState {
         let answered = self.clock.wall().0;
         let took = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         let rtt_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
-        let asked = answered.saturating_sub(took);
-        let mut book = self.book();
-        book.clock.take(node.0, (asked, answered), rtt_us);
+        let sent_at = answered.saturating_sub(took);
+        let mut book = self.table();
+        book.clock.add_sample(node.0, (sent_at, answered), rtt_us);
         let before = book.node_time.replace((WallTime(node.0 + took / 2), self.clock.boot()));
         drop(book);
         if before.is_none() {
-            self.changed();
+            self.notify_change();
         }
     }
 
@@ -276,7 +276,7 @@ impl SessionState {
     pub async fn wait_for_time(&self) {
         let mut changes = self.watch_changes();
         while self.node_time().is_none()
-            && let Some(left) = FIRST_TIME_WITHIN.checked_sub(self.clock.boot() - self.started)
+            && let Some(left) = CLUSTER_TIME_TIMEOUT.checked_sub(self.clock.boot() - self.started)
             && tokio::time::timeout(left, changes.changed()).await.is_ok()
         {}
     }
@@ -284,21 +284,21 @@ impl SessionState {
     /// Records a time that a venue has reported, unless a later one is known.
     pub fn observe_venue_time(&self, at: WallTime) {
         if Some(at) > self.venue_time() {
-            self.book().venue_time = Some((at, self.clock.boot()));
+            self.table().venue_time = Some((at, self.clock.boot()));
         }
     }
 
     /// Returns the time by the venues' clocks, which is slightly late, or `None` until a venue has reported one.
     pub fn venue_time(&self) -> Option<WallTime> {
-        self.book().venue_time.map(|reading| self.advanced(reading))
+        self.table().venue_time.map(|reading| self.extrapolate(reading))
     }
 
     fn node_time(&self) -> Option<WallTime> {
-        self.book().node_time.map(|reading| self.advanced(reading))
+        self.table().node_time.map(|reading| self.extrapolate(reading))
     }
 
     /// Extrapolates an earlier reading of a wall clock to the present.
-    fn advanced(&self, (wall, at): (WallTime, BootTime)) -> WallTime {
+    fn extrapolate(&self, (wall, at): (WallTime, BootTime)) -> WallTime {
         WallTime(wall.0 + Millis::from(self.clock.boot() - at).0)
     }
 
@@ -310,28 +310,30 @@ impl SessionState {
                 ClockState::Quarantined
             }
             // A single slow response also shifts `cluster_time`, so the filtered offset must confirm the drift.
-            off if off.min(self.clock_offset().certain_ms()) > CLOCK_WARN_MS => ClockState::Drift,
+            off if off.min(self.clock_offset().lower_bound_ms()) > CLOCK_WARN_MS => {
+                ClockState::Drift
+            }
             _ => ClockState::Ok,
         }
     }
 
     /// Returns the periods during which this process believed that it held a lease.
     pub fn lease_history(&self) -> Vec<LeaseSpan> {
-        self.book().beliefs.all()
+        self.table().history.all()
     }
 
     /// Returns this host's wall clock minus the cluster's time.
     pub fn clock_offset(&self) -> Offset {
-        self.book().clock.best().unwrap_or_default().reversed()
+        self.table().clock.best().unwrap_or_default().reversed()
     }
 
     pub fn timing(&self) -> Option<Timing> {
-        self.book().timing
+        self.table().timing
     }
 
     /// Returns how long ago the cluster last responded, or `None` if it never has.
     pub fn answered_ago(&self) -> Option<Duration> {
-        self.book().answered_at.map(|at| self.clock.boot() - at)
+        self.table().answered_at.map(|at| self.clock.boot() - at)
     }
 
     /// Returns whether the cluster has never responded, or no renewal has committed for as long as a lease lasts.
@@ -353,13 +355,13 @@ impl SessionState {
 
     /// Returns the reason why there is no session, if there is none and the reason is known.
     pub fn trouble(&self) -> Option<String> {
-        self.book().trouble.clone()
+        self.table().session_error.clone()
     }
 
     /// Records the reason why there is no session. Returns whether the reason is new and should be logged.
     pub fn in_trouble(&self, why: String) -> bool {
-        let mut book = self.book();
-        book.trouble = Some(why.clone());
+        let mut book = self.table();
+        book.session_error = Some(why.clone());
         book.causes.len() < CAUSES_MAX && book.causes.insert(why)
     }
 
@@ -369,13 +371,13 @@ impl SessionState {
     }
 
     /// Stores a user table, unless the same or a newer version from the same cluster is known.
-    pub fn set_people(&self, told: KnownPeople) {
+    pub fn set_people(&self, received: KnownPeople) {
         self.people.send_if_modified(|known| {
             let is_old = known.as_ref().is_some_and(|known| {
-                known.cluster == told.cluster && known.table.version >= told.table.version
+                known.cluster == received.cluster && known.table.version >= received.table.version
             });
             if !is_old {
-                *known = Some(Arc::new(told));
+                *known = Some(Arc::new(received));
             }
             !is_old
         });
@@ -490,11 +492,11 @@ impl SessionState {
         self.renew.notified().await;
     }
 
-    fn changed(&self) {
+    fn notify_change(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    fn book(&self) -> MutexGuard<'_, LeaseTable> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, LeaseTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,12 +1,12 @@
 //! Searches the audit log from its end, and verifies its chain.
 
-use crate::cache::{Cache, Reading};
-use crate::monitor::Snapshot;
-use crate::page::Page;
-use cryptorun_core::model::audit::{AuditEntry, Filter};
+use crate::cache::{Reading, ResponseCache};
+use crate::monitor::NodeSnapshot;
+use crate::page::PageAddress;
+use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_view::args::past_time;
-use cryptorun_view::audit::{Gap, find, follow_chain, period};
+use cryptorun_view::audit::{AuditGap, find, period, verify_chain};
 use cryptorun_view::client::Client;
 use cryptorun_view::failure::Failure;
 use std::sync::Arc;
@@ -26,37 +26,37 @@ pub struct Results {
     pub entries: Vec<AuditEntry>,
     /// The sequence number before which the next page continues, if there are older entries.
     pub before: Option<u64>,
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<AuditGap>,
 }
 
 pub struct AuditSource {
-    searches: Cache<Results>,
-    verdict: Cache<AuditVerdict>,
+    searches: ResponseCache<Results>,
+    verdict: ResponseCache<AuditVerdict>,
 }
 
 impl Default for AuditSource {
     fn default() -> Self {
         Self {
-            searches: Cache::new(Duration::from_secs(1)),
-            verdict: Cache::new(Duration::from_secs(15)),
+            searches: ResponseCache::new(Duration::from_secs(1)),
+            verdict: ResponseCache::new(Duration::from_secs(15)),
         }
     }
 }
 
 impl AuditSource {
-    pub async fn search(&self, page: &Page, snapshot: &Snapshot) -> Reading<Results> {
+    pub async fn search(&self, page: &PageAddress, snapshot: &NodeSnapshot) -> Reading<Results> {
         self.searches.get(&page.link(), |_| search(page.clone(), snapshot.client.clone())).await
     }
 
-    pub async fn verdict(&self, snapshot: &Snapshot) -> Reading<AuditVerdict> {
+    pub async fn verdict(&self, snapshot: &NodeSnapshot) -> Reading<AuditVerdict> {
         self.verdict.get("", |previous| verify(previous, snapshot.client.clone())).await
     }
 }
 
-async fn search(page: Page, client: Client) -> Result<Results, Failure> {
+async fn search(page: PageAddress, client: Client) -> Result<Results, Failure> {
     let time = |name| page.get(name).map(past_time).transpose().map_err(Failure::usage);
     let search = page.get("search").map(str::to_owned);
-    let filter = Filter { search, ..period(time("since")?, time("until")?)? };
+    let filter = AuditFilter { search, ..period(time("since")?, time("until")?)? };
     let AuditPage { start, end, .. } = client.get("/v1/audit?limit=1").await?;
     let before = page.get("before").and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
     let newest = end.seq.min(before.saturating_sub(1));
@@ -85,11 +85,11 @@ async fn verify(
     let verified =
         previous.filter(|it| it.broken_at.is_none() && (start.seq..=end.seq).contains(&it.end.seq));
     let extends_verified = match verified {
-        Some(verified) => follow_chain(verified.end, end, &client).await?.is_none(),
+        Some(verified) => verify_chain(verified.end, end, &client).await?.is_none(),
         None => false,
     };
     if verdict.broken_at.is_none() && !extends_verified {
-        verdict.broken_at = follow_chain(start, end, &client).await?;
+        verdict.broken_at = verify_chain(start, end, &client).await?;
     }
     Ok(verdict)
 }

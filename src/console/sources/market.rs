@@ -1,7 +1,7 @@
 //! Reads coverage, candles and factors from the workers.
 
-use crate::cache::{Cache, Reading};
-use crate::monitor::Snapshot;
+use crate::cache::{Reading, ResponseCache};
+use crate::monitor::NodeSnapshot;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::{DataCandles, DataFactors};
 use cryptorun_core::model::scope::ScopeId;
@@ -16,21 +16,21 @@ use std::time::Duration;
 /// The timeout for worker requests. It is long because the first request for factors reads nine days of candles.
 const DATA_TIMEOUT: Duration = Duration::from_secs(30);
 /// A worker that has not renewed its session for this long is read only if it is chosen by name.
-const SILENT_AFTER_MS: u64 = 5_000;
+const UNRESPONSIVE_AFTER_MS: u64 = 5_000;
 
 pub struct MarketSource {
-    coverage: Cache<Vec<SourceCoverage>>,
-    candles: Cache<DataCandles>,
-    factors: Cache<DataFactors>,
+    coverage: ResponseCache<Vec<SourceCoverage>>,
+    candles: ResponseCache<DataCandles>,
+    factors: ResponseCache<DataFactors>,
 }
 
 impl Default for MarketSource {
     fn default() -> Self {
         let refresh = Duration::from_secs(3);
         Self {
-            coverage: Cache::new(refresh),
-            candles: Cache::new(refresh),
-            factors: Cache::new(refresh),
+            coverage: ResponseCache::new(refresh),
+            candles: ResponseCache::new(refresh),
+            factors: ResponseCache::new(refresh),
         }
     }
 }
@@ -44,20 +44,20 @@ pub struct ScopeCopy {
 
 impl ScopeCopy {
     /// Chooses the copy in `region` if given. Otherwise prefers the holder's copy, unless the holder is unresponsive.
-    pub fn choose(snapshot: &Snapshot, scope: &ScopeId, region: Option<&str>) -> Option<Self> {
+    pub fn choose(snapshot: &NodeSnapshot, scope: &ScopeId, region: Option<&str>) -> Option<Self> {
         let keeps = |it: &&SessionStatus| {
             let is_named = region.is_none_or(|region| region == it.region.as_str());
             is_named && !it.barred && (it.scopes.is_empty() || it.scopes.contains(scope))
         };
         let session = snapshot.sessions.iter().filter(keeps).min_by_key(|it| {
             let holds = it.holds.iter().any(|lease| lease.scope == *scope);
-            (it.renewed.0 > SILENT_AFTER_MS, !holds, &it.region)
+            (it.renewed.0 > UNRESPONSIVE_AFTER_MS, !holds, &it.region)
         })?;
         let worker = snapshot.client.at(&session.addresses.api).within(DATA_TIMEOUT);
         Some(Self { region: session.region.clone(), scope: scope.clone(), worker })
     }
 
-    async fn read<T>(&self, cache: &Cache<T>, route: &str, parameters: String) -> Reading<T>
+    async fn read<T>(&self, cache: &ResponseCache<T>, route: &str, parameters: String) -> Reading<T>
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
@@ -70,7 +70,7 @@ impl ScopeCopy {
 impl MarketSource {
     pub async fn coverage(
         &self,
-        snapshot: &Snapshot,
+        snapshot: &NodeSnapshot,
         region: &RegionName,
     ) -> Reading<Vec<SourceCoverage>> {
         let sessions = snapshot.sessions.iter().filter(|it| !it.barred && it.region == *region);

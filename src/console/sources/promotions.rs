@@ -1,8 +1,8 @@
 //! Reads past promotions and runs dry runs.
 
-use crate::cache::{Cache, Reading};
-use crate::monitor::Snapshot;
-use crate::page::Page;
+use crate::cache::{Reading, ResponseCache};
+use crate::monitor::NodeSnapshot;
+use crate::page::PageAddress;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::wire::{DryRun, PromotionRequest, PromotionStatus};
@@ -12,25 +12,25 @@ use std::time::Duration;
 const RECENT_MAX: usize = 20;
 
 pub struct PromotionSource {
-    recent: Cache<Vec<PromotionStatus>>,
-    by_id: Cache<PromotionStatus>,
-    dry_runs: Cache<DryRun>,
+    recent: ResponseCache<Vec<PromotionStatus>>,
+    by_id: ResponseCache<PromotionStatus>,
+    dry_runs: ResponseCache<DryRun>,
 }
 
 impl Default for PromotionSource {
     fn default() -> Self {
         let second = Duration::from_secs(1);
         Self {
-            recent: Cache::new(5 * second),
-            by_id: Cache::new(second),
-            dry_runs: Cache::new(second),
+            recent: ResponseCache::new(5 * second),
+            by_id: ResponseCache::new(second),
+            dry_runs: ResponseCache::new(second),
         }
     }
 }
 
 impl PromotionSource {
     /// Returns the latest promotions, newest first.
-    pub async fn recent(&self, snapshot: &Snapshot) -> Reading<Vec<PromotionStatus>> {
+    pub async fn recent(&self, snapshot: &NodeSnapshot) -> Reading<Vec<PromotionStatus>> {
         let client = snapshot.client.clone();
         // The key contains the open promotions, so the list is reloaded as soon as one begins or ends.
         let key = format!("{:?}", snapshot.status.open);
@@ -45,13 +45,17 @@ impl PromotionSource {
     }
 
     /// Returns a promotion that is not open in the snapshot.
-    pub async fn ended(&self, id: PromotionId, snapshot: &Snapshot) -> Reading<PromotionStatus> {
+    pub async fn ended(
+        &self,
+        id: PromotionId,
+        snapshot: &NodeSnapshot,
+    ) -> Reading<PromotionStatus> {
         let (client, path) =
             (snapshot.client.clone(), format!("/v1/promotions/{id}?consistency=stale"));
         self.by_id.get(&path.clone(), |_| async move { client.get(&path).await }).await
     }
 
-    pub async fn dry_run(&self, page: &Page, snapshot: &Snapshot) -> Reading<DryRun> {
+    pub async fn dry_run(&self, page: &PageAddress, snapshot: &NodeSnapshot) -> Reading<DryRun> {
         let (client, request) = (snapshot.client.clone(), move_request(page));
         self.dry_runs
             .get(&page.link(), |_| async move { client.ask("/v1/promotions", &request?).await })
@@ -60,7 +64,7 @@ impl PromotionSource {
 }
 
 /// Builds the dry-run request that a page's query string describes.
-pub fn move_request(page: &Page) -> Result<PromotionRequest, Failure> {
+pub fn move_request(page: &PageAddress) -> Result<PromotionRequest, Failure> {
     let (scope, to) = page
         .get("scope")
         .zip(page.get("to"))

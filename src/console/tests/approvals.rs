@@ -1,5 +1,5 @@
 use super::fixtures;
-use super::world::{Script, World, between};
+use super::world::{Script, TestConsole, between};
 use cryptorun_core::model::checks::{Check, CheckResult, CheckStatus};
 use cryptorun_core::model::decision::{Decision, Verdict};
 use cryptorun_core::model::loss::Loss;
@@ -9,7 +9,7 @@ use serde_json::json;
 
 const DRY_RUN: &str = "approvals?scope=warm/global&to=us-west-2";
 
-async fn shown_facts(world: &World, page: &str) -> String {
+async fn shown_facts(world: &TestConsole, page: &str) -> String {
     let page = world.page(page).await;
     between(&page, "name=\"facts\" value=\"", "\"").last().unwrap().replace("&quot;", "\"")
 }
@@ -34,7 +34,7 @@ async fn approval_and_request_are_refused_when_a_shown_fact_has_worsened() {
     ];
     for (expected, change) in changes {
         for (page, action, id) in [("approvals", "approve", "P-3"), (DRY_RUN, "request", "")] {
-            let world = World::start(|_| {}).await;
+            let world = TestConsole::start(|_| {}).await;
             let facts = shown_facts(&world, page).await;
             world.script(change);
             let response = world
@@ -53,7 +53,7 @@ async fn approval_and_request_are_refused_when_a_shown_fact_has_worsened() {
 
 #[tokio::test(start_paused = true)]
 async fn approval_is_sent_when_the_facts_have_only_improved() {
-    let world = World::start(|_| {}).await;
+    let world = TestConsole::start(|_| {}).await;
     let facts = shown_facts(&world, "approvals").await;
     world.script(|it| {
         (decision(it).loss, decision(it).predicates[2].verdict) = (Loss::none(), Verdict::Yes)
@@ -67,7 +67,7 @@ async fn approval_is_sent_when_the_facts_have_only_improved() {
 
 #[tokio::test(start_paused = true)]
 async fn request_names_the_plan_of_its_dry_run() {
-    let world = World::start(|_| {}).await;
+    let world = TestConsole::start(|_| {}).await;
     assert!(!world.page("approvals").await.contains("value=\"request\""));
     let facts = shown_facts(&world, DRY_RUN).await;
     assert_eq!(
@@ -84,7 +84,7 @@ async fn request_names_the_plan_of_its_dry_run() {
 
 #[tokio::test(start_paused = true)]
 async fn reader_has_no_buttons_and_sees_the_refusal() {
-    let world = World::start(|it| it.role = Role::Reader).await;
+    let world = TestConsole::start(|it| it.role = Role::Reader).await;
     let page = world.page("approvals").await;
     assert!(page.contains("You cannot approve") && !page.contains("method=\"post\""), "{page}");
     let response = world.submit("approvals", &[("action", "deny"), ("id", "P-3")]).await;
@@ -93,8 +93,8 @@ async fn reader_has_no_buttons_and_sees_the_refusal() {
 }
 
 /// Starts a console in which us-east-1 is lost and P-3 is the resulting failover.
-async fn region_lost() -> World {
-    World::start(|it| {
+async fn region_lost() -> TestConsole {
+    TestConsole::start(|it| {
         it.promotion.promotion.kind = Kind::Failover;
         decision(it).kind = Kind::Failover;
         decision(it).predicates.iter_mut().for_each(|it| it.verdict = Verdict::Yes);
@@ -114,7 +114,7 @@ fn fail_check(script: &mut Script, check: Check) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_button_approves_a_region_and_lag_is_no_changed_fact() {
+async fn approve_all_ignores_lag_but_rejects_other_failed_checks() {
     for (check, status, sent) in [(Check::Coverage, 303, 1), (Check::Anomaly, 409, 0)] {
         let world = region_lost().await;
         assert!(world.page("").await.contains("us-east-1 is lost</h2><p>No new candles.</p>"));

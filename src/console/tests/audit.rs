@@ -1,8 +1,8 @@
-use super::world::{World, between, wait};
+use super::world::{TestConsole, between, wait};
 
 #[tokio::test(start_paused = true)]
 async fn pages_list_every_match_once_newest_first() {
-    let world = World::start(|it| {
+    let world = TestConsole::start(|it| {
         (1..=2_500).for_each(|n| it.audit("pause", if n % 20 == 1 { "Disk full" } else { "" }))
     })
     .await;
@@ -23,8 +23,8 @@ async fn pages_list_every_match_once_newest_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn edited_entry_breaks_the_chain_though_the_node_says_it_is_intact() {
-    let world = World::start(|it| (0..3).for_each(|_| it.audit("pause", ""))).await;
+async fn console_detects_edited_entry_that_the_node_misses() {
+    let world = TestConsole::start(|it| (0..3).for_each(|_| it.audit("pause", ""))).await;
     assert!(world.page("audit").await.contains("Verified</span> 3 entries"));
     world.script(|it| {
         (0..2).for_each(|_| it.audit("pause", ""));

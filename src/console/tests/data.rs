@@ -1,5 +1,5 @@
 use super::fixtures::{self, NOW};
-use super::world::{NODES, Script, World, between};
+use super::world::{NODES, Script, TestConsole, between};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -72,7 +72,8 @@ async fn heat_map_is_complete_only_where_candles_and_coverage_agree() {
     let candles =
         vec![candle(4, true), candle(3, true), candle(2, true), candle(1, false), candle(0, false)];
     let world =
-        World::start(|it| serve(it, healthy.chain([damaged, silent]).collect(), candles)).await;
+        TestConsole::start(|it| serve(it, healthy.chain([damaged, silent]).collect(), candles))
+            .await;
 
     let page = world.page("data?symbol=ZEC/USD").await;
     let rows = between(&page, "<tr id=\"symbol-", "</tr>");

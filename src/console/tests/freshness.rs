@@ -1,5 +1,5 @@
 use super::fixtures;
-use super::world::{NODES, World, between, wait};
+use super::world::{NODES, TestConsole, between, wait};
 use axum::body::Body;
 use http_body_util::BodyExt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tower::ServiceExt;
 
 #[tokio::test(start_paused = true)]
 async fn stream_shows_a_lost_region_within_two_seconds_though_its_node_hangs() {
-    let world = World::start(|_| {}).await;
+    let world = TestConsole::start(|_| {}).await;
     let request = world.request("").header("accept", "text/event-stream").body(Body::empty());
     let mut events = world.router.clone().oneshot(request.unwrap()).await.unwrap().into_body();
     let mut next = async || {
@@ -19,7 +19,7 @@ async fn stream_shows_a_lost_region_within_two_seconds_though_its_node_hangs() {
     assert!(next().await.starts_with("event: unchanged"));
     world.script(|it| {
         it.frozen.insert(NODES[0]);
-        it.status.diagnoses = fixtures::lost().diagnoses;
+        it.status.diagnoses = fixtures::region_lost_status().diagnoses;
     });
     let lost = Instant::now();
     while !next().await.contains("LOST us-east-1") {
@@ -29,7 +29,7 @@ async fn stream_shows_a_lost_region_within_two_seconds_though_its_node_hangs() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_each_node_is_listed_and_nothing_looks_current() {
-    let world = World::start(|_| {}).await;
+    let world = TestConsole::start(|_| {}).await;
     let page = world.page("").await;
     assert!(
         page.contains("Live 14:02:31") && !page.contains("Old data") && !page.contains("No quorum")
@@ -62,14 +62,15 @@ async fn without_a_quorum_each_node_is_listed_and_nothing_looks_current() {
 
 #[tokio::test(start_paused = true)]
 async fn hanging_worker_delays_no_page_and_its_data_is_marked_old() {
-    let world =
-        World::start(|it| super::data::serve(it, vec![super::data::source("BTC/USD")], Vec::new()))
-            .await;
+    let world = TestConsole::start(|it| {
+        super::data::serve(it, vec![super::data::source("BTC/USD")], Vec::new())
+    })
+    .await;
     assert!(!world.page("data").await.contains("Old data"));
     world.script(|it| it.frozen.insert("worker"));
     wait(20).await;
-    let asked = Instant::now();
+    let started = Instant::now();
     let page = world.page("data").await;
-    assert!(asked.elapsed() < Duration::from_secs(1));
+    assert!(started.elapsed() < Duration::from_secs(1));
     assert!(page.contains("Old data: from 20 s ago") && page.contains("BTC/USD"), "{page}");
 }

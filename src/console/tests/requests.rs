@@ -1,11 +1,11 @@
-use super::world::World;
-use crate::page::View;
+use super::world::TestConsole;
+use crate::page::ViewKind;
 use axum::http::Request;
 use cryptorun_core::model::users::Actor;
 
 #[tokio::test(start_paused = true)]
 async fn only_the_token_on_loopback_from_the_same_origin_is_admitted() {
-    let world = World::start(|_| {}).await;
+    let world = TestConsole::start(|_| {}).await;
     let (home, own) = (format!("/{}/", world.token), "127.0.0.1:7000");
     let cases = [
         (home.clone(), own, None, 200),
@@ -42,7 +42,7 @@ async fn only_the_token_on_loopback_from_the_same_origin_is_admitted() {
 #[tokio::test(start_paused = true)]
 async fn markup_and_invisible_characters_stay_text_in_every_view() {
     const HOSTILE: &str = "<i x=\"\u{202e}";
-    let world = World::start(|script| {
+    let world = TestConsole::start(|script| {
         let promotion = &mut script.promotion.promotion;
         (promotion.reason, promotion.requester) =
             (Some(HOSTILE.to_owned()), Actor::Person(HOSTILE.into()));
@@ -53,7 +53,7 @@ async fn markup_and_invisible_characters_stay_text_in_every_view() {
     .await;
     let query =
         ["search", "symbol", "venue", "to"].map(|name| format!("{name}=%3Ci+x%3D%22")).join("&");
-    for view in View::ALL {
+    for view in ViewKind::ALL {
         for address in [view.path().to_owned(), format!("{}?{query}", view.path())] {
             let page = world.page(&address).await;
             assert!(page.contains("&lt;i x=&quot;\\u{202e}"), "{address}: {page}");

@@ -1,7 +1,7 @@
 //! A test fixture: a console whose three nodes and worker respond from a script.
 
 use super::fixtures;
-use crate::guard::Token;
+use crate::guard::AccessToken;
 use crate::monitor::Monitor;
 use crate::server::{Console, router};
 use async_trait::async_trait;
@@ -121,10 +121,10 @@ impl Script {
     }
 }
 
-struct Scripted(Arc<Mutex<Script>>);
+struct ScriptedTransport(Arc<Mutex<Script>>);
 
 #[async_trait]
-impl Transport for Scripted {
+impl Transport for ScriptedTransport {
     async fn send(
         &self,
         endpoint: &str,
@@ -144,23 +144,24 @@ impl Transport for Scripted {
     }
 }
 
-pub struct Response {
+pub struct TestResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub text: String,
 }
 
-pub struct World {
+pub struct TestConsole {
     script: Arc<Mutex<Script>>,
     pub router: Router,
-    pub token: Token,
+    pub token: AccessToken,
 }
 
-impl World {
+impl TestConsole {
     /// Starts a console for the user ben, with promotion P-3 awaiting his approval.
     pub async fn start(edit: impl FnOnce(&mut Script)) -> Self {
         let decision = Some(fixtures::decision(Kind::Switchover));
-        let promotion = PromotionStatus { decision, ..fixtures::shown(fixtures::promotion()) };
+        let promotion =
+            PromotionStatus { decision, ..fixtures::promotion_status(fixtures::promotion()) };
         let mut script = Script {
             status: Status { open: vec![promotion.promotion.id], ..fixtures::status() },
             promotion,
@@ -174,7 +175,7 @@ impl World {
         };
         edit(&mut script);
         let script = Arc::new(Mutex::new(script));
-        let transport = Arc::new(Scripted(Arc::clone(&script)));
+        let transport = Arc::new(ScriptedTransport(Arc::clone(&script)));
         let connect = move |endpoints| {
             Client::new(endpoints, transport.clone(), Arc::new(SeededRandom::new(1)))
         };
@@ -182,7 +183,7 @@ impl World {
             Monitor::new(NODES.map(String::from).into(), connect),
             "ben".to_owned(),
         ));
-        let token = Token::random();
+        let token = AccessToken::random();
         let router = router(Arc::clone(&console), token.clone());
         tokio::spawn(async move { console.poll().await });
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -199,12 +200,12 @@ impl World {
             .header("host", "127.0.0.1:7000")
     }
 
-    pub async fn send(&self, request: http::request::Builder, body: String) -> Response {
+    pub async fn send(&self, request: http::request::Builder, body: String) -> TestResponse {
         let response =
             self.router.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
         let (head, body) = response.into_parts();
         let text = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
-        Response { status: head.status.as_u16(), headers: head.headers, text }
+        TestResponse { status: head.status.as_u16(), headers: head.headers, text }
     }
 
     pub async fn page(&self, page: &str) -> String {
@@ -213,7 +214,7 @@ impl World {
         response.text
     }
 
-    pub async fn submit(&self, page: &str, fields: &[(&str, &str)]) -> Response {
+    pub async fn submit(&self, page: &str, fields: &[(&str, &str)]) -> TestResponse {
         let fields: Vec<_> =
             fields.iter().map(|(name, value)| format!("{name}={}", query(value))).collect();
         let request = self

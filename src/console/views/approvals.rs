@@ -1,15 +1,17 @@
 //! The requests that wait for approval, each with its evidence and its buttons.
 
-use super::widgets::{Mood, badge, command, panel, promotion_link, route, time};
+use super::widgets::{
+    DisplaySeverity, badge, command, describe_promotion, panel, promotion_link, time,
+};
 use super::{Rejection, evidence, move_scope};
 use crate::facts::Facts;
-use crate::monitor::{Connection, Snapshot};
-use crate::page::{Page, View};
+use crate::monitor::{Connection, NodeSnapshot};
+use crate::page::{PageAddress, ViewKind};
 use crate::server::Console;
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::model::users::{Actor, OperatorId, Role};
 use cryptorun_core::wire::{PromotionStatus, RuleStatus};
-use cryptorun_view::render::promotion::{people, reason, short_state};
+use cryptorun_view::render::promotion::{approval_progress, reason, short_state};
 use maud::{Markup, html};
 
 /// The inputs that all forms of the page share.
@@ -24,7 +26,13 @@ impl Forms<'_> {
     pub const ENABLED: Self = Self { is_enabled: true, rejection: None };
 
     /// Renders the form for the request `id`, or for a new request if `id` is empty.
-    pub fn form(&self, page: &Page, id: &str, facts: Option<String>, buttons: Markup) -> Markup {
+    pub fn form(
+        &self,
+        page: &PageAddress,
+        id: &str,
+        facts: Option<String>,
+        buttons: Markup,
+    ) -> Markup {
         let typed =
             self.rejection.map(|it| &it.submission).filter(|it| it.id == id).map(|it| &it.reason);
         html! {
@@ -64,8 +72,8 @@ impl Forms<'_> {
 
 pub async fn render(
     console: &Console,
-    snapshot: &Snapshot,
-    page: &Page,
+    snapshot: &NodeSnapshot,
+    page: &PageAddress,
     rejection: Option<&Rejection>,
 ) -> Markup {
     let is_enabled = console.monitor.cluster().connection() == Connection::Confirmed;
@@ -80,7 +88,7 @@ pub async fn render(
         @if waiting.is_empty() && snapshot.rules.is_empty() {
             (panel("none", "No approval is pending", html! {
                 p.muted { "A request appears here as soon as a user or the controller makes it." }
-                @for it in running { p { (promotion_link(it.promotion.id)) " is running: " (route(&it.promotion)) } }
+                @for it in running { p { (promotion_link(it.promotion.id)) " is running: " (describe_promotion(&it.promotion)) } }
                 (command("cryptorun replication approve"))
             }))
         }
@@ -92,7 +100,7 @@ pub async fn render(
 
 fn promotion(
     status: &PromotionStatus,
-    snapshot: &Snapshot,
+    snapshot: &NodeSnapshot,
     user: &OperatorId,
     forms: &Forms<'_>,
 ) -> Markup {
@@ -109,7 +117,7 @@ fn promotion(
     let loss_now = status.decision.as_ref().map(|decision| decision.loss.describe(it.scope.tier));
     html! {
         section.panel.warn[is_mine] id=(id) tabindex="-1" {
-            h2 { span { (promotion_link(it.id)) " " (route(it)) } (badge(Mood::Busy, short_state(it))) }
+            h2 { span { (promotion_link(it.id)) " " (describe_promotion(it)) } (badge(DisplaySeverity::Busy, short_state(it))) }
             div.columns.even {
                 div {
                     dl.fields {
@@ -117,28 +125,28 @@ fn promotion(
                         dd { strong { (loss) } @if let Some(now) = loss_now.filter(|now| *now != loss) { br; "now " (now) } }
                         dt { "Reason" } dd { (reason(it)) }
                         dt { "Requested by" } dd { (it.requester) ", " (time(it.opened.wall)) }
-                        dt { "Approvals" } dd { (people(it)) }
+                        dt { "Approvals" } dd { (approval_progress(it)) }
                         dt { "Expires" } dd { (time(it.expires_wall)) }
                         @if let Some(silence) = &status.silence { dt { "If unanswered" } dd { (silence) } }
                         dt { "Plan" } dd { code { (it.bound.plan.short()) } }
                     }
                     ul.findings {
                         @for change in &status.differences {
-                            li { (badge(Mood::Warn, "changed")) span { (change.field) " was " (change.bound) ", is " (change.now) } }
+                            li { (badge(DisplaySeverity::Warn, "changed")) span { (change.field) " was " (change.bound) ", is " (change.now) } }
                         }
                     }
                 }
                 div { @if let Some(decision) = &status.decision { (evidence::render(&id, decision, &snapshot.status)) } }
             }
             @if it.approvals.contains_key(user) {
-                p { (badge(Mood::Good, "You have approved")) }
+                p { (badge(DisplaySeverity::Good, "You have approved")) }
             } @else if !is_mine {
                 p.muted { "You cannot approve this request: it needs the approver role for " (it.scope) " in " (it.to) "." }
             } @else if is_blocked {
-                p { (badge(Mood::Bad, "Blocked")) " It cannot be approved until its conditions pass." }
+                p { (badge(DisplaySeverity::Bad, "Blocked")) " It cannot be approved until its conditions pass." }
             }
             @if allowed.contains(&true) {
-                (forms.form(&Page::new(View::Approvals), &id, facts, forms.decision_buttons(&id, allowed)))
+                (forms.form(&PageAddress::new(ViewKind::Approvals), &id, facts, forms.decision_buttons(&id, allowed)))
             }
         }
     }
@@ -156,7 +164,7 @@ fn rule(RuleStatus { rule, what, .. }: &RuleStatus, forms: &Forms<'_>) -> Markup
                 dt { "Approvals" } dd { (rule.approvals.len()) " of " (rule.people_needed) }
                 @if let Some((_, expires)) = rule.expires { dt { "Expires" } dd { (time(expires)) } }
             }
-            (forms.form(&Page::new(View::Approvals), &id, None, forms.decision_buttons(&id, [true, true, false])))
+            (forms.form(&PageAddress::new(ViewKind::Approvals), &id, None, forms.decision_buttons(&id, [true, true, false])))
         }
     }
 }

@@ -1,14 +1,16 @@
 //! The audit page: hash chain verification and search.
 
-use super::widgets::{Mood, badge, command, panel, reading, seconds, table, time};
-use crate::monitor::Snapshot;
-use crate::page::{Page, View};
+use super::widgets::{
+    DisplaySeverity, badge, command, panel, render_reading, seconds, table, time,
+};
+use crate::monitor::NodeSnapshot;
+use crate::page::{PageAddress, ViewKind};
 use crate::sources::audit::{AuditSource, PAGE_ENTRIES, Results};
 use cryptorun_core::model::audit::AuditEntry;
-use cryptorun_core::model::audit::sentence::conditions;
+use cryptorun_core::model::audit::sentence::parse_conditions;
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::AuditVerdict;
-use cryptorun_view::args::quoted;
+use cryptorun_view::args::shell_quote;
 use maud::{Markup, html};
 use std::time::Duration;
 
@@ -19,11 +21,12 @@ const FIELDS: [(&str, &str, &str); 3] = [
     ("until", "To", "now"),
 ];
 
-pub async fn render(source: &AuditSource, snapshot: &Snapshot, page: &Page) -> Markup {
+pub async fn render(source: &AuditSource, snapshot: &NodeSnapshot, page: &PageAddress) -> Markup {
     // The verification starts second, so that it does not delay the entries.
     let results = source.search(page, snapshot).await;
     let verdict = source.verdict(snapshot).await;
-    let option = |(name, ..): &(&str, _, _)| Some(format!(" --{name}={}", quoted(page.get(name)?)));
+    let option =
+        |(name, ..): &(&str, _, _)| Some(format!(" --{name}={}", shell_quote(page.get(name)?)));
     let options: String = FIELDS.iter().filter_map(option).collect();
     let search = html! {
         form.controls #audit-form role="search" action="./audit" {
@@ -32,19 +35,19 @@ pub async fn render(source: &AuditSource, snapshot: &Snapshot, page: &Page) -> M
             }
             button { "Search" }
         }
-        (reading("results", &results, |results| entries(results, page)))
+        (render_reading("results", &results, |results| entries(results, page)))
         (command(format_args!("cryptorun audit list{options}")))
     };
-    let chain = html! { (reading("verdict", &verdict, |it| chain(it, verdict.age()))) (command("cryptorun audit verify")) };
+    let chain = html! { (render_reading("verdict", &verdict, |it| chain(it, verdict.age()))) (command("cryptorun audit verify")) };
     html! { (panel("chain", "Hash chain", chain)) (panel("entries", "Entries", search)) }
 }
 
 fn chain(AuditVerdict { checked, start, end, broken_at }: &AuditVerdict, age: Duration) -> Markup {
     html! {
         @match broken_at {
-            Some(seq) => p role="alert" { (badge(Mood::Bad, format_args!("BROKEN at entry {seq}"))) " It was edited, is missing or is out of order." },
+            Some(seq) => p role="alert" { (badge(DisplaySeverity::Bad, format_args!("BROKEN at entry {seq}"))) " It was edited, is missing or is out of order." },
             None => p {
-                (badge(Mood::Good, "Verified")) " " (checked) " entries, by the node and by this console, " (seconds(age)) " ago. "
+                (badge(DisplaySeverity::Good, "Verified")) " " (checked) " entries, by the node and by this console, " (seconds(age)) " ago. "
                 "The last is entry " (end.seq) ", with hash " code { (end.hash.short()) } "."
                 @if start.seq > 0 { " Entries up to " (start.seq) " were pruned." }
             },
@@ -52,7 +55,7 @@ fn chain(AuditVerdict { checked, start, end, broken_at }: &AuditVerdict, age: Du
     }
 }
 
-fn entries(results: &Results, page: &Page) -> Markup {
+fn entries(results: &Results, page: &PageAddress) -> Markup {
     let titles = ["Entry", "Time", "Who", "Action", "Subject", "Detail"];
     html! {
         @for gap in &results.gaps { p.alert.warn { "These results are incomplete: " (gap) " not available from this node." } }
@@ -70,20 +73,22 @@ fn entries(results: &Results, page: &Page) -> Markup {
 fn row(entry: &AuditEntry) -> Vec<Markup> {
     let AuditEntry { seq, actor, action, subject, detail, .. } = entry;
     let subject = match subject.parse::<PromotionId>() {
-        Ok(id) => html! { a href=(Page::new(View::Promotion).with("id", id).link()) { (subject) } },
+        Ok(id) => {
+            html! { a href=(PageAddress::new(ViewKind::Promotion).with("id", id).link()) { (subject) } }
+        }
         Err(_) => html! { (subject) },
     };
     let detail = match action.as_str() {
         "evidence" => html! {
             details id={ "evidence-" (seq) } {
-                summary { (conditions(detail).count()) " conditions" }
-                ul.steps { @for line in conditions(detail) { li { (line) } } }
+                summary { (parse_conditions(detail).count()) " conditions" }
+                ul.steps { @for line in parse_conditions(detail) { li { (line) } } }
             }
         },
         _ => html! { (detail) },
     };
     let action = if action == "refused" {
-        badge(Mood::Warn, action)
+        badge(DisplaySeverity::Warn, action)
     } else {
         html! { (action) }
     };

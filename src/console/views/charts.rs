@@ -1,10 +1,10 @@
 //! SVG charts. They take their colours from the style sheet, and stretch horizontally without scaling their text.
 
-use super::widgets::clock;
+use super::widgets::time_of_day;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataCandle;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_view::render::text::{moment, price};
+use cryptorun_view::render::text::{format_time, price};
 use maud::{Markup, html};
 use std::time::Duration;
 
@@ -25,26 +25,26 @@ pub struct TimeAxis {
 }
 
 impl TimeAxis {
-    pub fn ending(now: WallTime, interval: Interval, count: u64) -> Self {
+    pub fn ending_at(now: WallTime, interval: Interval, count: u64) -> Self {
         let first = interval.floor(now.0 * 1000).saturating_sub((count - 1) * interval.micros());
         Self { interval, count, first: WallTime(first / 1000) }
     }
 
-    pub fn start(&self, place: u64) -> WallTime {
-        WallTime(self.first.0 + place * self.interval.micros() / 1000)
+    pub fn start(&self, index: u64) -> WallTime {
+        WallTime(self.first.0 + index * self.interval.micros() / 1000)
     }
 
-    pub fn place(&self, at: WallTime) -> Option<u64> {
-        let place = at.0.checked_sub(self.first.0)? / (self.interval.micros() / 1000);
-        (place < self.count).then_some(place)
+    pub fn index_of(&self, at: WallTime) -> Option<u64> {
+        let index = at.0.checked_sub(self.first.0)? / (self.interval.micros() / 1000);
+        (index < self.count).then_some(index)
     }
 
     /// Returns an interval's label: the day, the time or both, as needed to distinguish the intervals.
-    pub fn label(&self, place: u64) -> String {
-        let at = self.start(place);
+    pub fn label(&self, index: u64) -> String {
+        let at = self.start(index);
         let (day, minute) = (
-            moment(at).get(5..10).unwrap_or_default().to_owned(),
-            clock(at).chars().take(5).collect(),
+            format_time(at).get(5..10).unwrap_or_default().to_owned(),
+            time_of_day(at).chars().take(5).collect(),
         );
         match self.interval.minutes() * self.count {
             _ if self.interval == Interval::Day => day,
@@ -97,7 +97,7 @@ pub fn candles(rows: &[&DataCandle], axis: TimeAxis) -> Markup {
     let y = |value: f64| (PRICE_TOP + PRICE_HEIGHT * (high - value) / (high - low)).round();
     let width = 100.0 / axis.count as f64;
     let x = |place: u64, offset: f64| percent((place as f64 + offset) * width);
-    let ticks = round_values(low, high);
+    let ticks = axis_ticks(low, high);
     let summary =
         format!("{} candles, with prices from {} to {}", rows.len(), price(low), price(high));
     html! {
@@ -107,11 +107,11 @@ pub fn candles(rows: &[&DataCandle], axis: TimeAxis) -> Markup {
                 @for place in [1, 3, 5].map(|sixths| axis.count * sixths / 6) {
                     text x=(x(place, 0.5)) y=(CHART_HEIGHT - 5) text-anchor="middle" { (axis.label(place)) }
                 }
-                @for (it, place) in rows.iter().filter_map(|it| Some((it, axis.place(it.time)?))) {
+                @for (it, place) in rows.iter().filter_map(|it| Some((it, axis.index_of(it.time)?))) {
                     @let (open, close) = (number(&it.open), number(&it.close));
                     @let volume = (VOLUME_HEIGHT * number(&it.volume) / volume_max).ceil();
                     g class=(if close >= open { "up" } else { "down" }) {
-                        title { (moment(it.time)) ": open " (it.open) ", high " (it.high) ", low " (it.low) ", close " (it.close) ", " (it.trades) " trades" }
+                        title { (format_time(it.time)) ": open " (it.open) ", high " (it.high) ", low " (it.low) ", close " (it.close) ", " (it.trades) " trades" }
                         line x1=(x(place, 0.5)) x2=(x(place, 0.5)) y1=(y(number(&it.high))) y2=(y(number(&it.low))) {}
                         rect x=(x(place, 0.18)) width=(percent(width * 0.64)) y=(y(open.max(close))) height=((y(open) - y(close)).abs().max(1.0)) {}
                         rect.volume x=(x(place, 0.18)) width=(percent(width * 0.64)) y=(VOLUME_BOTTOM - volume) height=(volume) {}
@@ -128,7 +128,7 @@ pub fn candles(rows: &[&DataCandle], axis: TimeAxis) -> Markup {
 }
 
 /// Returns the axis ticks between `low` and `high`, spaced by 1, 2 or 5 times a power of ten.
-fn round_values(low: f64, high: f64) -> Vec<f64> {
+fn axis_ticks(low: f64, high: f64) -> Vec<f64> {
     let least = (high - low) / TICKS_MAX;
     let power = 10_f64.powf(least.log10().floor());
     let step = [1.0, 2.0, 5.0].into_iter().find(|it| it * power >= least).unwrap_or(10.0) * power;

@@ -1,29 +1,29 @@
 //! The data view: every region's coverage, and one copy's heat map, candles and top movers.
 
 use super::charts::{self, TimeAxis};
-use super::heat_map::{self, Symbol};
-use super::widgets::{badge, choices, command, panel, reading, select};
+use super::heat_map::{self, SymbolCoverage};
+use super::widgets::{badge, choices, command, panel, render_reading, select};
 use crate::cache::Reading;
-use crate::monitor::Snapshot;
-use crate::page::Page;
+use crate::monitor::NodeSnapshot;
+use crate::page::PageAddress;
 use crate::sources::market::{MarketSource, ScopeCopy};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataFactors;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{CoverageState, SourceCoverage};
-use cryptorun_view::args::quoted;
+use cryptorun_view::args::shell_quote;
 use cryptorun_view::render::text::{NONE, change, price};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet};
 
-const PAGE_SYMBOLS: usize = 15;
+const SYMBOLS_PER_PAGE: usize = 15;
 const HEAT_INTERVALS: u64 = 24;
 const CHART_INTERVALS: u64 = 60;
-const MOVERS: usize = 10;
+const MOVERS_SHOWN: usize = 10;
 /// The number of venues. A symbol can appear among the top movers once per venue.
-const VENUES: usize = 4;
+const VENUE_COUNT: usize = 4;
 const PERIODS: [&str; 4] = ["1h", "4h", "24h", "7d"];
 
 type Coverage = Reading<Vec<SourceCoverage>>;
@@ -31,13 +31,13 @@ type Coverage = Reading<Vec<SourceCoverage>>;
 /// The copy and the interval that the panels show.
 struct Selection<'a> {
     source: &'a MarketSource,
-    snapshot: &'a Snapshot,
-    page: &'a Page,
+    snapshot: &'a NodeSnapshot,
+    page: &'a PageAddress,
     copy: ScopeCopy,
     interval: Interval,
 }
 
-pub async fn render(source: &MarketSource, snapshot: &Snapshot, page: &Page) -> Markup {
+pub async fn render(source: &MarketSource, snapshot: &NodeSnapshot, page: &PageAddress) -> Markup {
     let scopes = snapshot.status.scopes.iter().filter(|it| it.scope.tier != Tier::App);
     let regions: BTreeSet<&RegionName> = scopes.clone().flat_map(|it| it.regions.keys()).collect();
     let warm: Vec<&ScopeId> =
@@ -65,8 +65,8 @@ pub async fn render(source: &MarketSource, snapshot: &Snapshot, page: &Page) -> 
 /// Counts a region's sources by state. A source is one symbol at one venue in one scope.
 async fn summary(
     source: &MarketSource,
-    snapshot: &Snapshot,
-    page: &Page,
+    snapshot: &NodeSnapshot,
+    page: &PageAddress,
     region: &RegionName,
 ) -> Markup {
     let counts = |rows: &Vec<SourceCoverage>| {
@@ -74,14 +74,14 @@ async fn summary(
         rows.iter().for_each(|it| *counts.entry(it.state).or_default() += 1);
         html! {
             @if counts.is_empty() { p.muted { "No symbol is followed." } }
-            ul.checks { @for (state, count) in counts { li { (badge(heat_map::mood(state), format_args!("{count} {state}"))) } } }
+            ul.checks { @for (state, count) in counts { li { (badge(heat_map::coverage_severity(state), format_args!("{count} {state}"))) } } }
         }
     };
     let coverage = source.coverage(snapshot, region).await;
     html! {
         div.tile id={ "tile-" (region) } {
             h3 { a href=(page.with("region", region).link()) { (region) } }
-            (reading(&format!("coverage-{region}"), &coverage, counts))
+            (render_reading(&format!("coverage-{region}"), &coverage, counts))
         }
     }
 }
@@ -107,12 +107,12 @@ impl Selection<'_> {
         &self,
         scopes: &[&ScopeId],
         coverage: &Coverage,
-        symbols: &[Symbol<'_>],
+        symbols: &[SymbolCoverage<'_>],
     ) -> (Markup, bool) {
         let (page, axis) = (self.page, self.axis(HEAT_INTERVALS));
-        let pages = symbols.len().div_ceil(PAGE_SYMBOLS).max(1);
+        let pages = symbols.len().div_ceil(SYMBOLS_PER_PAGE).max(1);
         let number = page.get("page").and_then(|it| it.parse().ok()).unwrap_or(1).clamp(1, pages);
-        let shown = symbols.chunks(PAGE_SYMBOLS).nth(number - 1).unwrap_or_default();
+        let shown = symbols.chunks(SYMBOLS_PER_PAGE).nth(number - 1).unwrap_or_default();
         let names: Vec<&str> = shown.iter().map(|it| it.name).collect();
         let mut is_loading = coverage.is_pending();
         let map = match names.is_empty() {
@@ -121,7 +121,7 @@ impl Selection<'_> {
                 let candles =
                     self.source.candles(&self.copy, &names, self.interval, axis.count).await;
                 is_loading = candles.is_pending();
-                reading("heat-candles", &candles, |it| {
+                render_reading("heat-candles", &candles, |it| {
                     heat_map::render(shown, &it.rows, axis, page)
                 })
             }
@@ -137,7 +137,7 @@ impl Selection<'_> {
                 label { span { "Symbol contains" } input type="search" name="filter" value=[page.get("filter")]; }
                 button { "Show" }
             }
-            (reading("heat-coverage", coverage, |_| html! {
+            (render_reading("heat-coverage", coverage, |_| html! {
                 (map)
                 div.pager #pager {
                     span.muted { (symbols.len()) " symbols, those with problems first · page " (number) " of " (pages) }
@@ -156,8 +156,8 @@ impl Selection<'_> {
         };
         let (axis, interval) = (self.axis(CHART_INTERVALS), self.interval.as_str());
         let candles = self.source.candles(&self.copy, &[symbol], self.interval, axis.count).await;
-        let body = reading("chart-candles", &candles, |candles| {
-            let rows = candles.rows.iter().filter(|it| axis.place(it.time).is_some());
+        let body = render_reading("chart-candles", &candles, |candles| {
+            let rows = candles.rows.iter().filter(|it| axis.index_of(it.time).is_some());
             let venues: Vec<&str> = rows
                 .clone()
                 .map(|it| it.venue.as_str())
@@ -174,7 +174,7 @@ impl Selection<'_> {
                 (choices(self.page, "chart", "venue", &venues, venue))
                 (charts::candles(&rows.filter(|it| it.venue == venue).collect::<Vec<_>>(), axis))
                 p.muted { "Hollow candles rose, filled ones fell, and ~ marks those not proven complete. The copy is " (candles.origin.staleness) " old." }
-                (self.command(&format!("get --symbol {} --venue {} --interval {interval} --since {minutes}m", quoted(symbol), quoted(venue))))
+                (self.command(&format!("get --symbol {} --venue {} --interval {interval} --since {minutes}m", shell_quote(symbol), shell_quote(venue))))
             }
         });
         panel("chart", &format!("{symbol} · {interval} candles"), body)
@@ -186,11 +186,11 @@ impl Selection<'_> {
         let period = self.page.get("period").filter(|it| PERIODS.contains(it)).unwrap_or("24h");
         let factors = match is_deferred {
             true => Reading::pending(),
-            false => self.source.movers(&self.copy, period, MOVERS * VENUES).await,
+            false => self.source.movers(&self.copy, period, MOVERS_SHOWN * VENUE_COUNT).await,
         };
         let body = html! {
             (choices(self.page, "movers", "period", &PERIODS, period))
-            (reading("factors", &factors, |factors| self.movers_table(factors, period)))
+            (render_reading("factors", &factors, |factors| self.movers_table(factors, period)))
             (self.command(&format!("scan --sort {period} --order abs")))
         };
         panel("movers", "Top movers", body)
@@ -203,7 +203,7 @@ impl Selection<'_> {
             Some((it, [it.return_1h, it.return_4h, it.return_24h, it.return_7d][place]?))
         });
         let rows: Vec<_> =
-            returns.filter(|(it, _)| listed.insert(&it.symbol)).take(MOVERS).collect();
+            returns.filter(|(it, _)| listed.insert(&it.symbol)).take(MOVERS_SHOWN).collect();
         html! {
             @if rows.is_empty() {
                 p.muted { "No symbol has " (period) " of candles yet." }
@@ -229,7 +229,7 @@ impl Selection<'_> {
     }
 
     fn axis(&self, count: u64) -> TimeAxis {
-        TimeAxis::ending(self.snapshot.status.at.wall, self.interval, count)
+        TimeAxis::ending_at(self.snapshot.status.at.wall, self.interval, count)
     }
 
     fn command(&self, arguments: &str) -> Markup {

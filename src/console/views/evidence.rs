@@ -1,7 +1,7 @@
 //! The evidence of a decision: its conditions and the target's validation results.
 
-use super::widgets::{Mood, badge, table};
-use crate::facts::{target_checks, waits_for_writer, word};
+use super::widgets::{DisplaySeverity, badge, table};
+use crate::facts::{target_checks, verdict_label, waits_for_writer};
 use cryptorun_core::model::decision::{Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::wire::Status;
 use cryptorun_view::render::decision::value;
@@ -18,13 +18,13 @@ pub fn render(id: &str, decision: &Decision, status: &Status) -> Markup {
             @if checks.is_empty() { p.muted { "This copy reports no validation checks." } }
             ul.checks {
                 @for it in checks.iter().filter(|it| it.verdict == Verdict::Yes) {
-                    li { (badge(Mood::Good, &it.check)) span.unseen { " passes" } }
+                    li { (badge(DisplaySeverity::Good, &it.check)) span.unseen { " passes" } }
                 }
             }
             ul.findings {
                 @for it in checks.iter().filter(|it| it.verdict != Verdict::Yes) {
-                    @let mood = if it.verdict == Verdict::No { Mood::Bad } else { Mood::Warn };
-                    li { (badge(mood, format_args!("{}: {}", it.check, word(it.verdict)))) span { (it.cause) } }
+                    @let mood = if it.verdict == Verdict::No { DisplaySeverity::Bad } else { DisplaySeverity::Warn };
+                    li { (badge(mood, format_args!("{}: {}", it.check, verdict_label(it.verdict)))) span { (it.cause) } }
                 }
             }
             @if waits_for_writer(decision, status) {
@@ -46,9 +46,9 @@ pub fn render(id: &str, decision: &Decision, status: &Status) -> Markup {
 fn conditions_table(id: &str, conditions: &[&Predicate]) -> Markup {
     let row = |it: &&Predicate| {
         let result = match it.verdict {
-            Verdict::Yes => badge(Mood::Good, "pass"),
-            _ if it.hard => badge(Mood::Bad, "blocks"),
-            _ => badge(Mood::Warn, "warning"),
+            Verdict::Yes => badge(DisplaySeverity::Good, "pass"),
+            _ if it.hard => badge(DisplaySeverity::Bad, "blocks"),
+            _ => badge(DisplaySeverity::Warn, "warning"),
         };
         let observed = html! { (value(it)) " " span.muted { "(" (it.source) ")" } };
         vec![html! { (it.name) }, result, observed, html! { (it.threshold) }]

@@ -5,8 +5,8 @@
 //! which does not imply a fault.
 
 use super::charts::TimeAxis;
-use super::widgets::{Mood, badge};
-use crate::page::Page;
+use super::widgets::{DisplaySeverity, badge};
+use crate::page::PageAddress;
 use cryptorun_archive::responses::DataCandle;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::{CoverageState, MissingTrades, SourceCoverage};
@@ -42,7 +42,7 @@ impl CellState {
     ];
 
     /// Returns the CSS class, the icon and the description.
-    fn look(self) -> (&'static str, &'static str, &'static str) {
+    fn appearance(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Empty => ("empty", "·", "no trades stored"),
             Self::Complete => ("complete", "", "complete"),
@@ -56,19 +56,19 @@ impl CellState {
 }
 
 /// One symbol's coverage at all venues and in all tiers of a region.
-pub struct Symbol<'a> {
+pub struct SymbolCoverage<'a> {
     pub name: &'a str,
     pub state: CoverageState,
     sources: Vec<&'a SourceCoverage>,
 }
 
-impl Symbol<'_> {
+impl SymbolCoverage<'_> {
     /// Returns the state and the number of trades of each interval.
     pub fn cells(&self, candles: &[DataCandle], axis: TimeAxis) -> Vec<(CellState, u64)> {
         let mut cells = vec![(CellState::Empty, 0); axis.count as usize];
         for candle in candles.iter().filter(|it| it.symbol == self.name) {
             let Some((state, trades)) =
-                axis.place(candle.time).map(|place| &mut cells[place as usize])
+                axis.index_of(candle.time).map(|index| &mut cells[index as usize])
             else {
                 continue;
             };
@@ -79,8 +79,8 @@ impl Symbol<'_> {
                 (true, false) => CellState::Unproven,
             });
         }
-        for (place, (state, _)) in (0..).zip(&mut cells) {
-            let (start, end) = (axis.start(place), axis.start(place + 1));
+        for (index, (state, _)) in (0..).zip(&mut cells) {
+            let (start, end) = (axis.start(index), axis.start(index + 1));
             let overlaps =
                 |spans: &[MissingTrades]| spans.iter().any(|it| it.from < end && it.to >= start);
             for source in &self.sources {
@@ -97,7 +97,7 @@ impl Symbol<'_> {
 }
 
 /// Returns a group's symbols, those with problems first.
-pub fn symbols<'a>(coverage: &'a [SourceCoverage], group: &str) -> Vec<Symbol<'a>> {
+pub fn symbols<'a>(coverage: &'a [SourceCoverage], group: &str) -> Vec<SymbolCoverage<'a>> {
     let mut by_name: BTreeMap<&str, Vec<&SourceCoverage>> = BTreeMap::new();
     for source in coverage.iter().filter(|it| it.scope.tier == Tier::Hot || it.scope.group == group)
     {
@@ -110,31 +110,31 @@ pub fn symbols<'a>(coverage: &'a [SourceCoverage], group: &str) -> Vec<Symbol<'a
         let states = || sources.iter().map(|it| it.state);
         // A symbol is quiet only if it is quiet at every venue.
         let state = states().max().filter(|worst| *worst > CoverageState::Quiet).or(states().min());
-        symbols.extend(state.map(|state| Symbol { name, state, sources }));
+        symbols.extend(state.map(|state| SymbolCoverage { name, state, sources }));
     }
     symbols.sort_by_key(|it| Reverse(it.state.max(CoverageState::Quiet)));
     symbols
 }
 
-pub fn mood(state: CoverageState) -> Mood {
+pub fn coverage_severity(state: CoverageState) -> DisplaySeverity {
     match state {
-        CoverageState::Complete | CoverageState::Quiet => Mood::Good,
-        CoverageState::Repairing | CoverageState::Unknown => Mood::Warn,
-        CoverageState::Lost => Mood::Bad,
+        CoverageState::Complete | CoverageState::Quiet => DisplaySeverity::Good,
+        CoverageState::Repairing | CoverageState::Unknown => DisplaySeverity::Warn,
+        CoverageState::Lost => DisplaySeverity::Bad,
     }
 }
 
 pub fn render(
-    symbols: &[Symbol<'_>],
+    symbols: &[SymbolCoverage<'_>],
     candles: &[DataCandle],
     axis: TimeAxis,
-    page: &Page,
+    page: &PageAddress,
 ) -> Markup {
     let labels: Vec<String> = (0..axis.count).map(|place| axis.label(place)).collect();
     html! {
         table.heat #heat aria-label="Coverage by symbol and time" {
             thead { tr {
-                th.symbol scope="col" { "Symbol" }
+                th.symbol scope="col" { "SymbolCoverage" }
                 @for (place, label) in (0..).zip(&labels) {
                     th.slot scope="col" { span.unseen[place % LABEL_EVERY != 0] { (label) } }
                 }
@@ -147,16 +147,16 @@ pub fn render(
                     tr id={ "symbol-" (symbol.name) } {
                         th scope="row" { a href={ (page.with("symbol", symbol.name).link()) "#chart" } { (symbol.name) } }
                         @for ((state, trades), label) in cells.iter().zip(&labels) {
-                            @let (class, sign, text) = state.look();
+                            @let (class, sign, text) = state.appearance();
                             td class={ "slot " (class) " shade-" ((trades * SHADES).div_ceil(most)) } title={ (label) ": " (text) ", " (trades) " trades" } { (sign) }
                         }
-                        td.now { (badge(mood(symbol.state), symbol.state)) }
+                        td.now { (badge(coverage_severity(symbol.state), symbol.state)) }
                     }
                 }
             }
         }
         ul.legend {
-            @for (class, sign, text) in CellState::ALL.map(CellState::look) {
+            @for (class, sign, text) in CellState::ALL.map(CellState::appearance) {
                 li { span class={ "slot " (class) " shade-2" } aria-hidden="true" { (sign) } (text) }
             }
             li { "A stronger shade has more trades. Times are UTC." }

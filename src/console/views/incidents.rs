@@ -1,10 +1,10 @@
 //! An incident on the overview: its cause, its effect and one action.
 
 use super::approvals::Forms;
-use super::widgets::{Mood, command};
+use super::widgets::{DisplaySeverity, command};
 use crate::facts::{Facts, target_checks};
-use crate::monitor::Snapshot;
-use crate::page::{Page, View};
+use crate::monitor::NodeSnapshot;
+use crate::page::{PageAddress, ViewKind};
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
 use cryptorun_core::model::promotion::{Kind, Promotion};
@@ -14,14 +14,14 @@ use cryptorun_view::render::table::Tone;
 use cryptorun_view::render::text::list;
 use maud::{Markup, html};
 
-pub fn mood(incident: &ActiveIncident) -> Mood {
+pub fn incident_severity(incident: &ActiveIncident) -> DisplaySeverity {
     match tone(incident) {
-        Tone::Plain => Mood::Neutral,
+        Tone::Plain => DisplaySeverity::Neutral,
         tone => tone.into(),
     }
 }
 
-pub fn render(incident: &ActiveIncident, snapshot: &Snapshot) -> Markup {
+pub fn render(incident: &ActiveIncident, snapshot: &NodeSnapshot) -> Markup {
     let ready = ready_failovers(incident, snapshot);
     html! {
         div.incident id={ "incident-" (incident.subject.replace(' ', "-")) } {
@@ -41,7 +41,7 @@ pub fn render(incident: &ActiveIncident, snapshot: &Snapshot) -> Markup {
 /// cooldown must be reviewed individually.
 fn ready_failovers<'a>(
     incident: &ActiveIncident,
-    snapshot: &'a Snapshot,
+    snapshot: &'a NodeSnapshot,
 ) -> Vec<(&'a Promotion, &'a Decision)> {
     let ready = |PromotionStatus { promotion, decision, .. }: &'a PromotionStatus| {
         let decision = decision.as_ref()?;
@@ -59,7 +59,7 @@ fn ready_failovers<'a>(
     snapshot.promotions.iter().filter_map(ready).collect()
 }
 
-fn approve_all(ready: &[(&Promotion, &Decision)], snapshot: &Snapshot) -> Markup {
+fn approve_all(ready: &[(&Promotion, &Decision)], snapshot: &NodeSnapshot) -> Markup {
     let ids: Vec<String> = ready.iter().map(|(it, _)| it.id.to_string()).collect();
     let scopes: Vec<_> = ready.iter().map(|(it, _)| &it.scope).collect();
     let facts: Vec<Facts> =
@@ -67,7 +67,7 @@ fn approve_all(ready: &[(&Promotion, &Decision)], snapshot: &Snapshot) -> Markup
     let button =
         html! { button.primary name="action" value="approve_all" { "Fail over " (list(&scopes)) } };
     Forms::ENABLED.form(
-        &Page::new(View::Approvals),
+        &PageAddress::new(ViewKind::Approvals),
         &ids.join(" "),
         serde_json::to_string(&facts).ok(),
         button,

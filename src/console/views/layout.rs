@@ -1,15 +1,15 @@
 //! The frame of every page: navigation, the state of the connection, and a rejected form's cause.
 
-use super::widgets::{Mood, badge, clock, old_label};
+use super::widgets::{DisplaySeverity, badge, stale_label, time_of_day};
 use super::{Rejection, nodes};
-use crate::monitor::{Cluster, Connection};
-use crate::page::{Page, View};
+use crate::monitor::{Connection, PolledCluster};
+use crate::page::{PageAddress, ViewKind};
 use maud::{DOCTYPE, Markup, html};
 
 pub fn render(
     user: &str,
-    cluster: &Cluster,
-    page: &Page,
+    cluster: &PolledCluster,
+    page: &PageAddress,
     rejection: Option<&Rejection>,
     content: &Markup,
 ) -> Markup {
@@ -36,10 +36,10 @@ pub fn render(
                     a.skip href="#main" { "Skip to content" }
                     p.brand { img src="icon.svg" alt="" width="22" height="22"; strong { "cryptorun" } @if snapshot.is_some() { span { (name) } } }
                     nav #views aria-label="Views" {
-                        @for view in View::ALL {
-                            a href=(Page::new(view).link()) aria-current=[(view == page.view).then_some("page")] {
+                        @for view in ViewKind::ALL {
+                            a href=(PageAddress::new(view).link()) aria-current=[(view == page.view).then_some("page")] {
                                 (view.title())
-                                @if view == View::Approvals && pending > 0 {
+                                @if view == ViewKind::Approvals && pending > 0 {
                                     " " span.count { (pending) span.unseen { " waiting for you" } }
                                 }
                             }
@@ -55,7 +55,7 @@ pub fn render(
                             pre.alert.bad role="alert" tabindex="-1" autofocus { (rejection.failure.text().trim_end()) }
                         }
                     }
-                    div #nodes { (nodes::render(cluster, page.view == View::Overview)) }
+                    div #nodes { (nodes::render(cluster, page.view == ViewKind::Overview)) }
                     div #content .old[staleness.is_some()] {
                         @if let Some(label) = staleness { (label) }
                         div #view .stack { (content) }
@@ -66,23 +66,26 @@ pub fn render(
     }
 }
 
-fn connection(cluster: &Cluster) -> Markup {
+fn connection(cluster: &PolledCluster) -> Markup {
     match (cluster.connection(), cluster.snapshot()) {
-        (Connection::Confirmed, Some(it)) => {
-            badge(Mood::Good, format_args!("Live {} UTC", clock(it.status.at.wall)))
-        }
-        (Connection::NoQuorum, _) => badge(Mood::Bad, "No quorum"),
-        (Connection::Unreachable, _) => badge(Mood::Bad, "Disconnected"),
-        _ => badge(Mood::Busy, "Connecting"),
+        (Connection::Confirmed, Some(it)) => badge(
+            DisplaySeverity::Good,
+            format_args!("Live {} UTC", time_of_day(it.status.at.wall)),
+        ),
+        (Connection::NoQuorum, _) => badge(DisplaySeverity::Bad, "No quorum"),
+        (Connection::Unreachable, _) => badge(DisplaySeverity::Bad, "Disconnected"),
+        _ => badge(DisplaySeverity::Busy, "Connecting"),
     }
 }
 
 /// Returns the label for a view that no quorum has confirmed recently.
-fn staleness(cluster: &Cluster) -> Option<Markup> {
-    let reading =
-        &cluster.shown().filter(|_| cluster.connection() != Connection::Confirmed)?.reading;
+fn staleness(cluster: &PolledCluster) -> Option<Markup> {
+    let reading = &cluster
+        .displayed_node()
+        .filter(|_| cluster.connection() != Connection::Confirmed)?
+        .reading;
     let at = &reading.value.as_ref()?.status.at;
-    Some(old_label(
+    Some(stale_label(
         reading.age() + at.age.to_duration(),
         &format!("This is the last state that {} knew.", at.via),
     ))

@@ -2,21 +2,21 @@
 
 use super::approvals::Forms;
 use super::evidence;
-use super::widgets::{Mood, badge, command, panel, reading, select};
+use super::widgets::{DisplaySeverity, badge, command, panel, render_reading, select};
 use crate::cache::Reading;
 use crate::facts::Facts;
-use crate::monitor::Snapshot;
-use crate::page::Page;
+use crate::monitor::NodeSnapshot;
+use crate::page::PageAddress;
 use cryptorun_core::model::decision::Decision;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::DryRun;
-use cryptorun_view::render::decision::{execute_line, people};
+use cryptorun_view::render::decision::{approvals_needed, execute_line};
 use maud::{Markup, html};
 
 pub fn render(
-    snapshot: &Snapshot,
-    page: &Page,
+    snapshot: &NodeSnapshot,
+    page: &PageAddress,
     dry_run: Option<&Reading<DryRun>>,
     forms: &Forms<'_>,
 ) -> Markup {
@@ -34,12 +34,12 @@ pub fn render(
             (select("Kind", "kind", Kind::ALL, page.get("kind").unwrap_or_default()))
             button { "Dry run" }
         }
-        @if let Some(dry_run) = dry_run { (reading("dry-run", dry_run, |run| plan(run, snapshot, page, forms))) }
+        @if let Some(dry_run) = dry_run { (render_reading("dry-run", dry_run, |run| plan(run, snapshot, page, forms))) }
     };
     panel("move", "Move a scope", body)
 }
 
-fn plan(run: &DryRun, snapshot: &Snapshot, page: &Page, forms: &Forms<'_>) -> Markup {
+fn plan(run: &DryRun, snapshot: &NodeSnapshot, page: &PageAddress, forms: &Forms<'_>) -> Markup {
     let Decision { scope, from, to, loss, .. } = &run.decision;
     let steps: Vec<&str> = run.plan.steps.iter().map(|it| it.as_str()).collect();
     let verb = run.kind.as_str();
@@ -51,13 +51,13 @@ fn plan(run: &DryRun, snapshot: &Snapshot, page: &Page, forms: &Forms<'_>) -> Ma
                 dl.fields {
                     dt { "Result" }
                     dd { @match &run.refusal {
-                        Some(refusal) => { (badge(Mood::Bad, "would be refused")) " " (refusal) },
-                        None => (badge(Mood::Good, "would proceed")),
+                        Some(refusal) => { (badge(DisplaySeverity::Bad, "would be refused")) " " (refusal) },
+                        None => (badge(DisplaySeverity::Good, "would proceed")),
                     } }
                     dt { "Move" } dd { (run.kind) " of " (scope) ", " span.whole { (from) " → " (to) } }
                     dt { "Possible loss" } dd { strong { (loss.describe(scope.tier)) } }
                     @if run.kind == Kind::Switchover { dt { "Write pause" } dd { "about " (run.write_pause) } }
-                    dt { "Needs" } dd { (people(run.people_needed)) }
+                    dt { "Needs" } dd { (approvals_needed(run.people_needed)) }
                     dt { "Plan" } dd { code { (run.plan_hash.short()) } " " span.muted { (steps.join(" · ")) } }
                 }
                 (command(format_args!("cryptorun replication {verb} --tier {scope}{kind} --to {to}")))

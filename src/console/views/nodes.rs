@@ -1,13 +1,13 @@
 //! Shows each node's local view while the cluster has no quorum.
 
-use super::widgets::{Mood, badge, command, seconds, table};
-use crate::monitor::{Cluster, Connection, Node};
-use crate::page::{Page, View};
+use super::widgets::{DisplaySeverity, badge, command, seconds, table};
+use crate::monitor::{Connection, PolledCluster, PolledNode};
+use crate::page::{PageAddress, ViewKind};
 use cryptorun_view::render::text::{NONE, or_none};
 use maud::{Markup, html};
 
 /// Explains a missing quorum. The table of nodes is on the overview, and on every page that has nothing else to show.
-pub fn render(cluster: &Cluster, is_overview: bool) -> Markup {
+pub fn render(cluster: &PolledCluster, is_overview: bool) -> Markup {
     let (title, consequence) = match cluster.connection() {
         Connection::Confirmed => return html! {},
         Connection::Connecting => {
@@ -26,27 +26,30 @@ pub fn render(cluster: &Cluster, is_overview: bool) -> Markup {
     html! {
         section.panel.bad #quorum {
             div role="alert" { h2 { (title) } p { (consequence) } }
-            @if is_overview || cluster.shown().is_none() {
+            @if is_overview || cluster.displayed_node().is_none() {
                 (table("known", &["Node", "State", "Leader", "Term", "Applied", "Age", "Holders"], cluster.nodes.iter().map(row)))
                 (command("cryptorun status --local --endpoints HOST:PORT"))
             } @else {
-                p { a href=(Page::new(View::Overview).link()) { "See what each node knows" } }
+                p { a href=(PageAddress::new(ViewKind::Overview).link()) { "See what each node knows" } }
             }
         }
     }
 }
 
-fn row(node: &Node) -> Vec<Markup> {
+fn row(node: &PolledNode) -> Vec<Markup> {
     let region = node.reading.value.as_ref().map(|it| &it.status.at.via);
     let name = html! { @if let Some(region) = region { strong { (region) } " " } span.muted { (node.endpoint) } };
     let Some(status) = node.current().map(|it| &it.status) else {
-        let state = html! { (badge(Mood::Bad, "unavailable")) " " (node.reading.error.as_deref().unwrap_or_default()) };
+        let state = html! { (badge(DisplaySeverity::Bad, "unavailable")) " " (node.reading.error.as_deref().unwrap_or_default()) };
         return [name, state].into_iter().chain(std::iter::repeat_n(html! { (NONE) }, 5)).collect();
     };
     let at = &status.at;
     vec![
         name,
-        badge(Mood::Warn, format_args!("{} of {} voters respond", at.voters_up, at.voters)),
+        badge(
+            DisplaySeverity::Warn,
+            format_args!("{} of {} voters respond", at.voters_up, at.voters),
+        ),
         html! { (or_none(at.leader.as_ref())) },
         html! { (at.term) },
         html! { (at.index) },

@@ -1,11 +1,12 @@
 //! The overview page: items that need attention, regions, service levels and scope holders.
 
 use super::widgets::{
-    Mood, badge, cell, command, panel, promotion_link, reading, route, seconds, table,
+    DisplaySeverity, badge, cell, command, describe_promotion, panel, promotion_link,
+    render_reading, seconds, table,
 };
 use super::{charts, incidents, topology};
-use crate::monitor::{Connection, Snapshot};
-use crate::page::{Page, View};
+use crate::monitor::{Connection, NodeSnapshot};
+use crate::page::{PageAddress, ViewKind};
 use crate::trends::Trends;
 use cryptorun_core::wire::{PromotionStatus, ScopeStatus};
 use cryptorun_view::render::incident::other_steps;
@@ -15,45 +16,48 @@ use cryptorun_view::render::{promotion, status};
 use cryptorun_view::slo::SloStatus;
 use maud::{Markup, html};
 
-pub fn render(snapshot: &Snapshot, connection: Connection, trends: &Trends) -> Markup {
+pub fn render(snapshot: &NodeSnapshot, connection: Connection, trends: &Trends) -> Markup {
     let at = &snapshot.status.at;
     let regions = html! {
         (topology::render(snapshot))
         p.muted.centred { "Leader " (or_none(at.leader.as_ref())) " · term " (at.term) " · " (at.voters_up) " of " (at.voters) " voters respond" }
     };
     html! {
-        @if connection == Connection::Confirmed { (attention(snapshot, trends)) }
+        @if connection == Connection::Confirmed { (attention_panel(snapshot, trends)) }
         div.columns #health {
             (panel("regions", "Regions", regions))
-            (panel("levels", "Service levels", levels(trends)))
+            (panel("levels", "Service levels", service_levels(trends)))
         }
         (panel("scopes", "Who may write", html! { (scopes(snapshot)) (command("cryptorun status")) }))
     }
 }
 
-fn attention(snapshot: &Snapshot, trends: &Trends) -> Markup {
+fn attention_panel(snapshot: &NodeSnapshot, trends: &Trends) -> Markup {
     let is_mine = |it: &&PromotionStatus| snapshot.me.waiting.contains(&it.promotion.id);
     let (mine, others): (Vec<_>, Vec<_>) = snapshot.promotions.iter().partition(is_mine);
     let (problems, steps) = (problems(snapshot, trends), next_steps(snapshot));
     let open = &snapshot.status.incidents;
     let worst = problems.iter().map(|(mood, _)| *mood).filter(|_| open.is_empty());
-    let worst = worst.chain(open.iter().map(incidents::mood)).max().unwrap_or(Mood::Good);
+    let worst = worst
+        .chain(open.iter().map(incidents::incident_severity))
+        .max()
+        .unwrap_or(DisplaySeverity::Good);
     let (mood, title) = match mine.len() + snapshot.rules.len() {
-        0 if worst >= Mood::Warn => (worst, "Needs attention".to_owned()),
+        0 if worst >= DisplaySeverity::Warn => (worst, "Needs attention".to_owned()),
         0 if !steps.is_empty() || !others.is_empty() => {
-            (Mood::Busy, "No approval is pending for you".to_owned())
+            (DisplaySeverity::Busy, "No approval is pending for you".to_owned())
         }
-        0 => (Mood::Good, "Nothing to do".to_owned()),
-        1 => (worst.max(Mood::Warn), "1 request needs your approval".to_owned()),
-        count => (worst.max(Mood::Warn), format!("{count} requests need your approval")),
+        0 => (DisplaySeverity::Good, "Nothing to do".to_owned()),
+        1 => (worst.max(DisplaySeverity::Warn), "1 request needs your approval".to_owned()),
+        count => (worst.max(DisplaySeverity::Warn), format!("{count} requests need your approval")),
     };
     let findings = html! {
         ul.findings #findings {
             @for (_, problem) in &problems { li { (problem) } }
             @for PromotionStatus { promotion: it, .. } in &others {
-                li { (badge(Mood::Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (route(it)) } }
+                li { (badge(DisplaySeverity::Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (describe_promotion(it)) } }
             }
-            @if problems.is_empty() { li { (badge(Mood::Good, "ok")) span { "Every scope has a holder, and all copies are within target." } } }
+            @if problems.is_empty() { li { (badge(DisplaySeverity::Good, "ok")) span { "Every scope has a holder, and all copies are within target." } } }
         }
     };
     let review = |id: String| html! { a.button.primary[open.is_empty()] href={ "./approvals#" (id) } { "Review " (id) } };
@@ -63,7 +67,7 @@ fn attention(snapshot: &Snapshot, trends: &Trends) -> Markup {
             @if open.is_empty() { h2 aria-live="polite" { (title) } }
             @for PromotionStatus { promotion: it, .. } in mine {
                 div.request id={ "review-" (it.id) } {
-                    p { strong { (it.id) " " (route(it)) } br; "Possible loss: " (it.bound.loss_ceiling.describe(it.scope.tier)) }
+                    p { strong { (it.id) " " (describe_promotion(it)) } br; "Possible loss: " (it.bound.loss_ceiling.describe(it.scope.tier)) }
                     (review(it.id.to_string()))
                 }
             }
@@ -79,27 +83,31 @@ fn attention(snapshot: &Snapshot, trends: &Trends) -> Markup {
     }
 }
 
-fn problems(snapshot: &Snapshot, trends: &Trends) -> Vec<(Mood, Markup)> {
+fn problems(snapshot: &NodeSnapshot, trends: &Trends) -> Vec<(DisplaySeverity, Markup)> {
     let finding =
         |mood, label: &str, text: String| (mood, html! { (badge(mood, label)) span { (text) } });
     let mut found = Vec::new();
-    for diagnosis in status::shown(&snapshot.status) {
+    for diagnosis in status::visible_diagnoses(&snapshot.status) {
         let title = status::title(diagnosis);
-        let mood = if title.tone == Tone::Plain { Mood::Neutral } else { title.tone.into() };
+        let mood =
+            if title.tone == Tone::Plain { DisplaySeverity::Neutral } else { title.tone.into() };
         found.push(finding(
             mood,
             &title.text,
             status::circumstances(diagnosis, snapshot.status.at.wall),
         ));
     }
-    let past_target = status::past_target(&snapshot.status);
+    let past_target = status::missed_targets(&snapshot.status);
     if !past_target.is_empty() {
         let items = html! { @for it in past_target { span.item { (it) } " " } };
-        found.push((Mood::Warn, html! { (badge(Mood::Warn, "outside target")) span { (items) } }));
+        found.push((
+            DisplaySeverity::Warn,
+            html! { (badge(DisplaySeverity::Warn, "outside target")) span { (items) } },
+        ));
     }
     let levels = trends.reading.value.iter().flat_map(|all| all.iter());
     let missed: Vec<&SloStatus> = levels.filter(|it| it.verdict().tone != Tone::Plain).collect();
-    if let Some(mood) = missed.iter().map(|it| Mood::from(it.verdict().tone)).max() {
+    if let Some(mood) = missed.iter().map(|it| DisplaySeverity::from(it.verdict().tone)).max() {
         let (unmeasured, breached): (Vec<&SloStatus>, Vec<_>) =
             missed.iter().partition(|it| it.level.is_none());
         let mut phrases: Vec<String> =
@@ -113,7 +121,7 @@ fn problems(snapshot: &Snapshot, trends: &Trends) -> Vec<(Mood, Markup)> {
 }
 
 /// Returns the next steps that `cryptorun status` suggests, except for requests that already have a button.
-fn next_steps(snapshot: &Snapshot) -> Vec<Markup> {
+fn next_steps(snapshot: &NodeSnapshot) -> Vec<Markup> {
     let promotions = snapshot.me.waiting.iter().map(ToString::to_string);
     let listed: Vec<String> =
         promotions.chain(snapshot.me.rules.iter().map(ToString::to_string)).collect();
@@ -125,12 +133,12 @@ fn next_steps(snapshot: &Snapshot) -> Vec<Markup> {
     other_steps(&snapshot.status).filter(|line| !has_button(line)).map(step).collect()
 }
 
-fn levels(trends: &Trends) -> Markup {
+fn service_levels(trends: &Trends) -> Markup {
     let period = trends.samples.front().map(|(at, _)| at.elapsed()).unwrap_or_default();
     let level = |place: usize, it: &SloStatus| {
         let verdict = it.verdict();
         let mood = if it.level.is_none() && verdict.tone == Tone::Plain {
-            Mood::Neutral
+            DisplaySeverity::Neutral
         } else {
             verdict.tone.into()
         };
@@ -153,7 +161,7 @@ fn levels(trends: &Trends) -> Markup {
         }
     };
     html! {
-        (reading("slo", &trends.reading, |all| html! {
+        (render_reading("slo", &trends.reading, |all| html! {
             ul.levels { @for (place, it) in all.iter().enumerate() { (level(place, it)) } }
         }))
         p.muted { "Trends cover the last " (seconds(period)) ", as sampled by this console. The dashed line is the target." }
@@ -161,13 +169,13 @@ fn levels(trends: &Trends) -> Markup {
     }
 }
 
-fn scopes(snapshot: &Snapshot) -> Markup {
+fn scopes(snapshot: &NodeSnapshot) -> Markup {
     let regions = || snapshot.regions.iter().map(|it| &it.region);
     let titles = ["Scope", "Holder", "Phase", "Epoch", "Mode"].into_iter();
     let titles: Vec<&str> =
         titles.chain(regions().map(|it| it.as_str())).chain(["Can move to"]).collect();
     let row = |scope: &ScopeStatus| {
-        let plan = Page::new(View::Approvals).with("scope", &scope.scope).link();
+        let plan = PageAddress::new(ViewKind::Approvals).with("scope", &scope.scope).link();
         let mut row = vec![
             html! { a.whole href={ (plan) "#move" } title="Plan a move" { (scope.scope) } },
             html! { strong.whole { (or_none(scope.holder.as_ref())) } },
@@ -189,5 +197,9 @@ fn scopes(snapshot: &Snapshot) -> Markup {
 fn targets(scope: &ScopeStatus) -> String {
     let ready: Vec<&str> =
         scope.next.iter().filter(|it| it.ready).map(|it| it.region.as_str()).collect();
-    if ready.is_empty() || scope.moving.is_some() { status::next(scope) } else { ready.join(", ") }
+    if ready.is_empty() || scope.moving.is_some() {
+        status::next_holder_text(scope)
+    } else {
+        ready.join(", ")
+    }
 }

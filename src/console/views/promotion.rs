@@ -2,34 +2,43 @@
 
 use super::charts;
 use super::widgets::{
-    Mood, badge, clock, command, panel, promotion_link, reading, route, table, time,
+    DisplaySeverity, badge, command, describe_promotion, panel, promotion_link, render_reading,
+    table, time, time_of_day,
 };
-use crate::monitor::Snapshot;
-use crate::page::{Page, View};
+use crate::monitor::NodeSnapshot;
+use crate::page::{PageAddress, ViewKind};
 use crate::sources::promotions::PromotionSource;
 use cryptorun_core::model::promotion::{
     Outcome, Promotion, PromotionId, State, StepRecord, StepState,
 };
 use cryptorun_core::types::time::{LogTime, WallTime};
 use cryptorun_core::wire::PromotionStatus;
-use cryptorun_view::render::promotion::{lost, people, reason, short_state, state};
-use cryptorun_view::render::text::{measured, or_none};
+use cryptorun_view::render::promotion::{
+    actual_loss, approval_progress, reason, short_state, state,
+};
+use cryptorun_view::render::text::{format_measured_ms, or_none};
 use maud::{Markup, html};
 
 /// Shows the named promotion, or else the newest.
-pub async fn render(source: &PromotionSource, snapshot: &Snapshot, page: &Page) -> Markup {
+pub async fn render(
+    source: &PromotionSource,
+    snapshot: &NodeSnapshot,
+    page: &PageAddress,
+) -> Markup {
     let recent = source.recent(snapshot).await;
     let newest = recent.value.as_ref().and_then(|all| all.first()).map(|it| it.promotion.id);
     let open = |id: PromotionId| snapshot.promotions.iter().find(|it| it.promotion.id == id);
     let details = match page.get("id").map(str::parse::<PromotionId>).or(newest.map(Ok)) {
         Some(Ok(id)) => match open(id) {
             Some(status) => details(status, snapshot),
-            None => reading("ended", &source.ended(id, snapshot).await, |it| details(it, snapshot)),
+            None => render_reading("ended", &source.ended(id, snapshot).await, |it| {
+                details(it, snapshot)
+            }),
         },
         Some(Err(error)) => html! { p.alert.warn { (error) } },
         None => html! {},
     };
-    let list = reading("recent-list", &recent, |all| match all.is_empty() {
+    let list = render_reading("recent-list", &recent, |all| match all.is_empty() {
         true => {
             html! { p.muted { "No scope has been moved yet. " a href="./approvals#move" { "Plan a switchover" } } }
         }
@@ -48,7 +57,7 @@ fn row(it: &Promotion) -> Vec<Markup> {
     vec![
         promotion_link(it.id),
         time(it.opened.wall),
-        route(it),
+        describe_promotion(it),
         html! { (it.requester) },
         state_badge(it),
         html! { (write_pause(it)) },
@@ -59,42 +68,42 @@ fn row(it: &Promotion) -> Vec<Markup> {
 fn write_pause(promotion: &Promotion) -> String {
     match promotion.measured.write_pause_ms {
         None if promotion.measured.move_ms.is_some() => "not measured".to_owned(),
-        pause => or_none(pause.map(measured)),
+        pause => or_none(pause.map(format_measured_ms)),
     }
 }
 
 fn state_badge(promotion: &Promotion) -> Markup {
     let mood = match promotion.state {
-        State::Waiting | State::Running => Mood::Busy,
-        State::Ended(Outcome::Done) => Mood::Good,
-        State::Ended(Outcome::RolledBack { .. }) => Mood::Bad,
-        State::Ended(Outcome::Expired | Outcome::Void { .. }) => Mood::Warn,
-        State::Ended(_) => Mood::Neutral,
+        State::Waiting | State::Running => DisplaySeverity::Busy,
+        State::Ended(Outcome::Done) => DisplaySeverity::Good,
+        State::Ended(Outcome::RolledBack { .. }) => DisplaySeverity::Bad,
+        State::Ended(Outcome::Expired | Outcome::Void { .. }) => DisplaySeverity::Warn,
+        State::Ended(_) => DisplaySeverity::Neutral,
     };
     badge(mood, short_state(promotion))
 }
 
-fn details(status: &PromotionStatus, snapshot: &Snapshot) -> Markup {
+fn details(status: &PromotionStatus, snapshot: &NodeSnapshot) -> Markup {
     let it = &status.promotion;
     let figure = |name: &str, value: String| html! { div { dt { (name) } dd { (value) } } };
     html! {
         section.panel id=(it.id) {
-            h2 { span { (it.id) " " (route(it)) } (state_badge(it)) }
+            h2 { span { (it.id) " " (describe_promotion(it)) } (state_badge(it)) }
             div.request {
                 p #state aria-live="polite" { (state(it)) }
                 @if snapshot.me.waiting.contains(&it.id) { a.button.primary href={ "./approvals#" (it.id) } { "Review " (it.id) } }
             }
             dl.figures {
                 (figure("Write pause", write_pause(it)))
-                (figure("Moved in", or_none(it.measured.move_ms.map(measured))))
-                (figure("Approvals", people(it)))
-                @match lost(it) {
+                (figure("Moved in", or_none(it.measured.move_ms.map(format_measured_ms))))
+                (figure("Approvals", approval_progress(it)))
+                @match actual_loss(it) {
                     Some(lost) => (figure("Lost", lost)),
                     None => (figure("Possible loss", it.loss.describe(it.scope.tier))),
                 }
             }
             (timeline(status, snapshot.status.at.now))
-            p #entries { a href=(Page::new(View::Audit).with("search", it.id).link()) { "Audit entries of " (it.id) } }
+            p #entries { a href=(PageAddress::new(ViewKind::Audit).with("search", it.id).link()) { "Audit entries of " (it.id) } }
             (command(format_args!("cryptorun replication history {}", it.id)))
         }
     }
@@ -104,23 +113,33 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
     let it = &status.promotion;
     let mut events = vec![(
         it.opened.wall,
-        Mood::Good,
+        DisplaySeverity::Good,
         "requested",
         format!("by {}: {}", it.requester, reason(it)),
     )];
     for (user, approval) in &it.approvals {
         let reason =
             approval.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        events.push((approval.at.wall, Mood::Good, "approved", format!("by {user}{reason}")));
+        events.push((
+            approval.at.wall,
+            DisplaySeverity::Good,
+            "approved",
+            format!("by {user}{reason}"),
+        ));
     }
     for receipt in
         status.rung.iter().filter(|receipt| it.agreed.is_none_or(|at| receipt.at.wall < at.wall))
     {
         events.push(match &receipt.failed {
-            None => (receipt.at.wall, Mood::Good, "notified", receipt.call.driver.to_string()),
+            None => (
+                receipt.at.wall,
+                DisplaySeverity::Good,
+                "notified",
+                receipt.call.driver.to_string(),
+            ),
             Some(cause) => (
                 receipt.at.wall,
-                Mood::Warn,
+                DisplaySeverity::Warn,
                 "not notified",
                 format!("{}: {cause}", receipt.call.driver),
             ),
@@ -139,11 +158,11 @@ fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
 
 fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
     let (mood, word, note) = match &record.state {
-        StepState::Pending => (Mood::Neutral, "pending", ""),
-        StepState::Started => (Mood::Busy, "running", ""),
-        StepState::Done { note } => (Mood::Good, "done", note.as_str()),
-        StepState::Skipped { why } => (Mood::Neutral, "skipped", why.as_str()),
-        StepState::Failed { why } => (Mood::Bad, "failed", why.as_str()),
+        StepState::Pending => (DisplaySeverity::Neutral, "pending", ""),
+        StepState::Started => (DisplaySeverity::Busy, "running", ""),
+        StepState::Done { note } => (DisplaySeverity::Good, "done", note.as_str()),
+        StepState::Skipped { why } => (DisplaySeverity::Neutral, "skipped", why.as_str()),
+        StepState::Failed { why } => (DisplaySeverity::Bad, "failed", why.as_str()),
     };
     let bar = record.started.zip(period).map_or(html! {}, |(started, (first, last))| {
         let (from, to) = (started.log, record.ended.map_or(last, |at| at.log));
@@ -153,12 +172,18 @@ fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
     entry(record.started.or(record.ended).map(|at| at.wall), mood, record.step.as_str(), note, bar)
 }
 
-fn entry(at: Option<WallTime>, mood: Mood, name: &str, note: Markup, duration: Markup) -> Markup {
+fn entry(
+    at: Option<WallTime>,
+    mood: DisplaySeverity,
+    name: &str,
+    note: Markup,
+    duration: Markup,
+) -> Markup {
     html! {
         li class=(mood.class()) {
-            span.sign aria-hidden="true" { (mood.sign()) }
+            span.sign aria-hidden="true" { (mood.icon()) }
             strong { (name) }
-            span.when { @if let Some(at) = at { (clock(at)) (format!(".{:03}", at.0 % 1000)) } }
+            span.when { @if let Some(at) = at { (time_of_day(at)) (format!(".{:03}", at.0 % 1000)) } }
             span.note { (note) }
             span.duration { (duration) }
         }

@@ -1,7 +1,7 @@
 //! The diagram of regions and the links between them.
 
-use super::widgets::Mood;
-use crate::monitor::Snapshot;
+use super::widgets::DisplaySeverity;
+use crate::monitor::NodeSnapshot;
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::region::Link;
@@ -15,7 +15,7 @@ const REPORT_AGE_MAX: Millis = Millis::secs(15);
 /// The lowest health score, in permille, that is shown as healthy. It tolerates a few failed requests.
 const HEALTHY_MIN: u32 = 900;
 
-pub fn render(snapshot: &Snapshot) -> Markup {
+pub fn render(snapshot: &NodeSnapshot) -> Markup {
     let regions = &snapshot.regions;
     let places: Vec<(i32, i32)> =
         (0..regions.len()).map(|place| centre(place, regions.len())).collect();
@@ -29,7 +29,7 @@ pub fn render(snapshot: &Snapshot) -> Markup {
                     line x1=(x1) y1=(y1) x2=(x2) y2=(y2) {}
                     g transform={ "translate(" ((x1 + x2) / 2) " " ((y1 + y2) / 2) ")" } {
                         rect x="-39" y="-13" width="78" height="26" rx="13" {}
-                        text y="5" { @if mood != Mood::Good { (mood.sign()) " " } (text) }
+                        text y="5" { @if mood != DisplaySeverity::Good { (mood.icon()) " " } (text) }
                     }
                 }
             }
@@ -39,7 +39,7 @@ pub fn render(snapshot: &Snapshot) -> Markup {
                 g class={ "region " (mood.class()) } role="listitem" transform={ "translate(" (x) " " (y) ")" } {
                     rect x="-73" y="-39" width="146" height="78" rx="10" {}
                     text.name y="-14" { (region.region) }
-                    text.state y="7" { (mood.sign()) " " (text) }
+                    text.state y="7" { (mood.icon()) " " (text) }
                     text.note y="27" {
                         @if snapshot.status.at.leader.as_ref() == Some(&region.region) { "leader · " }
                         (held) @if held == 1 { " scope" } @else { " scopes" }
@@ -57,31 +57,39 @@ fn centre(place: usize, count: usize) -> (i32, i32) {
     ((200.0 + width * angle.cos()).round() as i32, (182.0 + 140.0 * angle.sin()).round() as i32)
 }
 
-fn state(snapshot: &Snapshot, region: &RegionStatus) -> (Mood, String) {
+fn state(snapshot: &NodeSnapshot, region: &RegionStatus) -> (DisplaySeverity, String) {
     let diagnosed = snapshot.status.diagnoses.iter().find_map(|it| match &it.class {
-        Class::Drained { region: of } if *of == region.region => Some((Mood::Neutral, "drained")),
-        Class::RegionLost { region: of } if *of == region.region => {
-            Some(if it.confirmed { (Mood::Bad, "LOST") } else { (Mood::Warn, "silent") })
+        Class::Drained { region: of } if *of == region.region => {
+            Some((DisplaySeverity::Neutral, "drained"))
         }
+        Class::RegionLost { region: of } if *of == region.region => Some(if it.confirmed {
+            (DisplaySeverity::Bad, "LOST")
+        } else {
+            (DisplaySeverity::Warn, "silent")
+        }),
         Class::WorkerDown { region: of } if *of == region.region => {
-            Some((Mood::Bad, "worker down"))
+            Some((DisplaySeverity::Bad, "worker down"))
         }
         _ => None,
     });
     let (mood, text) = match (diagnosed, region.link) {
-        _ if !snapshot.is_confirmed() => (Mood::Neutral, "unconfirmed"),
+        _ if !snapshot.is_confirmed() => (DisplaySeverity::Neutral, "unconfirmed"),
         (Some(diagnosed), _) => diagnosed,
-        (None, Link::Isolated { .. }) => (Mood::Bad, "cut off"),
-        (None, Link::Reconciling { .. }) => (Mood::Busy, "catching up"),
-        (None, Link::Connected) if region.health >= HEALTHY_MIN => (Mood::Good, "healthy"),
-        (None, Link::Connected) => return (Mood::Warn, format!("health {} %", region.health / 10)),
+        (None, Link::Isolated { .. }) => (DisplaySeverity::Bad, "cut off"),
+        (None, Link::Reconciling { .. }) => (DisplaySeverity::Busy, "catching up"),
+        (None, Link::Connected) if region.health >= HEALTHY_MIN => {
+            (DisplaySeverity::Good, "healthy")
+        }
+        (None, Link::Connected) => {
+            return (DisplaySeverity::Warn, format!("health {} %", region.health / 10));
+        }
     };
     (mood, text.to_owned())
 }
 
 /// Returns a link's severity and label, based on its worse direction. The label is the nodes' round-trip time, unless
 /// nodes or workers cannot connect.
-fn link(a: &RegionStatus, b: &RegionStatus) -> (Mood, String) {
+fn link(a: &RegionStatus, b: &RegionStatus) -> (DisplaySeverity, String) {
     let (mut rtt_us, mut is_down, mut is_data_down) = (None, false, false);
     for (from, to) in [(a, b), (b, a)] {
         let is_recent = from.reported.is_some_and(|age| age <= REPORT_AGE_MAX);
@@ -95,9 +103,9 @@ fn link(a: &RegionStatus, b: &RegionStatus) -> (Mood, String) {
             report.data.get(&to.region).is_some_and(|path| path.down_for() > Millis::ZERO);
     }
     match rtt_us {
-        _ if is_down => (Mood::Bad, "down".to_owned()),
-        _ if is_data_down => (Mood::Warn, "no data".to_owned()),
-        Some(rtt_us) => (Mood::Good, Millis(rtt_us.div_ceil(1000)).to_string()),
-        None => (Mood::Neutral, "unknown".to_owned()),
+        _ if is_down => (DisplaySeverity::Bad, "down".to_owned()),
+        _ if is_data_down => (DisplaySeverity::Warn, "no data".to_owned()),
+        Some(rtt_us) => (DisplaySeverity::Good, Millis(rtt_us.div_ceil(1000)).to_string()),
+        None => (DisplaySeverity::Neutral, "unknown".to_owned()),
     }
 }

@@ -1,17 +1,17 @@
 //! HTML components shared by all views. Every state has an icon or a label in addition to its colour.
 
 use crate::cache::Reading;
-use crate::page::{Page, View};
+use crate::page::{PageAddress, ViewKind};
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_view::render::table::{Cell, Tone};
-use cryptorun_view::render::text::moment;
+use cryptorun_view::render::text::format_time;
 use maud::{Markup, html};
 use std::fmt::Display;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mood {
+pub enum DisplaySeverity {
     Neutral,
     Good,
     Busy,
@@ -19,7 +19,7 @@ pub enum Mood {
     Bad,
 }
 
-impl Mood {
+impl DisplaySeverity {
     pub fn class(self) -> &'static str {
         match self {
             Self::Neutral => "neutral",
@@ -30,7 +30,7 @@ impl Mood {
         }
     }
 
-    pub fn sign(self) -> &'static str {
+    pub fn icon(self) -> &'static str {
         match self {
             Self::Neutral => "–",
             Self::Good => "✓",
@@ -41,7 +41,7 @@ impl Mood {
     }
 }
 
-impl From<Tone> for Mood {
+impl From<Tone> for DisplaySeverity {
     fn from(tone: Tone) -> Self {
         match tone {
             Tone::Plain => Self::Good,
@@ -51,8 +51,8 @@ impl From<Tone> for Mood {
     }
 }
 
-pub fn badge(mood: Mood, text: impl Display) -> Markup {
-    html! { span class={ "badge " (mood.class()) } { span aria-hidden="true" { (mood.sign()) " " } (text) } }
+pub fn badge(mood: DisplaySeverity, text: impl Display) -> Markup {
+    html! { span class={ "badge " (mood.class()) } { span aria-hidden="true" { (mood.icon()) " " } (text) } }
 }
 
 /// Renders a cell of a CLI table, as a badge if it needs attention.
@@ -109,7 +109,13 @@ pub fn select<T: Display>(
 }
 
 /// Renders links that each set the query parameter `name` and scroll to the panel `anchor`.
-pub fn choices(page: &Page, anchor: &str, name: &str, options: &[&str], chosen: &str) -> Markup {
+pub fn choices(
+    page: &PageAddress,
+    anchor: &str,
+    name: &str,
+    options: &[&str],
+    chosen: &str,
+) -> Markup {
     html! {
         div.choices role="group" aria-label=(name) {
             @for option in options {
@@ -120,15 +126,19 @@ pub fn choices(page: &Page, anchor: &str, name: &str, options: &[&str], chosen: 
 }
 
 /// Renders a cached value, with a warning if it is stale. Without a value, renders the error or a loading placeholder.
-pub fn reading<V>(id: &str, reading: &Reading<V>, body: impl FnOnce(&V) -> Markup) -> Markup {
-    let (is_old, error) = (reading.is_old(), reading.error.as_deref());
+pub fn render_reading<V>(
+    id: &str,
+    reading: &Reading<V>,
+    body: impl FnOnce(&V) -> Markup,
+) -> Markup {
+    let (is_old, error) = (reading.is_stale(), reading.error.as_deref());
     html! {
         div.reading.old[is_old && reading.value.is_some()] id=(id) aria-busy=[reading.is_pending().then_some("true")] {
             @match (&reading.value, error) {
                 (None, None) => p.muted { "Loading…" },
-                (None, Some(error)) => p { (badge(Mood::Warn, "Unavailable")) " " (error) },
+                (None, Some(error)) => p { (badge(DisplaySeverity::Warn, "Unavailable")) " " (error) },
                 (Some(value), _) => {
-                    @if is_old { (old_label(reading.age(), error.unwrap_or("the update is overdue"))) }
+                    @if is_old { (stale_label(reading.age(), error.unwrap_or("the update is overdue"))) }
                     div id={ (id) "-value" } { (body(value)) }
                 }
             }
@@ -136,8 +146,8 @@ pub fn reading<V>(id: &str, reading: &Reading<V>, body: impl FnOnce(&V) -> Marku
     }
 }
 
-pub fn old_label(age: Duration, cause: &str) -> Markup {
-    html! { p.old-label { (badge(Mood::Warn, format_args!("Old data: from {} ago", seconds(age)))) " " (cause) } }
+pub fn stale_label(age: Duration, cause: &str) -> Markup {
+    html! { p.old-label { (badge(DisplaySeverity::Warn, format_args!("Old data: from {} ago", seconds(age)))) " " (cause) } }
 }
 
 /// Formats a duration, rounded down to whole seconds so that the text changes only once a second.
@@ -149,21 +159,21 @@ pub fn seconds(span: Duration) -> String {
 }
 
 pub fn time(at: WallTime) -> Markup {
-    let text = moment(at);
+    let text = format_time(at);
     html! { time datetime=(text) { (text.replace('T', " ").replace('Z', " UTC")) } }
 }
 
 /// Returns the time of day in UTC, such as `14:02:31`.
-pub fn clock(at: WallTime) -> String {
-    moment(at).get(11..19).unwrap_or_default().to_owned()
+pub fn time_of_day(at: WallTime) -> String {
+    format_time(at).get(11..19).unwrap_or_default().to_owned()
 }
 
 pub fn promotion_link(id: PromotionId) -> Markup {
-    html! { a href=(Page::new(View::Promotion).with("id", id).link()) { (id) } }
+    html! { a href=(PageAddress::new(ViewKind::Promotion).with("id", id).link()) { (id) } }
 }
 
 /// Describes a promotion, such as `failover of warm/global, us-east-1 → us-west-2`.
-pub fn route(promotion: &Promotion) -> Markup {
+pub fn describe_promotion(promotion: &Promotion) -> Markup {
     let Promotion { kind, scope, from, to, .. } = promotion;
     html! { (kind) " of " (scope) ", " span.whole { (from) " → " (to) } }
 }

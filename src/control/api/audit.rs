@@ -3,7 +3,7 @@
 use super::{Api, ReadQuery};
 use crate::problem::ApiError;
 use cryptorun_core::model::audit::{
-    AuditEntry, Checkpoint, Filter, Proof, ProofBuilder, Signed, verify,
+    AuditEntry, AuditFilter, Checkpoint, Proof, ProofBuilder, Signed, verify,
 };
 use cryptorun_core::types::position::Position;
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
@@ -17,7 +17,7 @@ pub struct AuditQuery {
     /// The first sequence number. Defaults to the newest page, or to the oldest entry if a filter is set.
     pub from: Option<u64>,
     pub limit: Option<usize>,
-    pub filter: Filter,
+    pub filter: AuditFilter,
 }
 
 /// Maximum number of entries in one response.
@@ -29,16 +29,16 @@ const SCAN_MAX: usize = 10 * PAGE_MAX;
 impl Api {
     /// Handles `GET /v1/audit`.
     pub async fn audit(&self, which: AuditQuery, query: ReadQuery) -> Result<AuditPage, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         let (start, end) = self.audit_span();
         let limit = which.limit.unwrap_or(PAGE_DEFAULT).clamp(1, PAGE_MAX);
-        if !which.filter.is_open() {
+        if !which.filter.is_empty() {
             let from = which.from.unwrap_or(1).max(start.seq + 1);
-            return self.filtered(from, limit, &which.filter, (start, end)).await;
+            return self.filtered_audit_page(from, limit, &which.filter, (start, end)).await;
         }
         let newest = (end.seq + 1).saturating_sub(limit as u64);
         let from = which.from.unwrap_or(newest).max(start.seq + 1);
-        let entries = self.entries(from, limit).await?;
+        let entries = self.audit_entries(from, limit).await?;
         Ok(AuditPage { entries, start, end, through: None })
     }
 
@@ -48,25 +48,25 @@ impl Api {
     }
 
     /// Returns the matches among the next [`SCAN_MAX`] entries. Stops at a gap, so that the client notices it.
-    async fn filtered(
+    async fn filtered_audit_page(
         &self,
         from: u64,
         limit: usize,
-        filter: &Filter,
+        filter: &AuditFilter,
         (start, end): (Position, Position),
     ) -> Result<AuditPage, ApiError> {
         let mut entries = Vec::new();
         let mut through = from - 1;
         let last = end.seq.min(through.saturating_add(SCAN_MAX as u64));
         while through < last {
-            let page = self.entries(through + 1, PAGE_MAX).await?;
+            let page = self.audit_entries(through + 1, PAGE_MAX).await?;
             let before = through;
             for entry in page {
                 if entry.seq != through + 1 || entry.seq > last || entries.len() == limit {
                     break;
                 }
                 through = entry.seq;
-                if filter.takes(&entry) {
+                if filter.matches(&entry) {
                     entries.push(entry);
                 }
             }
@@ -78,7 +78,7 @@ impl Api {
     }
 
     /// Reads recent entries from the state machine and older ones from this node's audit files.
-    async fn entries(&self, from: u64, max: usize) -> Result<Vec<AuditEntry>, ApiError> {
+    async fn audit_entries(&self, from: u64, max: usize) -> Result<Vec<AuditEntry>, ApiError> {
         let from = from.max(1);
         let (oldest, mut kept) = self.read_machine(|machine, _| {
             let audit = machine.audit();
@@ -101,7 +101,7 @@ impl Api {
 
     /// Handles `GET /v1/audit/checkpoint`: returns the end of the audit log, signed by this node.
     pub async fn audit_checkpoint(&self, query: ReadQuery) -> Result<Signed, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         self.checkpoint().ok_or_else(|| ApiError::Conflict {
             why: "this node has no certificate to sign with, or no audit yet".to_owned(),
         })
@@ -114,7 +114,7 @@ impl Api {
             let at = self.cluster_time();
             Some(Checkpoint { cluster, end: head.end, root: head.tree.root(), at })
         })?;
-        self.parts().tls.as_ref()?.sign(checkpoint)
+        self.deps().tls.as_ref()?.sign(checkpoint)
     }
 
     /// Handles `GET /v1/audit/{seq}/proof`. Reads every entry up to the checkpoint, one page at a time.
@@ -129,16 +129,16 @@ impl Api {
         if !(first..=end).contains(&seq) {
             return Err(none());
         }
-        let (mut way, mut found) = (ProofBuilder::of(seq, start.end.seq, &start.tree), None);
+        let (mut builder, mut found) = (ProofBuilder::of(seq, start.end.seq, &start.tree), None);
         let mut before = start.end.hash;
         let mut next = first;
         while next <= end {
-            let asked = next;
-            for entry in self.entries(next, PAGE_MAX).await? {
+            let page_start = next;
+            for entry in self.audit_entries(next, PAGE_MAX).await? {
                 if entry.seq != next || next > end {
                     break;
                 }
-                way.pass(entry.hash);
+                builder.push(entry.hash);
                 next += 1;
                 if entry.seq + 1 == seq {
                     before = entry.hash;
@@ -146,19 +146,19 @@ impl Api {
                     found = Some(entry);
                 }
             }
-            if next == asked {
-                return Err(not_here_yet(next));
+            if next == page_start {
+                return Err(entry_not_fetched_error(next));
             }
         }
         let entry = found.ok_or_else(none)?;
-        let beside = way.end().ok_or_else(none)?;
+        let beside = builder.finish().ok_or_else(none)?;
         Ok(Proof { entry, before, beside, under })
     }
 
     /// Handles `GET /v1/audit/verify`: verifies the hash chain from its oldest retained entry to its end.
     #[boxed]
     pub async fn audit_verify(&self, query: ReadQuery) -> Result<AuditVerdict, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         let (start, end) = self.audit_span();
         let mut at = start;
         let verdict = |at: Position, broken_at| {
@@ -166,7 +166,7 @@ impl Api {
         };
         // Prefetch the next page while this one is verified.
         let starts = (start.seq + 1..=end.seq).step_by(PAGE_MAX);
-        let pages = stream::iter(starts).map(|from| self.entries(from, PAGE_MAX)).buffered(2);
+        let pages = stream::iter(starts).map(|from| self.audit_entries(from, PAGE_MAX)).buffered(2);
         let mut pages = pin!(pages);
         while let Some(page) = pages.next().await {
             let mut page = page?;
@@ -175,7 +175,7 @@ impl Api {
                 None => return verdict(at, Some(at.seq + 1)), // An expected entry is missing.
                 // A new node may still be fetching the older entries.
                 Some(first) if at == start && first.seq > at.seq + 1 => {
-                    return Err(not_here_yet(at.seq + 1));
+                    return Err(entry_not_fetched_error(at.seq + 1));
                 }
                 Some(_) => {}
             }
@@ -188,6 +188,6 @@ impl Api {
     }
 }
 
-fn not_here_yet(entry: u64) -> ApiError {
+fn entry_not_fetched_error(entry: u64) -> ApiError {
     ApiError::Conflict { why: format!("entry {entry} is not on this node yet: ask another") }
 }

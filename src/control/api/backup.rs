@@ -32,10 +32,11 @@ impl Api {
             let cannot =
                 |error| ApiError::Internal { why: format!("cannot read the log: {error}") };
             let alone = self.log().local_snapshot().await.map_err(cannot)?;
-            return written(&alone.machine, alone.index, alone.committed);
+            return encode_backup(&alone.machine, alone.index, alone.committed);
         }
-        self.ready(ReadQuery { consistency: Consistency::Linearizable, wait_index: None }).await?;
-        self.read_machine(|machine, index| written(machine, index, index))
+        self.prepare_read(ReadQuery { consistency: Consistency::Linearizable, wait_index: None })
+            .await?;
+        self.read_machine(|machine, index| encode_backup(machine, index, index))
     }
 
     /// Handles `POST /v1/cluster/restore`: starts a restore. Any one node may receive it.
@@ -49,22 +50,22 @@ impl Api {
         {
             return Err(Refusal::AlreadyFounded { id }.into());
         }
-        let begin = begun(&request.begin)?;
+        let begin = decode_begin(&request.begin)?;
         let who =
             caller.operator().ok_or_else(|| ApiError::not_allowed(&caller.actor, Role::Admin));
         let person = begin.cluster.config.people.get(who?);
-        if !person.is_some_and(|person| person.has_everywhere(Role::Admin)) {
+        if !person.is_some_and(|person| person.has_global_role(Role::Admin)) {
             return Err(ApiError::not_allowed(&caller.actor, Role::Admin));
         }
         let addresses = self.node_addresses_of(&begin, &request.seats)?;
         if usize::try_from(request.expect) != Ok(addresses.len()) {
-            return Err(ApiError::bad(format!(
+            return Err(ApiError::bad_request(format!(
                 "expect {}: the backup is of a cluster with {} nodes",
                 request.expect,
                 addresses.len()
             )));
         }
-        let gathered: InitialVoters = self.gather(&addresses).await?;
+        let gathered: InitialVoters = self.gather_voters(&addresses).await?;
         let needs = begin.cluster.version;
         if gathered.version < needs {
             return Err(ApiError::Conflict {
@@ -74,7 +75,7 @@ impl Api {
                 ),
             });
         }
-        self.start(&gathered).await?;
+        self.start_raft(&gathered).await?;
         // A repeated request resumes the restore in progress.
         let next = self.read_machine(|machine, _| match machine.restored() {
             Some(restored)
@@ -93,7 +94,7 @@ impl Api {
         }
         let act = Act::Begin(Box::new(begin));
         let command = Command::Restore(Restore { backup: request.backup, act });
-        let (index, outcome) = self.first(caller, command).await?;
+        let (index, outcome) = self.submit_after_first_election(caller, command).await?;
         Ok(Accepted { index, outcome })
     }
 
@@ -105,7 +106,7 @@ impl Api {
     ) -> Result<Accepted, ApiError> {
         let mut records: Vec<Record> = request.audit.into_iter().map(Record::Audit).collect();
         for text in &request.records {
-            records.push(read(text)?);
+            records.push(decode_record(text)?);
         }
         let act = Act::Part { part: request.part, records };
         let command = Command::Restore(Restore { backup: request.backup, act });
@@ -124,10 +125,10 @@ impl Api {
                 Some(Progress::Arriving { begin, .. }) => Ok(begin.clone()),
                 _ => Err(ApiError::Conflict { why: "no restore is under way".to_owned() }),
             })?;
-        let second = self.parts().platform.clock.wall().0 / 1000;
+        let second = self.deps().platform.clock.wall().0 / 1000;
         let act = Act::Finish(Finish {
             parts: request.parts,
-            id: self.draw_id(),
+            id: self.generate_cluster_id(),
             incarnation: u32::try_from(second).unwrap_or(u32::MAX),
             seats: self.node_addresses_of(&begin, &request.seats)?,
         });
@@ -145,9 +146,9 @@ impl Api {
         moved: &[NodeAddress],
     ) -> Result<Vec<NodeAddress>, ApiError> {
         let config = &begin.cluster.config;
-        let own = (self.parts().region.clone(), self.log().node());
+        let own = (self.deps().region.clone(), self.log().node());
         let nodes: Vec<_> = self
-            .parts()
+            .deps()
             .peers
             .iter()
             .map(|(node, at)| (at.region.clone(), *node))
@@ -156,7 +157,10 @@ impl Api {
         if let Some(address) =
             moved.iter().find(|address| !config.regions.contains_key(&address.region))
         {
-            return Err(ApiError::bad(format!("the backup has no region {}", address.region)));
+            return Err(ApiError::bad_request(format!(
+                "the backup has no region {}",
+                address.region
+            )));
         }
         let addresses = config.regions.iter().map(|(region, known)| {
             if let Some(address) = moved.iter().find(|address| address.region == *region) {
@@ -164,7 +168,7 @@ impl Api {
             }
             let node = nodes.iter().find(|(there, _)| there == region).map(|(_, node)| *node);
             let missing = || {
-                ApiError::bad(format!(
+                ApiError::bad_request(format!(
                     "this node's file names no peer in {region}, as the backup does"
                 ))
             };
@@ -179,7 +183,7 @@ impl Api {
     }
 }
 
-fn written(machine: &Machine, index: u64, committed: u64) -> Result<Backup, ApiError> {
+fn encode_backup(machine: &Machine, index: u64, committed: u64) -> Result<Backup, ApiError> {
     let (begin, records) = cryptorun_core::machine::backup(machine).ok_or(Refusal::NotFounded)?;
     let Begin { cluster, clock, audit, marks } = begin;
     let (name, id) = (cluster.config.name.clone(), cluster.id);
@@ -199,27 +203,30 @@ fn written(machine: &Machine, index: u64, committed: u64) -> Result<Backup, ApiE
         index,
         committed,
         taken: machine.now(),
-        begin: begin.iter().map(write).collect::<Result<_, _>>()?,
-        records: records.iter().map(write).collect::<Result<_, _>>()?,
+        begin: begin.iter().map(encode_record).collect::<Result<_, _>>()?,
+        records: records.iter().map(encode_record).collect::<Result<_, _>>()?,
         start: machine.audit_start().end,
         audit: machine.audit().values().cloned().collect(),
     })
 }
 
-fn write(record: &Record) -> Result<String, ApiError> {
+fn encode_record(record: &Record) -> Result<String, ApiError> {
     let bytes = record::encode(record)
         .map_err(|error| ApiError::Internal { why: format!("cannot write a record: {error}") })?;
     Ok(STANDARD.encode(bytes))
 }
 
-fn read(text: &str) -> Result<Record, ApiError> {
-    let bad = |why: String| ApiError::bad(format!("a record of the backup cannot be read: {why}"));
+fn decode_record(text: &str) -> Result<Record, ApiError> {
+    let bad = |why: String| {
+        ApiError::bad_request(format!("a record of the backup cannot be read: {why}"))
+    };
     let bytes = STANDARD.decode(text).map_err(|error| bad(error.to_string()))?;
     record::decode(&bytes).map_err(|error| bad(error.to_string()))
 }
 
-fn begun(texts: &[String]) -> Result<Begin, ApiError> {
-    let records: Vec<Record> = texts.iter().map(|text| read(text)).collect::<Result<_, _>>()?;
+fn decode_begin(texts: &[String]) -> Result<Begin, ApiError> {
+    let records: Vec<Record> =
+        texts.iter().map(|text| decode_record(text)).collect::<Result<_, _>>()?;
     match <[Record; 4]>::try_from(records) {
         Ok(
             [
@@ -229,7 +236,7 @@ fn begun(texts: &[String]) -> Result<Begin, ApiError> {
                 Record::AuditMarks(marks),
             ],
         ) => Ok(Begin { cluster, clock, audit, marks }),
-        _ => Err(ApiError::bad(
+        _ => Err(ApiError::bad_request(
             "a backup begins with cluster, clock, and the audit's head and marks",
         )),
     }

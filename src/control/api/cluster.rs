@@ -1,11 +1,11 @@
 //! Cluster operations: status, leadership transfer, snapshots and configuration drift.
 
-use super::nodes::STANDING_TTL;
-use super::{Api, ReadQuery, region_named};
+use super::nodes::STATUS_TIMEOUT;
+use super::{Api, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::clock_sync::is_clock_wrong;
 use crate::log::MemberView;
-use crate::peer_rpc::{self, Forwarded, Reply};
+use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use crate::problem::ApiError;
 use crate::views::{self, ReadContext};
 use cryptorun_core::model::command::Outcome;
@@ -18,15 +18,16 @@ use cryptorun_platform::boxed;
 impl Api {
     /// Handles `GET /v1/cluster`.
     pub async fn cluster(&self, query: ReadQuery) -> Result<ClusterStatus, ApiError> {
-        let mut seen = match self.seen(query).await {
+        let mut seen = match self.read_context(query).await {
             // An uninitialized cluster has no quorum to confirm a read, and no state that could be stale.
             Err(_) if self.read_machine(|machine, _| machine.cluster().is_none()) => {
                 self.ensure_peers_are_uninitialized().await?;
-                self.seen(ReadQuery { consistency: Consistency::Stale, wait_index: None }).await?
+                self.read_context(ReadQuery { consistency: Consistency::Stale, wait_index: None })
+                    .await?
             }
             other => other?,
         };
-        let members = self.members_seen(&mut seen).await;
+        let members = self.members_with_progress(&mut seen).await;
         let leader = self.log().leadership().borrow().leader;
         let (hash_index, state_hash) = self.log().state_hash();
         Ok(self.read_machine(|machine, index| {
@@ -51,7 +52,7 @@ impl Api {
 
     /// Returns the members with their replication progress, fetched from the leader. Uses this node's own view for a
     /// stale read or if the leader does not respond.
-    async fn members_seen(&self, seen: &mut ReadContext) -> Vec<MemberView> {
+    async fn members_with_progress(&self, seen: &mut ReadContext) -> Vec<MemberView> {
         let mut members = self.log().members();
         let leadership = *self.log().leadership().borrow();
         let Some(leader) = leadership.leader.filter(|_| !leadership.may_propose) else {
@@ -60,8 +61,8 @@ impl Api {
         if seen.consistency == Consistency::Stale {
             return members;
         }
-        let asked = peer_rpc::ask(self.log(), leader, &Forwarded::Members, STANDING_TTL).await;
-        let Ok(Reply::Members(progress)) = asked else { return members };
+        let reply = peer_rpc::ask(self.log(), leader, &PeerRequest::Members, STATUS_TIMEOUT).await;
+        let Ok(PeerReply::Members(progress)) = reply else { return members };
         for member in &mut members {
             if let Some(known) = progress.iter().find(|known| known.node == member.node) {
                 (member.matched, member.answered) = (known.matched, known.answered);
@@ -81,9 +82,9 @@ impl Api {
         caller: &Caller,
         request: TransferRequest,
     ) -> Result<Accepted, ApiError> {
-        self.leader_only()?;
+        self.require_leader()?;
         let (region, node) = self.read_machine(|machine, _| {
-            let region = region_named(machine, &request.to)?;
+            let region = resolve_region(machine, &request.to)?;
             if is_clock_wrong(machine, &region) {
                 let why = format!("the node in {region} cannot lead until its clock is corrected");
                 return Err(ApiError::Conflict { why });
@@ -106,8 +107,8 @@ impl Api {
     }
 
     /// Describes each difference between `node.yaml` and the replicated configuration.
-    pub fn drift(&self) -> Vec<String> {
-        let (node, region) = (self.log().node(), &self.parts().region);
+    pub fn config_drift(&self) -> Vec<String> {
+        let (node, region) = (self.log().node(), &self.deps().region);
         self.read_machine(|machine, _| {
             let Some(cluster) = machine.cluster() else { return Vec::new() };
             let config = &cluster.config;
@@ -118,20 +119,20 @@ impl Api {
                     config.region_of(node).map_or("no region", |r| r.as_str())
                 ));
             }
-            let (own, agreed) = (self.parts().profile, config.timing.profile);
+            let (own, agreed) = (self.deps().profile, config.timing.profile);
             if own != agreed {
                 lines.push(format!(
                     "node.yaml has profile {own:?} and the cluster has {agreed:?}; its election timers do \
                      not fit the leases"
                 ));
             }
-            for (peer, at) in &self.parts().peers {
+            for (peer, at) in &self.deps().peers {
                 if config.region_of(*peer) != Some(&at.region) {
                     lines.push(format!("node.yaml has a peer, node {peer} in {}, that the cluster does not have", at.region));
                 }
             }
             for (name, known) in &config.regions {
-                if known.node != node && !self.parts().peers.contains_key(&known.node) {
+                if known.node != node && !self.deps().peers.contains_key(&known.node) {
                     lines.push(format!("node.yaml has no peer for node {} in {name}", known.node));
                 }
             }

@@ -1,7 +1,7 @@
 //! Operations that drain a region and return it to service.
 
-use super::promotions::reason_fits;
-use super::{Api, ReadQuery, region_named};
+use super::promotions::check_reason_length;
+use super::{Api, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::problem::ApiError;
 use cryptorun_core::machine::drain_plan;
@@ -19,14 +19,14 @@ impl Api {
         region: &str,
         query: ReadQuery,
     ) -> Result<DrainStatus, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
-            let region = region_named(machine, region)?;
+            let region = resolve_region(machine, region)?;
             let drain = machine.drains().get(&region).cloned();
             // A caller that is not a user sees the plan that an operator would get.
-            let nobody = OperatorId::from("");
+            let anonymous = OperatorId::from("");
             let by = drain.as_ref().map(|drain| &drain.by).or(caller.operator());
-            let moves = drain_plan::planned(machine, &region, by.unwrap_or(&nobody));
+            let moves = drain_plan::plan_moves(machine, &region, by.unwrap_or(&anonymous));
             Ok(DrainStatus { region, drain, moves })
         })
     }
@@ -39,8 +39,8 @@ impl Api {
         region: &str,
         request: DrainRequest,
     ) -> Result<Accepted, ApiError> {
-        reason_fits(request.reason.as_deref())?;
-        let region = self.read_machine(|machine, _| region_named(machine, region))?;
+        check_reason_length(request.reason.as_deref())?;
+        let region = self.read_machine(|machine, _| resolve_region(machine, region))?;
         let change = Change::Drain { region, span: Millis(request.for_ms) };
         let command = Command::ProposeRules(ProposeRules { change, reason: request.reason });
         self.submit_accepted(caller, key, command).await
@@ -53,7 +53,7 @@ impl Api {
         key: Option<&str>,
         region: &str,
     ) -> Result<Accepted, ApiError> {
-        let region = self.read_machine(|machine, _| region_named(machine, region))?;
+        let region = self.read_machine(|machine, _| resolve_region(machine, region))?;
         let command = Command::RestoreRegion(RestoreRegion { region });
         self.submit_accepted(caller, key, command).await
     }

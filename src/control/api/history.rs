@@ -1,8 +1,8 @@
 //! Operations on this node's recorded history: simulations, incident exports and the refusal ledger.
 
-use super::{Api, region_named, scope_named};
+use super::{Api, resolve_region, resolve_scope};
 use crate::caller::Caller;
-use crate::history::{History, day_of};
+use crate::history::{ReportHistory, day_of};
 use crate::problem::ApiError;
 use crate::refusals::refusals;
 use crate::{replay, simulate};
@@ -48,7 +48,7 @@ impl Api {
         });
         let days = days.await?.ok_or_else(|| {
             let most = INCIDENT_BYTES_MAX >> 20;
-            ApiError::bad(format!("the export exceeds {most} MiB; choose a shorter window"))
+            ApiError::bad_request(format!("the export exceeds {most} MiB; choose a shorter window"))
         })?;
         Ok(Incident { start, end, days })
     }
@@ -70,11 +70,11 @@ impl Api {
     /// Runs `read` on a blocking thread, because replaying a day takes seconds. Dropping the future cancels it.
     async fn read_history<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&History) -> io::Result<T> + Send + 'static,
+        read: impl FnOnce(&ReportHistory) -> io::Result<T> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let left = CancellationToken::new();
-        let history = self.parts().history.until(left.clone());
-        let _waits = left.drop_guard();
+        let cancel = CancellationToken::new();
+        let history = self.deps().history.with_cancellation(cancel.clone());
+        let _waits = cancel.drop_guard();
         match tokio::task::spawn_blocking(move || read(&history)).await {
             Ok(found) => found.map_err(|e| ApiError::Internal {
                 why: format!("cannot read the recorded history: {e}"),
@@ -85,30 +85,32 @@ impl Api {
 }
 
 /// Validates a simulation request and resolves its names against `machine`.
-fn window(machine: &Machine, request: &SimulationRequest) -> Result<simulate::Window, ApiError> {
-    let scope = scope_named(machine, request.tier, &request.group)?;
-    let from = region_named(machine, &request.from)?;
-    let to = region_named(machine, &request.to)?;
+fn window(
+    machine: &Machine,
+    request: &SimulationRequest,
+) -> Result<simulate::SimulationWindow, ApiError> {
+    let scope = resolve_scope(machine, request.tier, &request.group)?;
+    let from = resolve_region(machine, &request.from)?;
+    let to = resolve_region(machine, &request.to)?;
     check_window(request.start, request.end)?;
     let policy = request.policy.clone();
     if policy.as_ref().is_some_and(|policy| !policy.scopes.contains_key(&scope)) {
-        return Err(ApiError::bad(format!("the policy to compare with has no scope {scope}")));
+        return Err(ApiError::bad_request(format!(
+            "the policy to compare with has no scope {scope}"
+        )));
     }
     let (start, end) = (request.start, request.end);
-    Ok(simulate::Window { scope, from, to, start, end, policy })
+    Ok(simulate::SimulationWindow { scope, from, to, start, end, policy })
 }
 
 /// Replays an exported incident without a cluster.
 ///
 /// # Errors
 /// Fails if the folder has no incident that covers the start, or the request is invalid for the incident.
-pub fn simulate_elsewhere(
-    folder: &Path,
-    request: &SimulationRequest,
-) -> Result<Simulation, String> {
-    let history = History::of_others(Arc::new(RealDisk::new(folder.to_owned())));
+pub fn simulate_offline(folder: &Path, request: &SimulationRequest) -> Result<Simulation, String> {
+    let history = ReportHistory::for_reading(Arc::new(RealDisk::new(folder.to_owned())));
     let unread = |error: io::Error| format!("cannot read {}: {error}", folder.display());
-    let machine = replay::begin(&history, request.start).map_err(unread)?;
+    let machine = replay::machine_at(&history, request.start).map_err(unread)?;
     let machine = machine.ok_or_else(|| {
         format!("{} has no incident that covers {}", folder.display(), request.start)
     })?;
@@ -119,7 +121,7 @@ pub fn simulate_elsewhere(
 fn check_window(start: WallTime, end: WallTime) -> Result<(), ApiError> {
     match start < end {
         true => Ok(()),
-        false => Err(ApiError::bad(format!(
+        false => Err(ApiError::bad_request(format!(
             "the window ends at {end}, which is not after its start {start}"
         ))),
     }

@@ -7,7 +7,7 @@ use super::Api;
 use crate::authz::authorize;
 use crate::caller::Caller;
 use crate::log::Member;
-use crate::peer_rpc::{self, Forwarded, Hello, Reply};
+use crate::peer_rpc::{self, Hello, PeerReply, PeerRequest};
 use crate::problem::ApiError;
 use cryptorun_core::model::command::{Command, Found, Initialize, Outcome, SetClusterVersion};
 use cryptorun_core::model::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
@@ -21,10 +21,10 @@ use std::time::Duration;
 
 /// How long initialization waits for the other nodes to respond.
 pub const INIT_TIMEOUT: Duration = Duration::from_secs(60);
-pub(super) const ASK_AGAIN: Duration = Duration::from_millis(500);
-const HELLO_TTL: Duration = Duration::from_secs(2);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the first election and the first commit.
-const FIRST_COMMIT: Duration = Duration::from_secs(20);
+const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The voters of a new cluster, by node id.
 pub(super) struct InitialVoters {
@@ -45,29 +45,32 @@ impl Api {
         {
             return Err(Refusal::AlreadyFounded { id }.into());
         }
-        let cluster = Found { id: self.draw_id(), config: config.clone() };
+        let cluster = Found { id: self.generate_cluster_id(), config: config.clone() };
         let found = Command::Found(cluster.clone());
         self.read_machine(|machine, _| authorize(machine, &caller.actor, &found))?;
-        self.fits(&config, request.expect)?;
+        self.check_initial_config(&config, request.expect)?;
         if self.log().is_empty() {
             self.ensure_peers_are_uninitialized().await?;
         }
-        let gathered = self.gather(&node_addresses(&config)).await?;
+        let gathered = self.gather_voters(&node_addresses(&config)).await?;
         let version = gathered.version;
-        if version < config.since() {
+        if version < config.min_cluster_version() {
             let why = "a node runs an older program that cannot replicate symbols or application scopes; upgrade it first";
             return Err(ApiError::Conflict { why: why.to_owned() });
         }
-        self.start(&gathered).await?;
+        self.start_raft(&gathered).await?;
         let initialize = Command::Initialize(Initialize { cluster, version });
-        let (index, outcome) = if initialize.since() <= version {
-            self.first(caller, initialize).await?
+        let (index, outcome) = if initialize.min_cluster_version() <= version {
+            self.submit_after_first_election(caller, initialize).await?
         } else {
             // A node with an older program needs two commits. A worker's session must not come between.
-            let done = self.first(caller, found).await?;
+            let done = self.submit_after_first_election(caller, found).await?;
             if version > CLUSTER_VERSION_MIN {
-                self.first(caller, Command::SetClusterVersion(SetClusterVersion { version }))
-                    .await?;
+                self.submit_after_first_election(
+                    caller,
+                    Command::SetClusterVersion(SetClusterVersion { version }),
+                )
+                .await?;
             }
             done
         };
@@ -75,13 +78,13 @@ impl Api {
         Ok(Accepted { index, outcome })
     }
 
-    pub(super) fn draw_id(&self) -> ClusterId {
-        let random = &self.parts().platform.random;
+    pub(super) fn generate_cluster_id(&self) -> ClusterId {
+        let random = &self.deps().platform.random;
         ClusterId(u128::from(random.next_u64()) << 64 | u128::from(random.next_u64()))
     }
 
     /// Starts Raft with these voters, unless an earlier attempt already did.
-    pub(super) async fn start(&self, gathered: &InitialVoters) -> Result<(), ApiError> {
+    pub(super) async fn start_raft(&self, gathered: &InitialVoters) -> Result<(), ApiError> {
         if gathered.started {
             return Ok(());
         }
@@ -90,7 +93,7 @@ impl Api {
     }
 
     /// Submits one of a new cluster's first commands, retrying until a leader is elected.
-    pub(super) async fn first(
+    pub(super) async fn submit_after_first_election(
         &self,
         caller: &Caller,
         command: Command,
@@ -98,41 +101,41 @@ impl Api {
         let first = async {
             loop {
                 match self.submit(caller, None, command.clone()).await {
-                    Err(ApiError::NoLeader | ApiError::Elsewhere { .. }) => {
-                        tokio::time::sleep(ASK_AGAIN).await;
+                    Err(ApiError::NoLeader | ApiError::NotLeader { .. }) => {
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                     other => return other,
                 }
             }
         };
-        tokio::time::timeout(FIRST_COMMIT, first).await.map_err(|_| ApiError::NoLeader)?
+        tokio::time::timeout(FIRST_COMMIT_TIMEOUT, first).await.map_err(|_| ApiError::NoLeader)?
     }
 
     /// Checks that the configuration has `expect` nodes and lists this node in its own region.
-    fn fits(&self, config: &ClusterConfig, expect: u32) -> Result<(), ApiError> {
+    fn check_initial_config(&self, config: &ClusterConfig, expect: u32) -> Result<(), ApiError> {
         let named = config.regions.len();
         if usize::try_from(expect) != Ok(named) {
-            return Err(ApiError::bad(format!(
+            return Err(ApiError::bad_request(format!(
                 "expect {expect}: the configuration names {named} nodes"
             )));
         }
         let node = self.log().node();
-        match config.regions.get(&self.parts().region) {
+        match config.regions.get(&self.deps().region) {
             Some(region) if region.node == node => Ok(()),
-            Some(region) => Err(ApiError::bad(format!(
+            Some(region) => Err(ApiError::bad_request(format!(
                 "the configuration has node {} in {}, but this is node {node}",
                 region.node,
-                self.parts().region
+                self.deps().region
             ))),
-            None => Err(ApiError::bad(format!(
+            None => Err(ApiError::bad_request(format!(
                 "the configuration does not name this node's region, {}",
-                self.parts().region
+                self.deps().region
             ))),
         }
     }
 
     /// Waits for a [`Hello`] from every node, and checks its identity and that it belongs to no cluster.
-    pub(super) async fn gather(
+    pub(super) async fn gather_voters(
         &self,
         addresses: &[NodeAddress],
     ) -> Result<InitialVoters, ApiError> {
@@ -144,16 +147,16 @@ impl Api {
         let asking = async {
             for address in addresses {
                 let hello = loop {
-                    match self.hello_of(address.node).await {
+                    match self.request_hello(address.node).await {
                         Some(hello) => break hello,
-                        None => tokio::time::sleep(ASK_AGAIN).await,
+                        None => tokio::time::sleep(POLL_INTERVAL).await,
                     }
                 };
                 if let Some(cluster) = hello.cluster {
                     return Err(Refusal::AlreadyFounded { id: cluster }.into());
                 }
                 if hello.region != address.region || hello.node != address.node {
-                    return Err(ApiError::bad(format!(
+                    return Err(ApiError::bad_request(format!(
                         "the address of {} leads to node {} of {}, not to node {}",
                         address.region, hello.node, hello.region, address.node
                     )));
@@ -184,12 +187,12 @@ impl Api {
         Ok(gathered)
     }
 
-    pub(super) async fn hello_of(&self, node: u64) -> Option<Hello> {
+    pub(super) async fn request_hello(&self, node: u64) -> Option<Hello> {
         if node == self.log().node() {
             return Some(self.hello());
         }
-        match peer_rpc::ask(self.log(), node, &Forwarded::Hello, HELLO_TTL).await {
-            Ok(Reply::Hello(hello)) => Some(hello),
+        match peer_rpc::ask(self.log(), node, &PeerRequest::Hello, HELLO_TIMEOUT).await {
+            Ok(PeerReply::Hello(hello)) => Some(hello),
             _ => None,
         }
     }
@@ -198,8 +201,8 @@ impl Api {
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             node: self.log().node(),
-            region: self.parts().region.clone(),
-            name: self.parts().name.clone(),
+            region: self.deps().region.clone(),
+            name: self.deps().name.clone(),
             empty: self.log().is_empty(),
             cluster: self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id)),
             disk: self.log().disk(),

@@ -7,8 +7,8 @@
 //!  1. A voter is not removed if the remaining voters could not form a quorum.
 //!  2. Raft's membership changes only if the state machine would accept the change ([`Api::change_members`]).
 
-use super::init::{ASK_AGAIN, member};
-use super::{Api, region_named};
+use super::init::{POLL_INTERVAL, member};
+use super::{Api, resolve_region};
 use crate::caller::Caller;
 use crate::log::Member;
 use crate::peer_rpc::Hello;
@@ -21,9 +21,9 @@ use cryptorun_raft::DiskId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const CATCH_UP: Duration = Duration::from_secs(90);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long to wait for a new member's first response.
-const MEET: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Api {
     /// Handles `POST /v1/cluster/members`. Leader only.
@@ -32,8 +32,8 @@ impl Api {
         caller: &Caller,
         request: AddMemberRequest,
     ) -> Result<Accepted, ApiError> {
-        self.leader_only()?;
-        let region = self.read_machine(|machine, _| region_named(machine, &request.region))?;
+        self.require_leader()?;
+        let region = self.read_machine(|machine, _| resolve_region(machine, &request.region))?;
         let address = NodeAddress {
             region: region.clone(),
             node: request.node,
@@ -45,11 +45,14 @@ impl Api {
             if member.as_ref().is_some_and(|member| member.voter) {
                 return Ok(());
             }
-            self.fits_beside(&address, request.replaces)?;
-            self.follow(&address, member.and_then(|member| member.at.disk).map(DiskId::number))
-                .await?;
+            self.check_one_node_per_region(&address, request.replaces)?;
+            self.join_as_learner(
+                &address,
+                member.and_then(|member| member.at.disk).map(DiskId::number),
+            )
+            .await?;
             // Catching up is slow, so the caller may have lost the admin role in the meantime.
-            self.may_change(caller, &Command::SetNodeAddress(address.clone()))?;
+            self.check_membership_command(caller, &Command::SetNodeAddress(address.clone()))?;
             let voted = match request.replaces {
                 None => self.log().promote(address.node).await,
                 Some(old) => self.log().replace(old, address.node).await,
@@ -57,8 +60,8 @@ impl Api {
             voted.map_err(|error| ApiError::Conflict { why: error.to_string() })
         };
         // Record the region's new node in the log. A repeated request records it again.
-        let told = Command::SetNodeAddress(address.clone());
-        let accepted = self.change_members(caller, told, join).await?;
+        let command = Command::SetNodeAddress(address.clone());
+        let accepted = self.change_members(caller, command, join).await?;
         tracing::info!(actor = %caller.actor, node = request.node, %region, "a member was added");
         Ok(accepted)
     }
@@ -68,38 +71,42 @@ impl Api {
     async fn change_members(
         &self,
         caller: &Caller,
-        told: Command,
+        command: Command,
         change: impl Future<Output = Result<(), ApiError>> + Send,
     ) -> Result<Accepted, ApiError> {
-        self.may_change(caller, &told)?;
+        self.check_membership_command(caller, &command)?;
         change.await?;
-        self.submit_accepted(caller, None, told).await
+        self.submit_accepted(caller, None, command).await
     }
 
     /// Checks that the state machine would accept this membership command from the caller.
-    fn may_change(&self, caller: &Caller, told: &Command) -> Result<(), ApiError> {
+    fn check_membership_command(&self, caller: &Caller, command: &Command) -> Result<(), ApiError> {
         let denied = || ApiError::not_allowed(&caller.actor, Role::Admin);
         let who = caller.operator().ok_or_else(denied)?;
-        self.read_machine(|machine, _| match told {
+        self.read_machine(|machine, _| match command {
             Command::SetNodeAddress(address) => {
                 machine.may_set_node_address(who, address).map_err(ApiError::from)
             }
-            Command::RemoveNode(_) => machine.may_leave(who).map_err(ApiError::from),
+            Command::RemoveNode(_) => machine.may_remove_node(who).map_err(ApiError::from),
             _ => Err(denied()),
         })
     }
 
     /// Rejects a second node in a region, unless it replaces the existing one.
-    fn fits_beside(&self, address: &NodeAddress, replaces: Option<u64>) -> Result<(), ApiError> {
+    fn check_one_node_per_region(
+        &self,
+        address: &NodeAddress,
+        replaces: Option<u64>,
+    ) -> Result<(), ApiError> {
         let members = self.log().members();
         if let Some(old) = replaces {
             let Some(member) = members.iter().find(|member| member.node == old) else {
-                return Err(ApiError::bad(format!(
+                return Err(ApiError::bad_request(format!(
                     "node {old} is not a member, so it cannot be replaced"
                 )));
             };
             if member.at.region != address.region {
-                return Err(ApiError::bad(format!(
+                return Err(ApiError::bad_request(format!(
                     "node {old} is in {}, but the new node is in {}",
                     member.at.region, address.region
                 )));
@@ -123,8 +130,12 @@ impl Api {
     }
 
     /// Adds a node as a learner and waits until it has caught up.
-    async fn follow(&self, address: &NodeAddress, joined: Option<u64>) -> Result<(), ApiError> {
-        let hello = self.meet(address).await?;
+    async fn join_as_learner(
+        &self,
+        address: &NodeAddress,
+        joined: Option<u64>,
+    ) -> Result<(), ApiError> {
+        let hello = self.connect_to_new_node(address).await?;
         if hello.node != address.node {
             let (found, wanted) = (hello.node, address.node);
             let why = format!(
@@ -134,8 +145,8 @@ impl Api {
             return Err(ApiError::Conflict { why });
         }
         // A learner from an earlier attempt has a non-empty disk, so it is recognized by its disk id.
-        let begun = joined.is_some() && hello.disk == joined;
-        if hello.region != address.region || !(hello.empty || begun) {
+        let is_resuming = joined.is_some() && hello.disk == joined;
+        if hello.region != address.region || !(hello.empty || is_resuming) {
             return Err(ApiError::Conflict {
                 why: format!(
                     "node {} of {} has {} disk; a new member needs an empty one and must be in {}",
@@ -147,31 +158,31 @@ impl Api {
             });
         }
         self.check_version_supported(&hello)?;
-        if !begun {
+        if !is_resuming {
             let added = self.log().add_learner(address.node, member(address, &hello)).await;
             added.map_err(|error| ApiError::Conflict { why: error.to_string() })?;
         }
-        self.caught_up(address.node).await
+        self.wait_until_caught_up(address.node).await
     }
 
     /// Connects to the node at `address` and waits for its [`Hello`].
-    async fn meet(&self, address: &NodeAddress) -> Result<Hello, ApiError> {
-        self.parts().peer_directory.meet(address.node, &Member::from(address));
+    async fn connect_to_new_node(&self, address: &NodeAddress) -> Result<Hello, ApiError> {
+        self.deps().peer_directory.add_candidate(address.node, &Member::from(address));
         let asking = async {
             loop {
-                match self.hello_of(address.node).await {
+                match self.request_hello(address.node).await {
                     Some(hello) => break hello,
-                    None => tokio::time::sleep(ASK_AGAIN).await,
+                    None => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };
-        tokio::time::timeout(MEET, asking).await.map_err(|_| ApiError::NotReady {
+        tokio::time::timeout(CONNECT_TIMEOUT, asking).await.map_err(|_| ApiError::NotReady {
             why: format!(
                 "node {} does not answer at {} within {} s; is it up, and are this cluster's nodes \
                  among its peers?",
                 address.node,
                 address.raft,
-                MEET.as_secs()
+                CONNECT_TIMEOUT.as_secs()
             ),
         })
     }
@@ -190,7 +201,7 @@ impl Api {
         })
     }
 
-    async fn caught_up(&self, node: u64) -> Result<(), ApiError> {
+    async fn wait_until_caught_up(&self, node: u64) -> Result<(), ApiError> {
         let target = *self.log().applied().borrow();
         let matched = || {
             let members = self.log().members();
@@ -198,10 +209,10 @@ impl Api {
         };
         let catching = async {
             while matched().is_none_or(|at| at < target) {
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(CATCH_UP, catching).await.map_err(|_| ApiError::NotReady {
+        tokio::time::timeout(CATCH_UP_TIMEOUT, catching).await.map_err(|_| ApiError::NotReady {
             why: format!(
                 "node {node} is a learner and has reached index {} of {target}; repeat the request to \
                  make it a voter",
@@ -212,14 +223,14 @@ impl Api {
 
     /// Handles `DELETE /v1/cluster/members/{node}`. Leader only.
     pub async fn remove_member(&self, caller: &Caller, node: u64) -> Result<Accepted, ApiError> {
-        self.leader_only()?;
+        self.require_leader()?;
         let members = self.log().members();
         let Some(member) = members.iter().find(|member| member.node == node) else {
             return Err(ApiError::not_found(format!("node {node} is not a member")));
         };
         let leave = async {
             if member.voter {
-                self.enough_without(node)?;
+                self.check_quorum_without(node)?;
             }
             if node == self.log().node() {
                 return Err(ApiError::Conflict {
@@ -231,14 +242,14 @@ impl Api {
             let removed = self.log().remove(node).await;
             removed.map_err(|error| ApiError::Conflict { why: error.to_string() })
         };
-        let told = Command::RemoveNode(RemoveNode { region: member.at.region.clone(), node });
-        let accepted = self.change_members(caller, told, leave).await?;
+        let command = Command::RemoveNode(RemoveNode { region: member.at.region.clone(), node });
+        let accepted = self.change_members(caller, command, leave).await?;
         tracing::info!(actor = %caller.actor, node, "a member was removed");
         Ok(accepted)
     }
 
     /// Checks that a majority of the remaining voters is responding.
-    fn enough_without(&self, node: u64) -> Result<(), ApiError> {
+    fn check_quorum_without(&self, node: u64) -> Result<(), ApiError> {
         let members = self.log().members();
         let staying: BTreeSet<u64> =
             members.iter().filter(|m| m.voter && m.node != node).map(|m| m.node).collect();

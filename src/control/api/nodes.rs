@@ -2,7 +2,7 @@
 
 use super::Api;
 use crate::log::CallError;
-use crate::peer_rpc::{self, Forwarded, Reply};
+use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use crate::problem::ApiError;
 use cryptorun_core::model::node_condition::NodeCondition;
 use cryptorun_core::types::position::Hash;
@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use std::time::Duration;
 
 /// Allows for three intercontinental round trips.
-pub(super) const STANDING_TTL: Duration = Duration::from_millis(1500);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Api {
     /// Handles `GET /v1/cluster/node`: returns this node's status. Needs no quorum.
@@ -21,8 +21,8 @@ impl Api {
     }
 
     pub(crate) fn local_status(&self) -> NodeStatus {
-        let (log, parts) = (self.log(), self.parts());
-        let extent = log.extent();
+        let (log, parts) = (self.log(), self.deps());
+        let extent = log.positions();
         NodeStatus {
             node: log.node(),
             region: parts.region.clone(),
@@ -51,7 +51,7 @@ impl Api {
             let all = config.into_iter().flat_map(|it| it.notify.drivers.iter().chain(&it.traffic));
             all.map(|(name, driver)| (name.clone(), driver.clone())).collect::<Vec<_>>()
         });
-        let sender = &self.parts().notification_sender;
+        let sender = &self.deps().notification_sender;
         drivers
             .iter()
             .filter_map(|(name, driver)| Some(format!("{name}: {}", sender.check(driver).err()?)))
@@ -62,10 +62,11 @@ impl Api {
     pub async fn nodes(&self) -> Result<Vec<NodeSeen>, ApiError> {
         self.ensure_current()?;
         let (members, conditions) = (self.log().members(), self.log().conditions());
-        let asked = members.iter().map(|member| self.standing_of(member.node, None));
-        let answers = join_all(asked).await;
-        let level = answers.iter().flatten().map(|(standing, _)| standing.applied).min();
-        let compared = level.and_then(|index| Some((index, self.log().state_hash_at(index)?)));
+        let requests = members.iter().map(|member| self.fetch_node_status(member.node, None));
+        let answers = join_all(requests).await;
+        let min_applied = answers.iter().flatten().map(|(standing, _)| standing.applied).min();
+        let compared =
+            min_applied.and_then(|index| Some((index, self.log().state_hash_at(index)?)));
         let mut seen = Vec::new();
         for (member, answer) in members.iter().zip(answers) {
             let (standing, cause) = match answer {
@@ -80,7 +81,9 @@ impl Api {
                 Err(why) => (None, Some(why)),
             };
             let agrees = match (&standing, compared) {
-                (Some(_), Some((index, own))) => self.agrees(member.node, index, own).await,
+                (Some(_), Some((index, own))) => {
+                    self.state_hash_matches(member.node, index, own).await
+                }
                 _ => None,
             };
             seen.push(NodeSeen {
@@ -109,15 +112,15 @@ impl Api {
         let is_member = async |peer: &u64| match peer_rpc::call(
             self.log(),
             *peer,
-            &Forwarded::Hello,
-            STANDING_TTL,
+            &PeerRequest::Hello,
+            STATUS_TIMEOUT,
         )
         .await
         {
-            Ok(Reply::Hello(hello)) => hello.cluster.is_some(),
+            Ok(PeerReply::Hello(hello)) => hello.cluster.is_some(),
             other => matches!(other, Err(CallError::Refused(_))),
         };
-        if join_all(self.parts().peers.keys().map(is_member)).await.contains(&true) {
+        if join_all(self.deps().peers.keys().map(is_member)).await.contains(&true) {
             let why = "this node has an empty disk, and its peers reject it or belong to a cluster; \
                        ask one of them, or see: cryptorun cluster replace --help";
             return Err(ApiError::NotReady { why: why.to_owned() });
@@ -126,12 +129,17 @@ impl Api {
     }
 
     /// Returns whether a node's state hash at `index` equals `own`, or `None` if that hash is unavailable.
-    pub(crate) async fn agrees(&self, node: u64, index: u64, own: Hash) -> Option<bool> {
-        let (_, hash) = self.standing_of(node, Some(index)).await.ok()?;
+    pub(crate) async fn state_hash_matches(
+        &self,
+        node: u64,
+        index: u64,
+        own: Hash,
+    ) -> Option<bool> {
+        let (_, hash) = self.fetch_node_status(node, Some(index)).await.ok()?;
         hash.map(|hash| hash == own)
     }
 
-    async fn standing_of(
+    async fn fetch_node_status(
         &self,
         node: u64,
         hash_at: Option<u64>,
@@ -140,20 +148,24 @@ impl Api {
             let hash = hash_at.and_then(|index| self.log().state_hash_at(index));
             return Ok((self.local_status(), hash));
         }
-        match peer_rpc::ask(self.log(), node, &Forwarded::Standing { hash_at }, STANDING_TTL).await
+        match peer_rpc::ask(self.log(), node, &PeerRequest::Standing { hash_at }, STATUS_TIMEOUT)
+            .await
         {
-            Ok(Reply::Standing { standing, hash }) => Ok((*standing, hash)),
-            Ok(Reply::Failed(failed)) => Err(format!("{failed:?}")),
+            Ok(PeerReply::Standing { standing, hash }) => Ok((*standing, hash)),
+            Ok(PeerReply::Failed(failed)) => Err(format!("{failed:?}")),
             Ok(_) => Err("unexpected response".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }
 
     /// Returns the members that do not support cluster `version` or do not respond, with their supported versions.
-    pub(crate) async fn lacking(&self, version: u32) -> Vec<(u64, RegionName, Option<Versions>)> {
+    pub(crate) async fn members_not_supporting(
+        &self,
+        version: u32,
+    ) -> Vec<(u64, RegionName, Option<Versions>)> {
         let members = self.log().members();
-        let asked = members.iter().map(|member| self.hello_of(member.node));
-        let hellos = join_all(asked).await;
+        let requests = members.iter().map(|member| self.request_hello(member.node));
+        let hellos = join_all(requests).await;
         let versions = hellos.into_iter().map(|hello| hello.map(|hello| hello.versions));
         members
             .into_iter()

@@ -2,8 +2,8 @@
 
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
-use crate::drivers::shown;
-use crate::http::reaches_all;
+use crate::drivers::redacted_destination;
+use crate::http::require_role_everywhere;
 use crate::notifier::every_node::{NodeResult, deliver_everywhere, failures};
 use crate::problem::ApiError;
 use crate::views;
@@ -25,7 +25,7 @@ const RECEIPTS_SHOWN: usize = 100;
 impl Api {
     /// Handles `GET /v1/notify`.
     pub async fn notify(&self, query: ReadQuery) -> Result<NotifyStatus, ApiError> {
-        let seen = self.seen(query).await?;
+        let seen = self.read_context(query).await?;
         self.read_machine(|machine, index| {
             let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
             let notify = &cluster.config.notify;
@@ -36,7 +36,7 @@ impl Api {
                     DriverStatus {
                         name: name.to_string(),
                         way: driver.way.as_str().to_owned(),
-                        to: shown(&driver.way),
+                        to: redacted_destination(&driver.way),
                         last: receipts.iter().find(|receipt| receipt.call.driver == *name).cloned(),
                     }
                 });
@@ -58,10 +58,12 @@ impl Api {
         caller: &Caller,
         request: NotifyTestRequest,
     ) -> Result<Vec<DriverTried>, ApiError> {
-        self.leader_only()?;
+        self.require_leader()?;
         if request.driver.is_none() {
             // Testing all drivers notifies every recipient, so the role must cover all tiers and regions.
-            self.read_machine(|machine, _| reaches_all(machine, caller, Role::Operator))?;
+            self.read_machine(|machine, _| {
+                require_role_everywhere(machine, caller, Role::Operator)
+            })?;
         }
         let who = caller
             .operator()
@@ -69,12 +71,12 @@ impl Api {
             .ok_or_else(|| ApiError::not_allowed(&caller.actor, Role::Operator))?;
         let (drivers, notice, sent) = self.read_machine(|machine, _| {
             let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
-            let drivers = chosen(machine, request.driver.as_deref())?;
+            let drivers = select_drivers(machine, request.driver.as_deref())?;
             let notice = Notice::test(machine.now(), &who.to_string());
             let sent = NoticeSent::of(&notice, cluster);
             Ok::<_, ApiError>((drivers, notice, sent))
         })?;
-        let clock = &self.parts().platform.clock;
+        let clock = &self.deps().platform.clock;
         let tries = drivers.into_iter().map(|(name, driver)| {
             let (notice, sent) = (&notice, &sent);
             async move {
@@ -97,7 +99,7 @@ impl Api {
     }
 }
 
-fn chosen(machine: &Machine, named: Option<&str>) -> Result<Vec<(Name, Driver)>, ApiError> {
+fn select_drivers(machine: &Machine, named: Option<&str>) -> Result<Vec<(Name, Driver)>, ApiError> {
     let Some(cluster) = machine.cluster() else { return Err(ApiError::no_local_state()) };
     let all = &cluster.config.notify.drivers;
     if all.is_empty() {
@@ -112,7 +114,7 @@ fn chosen(machine: &Machine, named: Option<&str>) -> Result<Vec<(Name, Driver)>,
         .collect();
     match (found.is_empty(), named) {
         (true, Some(named)) => {
-            Err(ApiError::bad(format!("no driver '{named}'; known: {}", known())))
+            Err(ApiError::bad_request(format!("no driver '{named}'; known: {}", known())))
         }
         _ => Ok(found),
     }

@@ -1,12 +1,12 @@
 //! Operations that request, approve, deny and cancel promotions, and that pause scopes.
 
-use super::{Api, ReadQuery, region_named, scope_named};
+use super::{Api, ReadQuery, resolve_region, resolve_scope};
 use crate::caller::Caller;
 use crate::problem::ApiError;
 use crate::views;
 use cryptorun_core::controller::dry_run;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::decide::{MoveRequest, decide, fitting_kind};
+use cryptorun_core::machine::decide::{MoveRequest, applicable_kind, decide};
 use cryptorun_core::model::command::{
     Approve, BreakGlass, Cancel, Command, Deny, PauseScope, ProposeRules, RequestPromotion,
     ReviewGlass, Unpause,
@@ -26,7 +26,7 @@ use cryptorun_core::wire::{
 const REASON_BYTES_MAX: usize = 500;
 
 /// A promotion request with its scope and region names resolved.
-struct Asked {
+struct ResolvedRequest {
     ask: MoveRequest,
     from: Option<RegionName>,
 }
@@ -39,16 +39,17 @@ impl Api {
         request: &PromotionRequest,
         query: ReadQuery,
     ) -> Result<DryRun, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
-            let asked = asked(machine, caller, request)?;
+            let asked = resolve_request(machine, caller, request)?;
             let decision = decide(machine, &asked.ask)?;
             let plan = request.plan.as_deref();
-            let plan = plan.map(|named| same_plan(named, decision.plan.hash())).transpose()?;
+            let plan =
+                plan.map(|named| check_plan_hash(named, decision.plan.hash())).transpose()?;
             // Only the real request needs a reason.
             let reason = request.reason.clone().or_else(|| Some("a dry run".to_owned()));
             let command = command(asked, request.at, reason, plan)?;
-            let refusal = dry_run::answer(machine, &caller.actor, command).err();
+            let refusal = dry_run::try_command(machine, &caller.actor, command).err();
             Ok(views::dry_run(machine, decision, refusal))
         })
     }
@@ -60,13 +61,15 @@ impl Api {
         key: Option<&str>,
         request: &PromotionRequest,
     ) -> Result<Accepted, ApiError> {
-        reason_fits(request.reason.as_deref())?;
+        check_reason_length(request.reason.as_deref())?;
         // Resolve the request's names against up-to-date state.
-        self.ready(ReadQuery::default()).await?;
+        self.prepare_read(ReadQuery::default()).await?;
         let command = self.read_machine(|machine, _| {
-            let asked = asked(machine, caller, request)?;
+            let asked = resolve_request(machine, caller, request)?;
             let plan = match &request.plan {
-                Some(named) => Some(same_plan(named, decide(machine, &asked.ask)?.plan.hash())?),
+                Some(named) => {
+                    Some(check_plan_hash(named, decide(machine, &asked.ask)?.plan.hash())?)
+                }
                 None => None,
             };
             command(asked, request.at, request.reason.clone(), plan)
@@ -80,7 +83,7 @@ impl Api {
         caller: &Caller,
         query: ReadQuery,
     ) -> Result<Vec<PromotionStatus>, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| {
             let newest_first = machine.promotions().values().rev();
             newest_first.map(|p| views::promotion_status(machine, p, caller)).collect()
@@ -94,7 +97,7 @@ impl Api {
         id: PromotionId,
         query: ReadQuery,
     ) -> Result<PromotionStatus, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let promotion =
                 machine.promotions().get(&id).ok_or(Refusal::NoPromotion { promotion: id })?;
@@ -110,8 +113,8 @@ impl Api {
         promotion: PromotionId,
         word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
-        self.leader_only()?;
-        reason_fits(word.reason.as_deref())?;
+        self.require_leader()?;
+        check_reason_length(word.reason.as_deref())?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let command = Command::Approve(Approve { promotion, reason: word.reason, certificate });
         self.submit_accepted(caller, key, command).await
@@ -125,7 +128,8 @@ impl Api {
         promotion: PromotionId,
         word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
-        let reason = self.word(word, &format!("a break-glass approval of {promotion}"))?;
+        let reason =
+            self.require_reason(word, &format!("a break-glass approval of {promotion}"))?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let command = Command::BreakGlass(BreakGlass { promotion, reason, certificate });
         self.submit_accepted(caller, key, command).await
@@ -139,15 +143,15 @@ impl Api {
         promotion: PromotionId,
         word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
-        let reason = self.word(word, &format!("reviewing {promotion}"))?;
+        let reason = self.require_reason(word, &format!("reviewing {promotion}"))?;
         let command = Command::ReviewGlass(ReviewGlass { promotion, reason });
         self.submit_accepted(caller, key, command).await
     }
 
     /// Returns the request's reason. Fails if it is blank or too long, or if this node is not the leader.
-    fn word(&self, word: ReasonRequest, what: &str) -> Result<String, ApiError> {
-        self.leader_only()?;
-        reason_fits(word.reason.as_deref())?;
+    fn require_reason(&self, word: ReasonRequest, what: &str) -> Result<String, ApiError> {
+        self.require_leader()?;
+        check_reason_length(word.reason.as_deref())?;
         let missing = || Refusal::ReasonMissing { what: what.to_owned() };
         Ok(word.reason.filter(|reason| !reason.trim().is_empty()).ok_or_else(missing)?)
     }
@@ -160,7 +164,7 @@ impl Api {
         promotion: PromotionId,
         word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
-        let reason = self.word(word, &format!("denying {promotion}"))?;
+        let reason = self.require_reason(word, &format!("denying {promotion}"))?;
         self.submit_accepted(caller, key, Command::Deny(Deny { promotion, reason })).await
     }
 
@@ -181,13 +185,13 @@ impl Api {
         key: Option<&str>,
         request: PauseRequest,
     ) -> Result<Accepted, ApiError> {
-        reason_fits(Some(&request.reason))?;
+        check_reason_length(Some(&request.reason))?;
         if request.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: "a pause".to_owned() }.into());
         }
         let span = Millis(request.for_ms);
         if span == Millis::ZERO || span > PAUSE_MAX {
-            return Err(ApiError::bad(format!("for_ms must be from 1 to {}", PAUSE_MAX.0)));
+            return Err(ApiError::bad_request(format!("for_ms must be from 1 to {}", PAUSE_MAX.0)));
         }
         let scope = self.scope_id(request.tier, &request.group)?;
         let command = Command::Pause(PauseScope { scope, reason: request.reason, span });
@@ -206,13 +210,13 @@ impl Api {
     }
 
     pub(super) fn scope_id(&self, tier: Tier, group: &str) -> Result<ScopeId, ApiError> {
-        self.read_machine(|machine, _| scope_named(machine, tier, group))
+        self.read_machine(|machine, _| resolve_scope(machine, tier, group))
     }
 }
 
 /// Builds the command for a dry run or a real request. With `at`, it proposes a scheduled switchover.
 fn command(
-    Asked { ask, from }: Asked,
+    ResolvedRequest { ask, from }: ResolvedRequest,
     at: Option<WallTime>,
     reason: Option<String>,
     plan: Option<Hash>,
@@ -223,7 +227,7 @@ fn command(
         return Ok(Command::RequestPromotion(request));
     };
     if ask.kind != Kind::Switchover {
-        return Err(ApiError::bad(format!(
+        return Err(ApiError::bad_request(format!(
             "only a switchover can be scheduled, and this is {}",
             ask.kind
         )));
@@ -232,24 +236,26 @@ fn command(
     Ok(Command::ProposeRules(ProposeRules { change, reason }))
 }
 
-fn asked(
+fn resolve_request(
     machine: &Machine,
     caller: &Caller,
     request: &PromotionRequest,
-) -> Result<Asked, ApiError> {
-    let scope = scope_named(machine, request.tier, &request.group)?;
-    let to = region_named(machine, &request.to)?;
-    let from = request.from.as_deref().map(|from| region_named(machine, from)).transpose()?;
-    let kind = request.kind.unwrap_or_else(|| fitting_kind(machine, &scope, &to));
+) -> Result<ResolvedRequest, ApiError> {
+    let scope = resolve_scope(machine, request.tier, &request.group)?;
+    let to = resolve_region(machine, &request.to)?;
+    let from = request.from.as_deref().map(|from| resolve_region(machine, from)).transpose()?;
+    let kind = request.kind.unwrap_or_else(|| applicable_kind(machine, &scope, &to));
     let by = caller.operator().cloned().into();
-    Ok(Asked { ask: MoveRequest { kind, scope, to, by, promotion: None }, from })
+    Ok(ResolvedRequest { ask: MoveRequest { kind, scope, to, by, promotion: None }, from })
 }
 
 /// Checks that `named` is the current plan's hash or a prefix of it, and returns the full hash.
-fn same_plan(named: &str, current: Hash) -> Result<Hash, ApiError> {
+fn check_plan_hash(named: &str, current: Hash) -> Result<Hash, ApiError> {
     const DIGITS_MIN: usize = 4;
     if named.len() < DIGITS_MIN {
-        return Err(ApiError::bad(format!("plan '{named}' needs at least {DIGITS_MIN} digits")));
+        return Err(ApiError::bad_request(format!(
+            "plan '{named}' needs at least {DIGITS_MIN} digits"
+        )));
     }
     if current.to_string().starts_with(&named.to_ascii_lowercase()) {
         return Ok(current);
@@ -257,11 +263,11 @@ fn same_plan(named: &str, current: Hash) -> Result<Hash, ApiError> {
     Err(Refusal::PlanChanged { named: named.to_owned(), current: current.short() }.into())
 }
 
-pub(super) fn reason_fits(reason: Option<&str>) -> Result<(), ApiError> {
+pub(super) fn check_reason_length(reason: Option<&str>) -> Result<(), ApiError> {
     match reason {
-        Some(text) if text.len() > REASON_BYTES_MAX => {
-            Err(ApiError::bad(format!("a reason may have at most {REASON_BYTES_MAX} bytes")))
-        }
+        Some(text) if text.len() > REASON_BYTES_MAX => Err(ApiError::bad_request(format!(
+            "a reason may have at most {REASON_BYTES_MAX} bytes"
+        ))),
         _ => Ok(()),
     }
 }

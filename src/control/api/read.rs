@@ -1,6 +1,6 @@
 //! Read operations. They are linearizable unless the client requests weaker consistency.
 
-use super::{Api, region_named, scope_named};
+use super::{Api, resolve_region, resolve_scope};
 use crate::caller::Caller;
 use crate::log::{ReadInfo, wait_applied};
 use crate::problem::ApiError;
@@ -36,15 +36,15 @@ pub(crate) struct StatusInputs {
     /// The applied index and the wall time. The age of each sink's data depends on the time.
     pub moment: (u64, WallTime),
     /// The scope and the calling user. The user matters because the controller's cooldown does not apply to users.
-    pub of: (ScopeId, Option<OperatorId>),
+    pub scope_and_user: (ScopeId, Option<OperatorId>),
 }
 
-const WAIT_INDEX: Duration = Duration::from_secs(5);
+const WAIT_INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Api {
     /// Waits until the local state machine satisfies the query's consistency and `wait_index`.
     #[boxed]
-    pub(crate) async fn ready(&self, query: ReadQuery) -> Result<ReadInfo, ApiError> {
+    pub(crate) async fn prepare_read(&self, query: ReadQuery) -> Result<ReadInfo, ApiError> {
         if query.consistency != Consistency::Stale {
             self.ensure_current()?;
         }
@@ -54,7 +54,7 @@ impl Api {
         };
         let mut last = Some(info.index);
         if query.consistency == Consistency::Stale {
-            if wait_applied(self.log(), index, WAIT_INDEX).await {
+            if wait_applied(self.log(), index, WAIT_INDEX_TIMEOUT).await {
                 return Ok(self.log().read(query.consistency).await?);
             }
             let confirmed = self.log().read(Consistency::Linearizable).await;
@@ -62,9 +62,11 @@ impl Api {
         }
         // Clients learn only committed indexes, so an index beyond a confirmed read is a client error.
         Err(match last.filter(|last| *last < index) {
-            Some(last) => ApiError::bad(format!("there is no index {index}: the last is {last}")),
+            Some(last) => {
+                ApiError::bad_request(format!("there is no index {index}: the last is {last}"))
+            }
             None => {
-                let waited = WAIT_INDEX.as_secs();
+                let waited = WAIT_INDEX_TIMEOUT.as_secs();
                 ApiError::NotReady {
                     why: format!("timed out after {waited} s waiting for index {index}"),
                 }
@@ -73,9 +75,9 @@ impl Api {
     }
 
     /// Like [`Self::prepare_read`], but also returns the metadata that the response reports about the read.
-    pub(crate) async fn seen(&self, query: ReadQuery) -> Result<ReadContext, ApiError> {
-        let info = self.ready(query).await?;
-        let parts = self.parts();
+    pub(crate) async fn read_context(&self, query: ReadQuery) -> Result<ReadContext, ApiError> {
+        let info = self.prepare_read(query).await?;
+        let parts = self.deps();
         Ok(ReadContext {
             info,
             voters: self.log().voters(),
@@ -88,16 +90,17 @@ impl Api {
 
     /// Returns what this node knows about incidents besides the replicated state.
     pub(crate) fn local_view(&self) -> LocalView {
-        let (region, conditions) = (self.parts().region.clone(), self.log().conditions());
+        let (region, conditions) = (self.deps().region.clone(), self.log().conditions());
         LocalView { region, wall: self.cluster_time(), conditions }
     }
 
     /// Handles `GET /v1/status`.
     pub async fn status(&self, caller: &Caller, query: ReadQuery) -> Result<Status, ApiError> {
-        let seen = self.seen(query).await?;
-        let (drift, local) = (self.drift(), self.local_view());
+        let seen = self.read_context(query).await?;
+        let (drift, local) = (self.config_drift(), self.local_view());
         Ok(self.read_machine(|machine, index| {
-            let mut status = views::status(machine, index, &seen, caller, self.decided(), &local);
+            let mut status =
+                views::status(machine, index, &seen, caller, self.candidate_cache(), &local);
             status.todo.extend(drift.into_iter().map(|line| format!("config drift: {line}")));
             status.expiring = self.expiries().warnings(seen.wall);
             let renew = |line| format!("{line}: run `cryptorun pki renew` and install the bundles");
@@ -112,13 +115,14 @@ impl Api {
         caller: &Caller,
         query: ReadQuery,
     ) -> Result<Vec<ScopeStatus>, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         let wall = self.cluster_time();
         Ok(self.read_machine(|machine, index| {
             let scopes = machine.scopes().values();
             let by = caller.operator();
-            let status =
-                |scope| views::scope_status((machine, index), scope, wall, by, self.decided());
+            let status = |scope| {
+                views::scope_status((machine, index), scope, wall, by, self.candidate_cache())
+            };
             scopes.map(status).collect()
         }))
     }
@@ -131,11 +135,11 @@ impl Api {
         group: &str,
         query: ReadQuery,
     ) -> Result<ScopeStatus, ApiError> {
-        self.scope_shown(caller, tier, group, query, |_, status| status()).await
+        self.with_scope_status(caller, tier, group, query, |_, status| status()).await
     }
 
     /// Passes `show` the cache key of a scope's status and a closure that computes the status on a cache miss.
-    pub(crate) async fn scope_shown<R>(
+    pub(crate) async fn with_scope_status<R>(
         &self,
         caller: &Caller,
         tier: Tier,
@@ -143,20 +147,24 @@ impl Api {
         query: ReadQuery,
         show: impl FnOnce(StatusInputs, &dyn Fn() -> ScopeStatus) -> R,
     ) -> Result<R, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         let wall = self.cluster_time();
         self.read_machine(|machine, index| {
-            let id = scope_named(machine, tier, group)?;
+            let id = resolve_scope(machine, tier, group)?;
             let scope = machine.scopes().get(&id).ok_or_else(|| ApiError::not_found("no scope"))?;
             let by = caller.operator();
-            let status = || views::scope_status((machine, index), scope, wall, by, self.decided());
-            Ok(show(StatusInputs { moment: (index, wall), of: (id, by.cloned()) }, &status))
+            let status =
+                || views::scope_status((machine, index), scope, wall, by, self.candidate_cache());
+            Ok(show(
+                StatusInputs { moment: (index, wall), scope_and_user: (id, by.cloned()) },
+                &status,
+            ))
         })
     }
 
     /// Handles `GET /v1/regions`.
     pub async fn regions(&self, query: ReadQuery) -> Result<Vec<RegionStatus>, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| views::regions(machine)))
     }
 
@@ -166,7 +174,7 @@ impl Api {
         _: &Caller,
         query: ReadQuery,
     ) -> Result<Vec<SessionStatus>, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| views::sessions(machine)))
     }
 
@@ -177,7 +185,7 @@ impl Api {
         key: &str,
         query: ReadQuery,
     ) -> Result<Request, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         let key = RequestKey { identity: caller.spiffe.to_string(), key: key.to_owned() };
         self.read_machine(|machine, _| machine.request(&key).cloned()).ok_or_else(|| {
             ApiError::not_found(format!("no request with key {} of {}", key.key, key.identity))
@@ -192,17 +200,17 @@ impl Api {
         target: &str,
         query: ReadQuery,
     ) -> Result<Explanation, ApiError> {
-        let seen = self.seen(query).await?;
+        let seen = self.read_context(query).await?;
         self.read_machine(|machine, index| {
-            let scope = scope_named(machine, tier, group)?;
-            let to = region_named(machine, target)?;
+            let scope = resolve_scope(machine, tier, group)?;
+            let to = resolve_region(machine, target)?;
             let explained = explain(machine, &scope, &to, caller.operator().cloned())?;
             Ok(Explanation {
                 at: views::read_at(machine, index, &seen),
                 decision: explained.decision,
                 waiting: explained.waiting,
                 command: explained.command,
-                opens_in: explained.opens_in,
+                opens_in: explained.time_until_allowed,
                 silence: explained.silence,
             })
         })
@@ -212,7 +220,7 @@ impl Api {
     pub async fn whoami(&self, caller: &Caller) -> Result<WhoAmI, ApiError> {
         Ok(self.read_machine(|machine, _| WhoAmI {
             spiffe: caller.spiffe.to_string(),
-            wall: Some(self.parts().platform.clock.wall()),
+            wall: Some(self.deps().platform.clock.wall()),
             grants: caller.person(machine).map(|line| line.grants.clone()).unwrap_or_default(),
             waiting: machine
                 .open_promotions()
@@ -235,10 +243,10 @@ impl Api {
         region: Option<&str>,
     ) -> Result<std::convert::Infallible, ApiError> {
         self.read_machine(|machine, _| {
-            let scope = scope_named(machine, tier, group)?;
+            let scope = resolve_scope(machine, tier, group)?;
             let region = match region {
-                Some(typed) => region_named(machine, typed)?,
-                None => self.parts().region.clone(),
+                Some(typed) => resolve_region(machine, typed)?,
+                None => self.deps().region.clone(),
             };
             let sinks = views::sinks_of(machine, &scope);
             let sink = sinks.get(&region).filter(|(session, _)| session.key.is_worker());

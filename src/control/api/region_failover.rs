@@ -1,7 +1,7 @@
 //! Requests or approves the failover of all scopes of a region in one call.
 
-use super::promotions::reason_fits;
-use super::{Api, ReadQuery, region_named};
+use super::promotions::check_reason_length;
+use super::{Api, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::problem::ApiError;
 use cryptorun_core::controller::dry_run;
@@ -21,9 +21,9 @@ impl Api {
         region: &str,
         query: ReadQuery,
     ) -> Result<RegionFailover, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
-            let region = region_named(machine, region)?;
+            let region = resolve_region(machine, region)?;
             Ok(RegionFailover { scopes: plan(machine, &region, &user(caller)), region })
         })
     }
@@ -35,14 +35,14 @@ impl Api {
         region: &str,
         request: RegionFailoverRequest,
     ) -> Result<Accepted, ApiError> {
-        self.leader_only()?;
-        reason_fits(Some(&request.reason))?;
+        self.require_leader()?;
+        check_reason_length(Some(&request.reason))?;
         if request.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: "a region's failover".to_owned() }.into());
         }
-        let mut index = self.ready(ReadQuery::default()).await?.index;
+        let mut index = self.prepare_read(ReadQuery::default()).await?.index;
         let commands = self.read_machine(|machine, _| {
-            commands(machine, caller, &region_named(machine, region)?, &request)
+            commands(machine, caller, &resolve_region(machine, region)?, &request)
         })?;
         for command in commands {
             index = self.submit(caller, None, command).await?.0;
@@ -95,7 +95,7 @@ fn commands(
                 plan: Some(target.plan),
             }),
         };
-        match dry_run::answer(machine, &caller.actor, command.clone()) {
+        match dry_run::try_command(machine, &caller.actor, command.clone()) {
             Ok(_) => commands.push(command),
             // A role may be limited to a tier or a region.
             Err(refusal @ Refusal::NotAllowed { .. }) => forbidden = Some(refusal),

@@ -1,6 +1,6 @@
 //! Operations that review and merge the writes that diverged during a failover.
 
-use super::promotions::reason_fits;
+use super::promotions::check_reason_length;
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::ApiError;
@@ -12,7 +12,7 @@ use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
 impl Api {
     /// Handles `GET /v1/reviews`: lists reviews, newest first.
     pub async fn reviews(&self, query: ReadQuery) -> Result<Vec<Review>, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| machine.reviews().values().rev().cloned().collect()))
     }
 
@@ -28,7 +28,7 @@ impl Api {
 
     /// Handles `GET /v1/reconciliations`: lists each scope's last fork merge.
     pub async fn reconciliations(&self, query: ReadQuery) -> Result<Vec<Reconciliation>, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| machine.reconciliations().values().cloned().collect()))
     }
 
@@ -40,7 +40,7 @@ impl Api {
         request: ReconcileRequest,
     ) -> Result<Accepted, ApiError> {
         let ReconcileRequest { tier, group, forks, reason } = request;
-        reason_fits(Some(&reason))?;
+        check_reason_length(Some(&reason))?;
         let scope = self.scope_id(tier, &group)?;
         let command = Command::Reconcile(Reconcile { scope, forks, reason });
         self.submit_accepted(caller, key, command).await
@@ -52,10 +52,10 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         review: u64,
-        word: ReasonRequest,
+        request: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
-        reason_fits(word.reason.as_deref())?;
-        let decision = word.reason.unwrap_or_default();
+        check_reason_length(request.reason.as_deref())?;
+        let decision = request.reason.unwrap_or_default();
         let command = Command::DecideReview(DecideReview { review, decision });
         self.submit_accepted(caller, key, command).await
     }

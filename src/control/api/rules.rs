@@ -1,7 +1,7 @@
 //! Operations that read the configuration and that request, approve, deny and cancel rule changes.
 
-use super::promotions::reason_fits;
-use super::{Api, ReadQuery, region_named};
+use super::promotions::check_reason_length;
+use super::{Api, ReadQuery, resolve_region};
 use crate::caller::Caller;
 use crate::problem::ApiError;
 use crate::settings::check_cluster;
@@ -22,9 +22,9 @@ use cryptorun_core::wire::{
 impl Api {
     /// Handles `GET /v1/config`: returns the replicated configuration with its secrets redacted.
     pub async fn config(&self, query: ReadQuery) -> Result<ClusterConfig, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
-            Ok(machine.cluster().ok_or(Refusal::NotFounded)?.config.shown())
+            Ok(machine.cluster().ok_or(Refusal::NotFounded)?.config.redacted())
         })
     }
 
@@ -38,11 +38,11 @@ impl Api {
         self.read_machine(|machine, _| {
             let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
             let changes_it =
-                caller.person(machine).is_some_and(|it| it.has_everywhere(Role::Admin));
-            let known = if changes_it { config.clone() } else { config.shown() };
-            let edits = known.edits_to(&wanted.clone().beside(&known));
-            let edits = edits.map_err(|fixed| ApiError::Bad { why: fixed.join("; ") })?;
-            Ok(edits.iter().map(Edit::shown).collect())
+                caller.person(machine).is_some_and(|it| it.has_global_role(Role::Admin));
+            let known = if changes_it { config.clone() } else { config.redacted() };
+            let edits = known.edits_to(&wanted.clone().comparable_to(&known));
+            let edits = edits.map_err(|fixed| ApiError::BadRequest { why: fixed.join("; ") })?;
+            Ok(edits.iter().map(Edit::redacted).collect())
         })
     }
 
@@ -52,9 +52,9 @@ impl Api {
         caller: &Caller,
         query: ReadQuery,
     ) -> Result<Vec<RuleStatus>, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         Ok(self.read_machine(|machine, _| {
-            machine.rules().values().rev().map(|rule| shown(machine, rule, caller)).collect()
+            machine.rules().values().rev().map(|rule| rule_status(machine, rule, caller)).collect()
         }))
     }
 
@@ -65,10 +65,10 @@ impl Api {
         id: RuleId,
         query: ReadQuery,
     ) -> Result<RuleStatus, ApiError> {
-        self.ready(query).await?;
+        self.prepare_read(query).await?;
         self.read_machine(|machine, _| {
             let rule = machine.rules().get(&id).ok_or(Refusal::NoRule { rule: id })?;
-            Ok(shown(machine, rule, caller))
+            Ok(rule_status(machine, rule, caller))
         })
     }
 
@@ -79,8 +79,8 @@ impl Api {
         key: Option<&str>,
         request: RuleRequest,
     ) -> Result<Accepted, ApiError> {
-        self.leader_only()?;
-        reason_fits(request.reason.as_deref())?;
+        self.require_leader()?;
+        check_reason_length(request.reason.as_deref())?;
         let change = match request.change {
             RuleAsked::ClusterVersion { to } => {
                 self.check_all_nodes_support(to).await?;
@@ -92,10 +92,10 @@ impl Api {
                 let edits = self.read_machine(|machine, _| {
                     let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
                     let secrets = Secrets { config, rules: machine.rules() };
-                    secrets.restore(edits).map_err(|why| ApiError::Bad { why })
+                    secrets.restore(edits).map_err(|why| ApiError::BadRequest { why })
                 })?;
-                let becomes = self.read_machine(|machine, _| machine.edited(&edits))?;
-                check_cluster(&becomes).map_err(|why| ApiError::Bad { why })?;
+                let becomes = self.read_machine(|machine, _| machine.edited_config(&edits))?;
+                check_cluster(&becomes).map_err(|why| ApiError::BadRequest { why })?;
                 self.check_removed_regions(&edits)?;
                 Change::Configuration { edits }
             }
@@ -104,9 +104,9 @@ impl Api {
                 let refused = || ApiError::Conflict {
                     why: "this cluster has no restore that awaits approval".to_owned(),
                 };
-                let restored = machine.restored().filter(|r| r.waits_for().is_some());
+                let restored = machine.restored().filter(|r| r.pending_rule().is_some());
                 let restored = restored.ok_or_else(refused)?;
-                let earlier = restored.waits_for().and_then(|id| machine.rules().get(&id));
+                let earlier = restored.pending_rule().and_then(|id| machine.rules().get(&id));
                 earlier.map(|rule| rule.change.clone()).ok_or_else(refused)
             })?,
         };
@@ -120,10 +120,10 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         rule: RuleId,
-        word: ReasonRequest,
+        request: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
-        self.leader_only()?;
-        reason_fits(word.reason.as_deref())?;
+        self.require_leader()?;
+        check_reason_length(request.reason.as_deref())?;
         let change =
             self.read_machine(|machine, _| machine.rules().get(&rule).map(|r| r.change.clone()));
         // Members may have changed since the request.
@@ -133,7 +133,7 @@ impl Api {
             _ => {}
         }
         let certificate = caller.certificate.as_deref().map(str::to_owned);
-        let approve = ApproveRules { rule, reason: word.reason, certificate };
+        let approve = ApproveRules { rule, reason: request.reason, certificate };
         self.submit_accepted(caller, key, Command::ApproveRules(approve)).await
     }
 
@@ -143,12 +143,12 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         rule: RuleId,
-        word: ReasonRequest,
+        request: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
-        self.leader_only()?;
-        reason_fits(word.reason.as_deref())?;
+        self.require_leader()?;
+        check_reason_length(request.reason.as_deref())?;
         let missing = || Refusal::ReasonMissing { what: format!("denying {rule}") };
-        let reason = word.reason.filter(|r| !r.trim().is_empty()).ok_or_else(missing)?;
+        let reason = request.reason.filter(|r| !r.trim().is_empty()).ok_or_else(missing)?;
         self.submit_accepted(caller, key, Command::DenyRules(DenyRules { rule, reason })).await
     }
 
@@ -170,7 +170,7 @@ impl Api {
         request: PreferenceRequest,
     ) -> Result<Accepted, ApiError> {
         let regions = self.read_machine(|machine, _| {
-            let named = request.regions.iter().map(|typed| region_named(machine, typed));
+            let named = request.regions.iter().map(|typed| resolve_region(machine, typed));
             named.collect::<Result<Vec<_>, _>>()
         })?;
         let command = Command::PreferLeader(PreferLeader { regions });
@@ -196,7 +196,7 @@ impl Api {
 
     /// Checks that every member supports cluster `version`. An unreachable member fails the check.
     async fn check_all_nodes_support(&self, version: u32) -> Result<(), ApiError> {
-        let lacking = self.lacking(version).await;
+        let lacking = self.members_not_supporting(version).await;
         if lacking.is_empty() {
             return Ok(());
         }
@@ -215,11 +215,11 @@ impl Api {
     }
 }
 
-fn shown(machine: &Machine, rule: &RuleChange, caller: &Caller) -> RuleStatus {
-    let change = rule.change.shown(rule.id);
+fn rule_status(machine: &Machine, rule: &RuleChange, caller: &Caller) -> RuleStatus {
+    let change = rule.change.redacted(rule.id);
     RuleStatus {
         what: change.to_string(),
-        people_missing: rule.people_missing(),
+        people_missing: rule.approvals_missing(),
         can_approve: can_approve(machine, rule, caller),
         rule: RuleChange { change, ..rule.clone() },
     }
@@ -231,5 +231,5 @@ pub(crate) fn can_approve(machine: &Machine, rule: &RuleChange, caller: &Caller)
     let person = machine.cluster().and_then(|c| c.config.people.get(operator));
     rule.is_open()
         && !rule.approvals.contains_key(operator)
-        && person.is_some_and(|person| person.has_everywhere(Role::Approver))
+        && person.is_some_and(|person| person.has_global_role(Role::Approver))
 }

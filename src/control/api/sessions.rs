@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// How long opening a session waits for this node to apply the committed entry.
-const CATCH_UP: Duration = Duration::from_millis(500);
+const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of directive sets buffered for a slow reader. Each set supersedes the previous one.
 const DIRECTIVES_BOUND: usize = 4;
 
@@ -37,9 +37,9 @@ const DIRECTIVES_BOUND: usize = 4;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KnownVersions {
     /// The log index of the worker's directives.
-    pub directed: Option<u64>,
+    pub directives_index: Option<u64>,
     /// The version of the worker's user table.
-    pub people: Option<u64>,
+    pub users_version: Option<u64>,
 }
 
 impl Api {
@@ -54,7 +54,7 @@ impl Api {
             (Actor::Worker(id), None) => SessionKey { worker: id.as_str().into(), boot: 0 },
             (Actor::Service(name), Some(scope)) if scope.is_application() => {
                 // This node may not have applied a new scope or grant yet.
-                self.ready(ReadQuery::default()).await?;
+                self.prepare_read(ReadQuery::default()).await?;
                 SessionKey::of_application(scope, name, 0)
             }
             (other, _) => {
@@ -65,7 +65,7 @@ impl Api {
             }
         };
         let boot = boot.ok_or_else(|| {
-            ApiError::bad(format!("boot '{}' is not 16 hex digits", request.boot))
+            ApiError::bad_request(format!("boot '{}' is not 16 hex digits", request.boot))
         })?;
         let session = SessionKey { boot, ..session };
         let command = Command::OpenSession(OpenSession {
@@ -76,7 +76,7 @@ impl Api {
         let (index, outcome) = self.submit(caller, None, command).await?;
         let renewed = renewed(outcome)?;
         // Timings are in the configuration, which this node may not have applied yet.
-        wait_applied(self.log(), index, CATCH_UP).await;
+        wait_applied(self.log(), index, APPLY_TIMEOUT).await;
         self.read_machine(|machine, _| {
             let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
             Ok(SessionOpened {
@@ -84,7 +84,7 @@ impl Api {
                 timing: config.timing,
                 limits: config.limits,
                 directives: for_session(machine, &session),
-                people: people_since(machine, caller, None),
+                people: users_since(machine, caller, None),
                 assignment: assignment_since(machine, caller, None),
             })
         })
@@ -117,12 +117,15 @@ impl Api {
             wall: self.cluster_time(),
             renewed,
             directed: Some(at),
-            directives: match known.directed.is_some_and(|known| machine.last_change() <= known) {
+            directives: match known
+                .directives_index
+                .is_some_and(|known| machine.last_change() <= known)
+            {
                 true => Vec::new(),
                 false => for_session(machine, &session),
             },
-            people: people_since(machine, caller, known.people),
-            assignment: assignment_since(machine, caller, known.people),
+            people: users_since(machine, caller, known.users_version),
+            assignment: assignment_since(machine, caller, known.users_version),
         }))
     }
 
@@ -232,7 +235,7 @@ impl Api {
             None => return Err(Refusal::NoSession { session: session.to_string() }.into()),
         }
         let (tx, rx) = mpsc::channel(DIRECTIVES_BOUND);
-        let log = Arc::clone(&self.parts().log);
+        let log = Arc::clone(&self.deps().log);
         let task = async move {
             let mut last_change = log.last_change();
             let mut last: Option<Vec<Directive>> = None;
@@ -253,13 +256,13 @@ impl Api {
                 }
             }
         };
-        self.parts().platform.spawn.spawn("directives", Box::pin(task));
+        self.deps().platform.spawn.spawn("directives", Box::pin(task));
         Ok(rx)
     }
 }
 
 /// Returns the user table for a worker, if it is newer than version `known`.
-fn people_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<PeopleTable> {
+fn users_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<PeopleTable> {
     let ClusterConfig { version, people, .. } = &machine.cluster()?.config;
     let is_newer = is_worker(caller) && known.is_none_or(|known| *version > known);
     is_newer.then(|| PeopleTable { version: *version, people: people.clone() })

@@ -17,7 +17,7 @@ use cryptorun_platform::boxed;
 use std::time::Duration;
 
 /// How long a proposal waits for a leader. Long enough for an election in the `wan` profile.
-const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum length of a client's idempotency key.
 const KEY_BYTES_MAX: usize = 128;
 
@@ -35,15 +35,23 @@ impl Api {
     ) -> Result<Submitted, ApiError> {
         let request = key.map(|key| request_key(caller, key)).transpose()?;
         let actor = self.read_machine(|machine, _| {
-            let candidate = as_candidate(caller, &command);
-            authorize(machine, &candidate.clone().unwrap_or_else(|| in_full(caller)), &command)?;
+            let candidate = application_actor(caller, &command);
+            authorize(
+                machine,
+                &candidate.clone().unwrap_or_else(|| qualified_actor(caller)),
+                &command,
+            )?;
             // An older program could not even decode the entry in order to refuse it.
-            if let Some(cluster) = machine.cluster().filter(|it| command.since() > it.version) {
-                return Err(
-                    Refusal::Version { needs: command.since(), has: cluster.version }.into()
-                );
+            if let Some(cluster) =
+                machine.cluster().filter(|it| command.min_cluster_version() > it.version)
+            {
+                return Err(Refusal::Version {
+                    needs: command.min_cluster_version(),
+                    has: cluster.version,
+                }
+                .into());
             }
-            Ok::<_, ApiError>(candidate.unwrap_or_else(|| in_log(machine, caller)))
+            Ok::<_, ApiError>(candidate.unwrap_or_else(|| actor_for_log(machine, caller)))
         })?;
         let committed = self.propose(actor, request, command).await?;
         Ok((committed.index, committed.answer?))
@@ -61,8 +69,8 @@ impl Api {
     }
 
     /// Returns the actor that represents the caller in the log.
-    pub(crate) fn named_in_log(&self, caller: &Caller) -> Actor {
-        self.read_machine(|machine, _| in_log(machine, caller))
+    pub(crate) fn log_actor(&self, caller: &Caller) -> Actor {
+        self.read_machine(|machine, _| actor_for_log(machine, caller))
     }
 
     /// Proposes a command on behalf of `actor`. A follower forwards it to the leader if the command allows that.
@@ -72,44 +80,48 @@ impl Api {
         request: Option<RequestKey>,
         command: Command,
     ) -> Result<Committed, ApiError> {
-        let log = &self.parts().log;
+        let log = &self.deps().log;
         let mut leadership = log.leadership();
         let known = leadership.wait_for(|now| now.leader.is_some());
-        let leader = match tokio::time::timeout(LEADER_PATIENCE, known).await {
+        let leader = match tokio::time::timeout(LEADER_WAIT_TIMEOUT, known).await {
             Ok(Ok(now)) => now.leader,
             Ok(Err(_)) => return Err(ApiError::Stopping),
             Err(_) => return Err(ApiError::NoLeader),
         };
         let proposal = Proposal { actor, via: None, request, command };
         match leader {
-            Some(leader) if leader != log.node() => self.propose_at(leader, proposal).await,
+            Some(leader) if leader != log.node() => self.forward_to_leader(leader, proposal).await,
             _ => match log.propose(proposal.clone()).await {
                 Ok(committed) => Ok(committed),
                 // This node stepped down before appending the proposal, so forwarding it is safe.
                 Err(ProposeError::NotLeader { leader }) if leader != log.node() => {
-                    self.propose_at(leader, proposal).await
+                    self.forward_to_leader(leader, proposal).await
                 }
                 Err(error) => Err(error.into()),
             },
         }
     }
 
-    async fn propose_at(&self, leader: u64, proposal: Proposal) -> Result<Committed, ApiError> {
+    async fn forward_to_leader(
+        &self,
+        leader: u64,
+        proposal: Proposal,
+    ) -> Result<Committed, ApiError> {
         if !is_forwardable(&proposal.command) {
-            return Err(self.elsewhere(leader));
+            return Err(self.redirect_to_leader(leader));
         }
-        let as_the_log = self.read_machine(|machine, _| machine.has_cluster_version(3));
-        peer_rpc::propose(&*self.parts().log, leader, proposal, as_the_log).await.map_err(|error| {
-            match error {
-                ApiError::Elsewhere { node, .. } => self.elsewhere(node),
+        let use_log_encoding = self.read_machine(|machine, _| machine.has_cluster_version(3));
+        peer_rpc::propose(&*self.deps().log, leader, proposal, use_log_encoding).await.map_err(
+            |error| match error {
+                ApiError::NotLeader { node, .. } => self.redirect_to_leader(node),
                 other => other,
-            }
-        })
+            },
+        )
     }
 }
 
 /// Returns the caller's actor, qualifying a worker with its region: worker ids are unique only per region.
-fn in_full(caller: &Caller) -> Actor {
+fn qualified_actor(caller: &Caller) -> Actor {
     match &caller.actor {
         Actor::Worker(id) => Actor::Worker(worker_name(&caller.spiffe.region, id)),
         other => other.clone(),
@@ -117,7 +129,7 @@ fn in_full(caller: &Caller) -> Actor {
 }
 
 /// Returns a service with its region, if the command is about an application's session.
-fn as_candidate(caller: &Caller, command: &Command) -> Option<Actor> {
+fn application_actor(caller: &Caller, command: &Command) -> Option<Actor> {
     let Actor::Service(name) = &caller.actor else { return None };
     let session = match command {
         Command::OpenSession(it) => &it.session,
@@ -132,15 +144,15 @@ fn as_candidate(caller: &Caller, command: &Command) -> Option<Actor> {
 
 /// Returns the actor to write to the log. Before cluster version 3 it has no region, because older nodes would treat
 /// the region as part of a worker's id.
-fn in_log(machine: &Machine, caller: &Caller) -> Actor {
-    if machine.has_cluster_version(3) { in_full(caller) } else { caller.actor.clone() }
+fn actor_for_log(machine: &Machine, caller: &Caller) -> Actor {
+    if machine.has_cluster_version(3) { qualified_actor(caller) } else { caller.actor.clone() }
 }
 
 fn request_key(caller: &Caller, key: &str) -> Result<RequestKey, ApiError> {
     let fits =
         !key.is_empty() && key.len() <= KEY_BYTES_MAX && key.bytes().all(|b| b.is_ascii_graphic());
     if !fits {
-        return Err(ApiError::bad(format!(
+        return Err(ApiError::bad_request(format!(
             "Idempotency-Key must be 1 to {KEY_BYTES_MAX} printable characters without spaces"
         )));
     }

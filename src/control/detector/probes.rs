@@ -2,7 +2,7 @@
 
 use crate::api::Api;
 use crate::clock_sync::is_clock_wrong;
-use crate::peer_rpc::{self, Forwarded, Reply};
+use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};
 use cryptorun_core::types::link_stats::{Path, PathMonitor};
 use cryptorun_core::types::region::RegionName;
@@ -12,24 +12,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A probe that takes longer has failed; the largest round trip that is meant to work is 300 ms.
-const PROBE_WITHIN: Duration = Duration::from_millis(900);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The probe state of each other node, by node id.
 #[derive(Default)]
-pub(super) struct Probes(BTreeMap<u64, Probed>);
+pub(super) struct Probes(BTreeMap<u64, PeerProbe>);
 
 #[derive(Default)]
-struct Probed {
-    watch: PathMonitor,
+struct PeerProbe {
+    monitor: PathMonitor,
     clock: OffsetFilter,
     /// The nodes that had recently probed this peer, according to its last response.
-    hears: Vec<u64>,
+    recent_probers: Vec<u64>,
 }
 
 impl Probes {
     /// Probes every other node once.
-    pub async fn ask(&mut self, api: &Api) {
-        let clock = &api.parts().platform.clock;
+    pub async fn probe_all(&mut self, api: &Api) {
+        let clock = &api.deps().platform.clock;
         let me = api.log().node();
         let others: Vec<u64> = api.read_machine(|machine, _| {
             let configured = machine.cluster().into_iter().flat_map(|c| c.config.regions.values());
@@ -40,8 +40,8 @@ impl Probes {
         let others = &others;
         let asking = others.iter().map(|node| async move {
             let sent = (clock.boot(), clock.wall());
-            let answer = peer_rpc::ask(api.log(), *node, &Forwarded::Ping, PROBE_WITHIN).await;
-            if let Ok(Reply::Pong { wall, .. }) = &answer {
+            let answer = peer_rpc::ask(api.log(), *node, &PeerRequest::Ping, PROBE_TIMEOUT).await;
+            if let Ok(PeerReply::Pong { wall, .. }) = &answer {
                 api.log().clock().record(*node, *wall, clock.boot() - sent.0);
                 api.log().clock().set_peers(others, is_diagnosed);
             }
@@ -50,18 +50,18 @@ impl Probes {
         for (node, sent, answer, heard) in join_all(asking).await {
             let probed = self.0.entry(node).or_default();
             match answer {
-                Some(Reply::Pong { wall, hears }) => {
+                Some(PeerReply::Pong { wall, hears }) => {
                     let rtt = u64::try_from((heard.0 - sent.0).as_micros()).unwrap_or(u64::MAX);
-                    probed.watch.answered(heard.0.millis(), rtt);
-                    probed.hears = hears;
-                    probed.clock.take(wall.0, (sent.1.0, heard.1.0), rtt);
+                    probed.monitor.succeeded(heard.0.millis(), rtt);
+                    probed.recent_probers = hears;
+                    probed.clock.add_sample(wall.0, (sent.1.0, heard.1.0), rtt);
                 }
-                _ => probed.watch.failed(sent.0.millis(), heard.0.millis()),
+                _ => probed.monitor.failed(sent.0.millis(), heard.0.millis()),
             }
         }
-        for (node, at) in api.heard().iter() {
+        for (node, at) in api.last_probes().iter() {
             if let Some(probed) = self.0.get_mut(node) {
-                probed.watch.heard(at.millis());
+                probed.monitor.probe_received(at.millis());
             }
         }
     }
@@ -72,13 +72,13 @@ impl Probes {
     }
 
     /// Returns whether a node responded to its last probe.
-    pub fn answers(&self, node: u64) -> bool {
-        self.0.get(&node).is_some_and(|probed| probed.watch.is_up())
+    pub fn is_responding(&self, node: u64) -> bool {
+        self.0.get(&node).is_some_and(|probed| probed.monitor.is_up())
     }
 
     /// Records that this node was stalled for `span`, which must not count as silence from its peers.
     pub fn record_stall(&mut self, span: Duration) {
-        self.0.values_mut().for_each(|probed| probed.watch.record_stall(span.into()));
+        self.0.values_mut().for_each(|probed| probed.monitor.record_stall(span.into()));
     }
 
     /// Returns the state of the control path to each other region.
@@ -87,20 +87,22 @@ impl Probes {
         region_of: impl Fn(u64) -> Option<RegionName>,
         now: BootTime,
     ) -> BTreeMap<RegionName, Path> {
-        let way = |(node, probed): (&u64, &Probed)| {
-            Some((region_of(*node)?, probed.watch.path(now.millis())?))
+        let path_of = |(node, probed): (&u64, &PeerProbe)| {
+            Some((region_of(*node)?, probed.monitor.path(now.millis())?))
         };
-        self.0.iter().filter_map(way).collect()
+        self.0.iter().filter_map(path_of).collect()
     }
 
     /// Returns, for each responding region, the regions from which it receives probes.
-    pub fn hears(
+    pub fn probers_by_region(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,
     ) -> BTreeMap<RegionName, BTreeSet<RegionName>> {
-        let said = |probed: &Probed| probed.hears.iter().filter_map(|of| region_of(*of)).collect();
-        let answering = self.0.iter().filter(|(_, probed)| probed.watch.is_up());
-        answering.filter_map(|(node, probed)| Some((region_of(*node)?, said(probed)))).collect()
+        let probers = |probed: &PeerProbe| {
+            probed.recent_probers.iter().filter_map(|of| region_of(*of)).collect()
+        };
+        let answering = self.0.iter().filter(|(_, probed)| probed.monitor.is_up());
+        answering.filter_map(|(node, probed)| Some((region_of(*node)?, probers(probed)))).collect()
     }
 
     /// Returns each other region's wall clock minus this node's.

@@ -8,59 +8,59 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-const KEPT: Duration = Duration::from_secs(60);
-const PULSE: Duration = Duration::from_millis(250);
+const STALL_RETENTION: Duration = Duration::from_secs(60);
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// A smaller delay is ordinary timer jitter.
-const LATE: Duration = Duration::from_millis(50);
+const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 
 /// The stalls of this process during the last minute.
 #[derive(Default)]
-pub(super) struct Stalls(Mutex<Lately>);
+pub(super) struct Stalls(Mutex<RecentStalls>);
 
 #[derive(Default)]
-struct Lately {
+struct RecentStalls {
     /// The end time and duration of each stall.
     stalls: VecDeque<(BootTime, Duration)>,
     /// Total stall time since the last call of [`Stalls::take_unreported`].
-    new: Duration,
+    unreported: Duration,
 }
 
 impl Stalls {
     /// Measures timer delays forever.
     pub async fn run(&self, clock: &dyn Clock) {
         loop {
-            let rests = clock.boot();
-            tokio::time::sleep(PULSE).await;
-            self.beat(rests, clock.boot());
+            let started = clock.boot();
+            tokio::time::sleep(TICK_INTERVAL).await;
+            self.record_tick(started, clock.boot());
         }
     }
 
     /// Records a stall if the sleep that began at `started` ended late.
-    fn beat(&self, rests: BootTime, now: BootTime) {
-        let late = (now - rests).saturating_sub(PULSE);
-        if late > LATE {
-            let mut lately = self.lately();
+    fn record_tick(&self, started: BootTime, now: BootTime) {
+        let late = (now - started).saturating_sub(TICK_INTERVAL);
+        if late > STALL_THRESHOLD {
+            let mut lately = self.state();
             lately.stalls.push_back((now, late));
-            lately.new += late;
+            lately.unreported += late;
         }
     }
 
     /// Returns the total stall time since the previous call.
-    pub fn since_asked(&self) -> Duration {
-        std::mem::take(&mut self.lately().new)
+    pub fn take_unreported(&self) -> Duration {
+        std::mem::take(&mut self.state().unreported)
     }
 
     /// Returns the longest stall and the total stall time of the last minute.
     pub fn recent(&self, now: BootTime) -> (Duration, Duration) {
-        let mut lately = self.lately();
-        while lately.stalls.front().is_some_and(|(at, _)| now - *at > KEPT) {
+        let mut lately = self.state();
+        while lately.stalls.front().is_some_and(|(at, _)| now - *at > STALL_RETENTION) {
             lately.stalls.pop_front();
         }
         let spans = || lately.stalls.iter().map(|(_, span)| *span);
         (spans().max().unwrap_or_default(), spans().sum())
     }
 
-    fn lately(&self) -> MutexGuard<'_, Lately> {
+    fn state(&self) -> MutexGuard<'_, RecentStalls> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -70,16 +70,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_pulse_is_a_stall_and_is_forgotten_after_a_minute() {
+    fn late_tick_counts_as_a_stall_for_one_minute() {
         let stalls = Stalls::default();
         let at = |ms: u64| BootTime(ms * 1_000_000);
         let ms = Duration::from_millis;
-        stalls.beat(at(0), at(280));
-        assert_eq!(stalls.since_asked(), Duration::ZERO);
-        stalls.beat(at(280), at(5530));
-        stalls.beat(at(5530), at(6780));
-        assert_eq!(stalls.since_asked(), ms(6000));
-        assert_eq!(stalls.since_asked(), Duration::ZERO);
+        stalls.record_tick(at(0), at(280));
+        assert_eq!(stalls.take_unreported(), Duration::ZERO);
+        stalls.record_tick(at(280), at(5530));
+        stalls.record_tick(at(5530), at(6780));
+        assert_eq!(stalls.take_unreported(), ms(6000));
+        assert_eq!(stalls.take_unreported(), Duration::ZERO);
         assert_eq!(stalls.recent(at(60_000)), (ms(5000), ms(6000)));
         assert_eq!(stalls.recent(at(66_000)), (ms(1000), ms(1000)));
         assert_eq!(stalls.recent(at(70_000)), (Duration::ZERO, Duration::ZERO));

@@ -5,17 +5,17 @@
 
 use crate::api::Api;
 use crate::history::OwnReport;
-use crate::peer_rpc::{self, Forwarded, Reply};
+use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Two hours at one report per second.
-const KEPT: usize = 7200;
+const MAX_BUFFERED: usize = 7200;
 /// Reports per request. Each is about 1 KB.
-const AT_ONCE: usize = 100;
+const BATCH_SIZE: usize = 100;
 /// Kept short, because sending delays the next probe.
-const SEND_WITHIN: Duration = Duration::from_millis(900);
+const SEND_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The reports that each other node has yet to receive, oldest first.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl UnsentReports {
     pub fn keep(&mut self, others: impl Iterator<Item = u64>, report: &OwnReport) {
         for node in others {
             let waiting = self.0.entry(node).or_default();
-            if waiting.len() == KEPT {
+            if waiting.len() == MAX_BUFFERED {
                 waiting.pop_front();
             }
             waiting.push_back(report.clone());
@@ -34,13 +34,14 @@ impl UnsentReports {
     }
 
     /// Sends the next batch to each responding node. An unacknowledged batch is sent again by the next call.
-    pub async fn send(&mut self, api: &Api, answers: impl Fn(u64) -> bool) {
-        let reached = self.0.iter_mut().filter(|(node, _)| answers(**node));
+    pub async fn send(&mut self, api: &Api, is_responding: impl Fn(u64) -> bool) {
+        let reached = self.0.iter_mut().filter(|(node, _)| is_responding(**node));
         join_all(reached.map(async |(node, waiting)| {
-            let next: Vec<OwnReport> = waiting.iter().take(AT_ONCE).cloned().collect();
+            let next: Vec<OwnReport> = waiting.iter().take(BATCH_SIZE).cloned().collect();
             let count = next.len();
-            let answer = peer_rpc::ask(api.log(), *node, &Forwarded::Late(next), SEND_WITHIN).await;
-            if matches!(answer, Ok(Reply::Kept)) {
+            let answer =
+                peer_rpc::ask(api.log(), *node, &PeerRequest::Late(next), SEND_TIMEOUT).await;
+            if matches!(answer, Ok(PeerReply::Kept)) {
                 waiting.drain(..count);
             }
         }))

@@ -12,13 +12,15 @@ use std::collections::BTreeMap;
 pub(super) fn best_paths(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName, Path> {
     let mut best: BTreeMap<RegionName, Path> = BTreeMap::new();
     for (session, age) in workers {
-        for (region, way) in &session.report.reach {
-            let mut way = *way;
-            if let Reach::Down { for_ms } = &mut way.reach {
+        for (region, path) in &session.report.reach {
+            let mut path = *path;
+            if let Reach::Down { for_ms } = &mut path.reach {
                 *for_ms = Millis(for_ms.0.saturating_add(age.0));
             }
-            way.heard_ago = way.heard_ago.map(|ago| Millis(ago.0.saturating_add(age.0)));
-            best.entry(region.clone()).and_modify(|known| *known = known.or(way)).or_insert(way);
+            path.heard_ago = path.heard_ago.map(|ago| Millis(ago.0.saturating_add(age.0)));
+            best.entry(region.clone())
+                .and_modify(|known| *known = known.merge(path))
+                .or_insert(path);
         }
     }
     best
@@ -61,7 +63,7 @@ mod tests {
     use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
     use cryptorun_core::types::time::LogTime;
 
-    fn session(way: Path) -> Session {
+    fn session(path: Path) -> Session {
         let mut session = Session {
             key: SessionKey { worker: "w".into(), boot: 1 },
             region: RegionName("a".into()),
@@ -73,12 +75,12 @@ mod tests {
             report: WorkerReport::default(),
             stalled: BTreeMap::new(),
         };
-        session.report.reach.insert(RegionName("b".into()), way);
+        session.report.reach.insert(RegionName("b".into()), path);
         session
     }
 
     #[test]
-    fn what_a_worker_did_not_reach_it_has_not_reached_since() {
+    fn down_time_includes_the_age_of_the_report() {
         let down = session(Path::down(Millis(58_000)));
         let seen = |workers: &[(&Session, Millis)]| {
             best_paths(workers).get(&RegionName("b".into())).copied()

@@ -14,9 +14,9 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// An alert that is not resent expires after this long. Prometheus uses four minutes.
-const STANDS: Millis = Millis::mins(5);
+const ALERT_TTL: Millis = Millis::mins(5);
 /// How far Alertmanager's clock may lag behind this node's.
-const TRAILS: Millis = Millis::mins(5);
+const MAX_CLOCK_LAG: Millis = Millis::mins(5);
 
 type Labels = BTreeMap<&'static str, String>;
 
@@ -30,43 +30,47 @@ pub(super) struct Alert {
 }
 
 /// Returns the alerts for a new notice. A notice that only changes an alert's text waits for the next repeat.
-pub(super) fn news(notice: &NoticeSent, now: WallTime) -> Vec<Alert> {
+pub(super) fn alerts_for_notice(notice: &NoticeSent, now: WallTime) -> Vec<Alert> {
     match notice.event.as_str() {
         "approved" => Vec::new(),
         "resolved" => {
             let page = NoticeSent { event: "incident".to_owned(), ..notice.clone() };
-            vec![over(&page, now)]
+            vec![resolved_alert(&page, now)]
         }
         "ended" => {
             let asked = NoticeSent { event: "asked".to_owned(), urgent: true, ..notice.clone() };
-            let wrong = notice.urgent.then(|| firing(notice, now));
-            std::iter::once(over(&asked, now)).chain(wrong).collect()
+            let wrong = notice.urgent.then(|| firing_alert(notice, now));
+            std::iter::once(resolved_alert(&asked, now)).chain(wrong).collect()
         }
-        _ => vec![firing(notice, now)],
+        _ => vec![firing_alert(notice, now)],
     }
 }
 
 /// Returns the active and the resolved alerts to repeat, without duplicates.
-pub(super) fn repeated(standing: &[NoticeSent], ended: &[NoticeSent], now: WallTime) -> Vec<Alert> {
-    let ended = ended.iter().map(|notice| over(notice, now));
+pub(super) fn alerts_to_repeat(
+    active: &[NoticeSent],
+    ended: &[NoticeSent],
+    now: WallTime,
+) -> Vec<Alert> {
+    let ended = ended.iter().map(|notice| resolved_alert(notice, now));
     // Active alerts come last, so that an alert that fired again overrides its resolution.
-    let all = ended.chain(standing.iter().map(|notice| firing(notice, now)));
+    let all = ended.chain(active.iter().map(|notice| firing_alert(notice, now)));
     let by_labels: BTreeMap<Labels, Alert> = all.map(|it| (it.labels.clone(), it)).collect();
     by_labels.into_values().collect()
 }
 
-fn firing(notice: &NoticeSent, now: WallTime) -> Alert {
-    alert(notice, notice.at, now + STANDS)
+fn firing_alert(notice: &NoticeSent, now: WallTime) -> Alert {
+    alert(notice, notice.at, now + ALERT_TTL)
 }
 
-fn over(notice: &NoticeSent, now: WallTime) -> Alert {
-    let end = now - TRAILS;
+fn resolved_alert(notice: &NoticeSent, now: WallTime) -> Alert {
+    let end = now - MAX_CLOCK_LAG;
     alert(notice, notice.at.min(end), end) // Alertmanager rejects an end before the start.
 }
 
 /// Returns the alert's name and severity, which identify the alert together with its subject.
-fn kind(notice: &NoticeSent) -> (&'static str, &'static str) {
-    let (name, released) = match notice.event.as_str() {
+fn name_and_severity(notice: &NoticeSent) -> (&'static str, &'static str) {
+    let (name, legacy_severity) = match notice.event.as_str() {
         "incident" => ("CryptorunIncident", "critical"),
         "asked" | "expiring" if notice.subject.parse::<RuleId>().is_ok() => {
             ("CryptorunRuleWaitsForPeople", "critical")
@@ -83,15 +87,15 @@ fn kind(notice: &NoticeSent) -> (&'static str, &'static str) {
         _ => ("CryptorunNotifyTest", "info"),
     };
     // From cluster version 5, the driver uses the severities of the alerting rules.
-    match (notice.severity, released) {
+    match (notice.severity, legacy_severity) {
         (Some(_), "critical") => (name, Severity::Page.as_str()),
         (Some(_), "warning") => (name, Severity::Ticket.as_str()),
-        _ => (name, released),
+        _ => (name, legacy_severity),
     }
 }
 
 fn alert(notice: &NoticeSent, from: WallTime, until: WallTime) -> Alert {
-    let (name, severity) = kind(notice);
+    let (name, severity) = name_and_severity(notice);
     let labels = [
         ("alertname", Some(name.to_owned())),
         ("cluster", Some(notice.cluster.clone())),

@@ -8,13 +8,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
 /// Maximum number of characters of the program's last output line that an error quotes.
-const SAID_MAX: usize = 200;
+const ERROR_LINE_CHARS_MAX: usize = 200;
 /// Number of trailing bytes of each output stream that are kept for the log.
-const PRINTED_MAX: usize = 2048;
+const OUTPUT_BYTES_MAX: usize = 2048;
 /// How long to keep reading after the program exits. A child process may keep the pipes open indefinitely.
-const LEFT_OPEN_MAX: Duration = Duration::from_millis(200);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// The exit code that means "refused", as in cryptorun's own commands.
-const REFUSED: i32 = 3;
+const REFUSED_EXIT_CODE: i32 = 3;
 
 /// Runs the program, and logs its output if it exits with an error. Dropping the future kills the program.
 pub(crate) async fn run(
@@ -36,22 +36,23 @@ pub(crate) async fn run(
         .spawn()
         .map_err(failed)?;
     let (input, out, err) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    let (mut stdout, mut stderr) = (Printed::default(), Printed::default());
+    let (mut stdout, mut stderr) = (OutputTail::default(), OutputTail::default());
     let status = {
-        let told = async {
+        let write_input = async {
             if let Some(mut input) = input {
                 // The program need not read its input. Only its exit code decides whether the delivery succeeded.
                 let _ = input.write_all(body.as_bytes()).await;
             }
         };
-        let talk = async { tokio::join!(told, stdout.take(out), stderr.take(err)) };
-        tokio::pin!(talk);
+        let pipe_io =
+            async { tokio::join!(write_input, stdout.read_from(out), stderr.read_from(err)) };
+        tokio::pin!(pipe_io);
         tokio::select! {
             status = child.wait() => {
-                let _ = tokio::time::timeout(LEFT_OPEN_MAX, &mut talk).await;
+                let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, &mut pipe_io).await;
                 status
             }
-            _ = &mut talk => child.wait().await,
+            _ = &mut pipe_io => child.wait().await,
         }
     }
     .map_err(failed)?;
@@ -59,31 +60,31 @@ pub(crate) async fn run(
         return Ok(());
     }
     tracing::warn!(program, %status, %stdout, %stderr, "a program failed");
-    let said = stderr.last_line().or_else(|| stdout.last_line());
-    let said = said.map(|said| format!(": {said}")).unwrap_or_default();
-    let why = format!("{program} ended with {status}{said}");
+    let output = stderr.last_line().or_else(|| stdout.last_line());
+    let output = output.map(|output| format!(": {output}")).unwrap_or_default();
+    let why = format!("{program} ended with {status}{output}");
     Err(match status.code() {
-        Some(REFUSED) => DeliveryError::Refused(why),
+        Some(REFUSED_EXIT_CODE) => DeliveryError::Refused(why),
         _ => DeliveryError::Failed(why),
     })
 }
 
 /// The tail of a program's output, displayed with control characters escaped.
 #[derive(Default)]
-struct Printed {
+struct OutputTail {
     end: Vec<u8>,
-    more: bool,
+    is_truncated: bool,
 }
 
-impl Printed {
+impl OutputTail {
     /// Reads until the stream closes, because a full pipe would block the program.
-    async fn take(&mut self, from: Option<impl AsyncRead + Unpin>) {
+    async fn read_from(&mut self, from: Option<impl AsyncRead + Unpin>) {
         let Some(mut from) = from else { return };
         let mut piece = [0; 4096];
         while let Ok(read @ 1..) = from.read(&mut piece).await {
             self.end.extend_from_slice(&piece[..read]);
-            let over = self.end.len().saturating_sub(PRINTED_MAX);
-            self.more |= over > 0;
+            let over = self.end.len().saturating_sub(OUTPUT_BYTES_MAX);
+            self.is_truncated |= over > 0;
             self.end.drain(..over);
         }
     }
@@ -92,19 +93,24 @@ impl Printed {
     fn last_line(&self) -> Option<String> {
         let text = String::from_utf8_lossy(&self.end);
         let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
-        Some(visible(line).chars().take(SAID_MAX).collect())
+        Some(escape_control_chars(line).chars().take(ERROR_LINE_CHARS_MAX).collect())
     }
 }
 
-impl fmt::Display for Printed {
+impl fmt::Display for OutputTail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = String::from_utf8_lossy(&self.end);
-        write!(f, "{}{}", if self.more { "…" } else { "" }, visible(text.trim_end()))
+        write!(
+            f,
+            "{}{}",
+            if self.is_truncated { "…" } else { "" },
+            escape_control_chars(text.trim_end())
+        )
     }
 }
 
 /// Escapes control characters, so that the text stays on one line and cannot control a terminal.
-fn visible(text: &str) -> String {
+fn escape_control_chars(text: &str) -> String {
     let shown = |c: char| match c.is_control() {
         true => c.escape_default().to_string(),
         false => c.to_string(),
@@ -116,26 +122,26 @@ fn visible(text: &str) -> String {
 mod tests {
     use super::*;
 
-    async fn printed(text: &[u8]) -> Printed {
-        let mut printed = Printed::default();
-        printed.take(Some(text)).await;
+    async fn printed(text: &[u8]) -> OutputTail {
+        let mut printed = OutputTail::default();
+        printed.read_from(Some(text)).await;
         printed
     }
 
     #[tokio::test]
-    async fn what_a_program_printed_is_bounded_and_moves_no_cursor() {
-        let said = printed(b"501 Not authorised\n\x1b[2J\r\n\n").await;
-        assert_eq!(said.to_string(), r"501 Not authorised\n\u{1b}[2J");
-        assert_eq!(said.last_line().as_deref(), Some(r"\u{1b}[2J"));
+    async fn program_output_is_truncated_and_escaped() {
+        let output = printed(b"501 Not authorised\n\x1b[2J\r\n\n").await;
+        assert_eq!(output.to_string(), r"501 Not authorised\n\u{1b}[2J");
+        assert_eq!(output.last_line().as_deref(), Some(r"\u{1b}[2J"));
         let long = printed(&[vec![b'a'; 9000], b"the end".to_vec()].concat()).await;
         let shown = long.to_string();
         assert!(shown.starts_with("…aaa") && shown.ends_with("athe end"), "{shown}");
-        assert_eq!(shown.chars().count(), PRINTED_MAX + 1);
+        assert_eq!(shown.chars().count(), OUTPUT_BYTES_MAX + 1);
         assert_eq!(printed(b" \n").await.last_line(), None);
     }
 
     #[tokio::test]
-    async fn a_reason_on_standard_output_is_a_reason() {
+    async fn error_quotes_stderr_or_else_stdout() {
         let run = |script: &str| {
             let argv = ["/bin/sh", "-c", script].map(str::to_owned);
             async move { run(&argv, &[], String::new()).await.map_err(|why| why.to_string()) }
@@ -147,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn neither_much_output_nor_a_process_left_behind_holds_up_a_call() {
+    async fn large_output_and_background_process_do_not_block_delivery() {
         let folder = tempfile::tempdir().unwrap();
         let gate = folder.path().join("gate");
         // The background process keeps stdout open until the test writes to the FIFO.

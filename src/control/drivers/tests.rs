@@ -45,7 +45,7 @@ fn driver(way: Way) -> Driver {
 }
 
 /// Starts a server that responds to one request with this status and body. Its task returns the request.
-async fn answering(status: &str, body: &str) -> (SocketAddr, JoinHandle<String>) {
+async fn serve_one_request(status: &str, body: &str) -> (SocketAddr, JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
     let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
@@ -69,7 +69,7 @@ async fn answering(status: &str, body: &str) -> (SocketAddr, JoinHandle<String>)
 
 #[tokio::test]
 async fn a_webhook_is_sent_the_notice_under_its_id_and_token() {
-    let (at, server) = answering("204 No Content", "").await;
+    let (at, server) = serve_one_request("204 No Content", "").await;
     let mut token = tempfile::NamedTempFile::new().unwrap();
     writeln!(token, "s3cret").unwrap();
     let way = Way::Webhook { url: format!("http://{at}/hook?team=data") };
@@ -88,69 +88,69 @@ async fn a_webhook_is_sent_the_notice_under_its_id_and_token() {
 }
 
 #[tokio::test]
-async fn an_url_may_stand_in_a_file_and_is_not_shown() {
-    let (at, server) = answering("200 OK", "ok").await;
+async fn url_can_come_from_a_file_and_is_redacted() {
+    let (at, server) = serve_one_request("200 OK", "ok").await;
     let mut file = tempfile::NamedTempFile::new().unwrap();
     writeln!(file, "http://{at}/T0/B0/xyzzy").unwrap();
     let way = Way::Webhook { url: format!("file://{}", file.path().display()) };
-    assert!(!shown(&way).contains("xyzzy"));
+    assert!(!redacted_destination(&way).contains("xyzzy"));
     drivers().send(&driver(way), &notice("asked")).await.unwrap();
     assert!(server.await.unwrap().starts_with("POST /T0/B0/xyzzy "));
     let open = Way::Webhook { url: "https://hooks.example/T0/B0/xyzzy".to_owned() };
-    assert_eq!(shown(&open), "hooks.example");
+    assert_eq!(redacted_destination(&open), "hooks.example");
 }
 
 #[tokio::test]
-async fn what_was_not_taken_says_why_without_the_path() {
-    let (at, server) = answering("503 Service Unavailable", "try\n later ").await;
+async fn delivery_error_gives_the_cause_without_the_url_path() {
+    let (at, server) = serve_one_request("503 Service Unavailable", "try\n later ").await;
     let way = Way::Webhook { url: format!("http://{at}/xyzzy") };
-    let why = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
-    assert_eq!(why, format!("{at} answered 503 Service Unavailable: try later"));
+    let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+    assert_eq!(error, format!("{at} answered 503 Service Unavailable: try later"));
     server.await.unwrap();
     // Bind without listening. A dropped listener could briefly survive in a process that another test forks.
-    let deaf = TcpSocket::new_v4().unwrap();
-    deaf.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let at = deaf.local_addr().unwrap();
+    let unlistening = TcpSocket::new_v4().unwrap();
+    unlistening.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let at = unlistening.local_addr().unwrap();
     let way = Way::Webhook { url: format!("http://{at}/xyzzy") };
-    let why = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
-    assert!(why.starts_with(&format!("cannot reach {at}: ")), "{why}");
+    let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+    assert!(error.starts_with(&format!("cannot reach {at}: ")), "{error}");
     let way = Way::Webhook { url: "file:///no/such/file".to_owned() };
-    let why = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
-    assert!(why.starts_with("cannot read /no/such/file: "), "{why}");
+    let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+    assert!(error.starts_with("cannot read /no/such/file: "), "{error}");
 }
 
 #[tokio::test]
-async fn a_key_is_no_token_and_stays_where_it_is() {
-    let (at, server) = answering("200 OK", "ok").await;
+async fn private_key_file_is_not_sent_as_a_token() {
+    let (at, server) = serve_one_request("200 OK", "ok").await;
     let mut file = tempfile::NamedTempFile::new().unwrap();
     writeln!(file, "-----BEGIN PRIVATE KEY-----\nMC4CAQ\n-----END PRIVATE KEY-----").unwrap();
     let bearer_file = Some(file.path().display().to_string());
     let way = Way::Webhook { url: format!("http://{at}/") };
     let driver = Driver { bearer_file, ..driver(way) };
-    let why = drivers().send(&driver, &notice("asked")).await.unwrap_err().to_string();
-    assert!(why.ends_with(" must hold one line") && !server.is_finished(), "{why}");
+    let error = drivers().send(&driver, &notice("asked")).await.unwrap_err().to_string();
+    assert!(error.ends_with(" must hold one line") && !server.is_finished(), "{error}");
 }
 
 #[tokio::test]
-async fn a_webhook_says_no_by_409() {
-    let (at, server) = answering("409 Conflict", "a sale is on").await;
+async fn webhook_status_409_is_a_refusal() {
+    let (at, server) = serve_one_request("409 Conflict", "a sale is on").await;
     let way = Way::Webhook { url: format!("http://{at}/") };
-    let why = drivers().send(&driver(way), &notice("moving")).await.unwrap_err();
-    assert_eq!(why, DeliveryError::Refused(format!("{at} answered 409 Conflict: a sale is on")));
+    let error = drivers().send(&driver(way), &notice("moving")).await.unwrap_err();
+    assert_eq!(error, DeliveryError::Refused(format!("{at} answered 409 Conflict: a sale is on")));
     server.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_does_not_answer_is_given_up() {
+async fn unresponsive_webhook_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let way = Way::Webhook { url: format!("http://{}/", listener.local_addr().unwrap()) };
-    let why = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
-    assert_eq!(why, "no answer within 7 s");
+    let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+    assert_eq!(error, "no answer within 7 s");
 }
 
 #[tokio::test]
-async fn an_alert_stands_from_asking_to_the_end() {
-    let (at, server) = answering("200 OK", "").await;
+async fn alert_fires_from_the_request_until_the_promotion_ends() {
+    let (at, server) = serve_one_request("200 OK", "").await;
     let way = Way::Alertmanager { url: format!("http://{at}") };
     drivers().send(&driver(way.clone()), &notice("asked")).await.unwrap();
     let seen = server.await.unwrap();
@@ -164,7 +164,7 @@ async fn an_alert_stands_from_asking_to_the_end() {
     drivers().send(&driver(way), &notice("approved")).await.unwrap();
     let over = |urgent| {
         let ended = NoticeSent { urgent, until: None, ..notice("ended") };
-        serde_json::to_value(alertmanager::news(&ended, NOW)).unwrap()
+        serde_json::to_value(alertmanager::alerts_for_notice(&ended, NOW)).unwrap()
     };
     let done = over(false);
     assert_eq!(done[0]["labels"], asked[0]["labels"], "the same alert is resolved");
@@ -178,10 +178,10 @@ async fn an_alert_stands_from_asking_to_the_end() {
 }
 
 #[test]
-fn each_thing_that_stands_is_an_alert_of_its_own_and_one_that_began_again_is_not_over() {
+fn repeated_alerts_are_deduplicated_and_firing_overrides_resolved() {
     let about =
         |subject: &str, event: &str| NoticeSent { subject: subject.into(), ..notice(event) };
-    let standing = [
+    let active = [
         about("P-3", "asked"),
         about("P-3", "expiring"),
         about("R-3", "asked"),
@@ -189,8 +189,9 @@ fn each_thing_that_stands_is_an_alert_of_its_own_and_one_that_began_again_is_not
         about("us-east-1", "isolated"),
     ];
     let ended = [about("us-east-1", "isolated"), about("eu-west-1", "isolated")];
-    let alerts = serde_json::to_value(alertmanager::repeated(&standing, &ended, NOW)).unwrap();
-    let told: Vec<String> = alerts
+    let alerts =
+        serde_json::to_value(alertmanager::alerts_to_repeat(&active, &ended, NOW)).unwrap();
+    let sent: Vec<String> = alerts
         .as_array()
         .unwrap()
         .iter()
@@ -201,7 +202,7 @@ fn each_thing_that_stands_is_an_alert_of_its_own_and_one_that_began_again_is_not
         })
         .collect();
     assert_eq!(
-        told,
+        sent,
         [
             "CryptorunMovedAlone P-2 true",
             "CryptorunRegionCutOff eu-west-1 false",
@@ -213,7 +214,7 @@ fn each_thing_that_stands_is_an_alert_of_its_own_and_one_that_began_again_is_not
 }
 
 #[tokio::test]
-async fn a_program_has_the_notice_on_its_input_and_its_exit_says_whether_it_took_it() {
+async fn program_reads_notice_from_stdin_and_exit_code_decides() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("told");
     let run = |script: String| {
@@ -221,16 +222,16 @@ async fn a_program_has_the_notice_on_its_input_and_its_exit_says_whether_it_took
         async move { drivers().send(&driver(Way::Command { argv }), &notice("asked")).await }
     };
     run(format!("cat > {}", file.display())).await.unwrap();
-    let told: NoticeSent = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    assert_eq!(told, notice("asked"));
-    let why = run("echo no modem >&2; exit 1".to_owned()).await.unwrap_err();
+    let sent: NoticeSent = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    assert_eq!(sent, notice("asked"));
+    let error = run("echo no modem >&2; exit 1".to_owned()).await.unwrap_err();
     assert_eq!(
-        why,
+        error,
         DeliveryError::Failed("/bin/sh ended with exit status: 1: no modem".to_owned())
     );
-    let why = run("echo not tonight >&2; exit 3".to_owned()).await.unwrap_err();
+    let error = run("echo not tonight >&2; exit 3".to_owned()).await.unwrap_err();
     assert_eq!(
-        why,
+        error,
         DeliveryError::Refused("/bin/sh ended with exit status: 3: not tonight".to_owned())
     );
     for (program, says) in [
@@ -239,13 +240,13 @@ async fn a_program_has_the_notice_on_its_input_and_its_exit_says_whether_it_took
         ("/bin/../sbin/halt", "this node may not run /bin/../sbin/halt"),
     ] {
         let way = Way::Command { argv: vec![program.to_owned()] };
-        let why = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
-        assert!(why.starts_with(says), "{why}");
+        let error = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
+        assert!(error.starts_with(says), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_traffic_driver_reads_who_leads_from_its_environment() {
+async fn traffic_driver_gets_the_new_holder_in_its_environment() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("led");
     let say =

@@ -5,7 +5,7 @@
 //!  2. A delta whose base is unknown is skipped, never guessed.
 //!  3. Lines without delta encoding, as older versions wrote them, remain readable.
 
-use super::{Line, LineBody, OwnReport, Records, difference};
+use super::{HistoryLine, LineBody, OwnReport, Records, difference};
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
 use cryptorun_core::model::report::RegionRecord;
 use cryptorun_core::model::scope::{Scope, ScopeId};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 /// A delta-encoded line. Exactly one of `report_changes` and `changes` is set.
 #[derive(Serialize, Deserialize)]
-struct Shorter {
+struct DeltaLine {
     at: WallTime,
     /// The differences from this node's previous report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -34,36 +34,36 @@ struct Changes {
     /// Records without an earlier version, stored in full.
     new: Records,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    regions: Differing<RegionName>,
+    regions: Deltas<RegionName>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    sessions: Differing<SessionKey>,
+    sessions: Deltas<SessionKey>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    scopes: Differing<ScopeId>,
+    scopes: Deltas<ScopeId>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    promotions: Differing<PromotionId>,
+    promotions: Deltas<PromotionId>,
 }
 
 /// Each record's differences from its last written version.
-type Differing<K> = BTreeMap<K, Value>;
+type Deltas<K> = BTreeMap<K, Value>;
 
 /// The latest report and records, against which the next line is encoded or decoded.
 #[derive(Default)]
 pub(super) struct DeltaBase {
-    own: Option<Value>,
-    regions: Each<RegionName>,
-    sessions: Each<SessionKey>,
-    scopes: Each<ScopeId>,
-    promotions: Each<PromotionId>,
+    last_report: Option<Value>,
+    regions: RecordBases<RegionName>,
+    sessions: RecordBases<SessionKey>,
+    scopes: RecordBases<ScopeId>,
+    promotions: RecordBases<PromotionId>,
 }
 
 impl DeltaBase {
     /// Encodes the next line and updates the base.
-    pub fn write(&mut self, line: &Line) -> serde_json::Result<Vec<u8>> {
-        let shorter = |report_changes, changes| Shorter { at: line.at, report_changes, changes };
+    pub fn write(&mut self, line: &HistoryLine) -> serde_json::Result<Vec<u8>> {
+        let shorter = |report_changes, changes| DeltaLine { at: line.at, report_changes, changes };
         match &line.what {
             LineBody::Report(own) => {
                 let now = serde_json::to_value(own)?;
-                let before = self.own.replace(now.clone());
+                let before = self.last_report.replace(now.clone());
                 match before.filter(|before| before.get("region") == now.get("region")) {
                     Some(before) => {
                         let differs = difference::between(&before, &now);
@@ -74,69 +74,70 @@ impl DeltaBase {
             }
             LineBody::Late(_) => serde_json::to_vec(line),
             LineBody::Records(records) if records.whole => {
-                self.begin(records);
+                self.reset_to_snapshot(records);
                 serde_json::to_vec(line)
             }
             LineBody::Records(records) => {
-                let changes = self.shorten(records);
+                let changes = self.encode_deltas(records);
                 serde_json::to_vec(&shorter(None, Some(Box::new(changes))))
             }
         }
     }
 
     /// Decodes the next line. Returns `None` if it is truncated or its base is unknown.
-    pub fn read(&mut self, bytes: &[u8]) -> Option<Line> {
-        if !is_shorter(bytes) {
-            let line = serde_json::from_slice::<Line>(bytes).ok()?;
+    pub fn read(&mut self, bytes: &[u8]) -> Option<HistoryLine> {
+        if !is_delta_line(bytes) {
+            let line = serde_json::from_slice::<HistoryLine>(bytes).ok()?;
             match &line.what {
-                LineBody::Report(own) => self.own = serde_json::to_value(own).ok(),
-                LineBody::Records(records) if records.whole => self.begin(records),
-                LineBody::Records(records) => self.learn(records),
+                LineBody::Report(own) => self.last_report = serde_json::to_value(own).ok(),
+                LineBody::Records(records) if records.whole => self.reset_to_snapshot(records),
+                LineBody::Records(records) => self.update_base(records),
                 LineBody::Late(_) => {}
             }
             return Some(line);
         }
-        let Shorter { at, report_changes, changes } = serde_json::from_slice(bytes).ok()?;
+        let DeltaLine { at, report_changes, changes } = serde_json::from_slice(bytes).ok()?;
         let what = match (report_changes, changes) {
             (Some(differs), _) => {
-                let own = self.own.as_mut()?;
+                let own = self.last_report.as_mut()?;
                 difference::apply(own, differs);
                 LineBody::Report(Box::new(OwnReport::deserialize(&*own).ok()?))
             }
-            (None, Some(changes)) => LineBody::Records(Box::new(self.lengthen(*changes)?)),
+            (None, Some(changes)) => LineBody::Records(Box::new(self.apply_deltas(*changes)?)),
             (None, None) => return None,
         };
-        Some(Line { at, what })
+        Some(HistoryLine { at, what })
     }
 
-    fn begin(&mut self, records: &Records) {
-        let own = self.own.take();
-        *self = Self { own, ..Self::default() };
-        self.learn(records);
+    fn reset_to_snapshot(&mut self, records: &Records) {
+        let last_report = self.last_report.take();
+        *self = Self { last_report, ..Self::default() };
+        self.update_base(records);
     }
 
-    fn learn(&mut self, records: &Records) {
+    fn update_base(&mut self, records: &Records) {
         for key in &records.ended {
             self.sessions.0.remove(key);
         }
-        records.regions.iter().for_each(|it| self.regions.learn(&it.name, it));
-        records.sessions.iter().for_each(|it| self.sessions.learn(&it.key, it));
-        records.scopes.iter().for_each(|it| self.scopes.learn(&it.id, it));
+        records.regions.iter().for_each(|it| self.regions.update_base(&it.name, it));
+        records.sessions.iter().for_each(|it| self.sessions.update_base(&it.key, it));
+        records.scopes.iter().for_each(|it| self.scopes.update_base(&it.id, it));
         // Finished promotions are numerous and never change, so they need no base.
         let open = records.promotions.iter().filter(|promotion| promotion.is_open());
-        open.for_each(|it| self.promotions.learn(&it.id, it));
+        open.for_each(|it| self.promotions.update_base(&it.id, it));
     }
 
-    fn shorten(&mut self, records: &Records) -> Changes {
+    fn encode_deltas(&mut self, records: &Records) -> Changes {
         let ended = records.ended.clone();
         for key in &ended {
             self.sessions.0.remove(key);
         }
-        let (regions, regions_differ) = self.regions.shorten(&records.regions, |it| &it.name);
-        let (sessions, sessions_differ) = self.sessions.shorten(&records.sessions, |it| &it.key);
-        let (scopes, scopes_differ) = self.scopes.shorten(&records.scopes, |it| &it.id);
+        let (regions, regions_differ) = self.regions.encode_deltas(&records.regions, |it| &it.name);
+        let (sessions, sessions_differ) =
+            self.sessions.encode_deltas(&records.sessions, |it| &it.key);
+        let (scopes, scopes_differ) = self.scopes.encode_deltas(&records.scopes, |it| &it.id);
         let (promotions, promotions_differ) =
-            self.promotions.shorten(&records.promotions, |it| &it.id);
+            self.promotions.encode_deltas(&records.promotions, |it| &it.id);
         let over = records.promotions.iter().filter(|promotion| !promotion.is_open());
         over.for_each(|promotion| drop(self.promotions.0.remove(&promotion.id)));
         let Records { index, clock, .. } = *records;
@@ -160,28 +161,28 @@ impl DeltaBase {
         }
     }
 
-    fn lengthen(&mut self, changes: Changes) -> Option<Records> {
+    fn apply_deltas(&mut self, changes: Changes) -> Option<Records> {
         let Changes { new: mut records, regions, sessions, scopes, promotions } = changes;
-        self.learn(&records);
-        records.regions.extend(self.regions.lengthen::<RegionRecord>(regions)?);
-        records.sessions.extend(self.sessions.lengthen::<Session>(sessions)?);
-        records.scopes.extend(self.scopes.lengthen::<Scope>(scopes)?);
-        records.promotions.extend(self.promotions.lengthen::<Promotion>(promotions)?);
+        self.update_base(&records);
+        records.regions.extend(self.regions.apply_deltas::<RegionRecord>(regions)?);
+        records.sessions.extend(self.sessions.apply_deltas::<Session>(sessions)?);
+        records.scopes.extend(self.scopes.apply_deltas::<Scope>(scopes)?);
+        records.promotions.extend(self.promotions.apply_deltas::<Promotion>(promotions)?);
         Some(records)
     }
 }
 
 /// The last written version of each record of one kind.
-struct Each<K>(BTreeMap<K, Value>);
+struct RecordBases<K>(BTreeMap<K, Value>);
 
-impl<K> Default for Each<K> {
+impl<K> Default for RecordBases<K> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<K: Ord + Clone> Each<K> {
-    fn learn<T: Serialize>(&mut self, key: &K, record: &T) {
+impl<K: Ord + Clone> RecordBases<K> {
+    fn update_base<T: Serialize>(&mut self, key: &K, record: &T) {
         match serde_json::to_value(record) {
             Ok(value) => drop(self.0.insert(key.clone(), value)),
             Err(_) => drop(self.0.remove(key)), // Without a base, the record is written in full next time.
@@ -189,16 +190,16 @@ impl<K: Ord + Clone> Each<K> {
     }
 
     /// Splits records into new ones and deltas of known ones.
-    fn shorten<T: Serialize + Clone>(
+    fn encode_deltas<T: Serialize + Clone>(
         &mut self,
         records: &[T],
         key: fn(&T) -> &K,
-    ) -> (Vec<T>, Differing<K>) {
+    ) -> (Vec<T>, Deltas<K>) {
         let (mut new, mut differing) = (Vec::new(), BTreeMap::new());
         for record in records {
             let key = key(record);
             let before = self.0.remove(key);
-            self.learn(key, record);
+            self.update_base(key, record);
             match before.zip(self.0.get(key)) {
                 Some((before, now)) => {
                     differing.insert(key.clone(), difference::between(&before, now));
@@ -209,7 +210,7 @@ impl<K: Ord + Clone> Each<K> {
         (new, differing)
     }
 
-    fn lengthen<T: DeserializeOwned>(&mut self, differing: Differing<K>) -> Option<Vec<T>> {
+    fn apply_deltas<T: DeserializeOwned>(&mut self, differing: Deltas<K>) -> Option<Vec<T>> {
         let whole = |(key, differs)| {
             let record = self.0.get_mut(&key)?;
             difference::apply(record, differs);
@@ -220,7 +221,7 @@ impl<K: Ord + Clone> Each<K> {
 }
 
 /// Returns whether a line is delta-encoded, judging by its first bytes.
-fn is_shorter(line: &[u8]) -> bool {
+fn is_delta_line(line: &[u8]) -> bool {
     let rest = line.strip_prefix(b"{\"at\":").unwrap_or_default();
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let words: [&[u8]; 2] = [super::REPORT_CHANGES, super::CHANGES];
@@ -233,10 +234,10 @@ mod tests {
     use cryptorun_core::model::report::RegionReport;
     use cryptorun_core::types::time::LogTime;
 
-    fn report(at: u64) -> Line {
+    fn report(at: u64) -> HistoryLine {
         let report = RegionReport { wall: WallTime(at), ..RegionReport::default() };
         let own = OwnReport { region: "us-east-1".into(), report, committed: Some(at) };
-        Line { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
+        HistoryLine { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
     }
 
     fn region(name: &str, at: u64) -> RegionRecord {
@@ -250,14 +251,14 @@ mod tests {
         }
     }
 
-    fn records(at: u64, whole: bool, regions: &[&str]) -> Line {
+    fn records(at: u64, whole: bool, regions: &[&str]) -> HistoryLine {
         let regions = regions.iter().map(|name| region(name, at)).collect();
         let records = Records { index: at, whole, regions, ..Records::default() };
-        Line { at: WallTime(at), what: LineBody::Records(Box::new(records)) }
+        HistoryLine { at: WallTime(at), what: LineBody::Records(Box::new(records)) }
     }
 
     #[test]
-    fn what_was_written_before_is_told_by_what_differs_and_read_back_whole() {
+    fn delta_encoded_lines_round_trip() {
         let lines = [
             report(1),
             records(2, true, &["us-east-1", "us-west-2"]),
@@ -289,9 +290,9 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_an_older_program_and_of_this_one_follow_one_another() {
+    fn plain_and_delta_lines_can_be_mixed() {
         let mut reader = DeltaBase::default();
-        let older = |line: &Line| serde_json::to_vec(line).unwrap();
+        let older = |line: &HistoryLine| serde_json::to_vec(line).unwrap();
         for line in [records(1, true, &["us-east-1"]), records(2, false, &["us-east-1"]), report(3)]
         {
             assert_eq!(reader.read(&older(&line)), Some(line));

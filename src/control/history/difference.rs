@@ -6,7 +6,7 @@
 use serde_json::{Map, Value};
 
 /// The key that lists the names of removed members.
-const GONE: &str = "";
+const REMOVED_KEY: &str = "";
 
 /// Returns the diff that turns `before` into `now`.
 pub(super) fn between(before: &Value, now: &Value) -> Value {
@@ -15,7 +15,7 @@ pub(super) fn between(before: &Value, now: &Value) -> Value {
     let gone: Vec<Value> = gone.map(|name| Value::from(name.as_str())).collect();
     let mut differing = Map::new();
     if !gone.is_empty() {
-        differing.insert(GONE.to_owned(), Value::Array(gone));
+        differing.insert(REMOVED_KEY.to_owned(), Value::Array(gone));
     }
     for (name, value) in now {
         match before.get(name) {
@@ -32,7 +32,7 @@ pub(super) fn apply(now: &mut Value, difference: Value) {
     let (Value::Object(members), Value::Object(mut differing)) = (&mut *now, difference) else {
         return;
     };
-    if let Some(Value::Array(gone)) = differing.remove(GONE) {
+    if let Some(Value::Array(gone)) = differing.remove(REMOVED_KEY) {
         gone.iter().filter_map(Value::as_str).for_each(|name| drop(members.remove(name)));
     }
     for (name, value) in differing {
@@ -69,7 +69,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_differs_makes_the_one_of_the_other(before in any_object(), now in any_object()) {
+        fn applying_a_difference_yields_the_new_value(before in any_object(), now in any_object()) {
             let mut made = before.clone();
             apply(&mut made, between(&before, &now));
             prop_assert_eq!(made, now);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changed_is_written() {
+    fn diff_has_only_changed_members() {
         let before = json!({"rtt": 70, "usual": 71, "feeds": {"kraken": {"live": true, "frames": 1}}, "since": 3});
         let now = json!({"rtt": 70, "usual": 72, "feeds": {"kraken": {"live": true, "frames": 9}}, "at": null});
         let differing =

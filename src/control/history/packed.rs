@@ -1,6 +1,6 @@
 //! Gzip compression of past days' history files, which shrinks them to about a tenth.
 
-use cryptorun_platform::disk::{Disk, DiskFile, Open};
+use cryptorun_platform::disk::{Disk, DiskFile, OpenMode};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
@@ -8,18 +8,18 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 /// Adapts a [`DiskFile`] to sequential [`Read`] and [`Write`].
-struct Whole {
+struct SequentialFile {
     file: Box<dyn DiskFile>,
     at: u64,
 }
 
-impl Whole {
-    fn open(disk: &dyn Disk, path: &Path, open: Open) -> io::Result<Self> {
+impl SequentialFile {
+    fn open(disk: &dyn Disk, path: &Path, open: OpenMode) -> io::Result<Self> {
         Ok(Self { file: disk.open(path, open)?, at: 0 })
     }
 }
 
-impl Read for Whole {
+impl Read for SequentialFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.at)?;
         self.at += read as u64;
@@ -27,7 +27,7 @@ impl Read for Whole {
     }
 }
 
-impl Write for Whole {
+impl Write for SequentialFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write_at(bytes, self.at)?;
         self.at += bytes.len() as u64;
@@ -41,7 +41,7 @@ impl Write for Whole {
 
 /// Opens a history file, decompressing it if its name ends in `.gz`.
 pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Read>> {
-    let file = Whole::open(disk, path, Open::Read)?;
+    let file = SequentialFile::open(disk, path, OpenMode::Read)?;
     Ok(match path.extension().is_some_and(|extension| extension == "gz") {
         true => Box::new(MultiGzDecoder::new(file)),
         false => Box::new(file),
@@ -49,7 +49,7 @@ pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Read>> {
 }
 
 /// Replaces `plain` with its compressed form. After a crash, one or both files exist and are complete.
-pub(super) fn pack(disk: &dyn Disk, plain: &Path, packed: &Path) -> io::Result<()> {
+pub(super) fn compress(disk: &dyn Disk, plain: &Path, packed: &Path) -> io::Result<()> {
     let part = packed.with_extension("part");
     if disk.exists(&part)? {
         disk.remove(&part)?; // Left by a crash.
@@ -64,8 +64,8 @@ pub(super) fn pack(disk: &dyn Disk, plain: &Path, packed: &Path) -> io::Result<(
 }
 
 fn write(disk: &dyn Disk, plain: &Path, part: &Path) -> io::Result<()> {
-    let mut from = Whole::open(disk, plain, Open::Read)?;
-    let to = Whole::open(disk, part, Open::Create)?;
+    let mut from = SequentialFile::open(disk, plain, OpenMode::Read)?;
+    let to = SequentialFile::open(disk, part, OpenMode::Create)?;
     let mut packer = GzEncoder::new(io::BufWriter::new(to), Compression::default());
     io::copy(&mut from, &mut packer)?;
     let mut to = packer.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;

@@ -20,38 +20,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Longer than any ordinary operation. Cluster operations and history replays get the long timeout.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const LONG_RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Per-identity rate limiter. Its size is bounded because identities come from certificates.
 pub struct Limiter {
     per_second: NonZeroU32,
-    of: RateLimiter<Arc<SpiffeId>, HashMapStateStore<Arc<SpiffeId>>, DefaultClock>,
+    by_identity: RateLimiter<Arc<SpiffeId>, HashMapStateStore<Arc<SpiffeId>>, DefaultClock>,
 }
 
 impl Limiter {
     /// Allows `per_second` requests per second, in bursts of up to the same number.
     pub fn new(per_second: u32) -> Self {
         let per_second = NonZeroU32::new(per_second).unwrap_or(NonZeroU32::MIN);
-        Self { per_second, of: RateLimiter::hashmap(Quota::per_second(per_second)) }
+        Self { per_second, by_identity: RateLimiter::hashmap(Quota::per_second(per_second)) }
     }
 
     fn check(&self, identity: &Arc<SpiffeId>) -> Result<(), ApiError> {
-        let too_many = |_| ApiError::TooMany { per_second: self.per_second.get() };
-        self.of.check_key(identity).map_err(too_many)
+        let too_many = |_| ApiError::RateLimited { per_second: self.per_second.get() };
+        self.by_identity.check_key(identity).map_err(too_many)
     }
 }
 
 /// The target of a 307 redirect. Without `path`, the request's own path is used.
 #[derive(Clone)]
-struct PointsTo {
+struct RedirectTarget {
     authority: String,
     path: Option<String>,
 }
 
 /// Response extension with the cause of an access denial, for the audit log.
 #[derive(Clone)]
-struct TurnedAway(String);
+struct AccessDenied(String);
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
@@ -66,15 +66,17 @@ impl IntoResponse for ApiError {
         }
         if matches!(self, Self::NotAllowed { .. } | Self::Forbidden { .. }) {
             let text = format!("{}: {self}", self.kind());
-            response.extensions_mut().insert(TurnedAway(text));
+            response.extensions_mut().insert(AccessDenied(text));
         }
-        let points_to = match self {
-            Self::Elsewhere { api, .. } => api.map(|authority| PointsTo { authority, path: None }),
-            Self::Moved { at, path } => Some(PointsTo { authority: at, path: Some(path) }),
+        let redirect = match self {
+            Self::NotLeader { api, .. } => {
+                api.map(|authority| RedirectTarget { authority, path: None })
+            }
+            Self::Moved { at, path } => Some(RedirectTarget { authority: at, path: Some(path) }),
             _ => None,
         };
-        if let Some(points_to) = points_to {
-            response.extensions_mut().insert(points_to);
+        if let Some(redirect) = redirect {
+            response.extensions_mut().insert(redirect);
         }
         response
     }
@@ -86,7 +88,7 @@ pub(super) async fn middleware(
     request: Request,
     next: Next,
 ) -> Response {
-    let asked = request.uri().clone();
+    let uri = request.uri().clone();
     let identity = peer_of(request.extensions()).map(|peer| Arc::clone(&peer.id));
     let answer = async {
         let (head, body) = request.into_parts();
@@ -95,22 +97,22 @@ pub(super) async fn middleware(
             Err(error) => error.into_response(),
         }
     };
-    guarded(&web, &asked, identity.as_ref(), answer).await
+    with_request_limits(&web, &uri, identity.as_ref(), answer).await
 }
 
 /// Applies the rate limit and timeout to a request, then audits a denial, completes a redirect and counts the response.
 /// Both the router and the fast path use it.
-pub(super) async fn guarded(
+pub(super) async fn with_request_limits(
     web: &HttpState,
-    asked: &Uri,
+    uri: &Uri,
     identity: Option<&Arc<SpiffeId>>,
     answer: impl Future<Output = Response>,
 ) -> Response {
     let refused = identity.and_then(|identity| web.limiter.check(identity).err());
     let long = ["/v1/cluster/", "/v1/simulations", "/v1/refusals"]
         .iter()
-        .any(|of| asked.path().starts_with(of));
-    let within = if long { LONG_ANSWER_WITHIN } else { ANSWER_WITHIN };
+        .any(|of| uri.path().starts_with(of));
+    let within = if long { LONG_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
     let mut response = match refused {
         Some(error) => error.into_response(),
         // The timeout covers only the response head, so it does not end streams.
@@ -122,18 +124,18 @@ pub(super) async fn guarded(
     if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
         response = ApiError::TooLarge { max: super::BODY_BYTES_MAX }.into_response();
     }
-    let away = response.extensions_mut().remove::<TurnedAway>();
-    if let (Some(TurnedAway(why)), Some(identity)) = (away, identity) {
+    let denial = response.extensions_mut().remove::<AccessDenied>();
+    if let (Some(AccessDenied(why)), Some(identity)) = (denial, identity) {
         // A certificate without a valid identity has no actor to audit.
         if let Ok(caller) = Caller::new(Arc::clone(identity), None) {
-            let actor = web.api.named_in_log(&caller);
-            web.api.record_denial(actor, about(asked.path()), &why);
+            let actor = web.api.log_actor(&caller);
+            web.api.record_denial(actor, audit_subject(uri.path()), &why);
         }
     }
-    if let Some(points_to) = response.extensions_mut().remove::<PointsTo>() {
-        let same = || asked.path_and_query().map(ToString::to_string).unwrap_or_default();
-        let path = points_to.path.unwrap_or_else(same);
-        let target = format!("https://{}{path}", points_to.authority);
+    if let Some(redirect) = response.extensions_mut().remove::<RedirectTarget>() {
+        let same = || uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+        let path = redirect.path.unwrap_or_else(same);
+        let target = format!("https://{}{path}", redirect.authority);
         if let Ok(location) = HeaderValue::from_str(&target) {
             response.headers_mut().insert(header::LOCATION, location);
         }
@@ -144,12 +146,12 @@ pub(super) async fn guarded(
         400..=499 => "4xx",
         _ => "5xx",
     };
-    web.api.parts().metrics.api_answers_total.inc([class]);
+    web.api.deps().metrics.api_answers_total.inc([class]);
     response
 }
 
 /// Returns the audit subject for a path: the promotion or rule change id in it, or else the path itself.
-fn about(path: &str) -> &str {
+fn audit_subject(path: &str) -> &str {
     let id = ["/v1/promotions/", "/v1/rules/"].iter().find_map(|of| path.strip_prefix(of));
     id.and_then(|rest| rest.split('/').next()).filter(|id| !id.is_empty()).unwrap_or(path)
 }

@@ -1,12 +1,12 @@
 //! HTTP handlers for the audit log.
 
 use super::HttpState;
-use super::extract::{Number, PathParam, QueryParams, Read, time};
+use super::extract::{Number, PathParam, QueryParams, Read, parse_optional_time};
 use super::json::Json;
 use crate::api::AuditQuery;
 use crate::problem::ApiError;
 use axum::extract::State;
-use cryptorun_core::model::audit::{Filter, Proof, Signed};
+use cryptorun_core::model::audit::{AuditFilter, Proof, Signed};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use serde::Deserialize;
 
@@ -25,18 +25,18 @@ pub(super) struct PageQuery {
 }
 
 impl PageQuery {
-    fn filter(&mut self) -> Result<Filter, String> {
-        Ok(Filter {
+    fn filter(&mut self) -> Result<AuditFilter, String> {
+        Ok(AuditFilter {
             by: self.by.take().map(|by| by.parse()).transpose()?,
             about: self.about.take(),
-            search: self.search.take().map(bounded).transpose()?,
-            since: time(self.since.as_deref())?,
-            until: time(self.until.as_deref())?,
+            search: self.search.take().map(check_search_length).transpose()?,
+            since: parse_optional_time(self.since.as_deref())?,
+            until: parse_optional_time(self.until.as_deref())?,
         })
     }
 }
 
-fn bounded(search: String) -> Result<String, String> {
+fn check_search_length(search: String) -> Result<String, String> {
     match search.len() <= SEARCH_BYTES_MAX {
         true => Ok(search),
         false => Err(format!("a search may have at most {SEARCH_BYTES_MAX} bytes")),
@@ -45,11 +45,11 @@ fn bounded(search: String) -> Result<String, String> {
 
 pub(super) async fn page(
     State(web): State<HttpState>,
-    QueryParams(mut asked): QueryParams<PageQuery>,
+    QueryParams(mut params): QueryParams<PageQuery>,
     Read(read): Read,
 ) -> Result<Json<AuditPage>, ApiError> {
-    let filter = asked.filter().map_err(ApiError::bad)?;
-    let which = AuditQuery { from: asked.from, limit: asked.limit, filter };
+    let filter = params.filter().map_err(ApiError::bad_request)?;
+    let which = AuditQuery { from: params.from, limit: params.limit, filter };
     web.api.audit(which, read).await.map(Json)
 }
 

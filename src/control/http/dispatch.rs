@@ -4,8 +4,8 @@
 //! Invariant: both paths apply the same checks in the same order (rate, timeout, identity, role, path, query, body),
 //! and produce the same responses and metrics. An unusually written URL goes through the router.
 
-use super::answer::guarded;
-use super::extract::{QueryParams, Read, parsed, read_body};
+use super::answer::with_request_limits;
+use super::extract::{QueryParams, Read, parse_body, read_body};
 use super::reads::one_scope;
 use super::sessions::RenewQuery;
 use super::{HttpState, route};
@@ -68,7 +68,7 @@ impl Dispatcher {
             answer.unwrap_or_else(ApiError::into_response)
         };
         // Pin the future in place. Passing it by value would store it twice in this function's future.
-        guarded(&self.web, &head.uri, Some(&identity), pin!(answer)).await
+        with_request_limits(&self.web, &head.uri, Some(&identity), pin!(answer)).await
     }
 
     async fn handle_fast(
@@ -101,9 +101,9 @@ impl Dispatcher {
         body: RequestBody,
     ) -> Result<Response, ApiError> {
         let body = read_body(body).await?;
-        let session: SessionKey = session.parse().map_err(ApiError::bad)?;
+        let session: SessionKey = session.parse().map_err(ApiError::bad_request)?;
         let QueryParams(known) = QueryParams::<RenewQuery>::of(uri)?;
-        let request = parsed(&body)?;
+        let request = parse_body(&body)?;
         let answer = self.web.api.renew(caller, session, request, known.known()).await?;
         let json = serde_json::to_vec(&answer);
         let json = json.map_err(|error| ApiError::Internal { why: error.to_string() })?;
@@ -112,7 +112,7 @@ impl Dispatcher {
 }
 
 impl Handler<Peer> for Dispatcher {
-    fn answer(
+    fn handle(
         self,
         request: Request<RequestBody>,
         from: Peer,
@@ -121,7 +121,7 @@ impl Handler<Peer> for Dispatcher {
         async move {
             match fast {
                 true => self.fast(request, from).await,
-                false => self.router.answer(request, from).await,
+                false => self.router.handle(request, from).await,
             }
         }
     }
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_otherwise_goes_through_the_router() {
+    fn unusual_paths_go_through_the_router() {
         let renew = FastRoute::Renew { session: "w.00" };
         assert_eq!(FastRoute::of(&Method::POST, "/v1/sessions/w.00/renew"), Some(renew));
         let scope = FastRoute::Scope { tier: "warm", group: "global" };

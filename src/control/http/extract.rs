@@ -51,7 +51,7 @@ impl FromRequestParts<HttpState> for IdempotencyKey {
         let Some(value) = parts.headers.get("idempotency-key") else { return Ok(Self(None)) };
         let text = value.to_str();
         text.map(|text| Self(Some(text.to_owned())))
-            .map_err(|_| ApiError::bad("Idempotency-Key is not printable text"))
+            .map_err(|_| ApiError::bad_request("Idempotency-Key is not printable text"))
     }
 }
 
@@ -97,9 +97,10 @@ impl<T: DeserializeOwned> QueryParams<T> {
     pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
         match Query::<T>::try_from_uri(uri) {
             Ok(Query(value)) => Ok(Self(value)),
-            Err(error) => {
-                Err(ApiError::bad(format!("the query cannot be read: {}", error.body_text())))
-            }
+            Err(error) => Err(ApiError::bad_request(format!(
+                "the query cannot be read: {}",
+                error.body_text()
+            ))),
         }
     }
 }
@@ -116,8 +117,8 @@ where
     async fn from_request_parts(parts: &mut Parts, web: &HttpState) -> Result<Self, ApiError> {
         let Path(text) = Path::<String>::from_request_parts(parts, web)
             .await
-            .map_err(|error| ApiError::bad(error.body_text()))?;
-        text.parse().map(Self).map_err(ApiError::bad)
+            .map_err(|error| ApiError::bad_request(error.body_text()))?;
+        text.parse().map(Self).map_err(ApiError::bad_request)
     }
 }
 
@@ -141,10 +142,10 @@ impl<T: DeserializeOwned> FromRequest<HttpState> for Body<T> {
         let bytes = Bytes::from_request(request, web).await.map_err(|error| {
             match error.status().as_u16() {
                 413 => ApiError::TooLarge { max: BODY_BYTES_MAX },
-                _ => ApiError::bad("the request body is incomplete"),
+                _ => ApiError::bad_request("the request body is incomplete"),
             }
         })?;
-        parsed(&bytes).map(Self)
+        parse_body(&bytes).map(Self)
     }
 }
 
@@ -159,19 +160,19 @@ where
         Err(error) if error.is::<LengthLimitError>() => {
             Err(ApiError::TooLarge { max: BODY_BYTES_MAX })
         }
-        Err(_) => Err(ApiError::bad("the request body is incomplete")),
+        Err(_) => Err(ApiError::bad_request("the request body is incomplete")),
     }
 }
 
 /// Deserializes a JSON request body.
-pub(super) fn parsed<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+pub(super) fn parse_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     // A request without arguments may omit the body.
     let bytes = if bytes.is_empty() { b"{}" } else { bytes };
     serde_json::from_slice(bytes)
-        .map_err(|error| ApiError::bad(format!("invalid request body: {error}")))
+        .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))
 }
 
 /// Parses an optional timestamp from a query parameter.
-pub(super) fn time(text: Option<&str>) -> Result<Option<WallTime>, String> {
+pub(super) fn parse_optional_time(text: Option<&str>) -> Result<Option<WallTime>, String> {
     text.map(WallTime::parse).transpose()
 }

@@ -1,7 +1,7 @@
 //! HTTP handlers for simulations, incident exports and the refusal ledger.
 
 use super::HttpState;
-use super::extract::{Authorized, Body, QueryParams, time};
+use super::extract::{Authorized, Body, QueryParams, parse_optional_time};
 use super::json::Json;
 use super::reads::global;
 use crate::problem::ApiError;
@@ -29,10 +29,10 @@ pub(super) struct IncidentQuery {
 
 pub(super) async fn incident(
     State(web): State<HttpState>,
-    QueryParams(asked): QueryParams<IncidentQuery>,
+    QueryParams(params): QueryParams<IncidentQuery>,
 ) -> Answer<Incident> {
-    let at = |text: &str| WallTime::parse(text).map_err(ApiError::bad);
-    let window = (at(&asked.since)?, at(&asked.until)?);
+    let at = |text: &str| WallTime::parse(text).map_err(ApiError::bad_request);
+    let window = (at(&params.since)?, at(&params.until)?);
     web.api.incident(window).await.map(Json)
 }
 
@@ -47,10 +47,10 @@ pub(super) struct RefusalsQuery {
 
 pub(super) async fn refusals(
     State(web): State<HttpState>,
-    QueryParams(asked): QueryParams<RefusalsQuery>,
+    QueryParams(params): QueryParams<RefusalsQuery>,
 ) -> Answer<Refusals> {
-    let since = time(asked.since.as_deref()).map_err(ApiError::bad)?;
-    let until = time(asked.until.as_deref()).map_err(ApiError::bad)?;
-    let scope = (asked.tier, asked.group.as_str());
+    let since = parse_optional_time(params.since.as_deref()).map_err(ApiError::bad_request)?;
+    let until = parse_optional_time(params.until.as_deref()).map_err(ApiError::bad_request)?;
+    let scope = (params.tier, params.group.as_str());
     web.api.refusals(scope, (since, until)).await.map(Json)
 }

@@ -8,10 +8,10 @@
 
 use super::HttpState;
 use super::extract::QueryParams;
-use super::sessions::SSE_ALIVE;
+use super::sessions::SSE_KEEP_ALIVE_INTERVAL;
 use crate::api::Api;
 use crate::problem::ApiError;
-use crate::watch::{LeaseWatch, Start};
+use crate::watch::{LeaseWatch, WatchStart};
 use axum::http::{StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -41,18 +41,18 @@ type Queued = (&'static str, u64, Vec<LeaseState>);
 
 pub(super) async fn watch(
     axum::extract::State(web): axum::extract::State<HttpState>,
-    QueryParams(asked): QueryParams<WatchQuery>,
+    QueryParams(params): QueryParams<WatchQuery>,
 ) -> Result<Response, ApiError> {
     let api = web.api.clone();
-    let opened = api.parts().platform.clock.boot();
+    let opened = api.deps().platform.clock.boot();
     if api.partition().partition_mode {
         return Err(ApiError::NotReady { why: "this node has no quorum".to_owned() });
     }
     refresh_clock(&api).await;
-    let (first, from) = match api.parts().leases.start(asked.watch_from) {
-        Start::Gone(index, state) => return gone(&data(&api, opened, index, state)),
-        Start::Fresh(index, state) => (Some(("state", index, state)), index),
-        Start::Changes(_) => (None, asked.watch_from.unwrap_or(0)),
+    let (first, from) = match api.deps().leases.start(params.watch_from) {
+        WatchStart::Gone(index, state) => return gone(&data(&api, opened, index, state)),
+        WatchStart::Fresh(index, state) => (Some(("state", index, state)), index),
+        WatchStart::Changes(_) => (None, params.watch_from.unwrap_or(0)),
     };
     let (tx, rx) = mpsc::channel(READER_BOUND);
     let task = async move {
@@ -62,7 +62,7 @@ pub(super) async fn watch(
             () = keep_clock_fresh(&api) => {}
         }
     };
-    web.api.parts().platform.spawn.spawn("lease watcher", Box::pin(task));
+    web.api.deps().platform.spawn.spawn("lease watcher", Box::pin(task));
     let api = web.api.clone();
     let events = futures_util::stream::iter(first)
         .chain(ReceiverStream::new(rx))
@@ -73,13 +73,15 @@ pub(super) async fn watch(
             )
         })
         .take_until(web.stop.clone().cancelled_owned());
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(SSE_ALIVE)).into_response())
+    Ok(Sse::new(events)
+        .keep_alive(KeepAlive::new().interval(SSE_KEEP_ALIVE_INTERVAL))
+        .into_response())
 }
 
 /// Sends the changes after `from` until the reader is gone.
 async fn follow(api: &Api, mut from: u64, tx: &mpsc::Sender<Queued>) {
-    let leases = &api.parts().leases;
-    let mut seen = leases.seen();
+    let leases = &api.deps().leases;
+    let mut seen = leases.checked_index();
     let every = progress_interval(api);
     let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
     progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -100,7 +102,7 @@ async fn follow(api: &Api, mut from: u64, tx: &mpsc::Sender<Queued>) {
 /// Returns false when the reader is gone.
 async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Queued>) -> bool {
     match leases.start(Some(*from)) {
-        Start::Changes(changes) => {
+        WatchStart::Changes(changes) => {
             for (index, state) in changes {
                 *from = index;
                 if tx.send(("change", index, vec![state])).await.is_err() {
@@ -109,7 +111,7 @@ async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Que
             }
             true
         }
-        Start::Fresh(index, state) | Start::Gone(index, state) => {
+        WatchStart::Fresh(index, state) | WatchStart::Gone(index, state) => {
             *from = index;
             tx.send(("state", index, state)).await.is_ok()
         }
@@ -136,13 +138,13 @@ async fn keep_clock_fresh(api: &Api) {
 }
 
 async fn refresh_clock(api: &Api) {
-    let parts = api.parts();
+    let parts = api.deps();
     parts.leases.clock().refresh(api.log(), &*parts.platform.clock).await;
 }
 
 fn data(api: &Api, opened: BootTime, index: u64, leases: Vec<LeaseState>) -> LeaseEvent {
-    let now = api.parts().platform.clock.boot();
-    let valid = api.parts().leases.clock().valid_leases(api.log(), now);
+    let now = api.deps().platform.clock.boot();
+    let valid = api.deps().leases.clock().valid_leases(api.log(), now);
     LeaseEvent { index, leases, valid, elapsed_ms: Millis::from(now - opened).0 }
 }
 

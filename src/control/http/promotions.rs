@@ -62,9 +62,9 @@ pub(super) async fn approve(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(word): Body<ReasonRequest>,
+    Body(body): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
-    web.api.approve(&caller, key.as_deref(), id, word).await.map(Json)
+    web.api.approve(&caller, key.as_deref(), id, body).await.map(Json)
 }
 
 pub(super) async fn break_glass(
@@ -72,9 +72,9 @@ pub(super) async fn break_glass(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(word): Body<ReasonRequest>,
+    Body(body): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
-    web.api.break_glass(&caller, key.as_deref(), id, word).await.map(Json)
+    web.api.break_glass(&caller, key.as_deref(), id, body).await.map(Json)
 }
 
 pub(super) async fn review(
@@ -82,9 +82,9 @@ pub(super) async fn review(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(word): Body<ReasonRequest>,
+    Body(body): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
-    web.api.review(&caller, key.as_deref(), id, word).await.map(Json)
+    web.api.review(&caller, key.as_deref(), id, body).await.map(Json)
 }
 
 pub(super) async fn deny(
@@ -92,9 +92,9 @@ pub(super) async fn deny(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(word): Body<ReasonRequest>,
+    Body(body): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
-    web.api.deny(&caller, key.as_deref(), id, word).await.map(Json)
+    web.api.deny(&caller, key.as_deref(), id, body).await.map(Json)
 }
 
 pub(super) async fn cancel(

@@ -54,43 +54,43 @@ pub(super) async fn one_scope(
     group: &str,
     read: ReadQuery,
 ) -> Result<Response, ApiError> {
-    let tier: Tier = tier.parse().map_err(ApiError::bad)?;
-    let show = |sight, status: &dyn Fn() -> ScopeStatus| web.rendered.json(sight, status);
-    let json = web.api.scope_shown(caller, tier, group, read, show).await??;
+    let tier: Tier = tier.parse().map_err(ApiError::bad_request)?;
+    let show = |inputs, status: &dyn Fn() -> ScopeStatus| web.scope_cache.json(inputs, status);
+    let json = web.api.with_scope_status(caller, tier, group, read, show).await??;
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
 /// Caches scope statuses as JSON for the latest log index and millisecond. At tens of thousands of reads per second,
 /// many reads share both.
 #[derive(Default)]
-pub(crate) struct ScopeCache(Mutex<Moment>);
+pub(crate) struct ScopeCache(Mutex<CachedResponses>);
 
 /// The cached responses for one log index and wall time, by scope and user.
 #[derive(Default)]
-struct Moment {
+struct CachedResponses {
     at: (u64, WallTime),
     texts: BTreeMap<(ScopeId, Option<OperatorId>), Bytes>,
 }
 
-const RENDERED_MAX: usize = 256;
+const CACHED_RESPONSES_MAX: usize = 256;
 
 impl ScopeCache {
     fn json(
         &self,
-        sight: StatusInputs,
+        inputs: StatusInputs,
         status: &dyn Fn() -> ScopeStatus,
     ) -> Result<Bytes, ApiError> {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.at != sight.moment || kept.texts.len() >= RENDERED_MAX {
-            kept.at = sight.moment;
+        if kept.at != inputs.moment || kept.texts.len() >= CACHED_RESPONSES_MAX {
+            kept.at = inputs.moment;
             kept.texts.clear();
         }
-        if let Some(text) = kept.texts.get(&sight.of) {
+        if let Some(text) = kept.texts.get(&inputs.scope_and_user) {
             return Ok(text.clone());
         }
         let text = serde_json::to_vec(&status());
         let text = Bytes::from(text.map_err(|e| ApiError::Internal { why: e.to_string() })?);
-        kept.texts.insert(sight.of, text.clone());
+        kept.texts.insert(inputs.scope_and_user, text.clone());
         Ok(text)
     }
 }
@@ -126,11 +126,11 @@ pub(super) fn global() -> String {
 pub(super) async fn explain(
     State(web): State<HttpState>,
     Authorized(caller): Authorized,
-    QueryParams(asked): QueryParams<ExplainQuery>,
+    QueryParams(params): QueryParams<ExplainQuery>,
     Read(read): Read,
 ) -> Answer<Explanation> {
-    let scope = (asked.tier, asked.group.as_str());
-    web.api.explain(&caller, scope, &asked.target, read).await.map(Json)
+    let scope = (params.tier, params.group.as_str());
+    web.api.explain(&caller, scope, &params.target, read).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -142,14 +142,14 @@ pub(super) struct JournalQuery {
 /// Redirects to the worker that has the journal, or returns an error.
 pub(super) async fn journal(
     State(web): State<HttpState>,
-    QueryParams(asked): QueryParams<JournalQuery>,
+    QueryParams(params): QueryParams<JournalQuery>,
 ) -> ApiError {
-    let scope: ScopeId = match asked.scope.parse() {
+    let scope: ScopeId = match params.scope.parse() {
         Ok(scope) => scope,
-        Err(why) => return ApiError::bad(why),
+        Err(why) => return ApiError::bad_request(why),
     };
     let at = (scope.tier, scope.group.as_str());
-    match web.api.journal(at, asked.region.as_deref()).await {
+    match web.api.journal(at, params.region.as_deref()).await {
         Ok(never) => match never {},
         Err(error) => error,
     }

@@ -21,9 +21,9 @@ pub(super) async fn decide(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(Number(id)): PathParam<Number>,
-    Body(word): Body<ReasonRequest>,
+    Body(body): Body<ReasonRequest>,
 ) -> Result<Json<Accepted>, ApiError> {
-    web.api.decide_review(&caller, key.as_deref(), id, word).await.map(Json)
+    web.api.decide_review(&caller, key.as_deref(), id, body).await.map(Json)
 }
 
 pub(super) async fn claim(

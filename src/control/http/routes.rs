@@ -35,8 +35,8 @@ pub struct Route {
     /// Whether only the leader, which has the latest roles, serves the route. Other nodes redirect to it.
     pub at_leader: bool,
     /// The one-line summary in the OpenAPI document.
-    pub what: &'static str,
-    answer: fn() -> MethodRouter<HttpState>,
+    pub summary: &'static str,
+    handler: fn() -> MethodRouter<HttpState>,
 }
 
 const ANY_IDENTITY: Permission = Permission::Any;
@@ -49,7 +49,7 @@ const SESSION_OWNER: Permission = Permission::SessionOwner;
 const ADMIN: Permission = Permission::Role(Role::Admin);
 const BACKUP: Permission = Permission::Role(Role::Backup);
 
-const fn given(words: &[&str]) -> bool {
+const fn is_present(words: &[&str]) -> bool {
     !words.is_empty()
 }
 
@@ -63,10 +63,10 @@ macro_rules! routes {
             method: stringify!($method),
             path: $path,
             need: $need,
-            everywhere: given(&[$(stringify!($reach))?]),
-            at_leader: given(&[$(stringify!($leader))?]),
-            what: $what,
-            answer: || $method($handler),
+            everywhere: is_present(&[$(stringify!($reach))?]),
+            at_leader: is_present(&[$(stringify!($leader))?]),
+            summary: $what,
+            handler: || $method($handler),
         }),*];
     };
 }
@@ -221,7 +221,7 @@ pub(super) fn router(web: &HttpState) -> Router<HttpState> {
     ROUTES.iter().fold(Router::new(), |router, route| {
         let access_denials =
             middleware::from_fn_with_state((web.clone(), route), authorize_request);
-        router.route(route.path, (route.answer)().route_layer(access_denials))
+        router.route(route.path, (route.handler)().route_layer(access_denials))
     })
 }
 
@@ -242,19 +242,23 @@ impl HttpState {
     pub(super) fn admit(&self, peer: &Peer, route: &Route) -> Result<Caller, ApiError> {
         let caller = Caller::new(peer.id.clone(), peer.serial.clone())?;
         if route.at_leader {
-            self.api.leader_only()?;
+            self.api.require_leader()?;
         }
         check(&self.api, &caller, route.need)?;
         if let (Permission::Role(role), true) = (route.need, route.everywhere) {
-            self.api.read_machine(|machine, _| reaches_all(machine, &caller, role))?;
+            self.api.read_machine(|machine, _| require_role_everywhere(machine, &caller, role))?;
         }
         Ok(caller)
     }
 }
 
 /// Checks that the caller has `role` for every tier and region.
-pub(crate) fn reaches_all(machine: &Machine, caller: &Caller, role: Role) -> Result<(), ApiError> {
-    match caller.person(machine).is_some_and(|line| line.has_everywhere(role)) {
+pub(crate) fn require_role_everywhere(
+    machine: &Machine,
+    caller: &Caller,
+    role: Role,
+) -> Result<(), ApiError> {
+    match caller.person(machine).is_some_and(|line| line.has_global_role(role)) {
         true => Ok(()),
         false => Err(ApiError::not_allowed(&caller.actor, role)),
     }
@@ -264,7 +268,7 @@ pub(crate) fn reaches_all(machine: &Machine, caller: &Caller, role: Role) -> Res
 pub(crate) const fn route(method: &str, path: &str) -> &'static Route {
     let mut at = 0;
     while at < ROUTES.len() {
-        if same(ROUTES[at].method, method) && same(ROUTES[at].path, path) {
+        if const_str_eq(ROUTES[at].method, method) && const_str_eq(ROUTES[at].path, path) {
             return &ROUTES[at];
         }
         at += 1;
@@ -272,7 +276,7 @@ pub(crate) const fn route(method: &str, path: &str) -> &'static Route {
     panic!("no such route")
 }
 
-const fn same(a: &str, b: &str) -> bool {
+const fn const_str_eq(a: &str, b: &str) -> bool {
     let (a, b) = (a.as_bytes(), b.as_bytes());
     let mut at = 0;
     while at < a.len() && at < b.len() && a[at] == b[at] {

@@ -58,9 +58,9 @@ pub(super) async fn approve(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<RuleId>,
-    Body(word): Body<ReasonRequest>,
+    Body(body): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
-    web.api.approve_rule(&caller, key.as_deref(), id, word).await.map(Json)
+    web.api.approve_rule(&caller, key.as_deref(), id, body).await.map(Json)
 }
 
 pub(super) async fn deny(
@@ -68,9 +68,9 @@ pub(super) async fn deny(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<RuleId>,
-    Body(word): Body<ReasonRequest>,
+    Body(body): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
-    web.api.deny_rule(&caller, key.as_deref(), id, word).await.map(Json)
+    web.api.deny_rule(&caller, key.as_deref(), id, body).await.map(Json)
 }
 
 pub(super) async fn cancel(

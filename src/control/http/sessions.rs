@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Stops proxies and clients from treating an idle stream as dead.
-pub(super) const SSE_ALIVE: Duration = Duration::from_secs(5);
+pub(super) const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 type Answer<T> = Result<Json<T>, ApiError>;
 
@@ -45,10 +45,10 @@ pub(super) async fn renew(
     State(web): State<HttpState>,
     Authorized(caller): Authorized,
     PathParam(session): PathParam<SessionKey>,
-    QueryParams(asked): QueryParams<RenewQuery>,
+    QueryParams(params): QueryParams<RenewQuery>,
     Body(body): Body<RenewRequest>,
 ) -> Answer<RenewAnswer> {
-    web.api.renew(&caller, session, body, asked.known()).await.map(Json)
+    web.api.renew(&caller, session, body, params.known()).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -61,7 +61,7 @@ pub(super) struct RenewQuery {
 
 impl RenewQuery {
     pub(super) fn known(&self) -> KnownVersions {
-        KnownVersions { directed: self.directed, people: self.people }
+        KnownVersions { directives_index: self.directed, users_version: self.people }
     }
 }
 
@@ -121,5 +121,5 @@ pub(super) async fn directives(
         .filter_map(|set| async move { Event::default().event("directives").json_data(set).ok() })
         .map(Ok)
         .take_until(web.stop.clone().cancelled_owned());
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(SSE_ALIVE)))
+    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(SSE_KEEP_ALIVE_INTERVAL)))
 }

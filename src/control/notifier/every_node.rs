@@ -2,9 +2,9 @@
 //! host may have its own load balancer.
 
 use crate::api::Api;
-use crate::drivers::{CALL_MAX, DeliveryError};
+use crate::drivers::{DELIVERY_TIMEOUT, DeliveryError};
 use crate::log::MemberView;
-use crate::peer_rpc::{self, Forwarded, Reply};
+use crate::peer_rpc::{self, PeerReply, PeerRequest};
 use cryptorun_core::model::notify::{Event, Way};
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::region::RegionName;
@@ -12,7 +12,7 @@ use cryptorun_core::wire::NoticeSent;
 use futures_util::future::join_all;
 use std::time::Duration;
 
-const DELIVERY_TTL: Duration = CALL_MAX.saturating_add(Duration::from_secs(1));
+const REMOTE_DELIVERY_TIMEOUT: Duration = DELIVERY_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// The result of a delivery on one node.
 pub(crate) enum NodeResult {
@@ -47,7 +47,7 @@ pub(crate) async fn deliver_here(
 ) -> Result<(), DeliveryError> {
     let driver = api.read_machine(|machine, _| machine.cluster()?.config.driver(driver).cloned());
     let driver = driver.ok_or_else(|| "the driver is not configured any more".to_owned())?;
-    api.parts().notification_sender.send(&driver, notice).await
+    api.deps().notification_sender.send(&driver, notice).await
 }
 
 /// Delivers a notice from all members at once. Only the leader may ask the others.
@@ -56,14 +56,16 @@ pub(crate) async fn deliver_everywhere(
     driver: &Name,
     notice: &NoticeSent,
 ) -> Vec<(RegionName, NodeResult)> {
-    let request = Forwarded::Deliver { driver: driver.clone(), notice: Box::new(notice.clone()) };
+    let request = PeerRequest::Deliver { driver: driver.clone(), notice: Box::new(notice.clone()) };
     let ask = async |member: MemberView| {
         let reply = match member.answered {
-            Some(_) => peer_rpc::ask(api.log(), member.node, &request, DELIVERY_TTL).await.ok(),
+            Some(_) => {
+                peer_rpc::ask(api.log(), member.node, &request, REMOTE_DELIVERY_TIMEOUT).await.ok()
+            }
             None => None,
         };
         let result = match reply {
-            Some(Reply::Delivered { failed }) => {
+            Some(PeerReply::Delivered { failed }) => {
                 failed.map_or(NodeResult::Delivered, NodeResult::Failed)
             }
             _ => NodeResult::Unavailable,
@@ -74,7 +76,7 @@ pub(crate) async fn deliver_everywhere(
     let (own, others) = tokio::join!(deliver_here(api, driver, notice), join_all(others.map(ask)));
     let own =
         own.map_or_else(|why| NodeResult::Failed(why.to_string()), |()| NodeResult::Delivered);
-    [(api.parts().region.clone(), own)].into_iter().chain(others).collect()
+    [(api.deps().region.clone(), own)].into_iter().chain(others).collect()
 }
 
 /// Describes the failures, naming the regions unless all have the same. `unavailable` is the cause for a node that

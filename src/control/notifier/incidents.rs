@@ -2,7 +2,7 @@
 
 use crate::api::Api;
 use crate::log::Proposal;
-use cryptorun_core::controller::incident::to_open;
+use cryptorun_core::controller::incident::open_incident_commands;
 use cryptorun_core::controller::incident::{LocalView, incidents};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::diagnose::diagnose;
@@ -21,7 +21,7 @@ const ENDS_AFTER: Duration = Duration::from_secs(10);
 
 /// Returns whether every incident that pages has its record.
 pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
-    to_open(machine, &incidents(machine, &diagnose(machine), local)).is_empty()
+    open_incident_commands(machine, &incidents(machine, &diagnose(machine), local)).is_empty()
 }
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(super) struct IncidentTracker {
 impl IncidentTracker {
     /// Brings the records up to date. A failed proposal is repeated by the next call.
     pub async fn update(&mut self, api: &Api) {
-        let (local, now) = (api.local_view(), api.parts().platform.clock.boot());
+        let (local, now) = (api.local_view(), api.deps().platform.clock.boot());
         let (mut commands, gone) = api.read_machine(|machine, _| {
             let found = incidents(machine, &diagnose(machine), &local);
             let pages = |subject: &Name| {
@@ -44,7 +44,7 @@ impl IncidentTracker {
             let open = machine.incidents().iter().filter(|(_, record)| record.ended.is_none());
             let gone: Vec<Name> =
                 open.map(|(subject, _)| subject.clone()).filter(|it| !pages(it)).collect();
-            (to_open(machine, &found), gone)
+            (open_incident_commands(machine, &found), gone)
         });
         self.gone_since.retain(|subject, _| gone.contains(subject));
         for subject in gone {

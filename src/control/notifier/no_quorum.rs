@@ -51,7 +51,7 @@ fn confirmed_loss(api: &Api) -> Option<IncidentRecord> {
     api.read_machine(|machine, _| {
         let is_due = machine.has_cluster_version(INCIDENTS_SINCE)
             && lasting > machine.limits().detection.max(PAGE_AFTER_MIN)
-            && machine.quiet(&local.region).is_none();
+            && machine.silencing_drain(&local.region).is_none();
         let found =
             is_due.then(|| incidents(machine, &diagnoses(machine, Some(lasting)), &local))?;
         let opening = OpenIncident::of(found.first()?);
@@ -61,7 +61,7 @@ fn confirmed_loss(api: &Api) -> Option<IncidentRecord> {
 
 /// Follows the escalation ladder until the quorum is back. Returns the drivers that delivered the page.
 async fn page_until_back(api: &Api, record: &IncidentRecord) -> BTreeSet<Name> {
-    let (notice, clock) = (page(&record.opening, record.opened), &api.parts().platform.clock);
+    let (notice, clock) = (page(&record.opening, record.opened), &api.deps().platform.clock);
     let (begun, mut paged) = (clock.boot(), BTreeSet::new());
     let mut next_round = begun;
     while api.log().quorum_lost_for().is_some() {
@@ -75,7 +75,7 @@ async fn page_until_back(api: &Api, record: &IncidentRecord) -> BTreeSet<Name> {
                     break;
                 }
                 for name in &level.ring {
-                    let forgets = notify.drivers.get(name).is_some_and(|it| it.way.forgets());
+                    let forgets = notify.drivers.get(name).is_some_and(|it| it.way.needs_resend());
                     if (forgets || !paged.contains(name)) && send(api, name, &notice).await {
                         paged.insert(name.clone());
                     }
@@ -93,7 +93,7 @@ async fn send(api: &Api, name: &Name, notice: &Notice) -> bool {
         Some((cluster.config.driver(name)?.clone(), NoticeSent::of(notice, cluster)))
     });
     let Some((driver, notice)) = found else { return false };
-    let sent = api.parts().notification_sender.send(&driver, &notice).await;
+    let sent = api.deps().notification_sender.send(&driver, &notice).await;
     sent.inspect_err(|why| tracing::warn!(driver = %name, %why, "notification failed")).is_ok()
 }
 

@@ -10,7 +10,7 @@ use crate::log::read_machine;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::notify::firing::firing;
 use cryptorun_core::machine::traffic;
-use cryptorun_core::model::notify::{Call, Driver, NoticeKey};
+use cryptorun_core::model::notify::{Driver, NoticeKey, PendingDelivery};
 use cryptorun_core::types::name::Name;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::clock::BootTime;
@@ -23,45 +23,45 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Matches the interval at which Prometheus repeats an alert.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 /// Matches how long Prometheus repeats a resolved alert, so that a restarting receiver still gets it.
-const ENDS_TOLD_FOR: Duration = Duration::from_secs(15 * 60);
+const RESOLVED_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// The alerts that are being repeated to one driver.
 #[derive(Default)]
-struct Told {
+struct DriverAlerts {
     firing: BTreeMap<NoticeKey, NoticeSent>,
-    over: BTreeMap<NoticeKey, (NoticeSent, BootTime)>,
+    resolved: BTreeMap<NoticeKey, (NoticeSent, BootTime)>,
     repeat_at: BootTime,
 }
 
-impl Told {
+impl DriverAlerts {
     /// Replaces the active alerts. Returns whether any alert started or ended.
-    fn renew(&mut self, firing: BTreeMap<NoticeKey, NoticeSent>, now: BootTime) -> bool {
-        let news = !self.firing.keys().eq(firing.keys());
+    fn update(&mut self, firing: BTreeMap<NoticeKey, NoticeSent>, now: BootTime) -> bool {
+        let changed = !self.firing.keys().eq(firing.keys());
         for (key, notice) in std::mem::replace(&mut self.firing, firing) {
             if !self.firing.contains_key(&key) {
-                self.over.insert(key, (notice, now));
+                self.resolved.insert(key, (notice, now));
             }
         }
-        self.over.retain(|key, (_, since)| {
-            now - *since < ENDS_TOLD_FOR && !self.firing.contains_key(key)
+        self.resolved.retain(|key, (_, since)| {
+            now - *since < RESOLVED_RETENTION && !self.firing.contains_key(key)
         });
-        news
+        changed
     }
 }
 
 /// Sends reminders forever. Run it only while this node is the leader.
 pub(super) async fn remind(api: &Api) {
-    tokio::join!(what_stands(api), who_leads(api));
+    tokio::join!(repeat_alerts(api), repeat_traffic_notices(api));
 }
 
 /// The driver and subject of each failing reminder, so that a failure is logged only once.
 #[derive(Default)]
-struct Failing(BTreeSet<(Name, Name)>);
+struct FailingReminders(BTreeSet<(Name, Name)>);
 
-impl Failing {
-    fn heard(&mut self, driver: &Name, about: &Name, taken: Result<(), DeliveryError>) {
+impl FailingReminders {
+    fn record_result(&mut self, driver: &Name, about: &Name, outcome: Result<(), DeliveryError>) {
         let key = (driver.clone(), about.clone());
-        match taken {
+        match outcome {
             Err(why) => {
                 if self.0.insert(key) {
                     tracing::warn!(%driver, %about, %why, "reminder failed");
@@ -78,56 +78,60 @@ impl Failing {
 
 /// Repeats each scope's holder to the traffic drivers. This is a no-op unless a load balancer was reloaded and lost its
 /// routing.
-async fn who_leads(api: &Api) {
-    let mut failing = Failing::default();
+async fn repeat_traffic_notices(api: &Api) {
+    let mut failing = FailingReminders::default();
     loop {
         tokio::time::sleep(REPEAT_EVERY).await;
         let due = read_machine(api.log(), |machine, _| {
             let Some(cluster) = machine.cluster() else { return Vec::new() };
-            let with_body = |call: Call| (NoticeSent::of(&call.notice, cluster), call);
-            traffic::followed(machine).into_iter().map(with_body).collect::<Vec<_>>()
+            let with_body = |call: PendingDelivery| (NoticeSent::of(&call.notice, cluster), call);
+            traffic::completed_redirects(machine).into_iter().map(with_body).collect::<Vec<_>>()
         });
-        let told = due.into_iter().map(async |(sent, call)| {
+        let reminders = due.into_iter().map(async |(sent, call)| {
             let result = super::every_node::deliver(api, &call.driver, &sent).await;
             (call, result)
         });
-        for (call, taken) in join_all(told).await {
-            failing.heard(&call.driver, &call.notice.key.subject, taken);
+        for (call, outcome) in join_all(reminders).await {
+            failing.record_result(&call.driver, &call.notice.key.subject, outcome);
         }
     }
 }
 
-async fn what_stands(api: &Api) {
-    let mut told: BTreeMap<Name, Told> = BTreeMap::new();
-    let mut failing = Failing::default();
+async fn repeat_alerts(api: &Api) {
+    let mut reminders: BTreeMap<Name, DriverAlerts> = BTreeMap::new();
+    let mut failing = FailingReminders::default();
     let alerts = Name::new("alerts");
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let drivers = read_machine(api.log(), |machine, _| forgetful(machine));
-        told.retain(|name, _| drivers.contains_key(name));
+        let drivers = read_machine(api.log(), |machine, _| drivers_needing_reminders(machine));
+        reminders.retain(|name, _| drivers.contains_key(name));
         for (name, (driver, firing)) in drivers {
-            let now = api.parts().platform.clock.boot();
-            let told = told.entry(name.clone()).or_default();
-            let news = told.renew(firing, now);
-            if !news && now < told.repeat_at {
+            let now = api.deps().platform.clock.boot();
+            let reminders = reminders.entry(name.clone()).or_default();
+            let changed = reminders.update(firing, now);
+            if !changed && now < reminders.repeat_at {
                 continue;
             }
-            told.repeat_at = now + REPEAT_EVERY;
-            let firing: Vec<NoticeSent> = told.firing.values().cloned().collect();
-            let over: Vec<NoticeSent> = told.over.values().map(|(it, _)| it.clone()).collect();
+            reminders.repeat_at = now + REPEAT_EVERY;
+            let firing: Vec<NoticeSent> = reminders.firing.values().cloned().collect();
+            let over: Vec<NoticeSent> =
+                reminders.resolved.values().map(|(it, _)| it.clone()).collect();
             if firing.is_empty() && over.is_empty() {
                 continue;
             }
-            let taken = api.parts().notification_sender.remind(&driver, &firing, &over).await;
-            failing.heard(&name, &alerts, taken);
+            let outcome = api.deps().notification_sender.remind(&driver, &firing, &over).await;
+            failing.record_result(&name, &alerts, outcome);
         }
     }
 }
 
 /// Returns the drivers that need reminders, each with its active alerts.
-fn forgetful(machine: &Machine) -> BTreeMap<Name, (Driver, BTreeMap<NoticeKey, NoticeSent>)> {
+fn drivers_needing_reminders(
+    machine: &Machine,
+) -> BTreeMap<Name, (Driver, BTreeMap<NoticeKey, NoticeSent>)> {
     let Some(cluster) = machine.cluster() else { return BTreeMap::new() };
-    let forget = cluster.config.notify.drivers.iter().filter(|(_, driver)| driver.way.forgets());
+    let forget =
+        cluster.config.notify.drivers.iter().filter(|(_, driver)| driver.way.needs_resend());
     let mut found: BTreeMap<_, _> =
         forget.map(|(name, driver)| (name.clone(), (driver.clone(), BTreeMap::new()))).collect();
     if found.is_empty() {
@@ -149,21 +153,21 @@ mod tests {
     use cryptorun_core::types::time::{LogTime, Stamp, WallTime};
 
     #[test]
-    fn an_end_is_told_for_a_quarter_of_an_hour_unless_it_began_again() {
+    fn resolved_alert_repeats_for_fifteen_minutes_unless_it_refires() {
         let at = |second| BootTime::default() + Duration::from_secs(second);
         let notice = Notice::test(Stamp { log: LogTime(7), wall: WallTime(7) }, "ana");
         let sent = crate::drivers::tests::notice("test");
         let firing = BTreeMap::from([(notice.key, sent)]);
-        let mut told = Told::default();
-        assert!(told.renew(firing.clone(), at(0)), "it began");
-        assert!(!told.renew(firing.clone(), at(5)));
-        assert!(told.renew(BTreeMap::new(), at(10)), "it ended");
-        assert!(!told.renew(BTreeMap::new(), at(909)));
-        assert_eq!(told.over.len(), 1);
-        told.renew(BTreeMap::new(), at(910));
-        assert_eq!(told.over.len(), 0);
-        told.renew(firing.clone(), at(920));
-        told.renew(BTreeMap::new(), at(930));
-        assert!(told.renew(firing, at(940)) && told.over.is_empty());
+        let mut reminders = DriverAlerts::default();
+        assert!(reminders.update(firing.clone(), at(0)), "it began");
+        assert!(!reminders.update(firing.clone(), at(5)));
+        assert!(reminders.update(BTreeMap::new(), at(10)), "it ended");
+        assert!(!reminders.update(BTreeMap::new(), at(909)));
+        assert_eq!(reminders.resolved.len(), 1);
+        reminders.update(BTreeMap::new(), at(910));
+        assert_eq!(reminders.resolved.len(), 0);
+        reminders.update(firing.clone(), at(920));
+        reminders.update(BTreeMap::new(), at(930));
+        assert!(reminders.update(firing, at(940)) && reminders.resolved.is_empty());
     }
 }

@@ -1,51 +1,56 @@
 //! Sends requests to other nodes.
 
-use super::messages::{Forwarded, Propose, Reply, decode, encode};
-use crate::log::{CallError, Committed, Log, Proposal};
+use super::messages::{PeerReply, PeerRequest, Propose, decode, encode};
+use crate::log::{CallError, Committed, Proposal, ReplicatedLog};
 use crate::problem::ApiError;
 use bytes::Bytes;
 use std::time::Duration;
 
 /// Covers forwarding a proposal to the leader, its commit and the response.
-pub const PROPOSE_TTL: Duration = Duration::from_secs(5);
+pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Forwards a proposal to the leader. The error tells whether the proposal may still have taken effect.
 pub async fn propose(
-    log: &dyn Log,
+    log: &dyn ReplicatedLog,
     leader: u64,
     proposal: Proposal,
-    as_the_log: bool,
+    use_log_encoding: bool,
 ) -> Result<Committed, ApiError> {
     let propose = Propose::from(proposal);
-    let body = match as_the_log {
+    let body = match use_log_encoding {
         true => propose.encode()?,
-        false => encode(&Forwarded::Propose(Box::new(propose)))?,
+        false => encode(&PeerRequest::Propose(Box::new(propose)))?,
     };
-    send(log, leader, body, PROPOSE_TTL).await?.committed()
+    send(log, leader, body, PROPOSE_TIMEOUT).await?.committed()
 }
 
 /// Sends a request to another node. The error tells whether the node may still have handled it.
 pub async fn ask(
-    log: &dyn Log,
+    log: &dyn ReplicatedLog,
     to: u64,
-    message: &Forwarded,
+    message: &PeerRequest,
     ttl: Duration,
-) -> Result<Reply, ApiError> {
+) -> Result<PeerReply, ApiError> {
     send(log, to, encode(message)?, ttl).await
 }
 
 /// Like [`ask`], for a caller that must distinguish a rejection from an unreachable node.
 pub(crate) async fn call(
-    log: &dyn Log,
+    log: &dyn ReplicatedLog,
     to: u64,
-    message: &Forwarded,
+    message: &PeerRequest,
     ttl: Duration,
-) -> Result<Reply, CallError> {
+) -> Result<PeerReply, CallError> {
     let body = encode(message).map_err(|_| CallError::Unreachable)?;
     decode(&log.forward(to, body, ttl).await?).map_err(|_| CallError::TimedOut)
 }
 
-async fn send(log: &dyn Log, to: u64, body: Bytes, ttl: Duration) -> Result<Reply, ApiError> {
+async fn send(
+    log: &dyn ReplicatedLog,
+    to: u64,
+    body: Bytes,
+    ttl: Duration,
+) -> Result<PeerReply, ApiError> {
     match log.forward(to, body, ttl).await {
         Ok(reply) => decode(&reply).map_err(|_| ApiError::OutcomeUnknown),
         Err(CallError::Unreachable) => Err(ApiError::NoLeader),

@@ -7,7 +7,7 @@ use crate::history::OwnReport;
 use crate::log::{Committed, MemberView, Proposal, ProposeError};
 use crate::problem::ApiError;
 use bytes::Bytes;
-use cryptorun_core::model::command::{Answer, Command, codec};
+use cryptorun_core::model::command::{Command, CommandResult, codec};
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::users::Actor;
@@ -28,7 +28,7 @@ const PROPOSAL_VERSION: u8 = 2;
 /// A message to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Forwarded {
+pub enum PeerRequest {
     /// Proposes a command to the leader.
     Propose(Box<Propose>),
     /// Probes the node and reads its clock.
@@ -65,13 +65,13 @@ pub struct Propose {
 /// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Reply {
+pub enum PeerReply {
     /// The proposal was committed.
     Committed {
         index: u64,
         stamp: Stamp,
         /// The result of applying the command.
-        answer: Answer,
+        answer: CommandResult,
     },
     /// The proposal failed, or its outcome is unknown.
     Failed(ForwardError),
@@ -175,19 +175,19 @@ impl MemberProgress {
     }
 }
 
-impl Reply {
+impl PeerReply {
     /// Converts the reply to a forwarded proposal into its result.
     pub fn committed(self) -> Result<Committed, ApiError> {
         match self {
             Self::Committed { index, stamp, answer } => Ok(Committed { index, stamp, answer }),
             Self::Failed(failed) => Err(match failed {
                 ForwardError::NotLeader { leader } => {
-                    ApiError::Elsewhere { node: leader, api: None }
+                    ApiError::NotLeader { node: leader, api: None }
                 }
                 ForwardError::NoLeader => ApiError::NoLeader,
                 ForwardError::NoSpace { why } => ApiError::NoSpace { why },
                 ForwardError::Overloaded => ApiError::Overloaded,
-                ForwardError::TooLarge { why } => ApiError::bad(why),
+                ForwardError::TooLarge { why } => ApiError::bad_request(why),
                 ForwardError::OutcomeUnknown => ApiError::OutcomeUnknown,
                 // A retry will find the new leader.
                 ForwardError::Stopped => ApiError::NoLeader,
@@ -250,7 +250,7 @@ impl Propose {
     }
 }
 
-impl Forwarded {
+impl PeerRequest {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes.split_first() {
             Some((&PROPOSAL_VERSION, proposal)) => {

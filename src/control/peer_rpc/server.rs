@@ -1,9 +1,9 @@
 //! Handles requests from other nodes.
 
-use super::messages::{ForwardError, Forwarded, MemberProgress, Propose, Reply, encode};
+use super::messages::{ForwardError, MemberProgress, PeerReply, PeerRequest, Propose, encode};
 use crate::api::Api;
 use crate::authz::{authorize, is_forwardable};
-use crate::history::{Line, LineBody, OwnReport};
+use crate::history::{HistoryLine, LineBody, OwnReport};
 use crate::log::{Committed, ForwardHandler, Proposal};
 use crate::notifier::every_node::deliver_here;
 use async_trait::async_trait;
@@ -39,9 +39,9 @@ pub struct PeerHandler(pub Api);
 #[async_trait]
 impl ForwardHandler for PeerHandler {
     async fn handle(&self, from: u64, body: Bytes) -> Bytes {
-        let reply = match Forwarded::decode(&body) {
-            Ok(message) => self.answer(from, message).await,
-            Err(why) => Reply::Failed(ForwardError::Refused { why }),
+        let reply = match PeerRequest::decode(&body) {
+            Ok(message) => self.respond(from, message).await,
+            Err(why) => PeerReply::Failed(ForwardError::Refused { why }),
         };
         // If encoding fails, the sender gets an empty reply and treats the outcome as unknown.
         encode(&reply).unwrap_or_default()
@@ -50,57 +50,62 @@ impl ForwardHandler for PeerHandler {
 
 impl PeerHandler {
     /// Records the reports that another node made without a quorum. Rejects reports for any region but its own.
-    fn keep_late(&self, from: u64, reports: Vec<OwnReport>) -> Reply {
+    fn record_late_reports(&self, from: u64, reports: Vec<OwnReport>) -> PeerReply {
         let region =
             self.0.read_machine(|machine, _| machine.cluster()?.config.region_of(from).cloned());
         if reports.iter().any(|report| Some(&report.region) != region.as_ref()) {
             let why = format!("node {from} may report only for its own region");
-            return Reply::Failed(ForwardError::Refused { why });
+            return PeerReply::Failed(ForwardError::Refused { why });
         }
         let at = self.0.cluster_time();
         for report in reports {
-            let line = Line { at, what: LineBody::Late(Box::new(report)) };
-            if let Err(error) = self.0.parts().history.append(&line) {
+            let line = HistoryLine { at, what: LineBody::Late(Box::new(report)) };
+            if let Err(error) = self.0.deps().history.append(&line) {
                 tracing::warn!(%error, "late reports are not recorded");
-                return Reply::Failed(ForwardError::NoSpace { why: error.to_string() });
+                return PeerReply::Failed(ForwardError::NoSpace { why: error.to_string() });
             }
         }
-        Reply::Kept
+        PeerReply::Kept
     }
 
-    async fn answer(&self, from: u64, message: Forwarded) -> Reply {
-        let parts = self.0.parts();
+    async fn respond(&self, from: u64, message: PeerRequest) -> PeerReply {
+        let parts = self.0.deps();
         match message {
-            Forwarded::Ping => {
+            PeerRequest::Ping => {
                 self.0.record_probe(from);
-                Reply::Pong { wall: parts.platform.clock.wall(), hears: self.0.recent_probers() }
+                PeerReply::Pong {
+                    wall: parts.platform.clock.wall(),
+                    hears: self.0.recent_probers(),
+                }
             }
-            Forwarded::Late(reports) => self.keep_late(from, reports),
-            Forwarded::LogTime => Reply::LogTime(parts.log.log_time()),
-            Forwarded::Hello => Reply::Hello(self.0.hello()),
-            Forwarded::Standing { hash_at } => Reply::Standing {
+            PeerRequest::Late(reports) => self.record_late_reports(from, reports),
+            PeerRequest::LogTime => PeerReply::LogTime(parts.log.log_time()),
+            PeerRequest::Hello => PeerReply::Hello(self.0.hello()),
+            PeerRequest::Standing { hash_at } => PeerReply::Standing {
                 standing: Box::new(self.0.local_status()),
                 hash: hash_at.and_then(|index| parts.log.state_hash_at(index)),
             },
-            Forwarded::Credentials => Reply::Credentials(self.0.own_credentials().map(Box::new)),
-            Forwarded::Deliver { .. } if parts.log.leadership().borrow().leader != Some(from) => {
-                Reply::Failed(ForwardError::Refused {
+            PeerRequest::Credentials => {
+                PeerReply::Credentials(self.0.own_credentials().map(Box::new))
+            }
+            PeerRequest::Deliver { .. } if parts.log.leadership().borrow().leader != Some(from) => {
+                PeerReply::Failed(ForwardError::Refused {
                     why: format!("node {from} is not the leader"),
                 })
             }
-            Forwarded::Deliver { driver, notice } => {
+            PeerRequest::Deliver { driver, notice } => {
                 let failed = deliver_here(&self.0, &driver, &notice).await.err();
-                Reply::Delivered { failed: failed.map(|why| why.to_string()) }
+                PeerReply::Delivered { failed: failed.map(|why| why.to_string()) }
             }
-            Forwarded::Members => {
+            PeerRequest::Members => {
                 let members = parts.log.members().into_iter();
-                Reply::Members(members.map(|m| MemberProgress::of(&m)).collect())
+                PeerReply::Members(members.map(|m| MemberProgress::of(&m)).collect())
             }
-            Forwarded::Propose(propose) => match self.admit(from, &propose) {
+            PeerRequest::Propose(propose) => match self.admit(from, &propose) {
                 Ok(()) => self.propose(from, *propose).await,
                 Err((reason, why)) => {
                     self.reject(from, &propose, reason, &why);
-                    Reply::Failed(ForwardError::Refused { why })
+                    PeerReply::Failed(ForwardError::Refused { why })
                 }
             },
         }
@@ -110,9 +115,9 @@ impl PeerHandler {
     fn reject(&self, from: u64, propose: &Propose, reason: RejectReason, why: &str) {
         let reason = reason.as_str();
         let Propose { actor, command, .. } = propose;
-        self.0.parts().metrics.forwards_refused_total.inc([reason]);
+        self.0.deps().metrics.forwards_refused_total.inc([reason]);
         tracing::warn!(from, %actor, reason, "forwarded command rejected");
-        let subject = command.subject().unwrap_or_else(|| "cluster".to_owned());
+        let subject = command.audit_subject().unwrap_or_else(|| "cluster".to_owned());
         let text = format!("{reason}: {} in the name of {actor}: {why}", command.as_str());
         self.0.record_denial(Actor::Node(from), &subject, &text);
     }
@@ -144,12 +149,12 @@ impl PeerHandler {
             .map_err(|error| (RejectReason::NotAllowed, error.to_string()))
     }
 
-    async fn propose(&self, from: u64, propose: Propose) -> Reply {
+    async fn propose(&self, from: u64, propose: Propose) -> PeerReply {
         let Propose { actor, request, command } = propose;
         let proposal = Proposal { actor, via: Some(from), request, command };
-        match self.0.parts().log.propose(proposal).await {
-            Ok(Committed { index, stamp, answer }) => Reply::Committed { index, stamp, answer },
-            Err(error) => Reply::Failed(error.into()),
+        match self.0.deps().log.propose(proposal).await {
+            Ok(Committed { index, stamp, answer }) => PeerReply::Committed { index, stamp, answer },
+            Err(error) => PeerReply::Failed(error.into()),
         }
     }
 }

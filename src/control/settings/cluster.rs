@@ -6,7 +6,7 @@ use super::printed;
 use super::sources::{DataSources, is_rate, permille, read_sources};
 use cryptorun_core::model::application::ServiceGrants;
 use cryptorun_core::model::config::RETENTION_MIN;
-use cryptorun_core::model::config::edit::exact;
+use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::config::market::Market;
 use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
@@ -14,14 +14,14 @@ use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::types::region::{RegionName, SHIPPED_ALIASES};
 use cryptorun_core::types::time::{Millis, Profile, Timing};
 use cryptorun_platform::settings::{
-    Problems, Reader, SettingsError, read_listing, read_symbol_maps,
+    Reader, SettingsError, SettingsProblems, read_listing, read_symbol_maps,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 /// The log fsync latency that the Raft timings must allow for.
-const FSYNC: Millis = Millis(5);
+const FSYNC_LATENCY: Millis = Millis(5);
 /// A shorter detection time would mistake an election for a lost region.
 const DETECTION_MIN: Millis = Millis::secs(5);
 /// Must span two reports, or every report would be stale half of the time.
@@ -30,7 +30,7 @@ const REPORT_FRESH_MIN: Millis = Millis::secs(2);
 const AUDIT_KEPT_MIN: Millis = Millis::days(730);
 
 /// The optional file next to `cluster.yaml` that describes the data sources.
-const SOURCES: &str = "data_sources.yaml";
+const SOURCES_FILE: &str = "data_sources.yaml";
 
 /// Reads and validates `cluster.yaml`, together with `data_sources.yaml` if that is in the same folder.
 pub fn read_cluster(path: &Path) -> Result<ClusterConfig, SettingsError> {
@@ -40,12 +40,15 @@ pub fn read_cluster(path: &Path) -> Result<ClusterConfig, SettingsError> {
 
 /// Returns the path of the `data_sources.yaml` next to a cluster file, if there is one.
 pub fn sources_beside(path: &Path) -> Option<PathBuf> {
-    let beside = path.with_file_name(SOURCES);
+    let beside = path.with_file_name(SOURCES_FILE);
     (path.is_file() && beside.exists()).then_some(beside)
 }
 
 /// Validates an open cluster file, in either the `cluster.yaml` format or the output format of `config show`.
-pub fn cluster_of(file: Reader, sources: Option<&DataSources>) -> Result<ClusterConfig, Problems> {
+pub fn cluster_of(
+    file: Reader,
+    sources: Option<&DataSources>,
+) -> Result<ClusterConfig, SettingsProblems> {
     match printed::is_printed(&file) {
         true => printed::read(&file),
         false => file.build(|r| cluster(r, sources)),
@@ -57,7 +60,7 @@ pub fn read_cluster_text(
     file: &str,
     text: &str,
     sources: Option<&DataSources>,
-) -> Result<ClusterConfig, Problems> {
+) -> Result<ClusterConfig, SettingsProblems> {
     cluster_of(Reader::parse(file, text)?, sources)
 }
 
@@ -94,7 +97,7 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
         detection,
         retention,
     };
-    for line in config.stuck() {
+    for line in config.unmovable_scopes() {
         r.problem("people", line, "ben: {roles: [approver]}");
     }
     if let Some(sources) = sources {
@@ -109,7 +112,7 @@ fn timing(r: &Reader) -> Option<Timing> {
     let profile = r.parsed::<Profile>("profile").example("wan").default(Profile::Wan);
     let rtt = r.duration("rtt").example("140ms").optional().map(Millis::from);
     let timing = Timing::of(profile);
-    match timing.check(rtt.unwrap_or(timing.rtt_max), FSYNC) {
+    match timing.check(rtt.unwrap_or(timing.rtt_max), FSYNC_LATENCY) {
         Ok(()) => Some(timing),
         Err(wrong) => {
             let key = if rtt.is_some() { "rtt" } else { "profile" };
@@ -191,7 +194,7 @@ fn people(
             let role = grant.parsed::<RoleText>("role").example("approver").required();
             let tier = grant.parsed::<Tier>("tier").example("warm").optional();
             for key in ["tier", "region"] {
-                grant.never_empty(key, "the role would apply everywhere");
+                grant.reject_empty(key, "the role would apply everywhere");
             }
             let region = region_field(&grant, "region").optional().map(|name| named(regions, name));
             if let Some(region) = &region
@@ -288,7 +291,7 @@ fn scopes(
             }
         });
         let partition_writes = writes.default(PartitionWrites::Stop);
-        entry.never_empty("residency", "its data could go anywhere");
+        entry.reject_empty("residency", "its data could go anywhere");
         let residency = region_field(&entry, "residency").optional().map(named);
         let on_silence = on_silence(&entry, people);
         let listing = read_listing(&entry, tier);
@@ -396,7 +399,7 @@ fn check_detection(map: &Reader, detection: Millis) {
     if detection < DETECTION_MIN {
         let reason = format!(
             "must be at least {}, so that an election is not taken for a loss",
-            exact(DETECTION_MIN)
+            format_duration(DETECTION_MIN)
         );
         map.problem("detection", reason, "60s");
     }
@@ -433,7 +436,7 @@ fn limits(r: &Reader, sources: Option<&DataSources>) -> Limits {
     if limits_read.report_fresh < REPORT_FRESH_MIN {
         let reason = format!(
             "must be at least {}, because reports arrive at most once a second",
-            exact(REPORT_FRESH_MIN)
+            format_duration(REPORT_FRESH_MIN)
         );
         limits.problem("report_fresh", reason, "10s");
     }

@@ -2,7 +2,7 @@
 
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Profile;
-use cryptorun_platform::settings::{Problems, Reader, SettingsError};
+use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -18,9 +18,9 @@ pub struct NodeSettings {
     /// The data folder.
     pub data: PathBuf,
     pub tls: Tls,
-    pub listen: Listen,
+    pub listen: NodeListeners,
     /// The other nodes. Behind a relay, their addresses differ from those in `cluster.yaml`.
-    pub peers: Vec<Peer>,
+    pub peers: Vec<PeerSettings>,
     /// The log filter, such as `info` or `info,cryptorun_raft=debug`.
     pub log: String,
     /// Whether to log JSON instead of text.
@@ -48,7 +48,7 @@ pub struct Tls {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listen {
+pub struct NodeListeners {
     /// Admin API, mutual TLS.
     pub api: SocketAddr,
     /// Raft and calls between nodes, mutual TLS.
@@ -59,7 +59,7 @@ pub struct Listen {
 
 /// Another node's entry in `node.yaml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub struct PeerSettings {
     pub node: u64,
     pub region: RegionName,
     /// The peer's Raft address as reached from this host, as `host:port`.
@@ -79,7 +79,7 @@ const HISTORY_BYTES_MAX: u64 = 4 << 30;
 /// Leaves room for scripts. A worker renews at most twice a second.
 const REQUESTS_PER_SECOND: u32 = 200;
 /// The default folder for driver programs, which only the host's administrator can write to.
-const PROGRAMS: &str = "/etc/cryptorun";
+const DEFAULT_PROGRAMS_DIR: &str = "/etc/cryptorun";
 
 /// Reads and validates `node.yaml`. The error lists every problem in the file.
 pub fn read_node(path: &Path) -> Result<NodeSettings, SettingsError> {
@@ -87,13 +87,13 @@ pub fn read_node(path: &Path) -> Result<NodeSettings, SettingsError> {
 }
 
 /// Validates an open `node.yaml`. Relative paths are resolved against the folder of `path`.
-pub fn node_of(file: Reader, path: &Path) -> Result<NodeSettings, Problems> {
+pub fn node_of(file: Reader, path: &Path) -> Result<NodeSettings, SettingsProblems> {
     let base = path.parent().unwrap_or(Path::new("")).to_owned();
     file.build(|r| node(r, &base))
 }
 
 /// Parses and validates the text of a `node.yaml`, leaving relative paths unchanged.
-pub fn read_node_text(file: &str, text: &str) -> Result<NodeSettings, Problems> {
+pub fn read_node_text(file: &str, text: &str) -> Result<NodeSettings, SettingsProblems> {
     Reader::parse(file, text)?.build(|r| node(r, Path::new("")))
 }
 
@@ -110,7 +110,7 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
     let data = from_base(r.path("data").example("/var/lib/cryptorun").required());
 
     let tls = r.map("tls");
-    tls.never_empty("crl", "revoked certificates would be accepted");
+    tls.reject_empty("crl", "revoked certificates would be accepted");
     let tls_read = (
         from_base(tls.path("cert").example("node.pem").required()),
         from_base(tls.path("key").example("node-key.pem").required()),
@@ -120,9 +120,9 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
 
     let listen = r.map("listen");
     let address = |key: &'static str, default: &'static str| {
-        listen.listen(key).example(default).default(fixed(default))
+        listen.listen(key).example(default).default(parse_default_address(default))
     };
-    let listen_read = Listen {
+    let listen_read = NodeListeners {
         api: address("api", API_DEFAULT),
         raft: address("raft", RAFT_DEFAULT),
         health: address("health", HEALTH_DEFAULT),
@@ -137,7 +137,7 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
         }
     }
 
-    let peers: Vec<Option<Peer>> = r
+    let peers: Vec<Option<PeerSettings>> = r
         .maps("peers")
         .iter()
         .map(|p| {
@@ -149,7 +149,7 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
             if id.is_some() && id == node {
                 p.problem("node", "is this node's own number", "");
             }
-            Some(Peer { node: id?, region: region?, raft: raft?, api: api?, relay })
+            Some(PeerSettings { node: id?, region: region?, raft: raft?, api: api?, relay })
         })
         .collect();
     let numbers: Vec<u64> = peers.iter().flatten().map(|p| p.node).collect();
@@ -167,14 +167,14 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
         .check(|n| (!(1..=1_000_000).contains(n)).then(|| "must be from 1 to 1000000".to_owned()));
     let requests = requests.default(REQUESTS_PER_SECOND);
 
-    r.never_empty("programs", "programs under /etc/cryptorun could be run ([] allows none)");
+    r.reject_empty("programs", "programs under /etc/cryptorun could be run ([] allows none)");
     let mut programs: Vec<PathBuf> = r.strings("programs").iter().map(PathBuf::from).collect();
     if let Some(program) = programs.iter().find(|program| !program.is_absolute()) {
         let reason = format!("{} must be an absolute path", program.display());
         r.problem("programs", reason, "[/usr/local/bin/page]");
     }
     if !r.has("programs") {
-        programs.push(PROGRAMS.into());
+        programs.push(DEFAULT_PROGRAMS_DIR.into());
     }
 
     let set_clock = r.strings("set_clock");
@@ -201,7 +201,7 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
 }
 
 /// Parses one of the default address constants.
-fn fixed(address: &str) -> SocketAddr {
+fn parse_default_address(address: &str) -> SocketAddr {
     address.parse().unwrap_or_else(|_| SocketAddr::from(([127, 0, 0, 1], 0)))
 }
 

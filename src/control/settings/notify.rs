@@ -1,7 +1,7 @@
 //! Parses the `notify`, `on_silence` and `traffic` sections of `cluster.yaml`.
 
-use crate::drivers::check_place;
-use cryptorun_core::model::config::edit::exact;
+use crate::drivers::check_driver_url;
+use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::notify::OnSilence;
 use cryptorun_core::model::notify::{Driver, EscalationLevel, Notify, Way};
 use cryptorun_core::model::promotion::Kind;
@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// An escalation ladder never needs more steps than there are drivers.
-const RUNGS_MAX: usize = Notify::DRIVERS_MAX;
+const ESCALATION_LEVELS_MAX: usize = Notify::DRIVERS_MAX;
 /// The keys that select a driver's kind. Each driver has exactly one.
-const WAYS: [&str; 6] = ["pagerduty", "opsgenie", "slack", "webhook", "alertmanager", "command"];
+const DRIVER_KINDS: [&str; 6] =
+    ["pagerduty", "opsgenie", "slack", "webhook", "alertmanager", "command"];
 /// With a shorter wait, a page that is still being delivered would count as unanswered.
 const SILENCE_MIN: Millis = Millis::mins(1);
 
@@ -37,7 +38,7 @@ pub(super) fn notify(r: &Reader) -> Notify {
 pub(super) fn traffic(r: &Reader, notify: &Notify) -> BTreeMap<Name, Driver> {
     let entries = r.entries("traffic").into_iter();
     let entries = entries.inspect(|(_, entry)| {
-        entry.never_empty("may_refuse", "the driver could no longer veto a move");
+        entry.reject_empty("may_refuse", "the driver could no longer veto a move");
     });
     let refusing = entries.filter(|(_, entry)| entry.bool("may_refuse").optional() == Some(true));
     let refusing: BTreeSet<Name> = refusing.map(|(name, _)| Name::new(name)).collect();
@@ -79,7 +80,7 @@ fn drivers(r: &Reader, key: &str) -> BTreeMap<Name, Driver> {
 fn driver(entry: &Reader) -> Option<Driver> {
     let url = |key: &str| {
         let field = entry.string(key).example("https://pager.example/cryptorun");
-        field.check(|url| check_place(url).err()).optional()
+        field.check(|url| check_driver_url(url).err()).optional()
     };
     let webhook = url("webhook").map(|url| Way::Webhook { url });
     let alertmanager = url("alertmanager").map(|url| {
@@ -115,8 +116,8 @@ fn driver(entry: &Reader) -> Option<Driver> {
             "/etc/cryptorun/pager.key",
         );
     }
-    if WAYS.into_iter().filter(|way| entry.has(way)).count() != 1 {
-        let reason = format!("must have one of {}", WAYS.join(", "));
+    if DRIVER_KINDS.into_iter().filter(|way| entry.has(way)).count() != 1 {
+        let reason = format!("must have one of {}", DRIVER_KINDS.join(", "));
         entry.problem("", reason, "{webhook: \"https://pager.example/cryptorun\"}");
     }
     let way = webhook.or(alertmanager).or(command).or(pager).or(slack)?;
@@ -154,8 +155,12 @@ fn ladder(map: &Reader, drivers: &BTreeMap<Name, Driver>) -> Vec<EscalationLevel
             map.problem("ladder", format!("never notifies {name}"), "");
         }
     }
-    if ladder.len() > RUNGS_MAX {
-        map.problem("ladder", format!("has {} steps; at most {RUNGS_MAX}", ladder.len()), "");
+    if ladder.len() > ESCALATION_LEVELS_MAX {
+        map.problem(
+            "ladder",
+            format!("has {} steps; at most {ESCALATION_LEVELS_MAX}", ladder.len()),
+            "",
+        );
     }
     ladder
 }
@@ -181,7 +186,7 @@ pub(super) fn on_silence(entry: &Reader, people: u32) -> Option<OnSilence> {
         map.problem("people", reason, "1");
     }
     if after < SILENCE_MIN {
-        map.problem("after", format!("must be at least {}", exact(SILENCE_MIN)), "10m");
+        map.problem("after", format!("must be at least {}", format_duration(SILENCE_MIN)), "10m");
     }
     let max_loss_rows = map.integer("max_loss_rows").example("1000").required()?;
     Some(OnSilence { after, kinds, people: enough, max_loss_rows })
@@ -203,8 +208,8 @@ pub(super) fn check_on_silence(
         if silence.after >= approval {
             let reason = format!(
                 "{id}: on_silence after {} is too late, because a request expires after {}",
-                exact(silence.after),
-                exact(approval)
+                format_duration(silence.after),
+                format_duration(approval)
             );
             r.problem("scopes", reason, "on_silence: {after: 10m, …}");
         }

@@ -5,7 +5,7 @@
 use super::cluster::cluster;
 use super::written::write_cluster;
 use cryptorun_core::model::config::ClusterConfig;
-use cryptorun_platform::settings::{Problems, Reader};
+use cryptorun_platform::settings::{Reader, SettingsProblems};
 use serde_json::{Map, Value as Json};
 use serde_yaml_ng::Value;
 
@@ -17,15 +17,15 @@ pub(super) fn is_printed(file: &Reader) -> bool {
 }
 
 /// Parses and validates the output of `config show`.
-pub(super) fn read(file: &Reader) -> Result<ClusterConfig, Problems> {
+pub(super) fn read(file: &Reader) -> Result<ClusterConfig, SettingsProblems> {
     let name = file.file();
-    let broken = |reason: String| Problems::of_all(&name, reason);
+    let broken = |reason: String| SettingsProblems::whole_file(&name, reason);
     let given =
         file.raw().and_then(json).ok_or_else(|| broken("has a key that is not text".into()))?;
     let config: ClusterConfig = serde_json::from_value(given.clone())
         .map_err(|error| broken(format!("looks like the output of config show, but {error}")))?;
     let known = serde_json::to_value(&config).map_err(|error| broken(error.to_string()))?;
-    if let Some(key) = unknown(&given, &known, "") {
+    if let Some(key) = find_unknown_key(&given, &known, "") {
         return Err(broken(format!("has {key}, which is not a known key")));
     }
     let checked = Reader::parse(&name, &write_cluster(&config))?.build(|r| cluster(r, None))?;
@@ -55,18 +55,18 @@ fn json(value: &Value) -> Option<Json> {
 }
 
 /// Returns the path of the first key that parsing ignored. Ignoring a key could silently drop a safety setting.
-fn unknown(given: &Json, known: &Json, path: &str) -> Option<String> {
+fn find_unknown_key(given: &Json, known: &Json, path: &str) -> Option<String> {
     match (given, known) {
         (Json::Object(given), Json::Object(known)) => given.iter().find_map(|(key, value)| {
             let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
             match known.get(key) {
-                Some(known) => unknown(value, known, &path),
+                Some(known) => find_unknown_key(value, known, &path),
                 // Serialization may omit null values.
                 None => (!value.is_null()).then_some(path),
             }
         }),
         (Json::Array(given), Json::Array(known)) => {
-            given.iter().zip(known).find_map(|(given, known)| unknown(given, known, path))
+            given.iter().zip(known).find_map(|(given, known)| find_unknown_key(given, known, path))
         }
         _ => None,
     }

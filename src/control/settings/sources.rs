@@ -8,7 +8,7 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
-use cryptorun_platform::settings::{Problems, Reader, SettingsError};
+use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems};
 use std::path::Path;
 
 /// The validated contents of `data_sources.yaml`.
@@ -34,12 +34,12 @@ pub struct DataSources {
     /// Service levels by key, such as `tiers.warm.slo.target`.
     pub slo: Vec<(String, Millis)>,
     /// Venues, in fallback order.
-    pub venues: Vec<Feed>,
+    pub venues: Vec<VenueSource>,
     pub datasets: Vec<Dataset>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Feed {
+pub struct VenueSource {
     pub name: String,
     pub url: Option<String>,
     pub symbols: Vec<String>,
@@ -62,12 +62,12 @@ pub fn read_sources(path: &Path) -> Result<DataSources, SettingsError> {
 }
 
 /// Validates an open `data_sources.yaml`.
-pub fn sources_of(file: Reader) -> Result<DataSources, Problems> {
+pub fn sources_of(file: Reader) -> Result<DataSources, SettingsProblems> {
     file.build(sources)
 }
 
 /// Parses and validates the text of a `data_sources.yaml`.
-pub fn read_sources_text(file: &str, text: &str) -> Result<DataSources, Problems> {
+pub fn read_sources_text(file: &str, text: &str) -> Result<DataSources, SettingsProblems> {
     Reader::parse(file, text)?.build(sources)
 }
 
@@ -127,7 +127,7 @@ fn sources(r: &Reader) -> Option<DataSources> {
         .into_iter()
         .map(|(name, entry)| {
             let url = entry.string("url").example("wss://ws.kraken.com/v2").optional();
-            Feed { name, url, symbols: entry.strings("symbols") }
+            VenueSource { name, url, symbols: entry.strings("symbols") }
         })
         .collect();
     let datasets: Vec<Option<Dataset>> = r
@@ -140,7 +140,7 @@ fn sources(r: &Reader) -> Option<DataSources> {
                 (!is_name(group)).then(|| "may contain only A-Z a-z 0-9 . _ -".to_owned())
             });
             let group = group.default("global".to_owned());
-            entry.never_empty("residency", "its data could go anywhere");
+            entry.reject_empty("residency", "its data could go anywhere");
             let residency = region_field(entry, "residency").optional();
             Some(Dataset { name: name?, tier: tier?, group, residency })
         })

@@ -2,7 +2,7 @@
 
 use super::DataSources;
 use cryptorun_core::model::config::ClusterConfig;
-use cryptorun_core::model::config::edit::exact;
+use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_core::model::scope::{ScopeId, ScopePolicy, Tier};
 use cryptorun_core::types::region::RegionName;
@@ -10,9 +10,9 @@ use cryptorun_core::types::region::RegionName;
 const REPLICATION: &str = "cold.streaming.replication";
 
 #[derive(Default)]
-struct Found(Vec<SourceKey>);
+struct KeyEffects(Vec<SourceKey>);
 
-impl Found {
+impl KeyEffects {
     fn add(&mut self, key: &str, value: impl ToString, effect: String, contradicted: bool) {
         self.0.push(SourceKey {
             key: key.to_owned(),
@@ -23,10 +23,10 @@ impl Found {
     }
 
     /// Adds a key that duplicates the cluster setting `setting`, marking it as overridden if the values differ.
-    fn beside(&mut self, key: &str, value: &str, (place, holds): (&str, &str)) {
-        match value == holds {
-            true => self.add(key, value, format!("is {place}"), false),
-            false => self.add(key, value, format!("overridden by {place}: {holds}"), true),
+    fn add_compared(&mut self, key: &str, value: &str, (setting, effective): (&str, &str)) {
+        match value == effective {
+            true => self.add(key, value, format!("is {setting}"), false),
+            false => self.add(key, value, format!("overridden by {setting}: {effective}"), true),
         }
     }
 }
@@ -34,28 +34,28 @@ impl Found {
 impl DataSources {
     /// Returns the effect of each key that is set in the file.
     pub fn effects(&self, cluster: &ClusterConfig) -> Vec<SourceKey> {
-        let mut found = Found::default();
+        let mut found = KeyEffects::default();
         self.replication(cluster, &mut found);
         let limits = &cluster.limits;
         if let Some(span) = self.unhealthy_timeout {
-            let holds = exact(limits.detection);
+            let effective = format_duration(limits.detection);
             let key = format!("{REPLICATION}.failover.unhealthy_timeout");
-            found.beside(&key, &exact(span), ("limits.detection", &holds));
+            found.add_compared(&key, &format_duration(span), ("limits.detection", &effective));
         }
         if let Some(rate) = self.error_permille {
             let key = format!("{REPLICATION}.failover.error_rate_threshold");
-            let holds = share(limits.errors_max_permille);
-            found.beside(&key, &share(rate), ("limits.error_rate_max", &holds));
+            let effective = format_permille(limits.errors_max_permille);
+            found.add_compared(&key, &format_permille(rate), ("limits.error_rate_max", &effective));
         }
         for (key, span) in &self.slo {
             let effect = "overridden by the fixed service levels: cryptorun slo".to_owned();
-            found.add(key, exact(*span), effect, false);
+            found.add(key, format_duration(*span), effect, false);
         }
         for venue in &self.venues {
             let key = |key: &str| format!("venues.{}.{key}", venue.name);
             if let Some(url) = &venue.url {
-                let place = format!("venues.{} in each worker.yaml", venue.name);
-                found.add(&key("url"), url, format!("overridden by {place}"), false);
+                let setting = format!("venues.{} in each worker.yaml", venue.name);
+                found.add(&key("url"), url, format!("overridden by {setting}"), false);
             }
             if !venue.symbols.is_empty() {
                 let effect = "overridden by scopes in cluster.yaml or worker.yaml".to_owned();
@@ -66,7 +66,7 @@ impl DataSources {
         found.0
     }
 
-    fn replication(&self, cluster: &ClusterConfig, found: &mut Found) {
+    fn replication(&self, cluster: &ClusterConfig, found: &mut KeyEffects) {
         let key = |key: &str| format!("{REPLICATION}.{key}");
         let cold = cluster.scopes.iter().find(|(id, _)| id.tier == Tier::Cold);
         let absent = || "overridden by scopes, which has no cold one".to_owned();
@@ -100,7 +100,7 @@ impl DataSources {
         }
     }
 
-    fn cold_scope(&self, id: &ScopeId, policy: &ScopePolicy, found: &mut Found) {
+    fn cold_scope(&self, id: &ScopeId, policy: &ScopePolicy, found: &mut KeyEffects) {
         let key = |key: &str| format!("{REPLICATION}.{key}");
         let exists = format!("scopes.{id}");
         match self.enabled {
@@ -111,11 +111,11 @@ impl DataSources {
             }
         }
         if let Some(region) = &self.primary {
-            let place = format!("scopes.{id}.primary");
-            found.beside(
+            let setting = format!("scopes.{id}.primary");
+            found.add_compared(
                 &key("primary_region"),
                 region.as_str(),
-                (&place, policy.primary.as_str()),
+                (&setting, policy.primary.as_str()),
             );
         }
         if !self.secondaries.is_empty() {
@@ -124,12 +124,16 @@ impl DataSources {
             let mut named = self.secondaries.clone();
             others.sort();
             named.sort();
-            let place = format!("scopes.{id}.members beside the primary");
-            found.beside(&key("secondary_regions"), &list(&named), (&place, &list(&others)));
+            let setting = format!("scopes.{id}.members beside the primary");
+            found.add_compared(
+                &key("secondary_regions"),
+                &list(&named),
+                (&setting, &list(&others)),
+            );
         }
     }
 
-    fn residency(&self, cluster: &ClusterConfig, found: &mut Found) {
+    fn residency(&self, cluster: &ClusterConfig, found: &mut KeyEffects) {
         for (at, dataset) in self.datasets.iter().enumerate() {
             let id = ScopeId::new(dataset.tier, &dataset.group);
             let effect = match cluster.scopes.get(&id).map(|policy| &policy.residency) {
@@ -151,7 +155,7 @@ fn list(regions: &[RegionName]) -> String {
 }
 
 /// Formats permille as a decimal fraction: 50 becomes `0.05`.
-fn share(permille: u32) -> String {
+fn format_permille(permille: u32) -> String {
     let text = format!("{}.{:03}", permille / 1000, permille % 1000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }

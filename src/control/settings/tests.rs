@@ -8,7 +8,7 @@ const CLUSTER: &str = include_str!("../../../config/cluster.yaml");
 const SOURCES: &str = include_str!("../../../config/data_sources.yaml");
 
 #[test]
-fn shipped_files_are_right() {
+fn shipped_config_files_are_valid() {
     let node = read_node_text("node.yaml", NODE).unwrap();
     assert_eq!((node.node, node.region.as_str(), node.peers.len()), (1, "us-east-1", 2));
     assert!(node.log_json);
@@ -43,7 +43,7 @@ fn all_problems_of_a_node_file_are_named_at_once() {
 }
 
 #[test]
-fn a_cluster_that_could_never_be_moved_is_refused() {
+fn scope_with_too_few_approvers_is_rejected() {
     let text = CLUSTER
         .replace("  ben: { roles: [approver] }\n  eve: { roles: [admin] }\n", "")
         .replace("    grants:\n      - { role: approver, tier: warm, region: us-west-2 }\n", "");
@@ -57,14 +57,14 @@ fn a_cluster_that_could_never_be_moved_is_refused() {
 }
 
 #[test]
-fn round_trips_that_the_profile_cannot_carry_are_refused_with_the_arithmetic() {
+fn rtt_too_long_for_the_profile_is_rejected() {
     let text = CLUSTER.replace("profile: wan", "profile: local");
     let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
     assert!(problems.contains("heartbeat 50 ms < (rtt 150 ms + fsync 5 ms) / 0.75"), "{problems}");
 }
 
 #[test]
-fn residency_keeps_every_copy_at_home() {
+fn residency_forbids_members_in_other_regions() {
     let text = CLUSTER.replace("members: [eu-west-1]", "members: [eu-west-1, us-east-1]");
     let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
     assert!(problems.contains("scopes.warm/eu.members"), "{problems}");
@@ -75,7 +75,7 @@ fn residency_keeps_every_copy_at_home() {
 }
 
 #[test]
-fn detection_comes_from_the_data_sources_unless_the_cluster_says_it() {
+fn cluster_file_overrides_detection_time_from_data_sources() {
     let sources = SOURCES.replace("unhealthy_timeout: \"60s\"", "unhealthy_timeout: \"7s\"");
     let sources = read_sources_text("data_sources.yaml", &sources).unwrap();
     let cluster = read_cluster_text("cluster.yaml", CLUSTER, Some(&sources)).unwrap();
@@ -96,7 +96,7 @@ fn every_key_of_the_shipped_data_sources_takes_effect() {
 }
 
 #[test]
-fn keys_that_only_repeat_the_cluster_file_are_compared_with_it() {
+fn duplicated_keys_are_compared_with_the_cluster_file() {
     let text = "cold: {streaming: {replication: {enable: true, primary_region: us-west-2, \
                 secondary_regions: [us-east-1]}}}\ntiers: {hot: {slo: {target: 1s}}}\n\
                 venues: {kraken: {symbols: [BTC/USD]}}\n";
@@ -108,7 +108,7 @@ fn keys_that_only_repeat_the_cluster_file_are_compared_with_it() {
 }
 
 #[test]
-fn so_does_the_rate_of_errors() {
+fn cluster_file_overrides_error_rate_from_data_sources() {
     let sources = SOURCES.replace("error_rate_threshold: 0.05", "error_rate_threshold: 0.2");
     let sources = read_sources_text("data_sources.yaml", &sources).unwrap();
     let own = CLUSTER.replace("# error_rate_max:", "error_rate_max:");
@@ -121,7 +121,7 @@ fn so_does_the_rate_of_errors() {
 }
 
 #[test]
-fn nobody_is_called_as_the_audit_calls_something_else() {
+fn reserved_audit_names_are_rejected_as_user_ids() {
     for id in ["time", "controller"] {
         let text = CLUSTER.replace("  eve:", &format!("  {id}:"));
         let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
@@ -133,15 +133,15 @@ const NOTIFY: &str = "\nnotify:\n  drivers:\n    pager: { webhook: 'https://page
     bearer_file: /etc/token }\n    phone: { command: [/bin/page, ana] }\n  ladder:\n    \
     - { ring: [pager] }\n    - { after: 5m, ring: [phone] }\n";
 
-fn silent(text: &str) -> String {
+fn cluster_with_on_silence(text: &str) -> String {
     CLUSTER.replace("    # on_silence: {", "    on_silence: {").replace("after: 10m", text)
 }
 
 #[test]
-fn whom_to_notify_and_what_silence_does_are_read() {
+fn notify_and_on_silence_sections_are_parsed() {
     let cluster = read_cluster_text("cluster.yaml", CLUSTER, None).unwrap();
     assert_eq!(cluster.notify, Default::default(), "the shipped file has no drivers");
-    let text = silent("after: 10m") + NOTIFY;
+    let text = cluster_with_on_silence("after: 10m") + NOTIFY;
     let cluster = read_cluster_text("cluster.yaml", &text, None).unwrap();
     let ladder: Vec<_> = cluster.notify.ladder.iter().map(|r| (r.after, &*r.ring[0])).collect();
     assert_eq!(ladder, [(Millis::ZERO, "pager"), (Millis::mins(5), "phone")]);
@@ -154,7 +154,7 @@ fn whom_to_notify_and_what_silence_does_are_read() {
 }
 
 #[test]
-fn calls_that_reach_nobody_and_silence_that_cannot_be_are_refused() {
+fn invalid_notify_and_on_silence_settings_are_rejected() {
     let problems =
         |text: &str| read_cluster_text("cluster.yaml", text, None).unwrap_err().to_string();
     let found = problems(
@@ -176,19 +176,20 @@ fn calls_that_reach_nobody_and_silence_that_cannot_be_are_refused() {
     ] {
         assert!(found.contains(part), "{part} is not in\n{found}");
     }
-    let found = problems(&silent("after: 10m"));
+    let found = problems(&cluster_with_on_silence("after: 10m"));
     assert!(found.contains("needs a notification driver"), "{found}");
-    let found = problems(&(silent("after: 30m") + NOTIFY));
+    let found = problems(&(cluster_with_on_silence("after: 30m") + NOTIFY));
     assert!(found.contains("is too late, because a request expires after 30m"), "{found}");
-    let found = problems(&(silent("after: 1s") + NOTIFY));
+    let found = problems(&(cluster_with_on_silence("after: 1s") + NOTIFY));
     assert!(found.contains("must be at least 1m"), "{found}");
-    let text = (silent("after: 10m") + NOTIFY).replace("people: 1,", "people: 2,");
+    let text = (cluster_with_on_silence("after: 10m") + NOTIFY).replace("people: 1,", "people: 2,");
     assert!(
         problems(&text).contains("must be fewer than the scope's usual 2"),
         "{}",
         problems(&text)
     );
-    let text = (silent("after: 10m") + NOTIFY).replace("[emergency]", "[switchover]");
+    let text =
+        (cluster_with_on_silence("after: 10m") + NOTIFY).replace("[emergency]", "[switchover]");
     assert!(problems(&text).contains("cannot include switchover"), "{}", problems(&text));
 }
 
@@ -199,7 +200,7 @@ traffic:
 ";
 
 #[test]
-fn what_follows_the_writer_is_read() {
+fn traffic_drivers_are_parsed_and_validated() {
     let cluster = read_cluster_text("cluster.yaml", &(CLUSTER.to_owned() + TRAFFIC), None).unwrap();
     assert_eq!(cluster.driver(&"balancer".into()).unwrap().way.as_str(), "command");
     let asked = ["balancer", "hold"].map(|name| cluster.traffic[&Name::new(name)].may_refuse);
@@ -219,8 +220,8 @@ fn what_follows_the_writer_is_read() {
 }
 
 #[test]
-fn what_is_written_reads_the_same() {
-    let text = silent("after: 10m") + NOTIFY + TRAFFIC;
+fn written_configuration_round_trips() {
+    let text = cluster_with_on_silence("after: 10m") + NOTIFY + TRAFFIC;
     for text in [CLUSTER, &text, &text.replace("aliases: [us-east]", "aliases: []")] {
         let config = read_cluster_text("cluster.yaml", text, None).unwrap();
         let written = write_cluster(&config);

@@ -1,7 +1,7 @@
 //! Writes the cluster configuration in the `cluster.yaml` format, so that users can view, edit and resubmit it.
 
 use super::read_cluster_text;
-use cryptorun_core::model::config::edit::exact;
+use cryptorun_core::model::config::edit::format_duration;
 use cryptorun_core::model::config::market::Listing;
 use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::model::notify::{Driver, Notify, Way};
@@ -22,8 +22,9 @@ pub fn write_cluster(config: &ClusterConfig) -> String {
     section(&mut text, "people", config.people.iter().map(|(id, it)| (quoted(id), person(it))));
     let scopes = config.scopes.iter().map(|(id, it)| {
         let services = config.services.get(id).map(|it| format!("\n    services: {}", list(it)));
-        let spans = [("detection", &config.detection), ("retention", &config.retention)]
-            .map(|(key, all)| all.get(id).map(|it| format!("\n    {key}: {}", exact(*it))));
+        let spans = [("detection", &config.detection), ("retention", &config.retention)].map(
+            |(key, all)| all.get(id).map(|it| format!("\n    {key}: {}", format_duration(*it))),
+        );
         let text = scope(it, config.market.scopes.get(id));
         (id, [Some(text), services].into_iter().chain(spans).flatten().collect::<String>())
     });
@@ -115,7 +116,7 @@ fn scope(policy: &ScopePolicy, listing: Option<&Listing>) -> String {
         let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();
         text.push_str(&format!(
             "\n    on_silence: {{ after: {}, kinds: [{}], people: {}, max_loss_rows: {} }}",
-            exact(silence.after),
+            format_duration(silence.after),
             kinds.join(", "),
             silence.people,
             silence.max_loss_rows
@@ -127,17 +128,17 @@ fn scope(policy: &ScopePolicy, listing: Option<&Listing>) -> String {
 fn limits(limits: &Limits) -> impl Iterator<Item = (&'static str, String)> {
     let errors = limits.errors_max_permille;
     let lines = [
-        ("report_fresh", exact(limits.report_fresh)),
-        ("detection", exact(limits.detection)),
-        ("approval", exact(limits.approval)),
-        ("cooldown", exact(limits.cooldown)),
+        ("report_fresh", format_duration(limits.report_fresh)),
+        ("detection", format_duration(limits.detection)),
+        ("approval", format_duration(limits.approval)),
+        ("cooldown", format_duration(limits.cooldown)),
         ("daily_budget", limits.daily_budget.to_string()),
-        ("behind_max", exact(limits.behind_max)),
-        ("emergency_age", exact(limits.emergency_age)),
+        ("behind_max", format_duration(limits.behind_max)),
+        ("emergency_age", format_duration(limits.emergency_age)),
         ("regrant_max", limits.regrant_max.to_string()),
-        ("regrant_window", exact(limits.regrant_window)),
+        ("regrant_window", format_duration(limits.regrant_window)),
         ("error_rate_max", format!("{}.{:03}", errors / 1000, errors % 1000)),
-        ("audit_kept", exact(limits.audit_kept)),
+        ("audit_kept", format_duration(limits.audit_kept)),
     ];
     lines.into_iter()
 }
@@ -163,7 +164,7 @@ fn notify(text: &mut String, notify: &Notify) {
     }
     let _ = writeln!(text, "  ladder:");
     for level in &notify.ladder {
-        let (after, ring) = (exact(level.after), list(&level.ring));
+        let (after, ring) = (format_duration(level.after), list(&level.ring));
         let _ = writeln!(text, "    - {{ after: {after}, notify: {ring} }}");
     }
 }

@@ -1,9 +1,9 @@
 //! Finds the promotions that the controller would have requested, under the recorded or an alternative policy.
 
-use cryptorun_core::controller::steps::{SuggestedMove, wanted};
+use cryptorun_core::controller::steps::{SuggestedMove, suggest_move};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::{MoveRequest, Requester, decide};
-use cryptorun_core::machine::diagnose::cause;
+use cryptorun_core::machine::diagnose::failover_cause;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::record::Record;
@@ -15,21 +15,21 @@ use cryptorun_core::wire::{Afterwards, SimulatedAsk};
 pub(super) struct RequestTracker<'w> {
     scope: &'w ScopeId,
     /// An alternative configuration that replaces the recorded one.
-    by: Option<&'w ClusterConfig>,
+    alternative_config: Option<&'w ClusterConfig>,
     /// The scope's assignment version while the last request in `found` is still open.
     open: Option<u64>,
     found: Vec<SimulatedAsk>,
 }
 
 impl<'w> RequestTracker<'w> {
-    pub fn new(scope: &'w ScopeId, by: Option<&'w ClusterConfig>) -> Self {
-        Self { scope, by, open: None, found: Vec::new() }
+    pub fn new(scope: &'w ScopeId, alternative_config: Option<&'w ClusterConfig>) -> Self {
+        Self { scope, alternative_config, open: None, found: Vec::new() }
     }
 
     pub fn observe(&mut self, at: WallTime, machine: &Machine) {
-        match self.by {
-            Some(rules) => self.see(at, &under(machine, self.scope, rules)),
-            None => self.see(at, machine),
+        match self.alternative_config {
+            Some(rules) => self.track(at, &with_config(machine, self.scope, rules)),
+            None => self.track(at, machine),
         }
     }
 
@@ -37,19 +37,19 @@ impl<'w> RequestTracker<'w> {
         self.found
     }
 
-    fn see(&mut self, at: WallTime, machine: &Machine) {
+    fn track(&mut self, at: WallTime, machine: &Machine) {
         let Some(scope) = machine.scopes().get(self.scope) else { return };
         if let (Some(version), Some(last)) = (self.open, self.found.last_mut()) {
             last.until = at;
             let moved = scope.assignment_version != version;
-            last.then = match (moved, cause(machine, scope)) {
+            last.then = match (moved, failover_cause(machine, scope)) {
                 (true, _) => Afterwards::Moved,
                 (false, None) => Afterwards::CameBack,
                 (false, Some(_)) => return,
             };
             self.open = None;
         }
-        if let Some(wanted) = wanted(machine, scope) {
+        if let Some(wanted) = suggest_move(machine, scope) {
             self.open = Some(scope.assignment_version);
             self.found.push(ask(at, machine, scope, wanted));
         }
@@ -78,7 +78,7 @@ fn ask(at: WallTime, machine: &Machine, scope: &Scope, wanted: SuggestedMove) ->
 }
 
 /// Returns a copy of the state machine with the limits and the scope's policy taken from `rules`.
-fn under(machine: &Machine, id: &ScopeId, rules: &ClusterConfig) -> Machine {
+fn with_config(machine: &Machine, id: &ScopeId, rules: &ClusterConfig) -> Machine {
     let mut other = machine.clone_without_history();
     if let Some(cluster) = machine.cluster() {
         let mut cluster = cluster.clone();

@@ -3,7 +3,7 @@
 use super::world::{EAST, WEST, World, caller, config, person};
 use crate::api::{KnownVersions, ReadQuery};
 use crate::caller::Caller;
-use crate::log::Log;
+use crate::log::ReplicatedLog;
 use crate::problem::ApiError;
 use cryptorun_core::controller::steps::advance;
 use cryptorun_core::model::command::{Command, Found, Initialize};
@@ -86,7 +86,7 @@ async fn holder(world: &World) -> SessionKey {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_holds_only_what_it_is_granted_and_a_refusal_is_not_logged() {
+async fn session_without_a_grant_is_rejected_before_the_log() {
     let world = world().await;
     let index = || world.api.read_machine(|_, index| index);
     let before = index();
@@ -145,7 +145,7 @@ async fn a_failing_program_shows_in_status_and_its_data_is_not_tracked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_counts_validity_down_without_new_entries_and_ends_without_a_quorum() {
+async fn watch_counts_validity_down_and_ends_without_a_quorum() {
     let world = world().await;
     holder(&world).await;
     let east = service("scanner", EAST);

@@ -1,24 +1,24 @@
 //! Tests of a node whose host has a wrong wall clock.
 
-use super::story::{Story, warm};
+use super::story::{Scenario, warm};
 use super::world::{EAST, person};
-use crate::log::Log;
+use crate::log::ReplicatedLog;
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::Problem;
 use cryptorun_platform::clock::Clock;
 use std::time::Duration;
 
-async fn pass(story: &mut Story, seconds: u32) {
+async fn advance_seconds(story: &mut Scenario, seconds: u32) {
     for _ in 0..seconds {
-        story.second().await;
+        story.advance_one_second().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn status_shows_true_ages_through_a_node_with_a_wrong_clock() {
-    let mut story = Story::start().await;
-    pass(&mut story, 10).await;
+    let mut story = Scenario::start().await;
+    advance_seconds(&mut story, 10).await;
     let (now, agreed) = (story.world.clock.wall(), story.world.log.clock());
     agreed.set_peers(&[2, 3], false);
     [2, 3].into_iter().for_each(|node| agreed.record(node, now, Duration::ZERO));
@@ -33,17 +33,17 @@ async fn status_shows_true_ages_through_a_node_with_a_wrong_clock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn status_says_that_readers_get_no_candles_for_the_whole_quarantine() {
-    let mut story = Story::start().await;
-    let advice = async |story: &Story| {
+async fn status_reports_withheld_candles_throughout_the_quarantine() {
+    let mut story = Scenario::start().await;
+    let advice = async |story: &Scenario| {
         let todo = story.status("ana").await.todo;
         todo.into_iter().find(|line| line.starts_with("readers of warm/global get no new candles"))
     };
-    pass(&mut story, 10).await;
+    advance_seconds(&mut story, 10).await;
     assert_eq!(advice(&story).await, None);
 
     story.east_ahead_ms = 28_800_000;
-    pass(&mut story, 3).await;
+    advance_seconds(&mut story, 3).await;
     let line = advice(&story).await.unwrap();
     assert!(line.contains("run: cryptorun replication "), "{line}");
     let body = format!(r#"{{"to":"{EAST}"}}"#);
@@ -52,8 +52,8 @@ async fn status_says_that_readers_get_no_candles_for_the_whole_quarantine() {
     assert!(status == 409 && problem.detail.contains("clock"), "{problem:?}");
 
     story.east_ahead_ms = 0;
-    pass(&mut story, 50).await;
+    advance_seconds(&mut story, 50).await;
     assert!(advice(&story).await.is_some(), "the clock is right, and the quarantine lasts");
-    pass(&mut story, 15).await;
+    advance_seconds(&mut story, 15).await;
     assert_eq!(advice(&story).await, None);
 }

@@ -21,8 +21,8 @@ fn request(was: &ClusterConfig, change: impl FnOnce(&mut ClusterConfig)) -> Stri
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_people_change_a_bound_and_nobody_sets_one_that_a_file_could_not() {
-    let world = World::founded().await;
+async fn limit_change_is_validated_and_needs_two_users() {
+    let world = World::initialized().await;
     world.raise_version().await;
     let (was, eve) = (config(&world).await, person("eve"));
     let wrong = request(&was, |config| config.limits.detection = Millis::secs(1));
@@ -50,8 +50,8 @@ fn with_pager(config: &mut ClusterConfig, url: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_secret_is_shown_to_nobody_and_compared_for_those_who_may_change_it() {
-    let world = World::founded().await;
+async fn secrets_are_redacted_and_compared_only_for_admins() {
+    let world = World::initialized().await;
     world.raise_version().await;
     let asked = request(&config(&world).await, |config| {
         with_pager(config, "https://hooks.example/s3cret");

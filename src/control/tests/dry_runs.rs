@@ -1,13 +1,13 @@
 //! Tests that a dry run changes nothing, for any request in any state.
 
-use super::story::Story;
+use super::story::Scenario;
 use super::world::{EAST, WEST, person};
 use cryptorun_core::model::promotion::PromotionId;
 
 /// Sends every combination of dry run, including invalid ones, and asserts that the state is unchanged. Returns the
 /// number of successful responses.
-async fn look_at_everything(story: &Story) -> usize {
-    let mut looks = 0;
+async fn run_all_dry_runs(story: &Scenario) -> usize {
+    let mut successes = 0;
     let before = story.world.log.machine();
     for kind in [None, Some("switchover"), Some("failover"), Some("emergency")] {
         for scope in [("warm", "global"), ("warm", "eu"), ("cold", "global")] {
@@ -21,7 +21,7 @@ async fn look_at_everything(story: &Story) -> usize {
                         let answer =
                             story.world.send(&person(who), "POST", "/v1/promotions", &body).await;
                         assert!(answer.status().as_u16() < 500, "{body}");
-                        looks += usize::from(answer.status().as_u16() == 200);
+                        successes += usize::from(answer.status().as_u16() == 200);
                     }
                 }
             }
@@ -30,41 +30,41 @@ async fn look_at_everything(story: &Story) -> usize {
     for to in [EAST, WEST, "eu-west-1"] {
         let path = format!("/v1/explain?tier=warm&target={to}");
         let answer = story.world.send(&person("oncall"), "GET", &path, "").await;
-        looks += usize::from(answer.status().as_u16() == 200);
+        successes += usize::from(answer.status().as_u16() == 200);
     }
     assert!(story.world.log.machine() == before, "a dry run changed the state or the index");
-    looks
+    successes
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_dry_run_of_anything_changes_nothing() {
-    let mut story = Story::start().await;
-    assert!(look_at_everything(&story).await > 50, "before the scope has a holder");
+    let mut story = Scenario::start().await;
+    assert!(run_all_dry_runs(&story).await > 50, "before the scope has a holder");
     for _ in 0..10 {
-        story.second().await;
+        story.advance_one_second().await;
     }
-    assert!(look_at_everything(&story).await > 50, "at rest");
+    assert!(run_all_dry_runs(&story).await > 50, "at rest");
     story.silent = Some(EAST);
     for _ in 0..40 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     assert!(
-        look_at_everything(&story).await > 50,
+        run_all_dry_runs(&story).await > 50,
         "the holder is down but not yet confirmed as lost"
     );
     for _ in 0..35 {
-        story.second().await;
+        story.advance_one_second().await;
     }
-    assert!(look_at_everything(&story).await > 50, "a request waits");
-    story.two_agree(PromotionId(1)).await;
-    assert!(look_at_everything(&story).await > 50, "the promotion is running");
+    assert!(run_all_dry_runs(&story).await > 50, "a request waits");
+    story.approve_as_two_users(PromotionId(1)).await;
+    assert!(run_all_dry_runs(&story).await > 50, "the promotion is running");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dry_run_refuses_what_the_real_one_refuses_a_time_that_is_over_too() {
-    let mut story = Story::start().await;
+async fn dry_run_and_real_request_are_refused_alike() {
+    let mut story = Scenario::start().await;
     for _ in 0..10 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     for (who, at) in [("ana", Some("2020-01-10T02:00:00Z")), ("stranger", None)] {
         for dry_run in [true, false] {

@@ -4,9 +4,9 @@ use super::sessions;
 use super::world::{EAST, WEST, World, person, worker};
 use crate::access_denials;
 use crate::api::KnownVersions;
-use crate::history::{Line, LineBody, OwnReport};
-use crate::log::Log;
-use crate::peer_rpc::{ForwardError, Forwarded, Propose, Reply, ask};
+use crate::history::{HistoryLine, LineBody, OwnReport};
+use crate::log::ReplicatedLog;
+use crate::peer_rpc::{ForwardError, PeerReply, PeerRequest, Propose, ask};
 use cryptorun_core::model::command::{Approve, Command, PauseScope, Report};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::report::{RegionReport, WorkerReport};
@@ -23,46 +23,46 @@ use std::time::Duration;
 
 /// Returns a leader and a follower that forwards to it and has the same state.
 async fn pair() -> (World, World) {
-    let leader = World::founded().await;
+    let leader = World::initialized().await;
     let follower = World::node(2, WEST, leader.clock.clone(), 10_000);
-    follower.log.reach(&leader.log, true);
+    follower.log.connect(&leader.log, true);
     catch_up(&leader, &follower);
     (leader, follower)
 }
 
 fn catch_up(leader: &World, follower: &World) {
     let (machine, index) = leader.log.machine();
-    follower.log.show(machine, index);
+    follower.log.install_state(machine, index);
 }
 
-async fn forward(follower: &World, actor: Actor, command: Command) -> Reply {
-    let message = Forwarded::Propose(Box::new(Propose { actor, request: None, command }));
+async fn forward(follower: &World, actor: Actor, command: Command) -> PeerReply {
+    let message = PeerRequest::Propose(Box::new(Propose { actor, request: None, command }));
     ask(&*follower.log, 1, &message, Duration::from_secs(1)).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_approval_forwarded_in_anothers_name_is_refused_counted_and_audited() {
+async fn forwarded_approval_is_rejected_counted_and_audited() {
     let (leader, follower) = pair().await;
     leader.raise_version().await;
     let index = leader.log.machine().1;
     let approve =
         Command::Approve(Approve { promotion: PromotionId(1), reason: None, certificate: None });
     let reply = forward(&follower, person("ana").actor, approve).await;
-    assert!(matches!(reply, Reply::Failed(ForwardError::Refused { .. })), "{reply:?}");
+    assert!(matches!(reply, PeerReply::Failed(ForwardError::Refused { .. })), "{reply:?}");
     assert_eq!(leader.metrics.forwards_refused_total.get(["leader_only"]), 1);
     assert_eq!(leader.log.machine().1, index, "the approval is not in the log");
     tokio::spawn(access_denials::run(leader.api.clone()));
     tokio::time::sleep(Duration::from_millis(10)).await;
     let machine = leader.log.machine().0;
-    let (_, told) = machine.audit().last_key_value().unwrap();
-    assert_eq!((&told.actor, told.subject.as_str()), (&Actor::Node(2), "P-1"), "{told:?}");
-    assert!(told.detail.starts_with("leader_only: approve in the name of ana"), "{told:?}");
+    let (_, audited) = machine.audit().last_key_value().unwrap();
+    assert_eq!((&audited.actor, audited.subject.as_str()), (&Actor::Node(2), "P-1"), "{audited:?}");
+    assert!(audited.detail.starts_with("leader_only: approve in the name of ana"), "{audited:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_asks_its_leader_who_answers_unless_it_may_be_stale() {
+async fn follower_fetches_member_progress_unless_the_read_is_stale() {
     let (leader, follower) = pair().await;
-    leader.log.reach(&follower.log, false);
+    leader.log.connect(&follower.log, false);
     let status = async |consistency: &str| {
         let path = format!("/v1/cluster?consistency={consistency}");
         let (_, status) = follower.json::<ClusterStatus>(&person("ana"), "GET", &path, "").await;
@@ -79,7 +79,7 @@ async fn a_follower_asks_its_leader_who_answers_unless_it_may_be_stale() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_node_speaks_for_the_controller_or_another_node() {
+async fn node_cannot_impersonate_the_controller_or_another_node() {
     let (leader, follower) = pair().await;
     let report = |region: &str| {
         Command::Report(Report { region: region.into(), report: RegionReport::default() })
@@ -94,11 +94,11 @@ async fn no_node_speaks_for_the_controller_or_another_node() {
         assert_eq!(leader.metrics.forwards_refused_total.get([reason]), 1, "{reason}");
     }
     let reply = forward(&follower, Actor::Node(2), report(WEST)).await;
-    assert!(matches!(reply, Reply::Committed { answer: Ok(_), .. }), "{reply:?}");
+    assert!(matches!(reply, PeerReply::Committed { answer: Ok(_), .. }), "{reply:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leader_looks_at_roles_again() {
+async fn leader_rechecks_roles_of_forwarded_commands() {
     let (leader, follower) = pair().await;
     let pause = Command::Pause(PauseScope {
         scope: "warm/global".parse().unwrap(),
@@ -106,12 +106,12 @@ async fn the_leader_looks_at_roles_again() {
         span: Millis::mins(1),
     });
     let reply = forward(&follower, person("stranger").actor, pause).await;
-    assert!(matches!(reply, Reply::Failed(ForwardError::Refused { .. })), "{reply:?}");
+    assert!(matches!(reply, PeerReply::Failed(ForwardError::Refused { .. })), "{reply:?}");
     assert_eq!(leader.metrics.forwards_refused_total.get(["not_allowed"]), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_changes_travel_and_record_where_they_came_in() {
+async fn forwarded_command_records_the_forwarding_node() {
     let (leader, follower) = pair().await;
     let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     let response = follower.send(&person("ana"), "POST", "/v1/pauses", body).await;
@@ -132,7 +132,7 @@ async fn other_changes_travel_and_record_where_they_came_in() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_handed_to_a_leader_that_died_goes_to_the_next_at_once() {
+async fn pending_renewal_is_resubmitted_when_the_leader_changes() {
     let (leader, follower) = pair().await;
     let opened = follower.api.open_session(&worker(WEST), sessions::open()).await.unwrap();
     catch_up(&leader, &follower);
@@ -144,13 +144,13 @@ async fn a_renewal_handed_to_a_leader_that_died_goes_to_the_next_at_once() {
         seq: opened.renewed.seq + 1,
         report: WorkerReport::default(),
     };
-    leader.log.set_commit_takes(Duration::from_secs(3600));
+    leader.log.set_commit_delay(Duration::from_secs(3600));
     let caller = worker(WEST);
     let renewal =
         follower.api.renew(&caller, opened.renewed.session, renew, KnownVersions::default());
     let election = async {
         tokio::time::sleep(Duration::from_millis(700)).await;
-        follower.log.reach(&next.log, true);
+        follower.log.connect(&next.log, true);
     };
     let started = tokio::time::Instant::now();
     let (answer, ()) = tokio::join!(renewal, election);
@@ -163,7 +163,7 @@ async fn a_renewal_handed_to_a_leader_that_died_goes_to_the_next_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn approvals_are_sent_on_to_the_leader_itself() {
+async fn approvals_are_redirected_to_the_leader() {
     let (_leader, follower) = pair().await;
     let response =
         follower.send(&person("ana"), "POST", "/v1/promotions/P-1/approve?x=1", "{}").await;
@@ -173,14 +173,15 @@ async fn approvals_are_sent_on_to_the_leader_itself() {
     let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
     let problem: Problem = serde_json::from_slice(&bytes).unwrap();
     assert_eq!(problem.leader.as_deref(), Some("api-1.example:7400"));
-    follower.log.follow(None);
-    let word = ReasonRequest { reason: Some("no".into()) };
-    let error = follower.api.deny(&person("ana"), None, PromotionId(1), word).await.unwrap_err();
+    follower.log.set_leader(None);
+    let reason_request = ReasonRequest { reason: Some("no".into()) };
+    let error =
+        follower.api.deny(&person("ana"), None, PromotionId(1), reason_request).await.unwrap_err();
     assert_eq!(error.status(), 503);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_sent_and_not_answered_is_unknown_and_what_was_not_sent_is_not() {
+async fn outcome_is_unknown_only_if_the_proposal_was_sent() {
     let (leader, follower) = pair().await;
     let pause = |key: &'static str| {
         let body = cryptorun_core::wire::PauseRequest {
@@ -194,12 +195,12 @@ async fn what_was_sent_and_not_answered_is_unknown_and_what_was_not_sent_is_not(
     };
     leader.log.lose_quorum(Some(Millis(1)));
     assert_eq!(pause("a").await.unwrap_err().status(), 504);
-    follower.log.follow(Some(3));
+    follower.log.set_leader(Some(3));
     assert_eq!(pause("b").await.unwrap_err().status(), 503);
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_reports_are_kept_for_simulations_and_only_those_of_the_node_that_tells() {
+async fn late_reports_are_recorded_only_for_the_senders_region() {
     let (leader, follower) = pair().await;
     let start = leader.clock.wall();
     let cut = |region: &str, secs: u64| OwnReport {
@@ -211,20 +212,20 @@ async fn late_reports_are_kept_for_simulations_and_only_those_of_the_node_that_t
         },
         committed: None,
     };
-    let tell = async |reports: Vec<OwnReport>| {
-        let message = Forwarded::Late(reports);
+    let send_late = async |reports: Vec<OwnReport>| {
+        let message = PeerRequest::Late(reports);
         ask(&*follower.log, 1, &message, Duration::from_secs(1)).await.unwrap()
     };
-    let others = tell(vec![cut(WEST, 1), cut("eu-west-1", 2)]).await;
-    assert!(matches!(others, Reply::Failed(ForwardError::Refused { .. })), "{others:?}");
+    let others = send_late(vec![cut(WEST, 1), cut("eu-west-1", 2)]).await;
+    assert!(matches!(others, PeerReply::Failed(ForwardError::Refused { .. })), "{others:?}");
     for _ in 0..2 {
         // The second round simulates a resend after a lost acknowledgement.
-        assert_eq!(tell(vec![cut(WEST, 1), cut(WEST, 2)]).await, Reply::Kept);
+        assert_eq!(send_late(vec![cut(WEST, 1), cut(WEST, 2)]).await, PeerReply::Kept);
     }
     // The leader's own uncommitted report is recorded like any other report.
     let own = Box::new(cut(EAST, 30));
-    let line = Line { at: start + Millis::secs(3), what: LineBody::Report(own) };
-    leader.api.parts().history.append(&line).unwrap();
+    let line = HistoryLine { at: start + Millis::secs(3), what: LineBody::Report(own) };
+    leader.api.deps().history.append(&line).unwrap();
     leader.clock.advance(Duration::from_secs(60));
     let request = SimulationRequest {
         tier: Tier::Warm,
@@ -246,7 +247,7 @@ async fn late_reports_are_kept_for_simulations_and_only_those_of_the_node_that_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_travels_as_the_log_has_it_once_every_node_reads_that() {
+async fn proposals_are_forwarded_in_both_encodings() {
     for version in [1, 3] {
         let (leader, follower) = pair().await;
         if version == 3 {
@@ -264,6 +265,6 @@ async fn a_command_travels_as_the_log_has_it_once_every_node_reads_that() {
     let propose = Propose { actor: Actor::Node(2), request: None, command: Command::Tick };
     let bytes = propose.encode().unwrap();
     assert!(bytes.starts_with(&[2]) && bytes.ends_with(&[24, 0]), "{bytes:?}");
-    assert_eq!(Forwarded::decode(&bytes), Ok(Forwarded::Propose(Box::new(propose))));
-    assert!((0..bytes.len()).all(|end| Forwarded::decode(&bytes[..end]).is_err()));
+    assert_eq!(PeerRequest::decode(&bytes), Ok(PeerRequest::Propose(Box::new(propose))));
+    assert!((0..bytes.len()).all(|end| PeerRequest::decode(&bytes[..end]).is_err()));
 }

@@ -1,6 +1,6 @@
 //! Tests of a node's metrics and the alerting rules that use them.
 
-use super::story::Story;
+use super::story::Scenario;
 use super::world::{EAST, World};
 use crate::metrics;
 use cryptorun_core::model::promotion::{PromotionId, StepState};
@@ -20,8 +20,8 @@ const COUNTED_ELSEWHERE: [&str; 6] = [
 ];
 
 #[tokio::test(start_paused = true)]
-async fn counters_that_alerts_watch_begin_at_zero_as_the_alerts_tests_do() {
-    let world = World::founded().await;
+async fn counters_used_by_alerts_start_at_zero() {
+    let world = World::initialized().await;
     metrics::export(&world.api, &world.metrics);
     let page = world.metrics.render();
     let tested: Vec<(&str, &str)> = ALERT_TESTS
@@ -45,19 +45,19 @@ async fn counters_that_alerts_watch_begin_at_zero_as_the_alerts_tests_do() {
 
 #[tokio::test(start_paused = true)]
 async fn steps_are_counted_from_the_start_of_the_process() {
-    let mut story = Story::start().await;
+    let mut story = Scenario::start().await;
     metrics::export(&story.world.api, &story.world.metrics);
     for _ in 0..10 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let begun = story.world.metrics.render();
     story.silent = Some(EAST);
     for _ in 0..75 {
-        story.second().await;
+        story.advance_one_second().await;
     }
-    story.two_agree(PromotionId(1)).await;
+    story.approve_as_two_users(PromotionId(1)).await;
     for _ in 0..60 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let (machine, _) = story.world.log.machine();
     let moved = &machine.promotions()[&PromotionId(1)];

@@ -1,6 +1,6 @@
 //! Tests of notification delivery, escalation and status.
 
-use super::story::Story;
+use super::story::Scenario;
 use super::world::{EAST, World, person};
 use crate::notifier;
 use cryptorun_core::model::notify::{Driver, Way};
@@ -9,14 +9,14 @@ use cryptorun_core::model::scope::Mode;
 use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, Status};
 
 /// Makes the holder's region fail, and runs for `seconds` after the loss is detected, without any approval.
-async fn lost(story: &mut Story, seconds: u64) {
+async fn lose_holder_region(story: &mut Scenario, seconds: u64) {
     tokio::spawn(notifier::run(story.world.api.clone()));
     for _ in 0..10 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     story.silent = Some(EAST);
     for _ in 0..62 + seconds {
-        story.second().await;
+        story.advance_one_second().await;
     }
 }
 
@@ -29,9 +29,9 @@ fn one_scope_to_approve() -> World {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_region_with_several_scopes_sends_one_page() {
-    let mut story = Story::start().await;
-    lost(&mut story, 20).await;
-    let told = story.world.notification_sender.told.lock().unwrap().clone();
+    let mut story = Scenario::start().await;
+    lose_holder_region(&mut story, 20).await;
+    let told = story.world.notification_sender.sent.lock().unwrap().clone();
     let pages: Vec<_> = told.iter().filter(|(_, notice)| notice.urgent).collect();
     assert_eq!(pages.len(), 1, "{pages:?}");
     assert!(
@@ -43,26 +43,26 @@ async fn a_lost_region_with_several_scopes_sends_one_page() {
     assert!(request.promotion.rung.is_some(), "the page starts the time of `on_silence`");
 }
 
-fn asked(story: &Story) -> Vec<(String, String)> {
-    let told = story.world.notification_sender.told.lock().unwrap();
+fn asked(story: &Scenario) -> Vec<(String, String)> {
+    let told = story.world.notification_sender.sent.lock().unwrap();
     let asked = told.iter().filter(|(_, notice)| notice.event == "asked");
     asked.map(|(driver, notice)| (driver.clone(), notice.subject.clone())).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_must_answer_is_notified_once_and_the_next_when_nobody_does() {
-    let mut story = Story::on(one_scope_to_approve()).await;
-    lost(&mut story, 20).await;
+async fn unanswered_request_notifies_each_escalation_level_once() {
+    let mut story = Scenario::on(one_scope_to_approve()).await;
+    lose_holder_region(&mut story, 20).await;
     let pager = ("/bin/pager".to_owned(), "P-1".to_owned());
     assert_eq!(asked(&story), std::slice::from_ref(&pager));
-    let notice = story.world.notification_sender.told.lock().unwrap()[0].1.clone();
+    let notice = story.world.notification_sender.sent.lock().unwrap()[0].1.clone();
     assert_eq!(notice.command.as_deref(), Some("cryptorun replication approve P-1"));
     assert!(notice.text.contains("waits for 2 more people"), "{}", notice.text);
-    let told = story.world.notification_sender.told.lock().unwrap().clone();
+    let told = story.world.notification_sender.sent.lock().unwrap().clone();
     let pages: Vec<_> = told.iter().filter(|(_, it)| it.urgent).map(|(_, it)| &it.alert).collect();
     assert_eq!(pages, [&notice.alert], "the request belongs to the region's page");
     for _ in 0..300 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     assert_eq!(asked(&story), [pager, ("/bin/phone".to_owned(), "P-1".to_owned())]);
     let ana = person("ana");
@@ -70,26 +70,26 @@ async fn whoever_must_answer_is_notified_once_and_the_next_when_nobody_does() {
         story.world.json(&ana, "GET", "/v1/promotions/P-1", "").await;
     let rung: Vec<_> = seen.rung.iter().map(|receipt| receipt.call.driver.as_str()).collect();
     assert_eq!(rung, ["pager", "phone"]);
-    story.two_agree(PromotionId(1)).await;
+    story.approve_as_two_users(PromotionId(1)).await;
     for _ in 0..60 {
-        story.second().await;
+        story.advance_one_second().await;
     }
-    let told = story.world.notification_sender.told.lock().unwrap().clone();
+    let told = story.world.notification_sender.sent.lock().unwrap().clone();
     let ended: Vec<_> = told.iter().filter(|(_, notice)| notice.event == "ended").collect();
     assert_eq!(ended.len(), 1, "{told:?}");
     assert!(ended[0].1.text.ends_with(": done") && !ended[0].1.urgent, "{}", ended[0].1.text);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_alertmanager_is_told_again_what_stands_and_the_audit_is_not() {
+async fn alertmanager_reminders_repeat_without_audit_entries() {
     let mut world = one_scope_to_approve();
     let way = Way::Alertmanager { url: "http://alerts.example".to_owned() };
     let driver = Driver { way, bearer_file: None, may_refuse: false };
     world.config.notify.drivers.insert("alerts".into(), driver);
     world.config.notify.ladder[0].ring.push("alerts".into());
-    let mut story = Story::on(world).await;
-    lost(&mut story, 20).await;
-    let notifications = |story: &Story| {
+    let mut story = Scenario::on(world).await;
+    lose_holder_region(&mut story, 20).await;
+    let notifications = |story: &Scenario| {
         let (machine, _) = story.world.log.machine();
         machine.audit().values().filter(|it| it.detail.contains("alerts (alertmanager)")).count()
     };
@@ -97,34 +97,34 @@ async fn an_alertmanager_is_told_again_what_stands_and_the_audit_is_not() {
     assert!(before > 0, "the first notification is audited as for any driver");
     story.world.notification_sender.reminded.lock().unwrap().clear();
     for _ in 0..180 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let waits = "P-1 asked".to_owned();
     let told = std::mem::take(&mut *story.world.notification_sender.reminded.lock().unwrap());
     assert!((2..=4).contains(&told.len()), "once a minute: {told:?}");
-    assert!(told.iter().all(|(standing, _)| standing.contains(&waits)), "{told:?}");
+    assert!(told.iter().all(|(active, _)| active.contains(&waits)), "{told:?}");
     assert_eq!(notifications(&story), before, "a reminder is not audited");
-    story.two_agree(PromotionId(1)).await;
+    story.approve_as_two_users(PromotionId(1)).await;
     for _ in 0..90 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let told = std::mem::take(&mut *story.world.notification_sender.reminded.lock().unwrap());
-    let (standing, over) = told.last().unwrap();
-    assert!(!standing.contains(&waits) && over.contains(&waits), "{told:?}");
+    let (active, over) = told.last().unwrap();
+    assert!(!active.contains(&waits) && over.contains(&waits), "{told:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_balancer_that_has_followed_is_told_again_each_minute() {
+async fn traffic_driver_is_reminded_every_minute() {
     let mut world = World::empty();
     let way = Way::Command { argv: vec!["/bin/balancer".to_owned()] };
     let driver = Driver { way, bearer_file: None, may_refuse: false };
     world.config.traffic.insert("balancer".into(), driver);
-    let mut story = Story::on(world).await;
+    let mut story = Scenario::on(world).await;
     tokio::spawn(notifier::run(story.world.api.clone()));
     for _ in 0..200 {
-        story.second().await;
+        story.advance_one_second().await;
     }
-    let told = story.world.notification_sender.told.lock().unwrap().clone();
+    let told = story.world.notification_sender.sent.lock().unwrap().clone();
     let led: Vec<_> =
         told.iter().filter(|(_, it)| it.scope.as_deref() == Some("warm/global")).collect();
     assert!((4..=5).contains(&led.len()), "{told:?}");
@@ -135,11 +135,11 @@ async fn a_balancer_that_has_followed_is_told_again_each_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn that_nobody_can_be_notified_is_said_where_people_look() {
-    let mut story = Story::on(one_scope_to_approve()).await;
+async fn status_and_metrics_report_failed_notifications() {
+    let mut story = Scenario::on(one_scope_to_approve()).await;
     *story.world.notification_sender.failing.lock().unwrap() =
         Some("connection refused".to_owned());
-    lost(&mut story, 20).await;
+    lose_holder_region(&mut story, 20).await;
     let ben = person("ben");
     let (_, status): (u16, Status) = story.world.json(&ben, "GET", "/v1/status", "").await;
     let wanted = "pager could not be notified of us-east-1: connection refused";
@@ -156,7 +156,7 @@ async fn that_nobody_can_be_notified_is_said_where_people_look() {
 
     *story.world.notification_sender.failing.lock().unwrap() = None;
     for _ in 0..60 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let (_, notify): (u16, NotifyStatus) = story.world.json(&ben, "GET", "/v1/notify", "").await;
     assert_eq!(notify.due, [], "{notify:?}");
@@ -165,8 +165,8 @@ async fn that_nobody_can_be_notified_is_said_where_people_look() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn drivers_are_tried_by_operators_and_the_audit_tells() {
-    let world = World::founded().await;
+async fn driver_tests_need_an_operator_and_are_audited() {
+    let world = World::initialized().await;
     world.raise_version().await;
     let ana = person("ana");
     let path = "/v1/notify/test";
@@ -187,7 +187,7 @@ async fn drivers_are_tried_by_operators_and_the_audit_tells() {
     };
     assert_eq!(notifications.len(), 3, "{notifications:?}");
     assert_eq!(notifications[2], "ana notify test: phone (command) did not take it: gone");
-    let told = world.notification_sender.told.lock().unwrap().len();
+    let told = world.notification_sender.sent.lock().unwrap().len();
     let (status, problem): (u16, Problem) =
         world.json(&ana, "POST", path, r#"{"driver":"drum"}"#).await;
     assert_eq!(status, 400);
@@ -195,7 +195,7 @@ async fn drivers_are_tried_by_operators_and_the_audit_tells() {
     let stranger = person("stranger");
     assert_eq!(world.send(&stranger, "POST", path, "").await.status().as_u16(), 403);
     assert_eq!(
-        world.notification_sender.told.lock().unwrap().len(),
+        world.notification_sender.sent.lock().unwrap().len(),
         told,
         "a rejected test sends no notification"
     );

@@ -21,16 +21,16 @@ use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::Schema;
 
 /// `POST` routes that take no idempotency key, because they change no cluster settings.
-const READS: [&str; 3] = ["/v1/simulations", "/v1/notify/test", "/v1/config/diff"];
+const READ_ONLY_POSTS: [&str; 3] = ["/v1/simulations", "/v1/notify/test", "/v1/config/diff"];
 
 /// The schemas collected so far, by name.
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
 /// A route's query parameters, request body and response.
-struct Shape {
+struct RouteSchema {
     query: &'static [(&'static str, bool, &'static str)],
     body: Option<fn(&mut Schemas) -> Value>,
-    answer: fn(&mut Schemas) -> Value,
+    response: fn(&mut Schemas) -> Value,
     status: &'static str,
 }
 
@@ -109,10 +109,11 @@ const AUDIT: &[(&str, bool, &str)] = &[
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
 ];
 
-fn shape(method: &str, path: &str) -> Option<Shape> {
-    let read = |answer| Shape { query: READ, body: None, answer, status: "200" };
-    let change = |body| Shape { query: &[], body, answer: of::<wire::Accepted>, status: "200" };
-    let word: Option<fn(&mut Schemas) -> Value> = Some(of::<wire::ReasonRequest>);
+fn shape(method: &str, path: &str) -> Option<RouteSchema> {
+    let read = |response| RouteSchema { query: READ, body: None, response, status: "200" };
+    let change =
+        |body| RouteSchema { query: &[], body, response: of::<wire::Accepted>, status: "200" };
+    let reason_body: Option<fn(&mut Schemas) -> Value> = Some(of::<wire::ReasonRequest>);
     Some(match (method, path) {
         ("get", "/v1/status") => read(of::<wire::Status>),
         ("get", "/v1/scopes") => read(list::<wire::ScopeStatus>),
@@ -126,13 +127,13 @@ fn shape(method: &str, path: &str) -> Option<Shape> {
             change(Some(of::<wire::RegionFailoverRequest>))
         }
         ("get", "/v1/sessions") => read(list::<wire::SessionStatus>),
-        ("post", "/v1/sessions") => Shape {
-            answer: of::<wire::SessionOpened>,
+        ("post", "/v1/sessions") => RouteSchema {
+            response: of::<wire::SessionOpened>,
             ..change(Some(of::<wire::OpenSessionRequest>))
         },
         ("post", "/v1/sessions/{id}/renew") => {
             let change = change(Some(of::<wire::RenewRequest>));
-            Shape { query: RENEW, answer: of::<wire::RenewAnswer>, ..change }
+            RouteSchema { query: RENEW, response: of::<wire::RenewAnswer>, ..change }
         }
         ("post", "/v1/sessions/{id}/comparisons") => change(Some(of::<ComparedTrades>)),
         ("post", "/v1/sessions/{id}/acts") => {
@@ -141,68 +142,73 @@ fn shape(method: &str, path: &str) -> Option<Shape> {
         ("post", "/v1/sessions/{id}/release") => change(Some(of::<wire::ReleaseRequest>)),
         ("post", "/v1/sessions/{id}/handover") => change(Some(of::<wire::HandoverRequest>)),
         ("delete", "/v1/sessions/{id}") => change(None),
-        ("get", "/v1/sessions/{id}/directives") => Shape { query: &[], ..read(events) },
-        ("get", "/v1/leases") => Shape { query: WATCH, ..read(events) },
+        ("get", "/v1/sessions/{id}/directives") => RouteSchema { query: &[], ..read(events) },
+        ("get", "/v1/leases") => RouteSchema { query: WATCH, ..read(events) },
         ("post", "/v1/promotions") => {
-            Shape { answer: created, ..change(Some(of::<wire::PromotionRequest>)) }
+            RouteSchema { response: created, ..change(Some(of::<wire::PromotionRequest>)) }
         }
         ("get", "/v1/promotions") => read(list::<wire::PromotionStatus>),
         ("get", "/v1/promotions/{id}") => read(of::<wire::PromotionStatus>),
-        ("post", "/v1/promotions/{id}/approve" | "/v1/promotions/{id}/deny") => change(word),
-        ("post", "/v1/promotions/{id}/cancel") => change(word),
-        ("post", "/v1/promotions/{id}/break-glass" | "/v1/promotions/{id}/review") => change(word),
-        ("post", "/v1/pauses") => change(Some(of::<wire::PauseRequest>)),
-        ("delete", "/v1/pauses") => Shape { query: SCOPE, ..change(None) },
-        ("post", "/v1/simulations") => {
-            Shape { answer: of::<wire::Simulation>, ..change(Some(of::<wire::SimulationRequest>)) }
+        ("post", "/v1/promotions/{id}/approve" | "/v1/promotions/{id}/deny") => change(reason_body),
+        ("post", "/v1/promotions/{id}/cancel") => change(reason_body),
+        ("post", "/v1/promotions/{id}/break-glass" | "/v1/promotions/{id}/review") => {
+            change(reason_body)
         }
-        ("get", "/v1/incident") => Shape { query: WINDOW, ..read(of::<wire::Incident>) },
+        ("post", "/v1/pauses") => change(Some(of::<wire::PauseRequest>)),
+        ("delete", "/v1/pauses") => RouteSchema { query: SCOPE, ..change(None) },
+        ("post", "/v1/simulations") => RouteSchema {
+            response: of::<wire::Simulation>,
+            ..change(Some(of::<wire::SimulationRequest>))
+        },
+        ("get", "/v1/incident") => RouteSchema { query: WINDOW, ..read(of::<wire::Incident>) },
         ("get", "/v1/requests/{key}") => read(of::<Request>),
-        ("get", "/v1/refusals") => Shape { query: REFUSALS, ..read(of::<wire::Refusals>) },
-        ("get", "/v1/explain") => Shape { query: EXPLAIN, ..read(of::<wire::Explanation>) },
+        ("get", "/v1/refusals") => RouteSchema { query: REFUSALS, ..read(of::<wire::Refusals>) },
+        ("get", "/v1/explain") => RouteSchema { query: EXPLAIN, ..read(of::<wire::Explanation>) },
         ("get", "/v1/notify") => read(of::<wire::NotifyStatus>),
-        ("post", "/v1/notify/test") => Shape {
-            answer: list::<wire::DriverTried>,
+        ("post", "/v1/notify/test") => RouteSchema {
+            response: list::<wire::DriverTried>,
             ..change(Some(of::<wire::NotifyTestRequest>))
         },
-        ("get", "/v1/audit") => Shape { query: AUDIT, ..read(of::<wire::AuditPage>) },
+        ("get", "/v1/audit") => RouteSchema { query: AUDIT, ..read(of::<wire::AuditPage>) },
         ("get", "/v1/audit/verify") => read(of::<wire::AuditVerdict>),
         ("get", "/v1/audit/checkpoint") => read(of::<Signed>),
         ("get", "/v1/audit/{seq}/proof") => read(of::<Proof>),
         ("get", "/v1/journal") => {
-            Shape { query: JOURNAL, body: None, answer: of::<wire::Problem>, status: "307" }
+            RouteSchema { query: JOURNAL, body: None, response: of::<wire::Problem>, status: "307" }
         }
         ("get", "/v1/cluster") => read(of::<wire::ClusterStatus>),
         ("post", "/v1/cluster/init") => change(Some(of::<wire::InitRequest>)),
         ("post", "/v1/cluster/transfer-leader") => change(Some(of::<wire::TransferRequest>)),
         ("post", "/v1/cluster/members") => change(Some(of::<wire::AddMemberRequest>)),
         ("delete", "/v1/cluster/members/{node}") => change(None),
-        ("get", "/v1/cluster/node") => Shape { query: &[], ..read(of::<wire::NodeStatus>) },
-        ("get", "/v1/cluster/certs") => Shape { query: &[], ..read(list::<wire::NodeCredentials>) },
-        ("get", "/v1/certs") => Shape { query: &[], ..read(of::<wire::Credentials>) },
-        ("get", "/v1/cluster/nodes") => Shape { query: &[], ..read(list::<wire::NodeSeen>) },
+        ("get", "/v1/cluster/node") => RouteSchema { query: &[], ..read(of::<wire::NodeStatus>) },
+        ("get", "/v1/cluster/certs") => {
+            RouteSchema { query: &[], ..read(list::<wire::NodeCredentials>) }
+        }
+        ("get", "/v1/certs") => RouteSchema { query: &[], ..read(of::<wire::Credentials>) },
+        ("get", "/v1/cluster/nodes") => RouteSchema { query: &[], ..read(list::<wire::NodeSeen>) },
         ("post", "/v1/cluster/snapshot") => change(None),
         ("post", "/v1/cluster/preference") => change(Some(of::<wire::PreferenceRequest>)),
-        ("get", "/v1/cluster/backup") => Shape { query: BACKUP, ..read(of::<wire::Backup>) },
+        ("get", "/v1/cluster/backup") => RouteSchema { query: BACKUP, ..read(of::<wire::Backup>) },
         ("post", "/v1/cluster/restore") => change(Some(of::<wire::RestoreRequest>)),
         ("post", "/v1/cluster/restore/parts") => change(Some(of::<wire::RestorePartRequest>)),
         ("post", "/v1/cluster/restore/finish") => change(Some(of::<wire::RestoreFinishRequest>)),
         ("get", "/v1/reviews") => read(list::<Review>),
-        ("post", "/v1/reviews/{id}/claim" | "/v1/reviews/{id}/decide") => change(word),
+        ("post", "/v1/reviews/{id}/claim" | "/v1/reviews/{id}/decide") => change(reason_body),
         ("get", "/v1/reconciliations") => read(list::<Reconciliation>),
         ("post", "/v1/reconciliations") => change(Some(of::<wire::ReconcileRequest>)),
         ("get", "/v1/config") => read(of::<ClusterConfig>),
         ("post", "/v1/config/diff") => {
-            Shape { answer: list::<Edit>, ..change(Some(of::<ClusterConfig>)) }
+            RouteSchema { response: list::<Edit>, ..change(Some(of::<ClusterConfig>)) }
         }
         ("get", "/v1/rules") => read(list::<wire::RuleStatus>),
         ("get", "/v1/rules/{id}") => read(of::<wire::RuleStatus>),
         ("post", "/v1/rules") => change(Some(of::<wire::RuleRequest>)),
         ("post", "/v1/rules/{id}/approve" | "/v1/rules/{id}/deny" | "/v1/rules/{id}/cancel") => {
-            change(word)
+            change(reason_body)
         }
-        ("get", "/v1/whoami") => Shape { query: &[], ..read(of::<wire::WhoAmI>) },
-        ("get", "/v1/openapi.json") => Shape { query: &[], ..read(anything) },
+        ("get", "/v1/whoami") => RouteSchema { query: &[], ..read(of::<wire::WhoAmI>) },
+        ("get", "/v1/openapi.json") => RouteSchema { query: &[], ..read(anything) },
         _ => return None,
     })
 }
@@ -237,7 +243,7 @@ fn build() -> Value {
     })
 }
 
-fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schemas) -> Value {
+fn operation(route: &Route, shape: &RouteSchema, problem: &Value, schemas: &mut Schemas) -> Value {
     let need = match route.need {
         Permission::Any => "any certificate of this cluster".to_owned(),
         Permission::Role(role) => format!("role {role}"),
@@ -270,7 +276,7 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
     }));
     let mutates = route.method != "get"
         && !matches!(route.need, Permission::Worker | Permission::SessionOwner);
-    if mutates && !READS.contains(&route.path) {
+    if mutates && !READ_ONLY_POSTS.contains(&route.path) {
         parameters.push(json!({
             "name": "Idempotency-Key", "in": "header", "required": false,
             "description": "makes a retry safe; the same key with another body is refused (422)",
@@ -283,10 +289,10 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
         _ if streams => "text/event-stream",
         _ => "application/json",
     };
-    let answer = (shape.answer)(schemas);
+    let answer = (shape.response)(schemas);
     let mut operation = json!({
         "operationId": operation_id(route),
-        "summary": route.what,
+        "summary": route.summary,
         "description": format!("Needs {need}."),
         "parameters": parameters,
         "responses": {
@@ -314,7 +320,7 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
 /// Returns an id such as `post_promotions_id_approve`.
 fn operation_id(route: &Route) -> String {
     let words = route.path.split(['/', '-', '.']).filter(|part| !part.is_empty() && *part != "v1");
-    let words: Vec<&str> = words.map(|word| word.trim_matches(['{', '}'])).collect();
+    let words: Vec<&str> = words.map(|reason_body| reason_body.trim_matches(['{', '}'])).collect();
     format!("{}_{}", route.method, words.join("_"))
 }
 
@@ -336,7 +342,7 @@ fn every_route_has_a_shape_and_every_reference_a_schema() {
 }
 
 #[test]
-fn the_document_that_is_served_is_the_one_that_the_code_makes() {
+fn served_openapi_document_matches_the_generated_one() {
     let made = serde_json::to_string_pretty(&build()).unwrap() + "\n";
     if std::env::var_os("CRYPTORUN_WRITE_OPENAPI").is_some() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");

@@ -11,8 +11,8 @@ use cryptorun_core::wire::{
 use std::time::Duration;
 
 #[tokio::test(start_paused = true)]
-async fn looking_is_the_default_and_changes_nothing() {
-    let world = World::founded().await;
+async fn dry_run_is_the_default_and_changes_nothing() {
+    let world = World::initialized().await;
     let before = world.log.machine();
     let body = r#"{"tier":"warm","to":"us-west","from":"us-east"}"#;
     let (status, dry): (u16, DryRun) =
@@ -26,8 +26,8 @@ async fn looking_is_the_default_and_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_holder_is_refused_by_naming_the_right_one() {
-    let world = World::founded().await;
+async fn wrong_source_region_is_refused_naming_the_actual_holder() {
+    let world = World::initialized().await;
     let body = r#"{"kind":"failover","tier":"warm","to":"us-west","from":"eu-central","dry_run":false,"reason":"x"}"#;
     let (status, problem): (u16, Problem) =
         world.json(&person("ana"), "POST", "/v1/promotions", body).await;
@@ -44,8 +44,8 @@ async fn a_wrong_holder_is_refused_by_naming_the_right_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_same_key_does_it_once_and_another_body_under_it_is_422() {
-    let world = World::founded().await;
+async fn idempotency_key_applies_once_and_rejects_a_different_body() {
+    let world = World::initialized().await;
     let pause = |minutes: u64| PauseRequest {
         tier: Tier::Warm,
         group: "global".into(),
@@ -72,8 +72,8 @@ async fn the_same_key_does_it_once_and_another_body_under_it_is_422() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pause_shows_and_ends() {
-    let world = World::founded().await;
+async fn pause_appears_in_status_and_can_be_ended() {
+    let world = World::initialized().await;
     let ana = person("ana");
     let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     let (_, accepted): (u16, Accepted) = world.json(&ana, "POST", "/v1/pauses", body).await;
@@ -88,7 +88,7 @@ async fn a_pause_shows_and_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn a_scope_and_a_region_are_found_in_any_letter_case() {
-    let world = World::founded().await;
+    let world = World::initialized().await;
     let ana = person("ana");
     let ask = async |query: &str| {
         let path = format!("/v1/explain?{query}");
@@ -99,8 +99,8 @@ async fn a_scope_and_a_region_are_found_in_any_letter_case() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn explain_says_what_is_missing() {
-    let world = World::founded().await;
+async fn explain_lists_blocking_conditions() {
+    let world = World::initialized().await;
     let path = "/v1/explain?tier=warm&target=us-west";
     let (status, explained): (u16, Explanation) = world.json(&person("ana"), "GET", path, "").await;
     assert_eq!(status, 200);
@@ -111,7 +111,7 @@ async fn explain_says_what_is_missing() {
 
 #[tokio::test(start_paused = true)]
 async fn the_audit_pages_and_verifies() {
-    let world = World::founded().await;
+    let world = World::initialized().await;
     let ana = person("ana");
     let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     for _ in 0..3 {
@@ -125,8 +125,8 @@ async fn the_audit_pages_and_verifies() {
 
 /// Writes one audit entry a month for two and a half years.
 #[tokio::test(start_paused = true)]
-async fn what_is_older_than_the_audit_is_kept_goes_and_the_rest_verifies() {
-    let world = World::founded().await;
+async fn expired_audit_entries_are_pruned_and_the_rest_verifies() {
+    let world = World::initialized().await;
     let ana = person("ana");
     let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     let day = Duration::from_secs(24 * 3600);
@@ -165,8 +165,8 @@ async fn what_is_older_than_the_audit_is_kept_goes_and_the_rest_verifies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_audit_is_searched_by_whom_about_what_and_when() {
-    let world = World::founded().await;
+async fn audit_log_is_filtered_by_actor_subject_and_time() {
+    let world = World::initialized().await;
     let ana = person("ana");
     let body = r#"{"tier":"warm","reason":"disks","for_ms":60000}"#;
     for who in ["ana", "ben", "ana"] {

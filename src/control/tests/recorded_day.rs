@@ -1,8 +1,8 @@
 //! Records a full day of three regions second by second, and replays it.
 
-use super::story::{EU, Story, warm};
+use super::story::{EU, Scenario, warm};
 use super::world::{EAST, WEST, World, person};
-use crate::history::{Line, LineBody, OwnReport};
+use crate::history::{HistoryLine, LineBody, OwnReport};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::report::RegionReport;
 use cryptorun_core::types::link_stats::Path;
@@ -20,35 +20,35 @@ const DIES_AT_S: u64 = 6 * 60 * 60;
 const BACK_AFTER_S: u64 = 20 * 60;
 
 /// Returns a node's own report of realistic size.
-fn own_report(story: &Story) -> Line {
+fn own_report(story: &Scenario) -> HistoryLine {
     let wall = story.world.clock.wall();
-    let ways = || BTreeMap::from([(WEST.into(), Path::up(70_000)), (EU.into(), Path::up(80_000))]);
-    let report = RegionReport { wall, control: ways(), data: ways(), ..RegionReport::default() };
+    let paths = || BTreeMap::from([(WEST.into(), Path::up(70_000)), (EU.into(), Path::up(80_000))]);
+    let report = RegionReport { wall, control: paths(), data: paths(), ..RegionReport::default() };
     let own = OwnReport { region: EAST.into(), report, committed: Some(1) };
-    Line { at: wall, what: LineBody::Report(Box::new(own)) }
+    HistoryLine { at: wall, what: LineBody::Report(Box::new(own)) }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "seconds where optimised, minutes where not (docs/testing.md)"]
-async fn a_day_of_history_is_replayed_while_one_waits() {
+async fn full_day_of_history_is_replayed() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new(dir.path().to_owned()));
-    let mut story = Story::on(World::empty_on(disk)).await;
+    let mut story = Scenario::on(World::empty_on(disk)).await;
     let start = story.world.clock.wall();
     for second in 0..DAY_S {
         if second == DIES_AT_S {
             story.silent = Some(EAST);
         }
         if second == DIES_AT_S + BACK_AFTER_S {
-            story.starts_again(EAST).await;
+            story.restart_region(EAST).await;
         }
         if second == DIES_AT_S + 90 {
-            story.two_agree(PromotionId(1)).await;
+            story.approve_as_two_users(PromotionId(1)).await;
         }
         if second % 2 == 0 {
-            story.world.api.parts().history.append(&own_report(&story)).unwrap();
+            story.world.api.deps().history.append(&own_report(&story)).unwrap();
         }
-        story.second().await;
+        story.advance_one_second().await;
     }
     let end = story.world.clock.wall();
     assert!(end >= start + Millis::secs(DAY_S));

@@ -4,7 +4,7 @@ use super::openapi::examples;
 use super::world::{EAST, World, caller, config, person, worker};
 use crate::caller::{Caller, Permission};
 use crate::http::{ROUTES, route};
-use crate::log::{Log, Proposal};
+use crate::log::{Proposal, ReplicatedLog};
 use crate::problem::ApiError;
 use cryptorun_core::model::command::{Command, Found};
 use cryptorun_core::model::config::ClusterId;
@@ -31,7 +31,7 @@ fn body(path: &str) -> String {
     }
 }
 
-fn concrete(path: &str) -> String {
+fn example_path(path: &str) -> String {
     let part = |part: &str| match part.strip_prefix('{').and_then(|p| p.strip_suffix('}')) {
         Some(name) => examples::parameter(path, name).to_owned(),
         None => part.to_owned(),
@@ -49,7 +49,7 @@ fn concrete(path: &str) -> String {
     }
 }
 
-fn may(who: &Caller, role: Option<Role>, need: Permission) -> bool {
+fn is_permitted(who: &Caller, role: Option<Role>, need: Permission) -> bool {
     let worker = matches!(who.actor, cryptorun_core::model::users::Actor::Worker(_));
     match need {
         Permission::Any => true,
@@ -61,7 +61,7 @@ fn may(who: &Caller, role: Option<Role>, need: Permission) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_route_lets_in_exactly_those_its_role_names() {
+async fn every_route_admits_exactly_its_required_role() {
     let callers: [(Caller, Option<Role>); 8] = [
         (person("stranger"), None),
         (person("oncall"), Some(Role::Reader)),
@@ -81,15 +81,15 @@ async fn every_route_lets_in_exactly_those_its_role_names() {
             {
                 continue;
             }
-            let world = World::founded().await;
-            let path = concrete(route.path);
+            let world = World::initialized().await;
+            let path = example_path(route.path);
             let response =
                 world.send(&who, &route.method.to_uppercase(), &path, &body(route.path)).await;
             let forbidden = response.status().as_u16() == 403;
             assert_eq!(
                 !forbidden,
-                match founds(&who, route.path) {
-                    None => may(&who, role, route.need),
+                match bootstrap_route_access(&who, route.path) {
+                    None => is_permitted(&who, role, route.need),
                     Some(open) => open,
                 },
                 "{} {} as {} gave {}",
@@ -105,7 +105,7 @@ async fn every_route_lets_in_exactly_those_its_role_names() {
 
 /// Returns whether an init or restore route admits the caller, or `None` for other routes. On this initialized cluster,
 /// init and restore fail with a conflict before any role check, and the later restore steps admit any user.
-fn founds(who: &Caller, path: &str) -> Option<bool> {
+fn bootstrap_route_access(who: &Caller, path: &str) -> Option<bool> {
     match path {
         "/v1/cluster/init" | "/v1/cluster/restore" => Some(true),
         path if path.starts_with("/v1/cluster/restore/") => {
@@ -116,8 +116,8 @@ fn founds(who: &Caller, path: &str) -> Option<bool> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_role_for_one_tier_and_target_reaches_no_further() {
-    let world = World::founded().await;
+async fn limited_role_covers_only_its_tier_and_target() {
+    let world = World::initialized().await;
     let oncall = person("oncall");
     let ask = |to: &str| format!(r#"{{"tier":"warm","to":"{to}","dry_run":false,"reason":"x"}}"#);
     let (status, problem): (u16, Problem) =
@@ -129,7 +129,7 @@ async fn a_role_for_one_tier_and_target_reaches_no_further() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_an_admin_of_the_table_that_is_founded_founds() {
+async fn only_an_admin_of_the_submitted_configuration_may_initialize() {
     let world = World::empty();
     let body = serde_json::to_string(&World::init_request()).unwrap();
     let (status, _): (u16, Problem) =
@@ -142,7 +142,7 @@ async fn only_an_admin_of_the_table_that_is_founded_founds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_knows_of_no_cluster_sends_everybody_on() {
+async fn uninitialized_node_responds_not_ready() {
     let world = World::empty();
     let pause = body("/v1/pauses");
     for (who, method, path, body) in [
@@ -176,25 +176,25 @@ async fn with_a_limited_admin() -> World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_admin_of_one_region_or_tier_changes_nothing_that_concerns_everybody() {
+async fn limited_admin_cannot_use_cluster_wide_routes() {
     let world = with_a_limited_admin().await;
     let ben = person("ben");
-    let everybodys = ROUTES.iter().filter(|route| route.everywhere);
-    let mut asked = 0;
-    for route in everybodys.chain([route("post", "/v1/notify/test")]) {
-        let (method, path) = (route.method.to_uppercase(), concrete(route.path));
+    let cluster_wide = ROUTES.iter().filter(|route| route.everywhere);
+    let mut checked = 0;
+    for route in cluster_wide.chain([route("post", "/v1/notify/test")]) {
+        let (method, path) = (route.method.to_uppercase(), example_path(route.path));
         let body = if route.path == "/v1/notify/test" { "{}".to_owned() } else { body(route.path) };
         let (status, problem): (u16, Problem) = world.json(&ben, &method, &path, &body).await;
         let kind = problem.kind.rsplit('/').next();
         assert_eq!((status, kind), (403, Some("not_allowed")), "{method} {path}");
-        asked += 1;
+        checked += 1;
     }
-    assert!(asked > 10, "{asked}");
-    assert!(world.notification_sender.told.lock().unwrap().is_empty(), "a notification was sent");
+    assert!(checked > 10, "{checked}");
+    assert!(world.notification_sender.sent.lock().unwrap().is_empty(), "a notification was sent");
 }
 
 #[tokio::test(start_paused = true)]
-async fn raft_is_not_asked_for_what_the_machine_would_refuse_afterwards() {
+async fn membership_change_is_validated_before_raft_is_changed() {
     let world = with_a_limited_admin().await;
     let address = |region: &str| AddMemberRequest {
         node: 4,
@@ -218,8 +218,8 @@ async fn raft_is_not_asked_for_what_the_machine_would_refuse_afterwards() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_role_for_moves_to_one_region_pauses_nothing_and_settles_no_review() {
-    let world = World::founded().await;
+async fn region_limited_role_cannot_pause_or_merge_forks() {
+    let world = World::initialized().await;
     for path in ["/v1/reconciliations", "/v1/pauses"] {
         // The user oncall may approve only warm moves to us-west-2.
         let (status, _): (u16, Problem) =

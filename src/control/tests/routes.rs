@@ -18,10 +18,10 @@ async fn text(world: &World, path: &str) -> (u16, String) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_wrong_with_a_request_is_said_as_a_problem_document() {
-    let world = World::founded().await;
+async fn invalid_requests_get_problem_documents() {
+    let world = World::initialized().await;
     let ana = person("ana");
-    for (method, path, body, status, word, part) in [
+    for (method, path, body, status, code, part) in [
         ("GET", "/v1/nothing", "", 404, "not_found", "/v1/openapi.json"),
         ("PUT", "/v1/status", "", 405, "method_not_allowed", "PUT"),
         ("POST", "/v1/promotions", "{", 400, "bad_request", "EOF"),
@@ -72,14 +72,14 @@ async fn what_is_wrong_with_a_request_is_said_as_a_problem_document() {
         let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
         let problem: Problem = serde_json::from_slice(&bytes).unwrap();
         assert_eq!(problem.status, status, "{method} {path}: {problem:?}");
-        assert_eq!(problem.kind.rsplit('/').next(), Some(word), "{method} {path}: {problem:?}");
+        assert_eq!(problem.kind.rsplit('/').next(), Some(code), "{method} {path}: {problem:?}");
         assert!(problem.detail.contains(part), "{method} {path}: {}", problem.detail);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_beyond_the_bound_is_refused_whole() {
-    let world = World::founded().await;
+async fn oversized_body_is_rejected() {
+    let world = World::initialized().await;
     let body = format!(r#"{{"reason":"{}"}}"#, "x".repeat(crate::http::BODY_BYTES_MAX));
     let path = "/v1/promotions/P-1/cancel";
     let (status, problem): (u16, Problem) = world.json(&person("ana"), "POST", path, &body).await;
@@ -87,10 +87,10 @@ async fn a_body_beyond_the_bound_is_refused_whole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_identity_asking_too_often_holds_up_nobody_else() {
+async fn rate_limit_applies_per_identity() {
     let clock = World::empty().clock;
     let world = World::node(1, EAST, clock, 3);
-    world.found().await;
+    world.initialize().await;
     let mut seen = Vec::new();
     for _ in 0..4 {
         seen.push(world.send(&person("ana"), "GET", "/v1/whoami", "").await.status().as_u16());
@@ -101,7 +101,7 @@ async fn one_identity_asking_too_often_holds_up_nobody_else() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_without_an_identity_gets_health_and_nothing_else() {
-    let world = World::founded().await;
+    let world = World::initialized().await;
     for (path, status) in
         [("/live", 200), ("/metrics", 200), ("/v1/status", 403), ("/v1/whoami", 403)]
     {
@@ -112,8 +112,8 @@ async fn a_request_without_an_identity_gets_health_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_a_quorum_says_so_and_still_answers_stale_reads() {
-    let world = World::founded().await;
+async fn node_without_quorum_is_unready_but_serves_stale_reads() {
+    let world = World::initialized().await;
     assert_eq!(text(&world, "/ready").await.0, 200);
     assert_eq!(text(&world, "/leader").await.0, 200);
     world.log.lose_quorum(Some(Millis::secs(9)));
@@ -133,8 +133,8 @@ async fn a_node_without_a_quorum_says_so_and_still_answers_stale_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn metrics_carry_the_scopes_and_regions_of_the_machine() {
-    let world = World::founded().await;
+async fn metrics_include_scopes_and_regions() {
+    let world = World::initialized().await;
     crate::metrics::export(&world.api, &world.metrics);
     let (_, page) = text(&world, "/metrics").await;
     for line in [
@@ -148,8 +148,8 @@ async fn metrics_carry_the_scopes_and_regions_of_the_machine() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_index_that_is_nowhere_is_a_mistake_and_one_that_does_not_come_is_said() {
-    let world = World::founded().await;
+async fn unknown_wait_index_is_400_or_503_without_quorum() {
+    let world = World::initialized().await;
     let (status, problem): (u16, Problem) =
         world.json(&person("ana"), "GET", "/v1/regions?wait_index=99", "").await;
     assert_eq!((status, problem.kind.rsplit('/').next()), (400, Some("bad_request")));
@@ -163,7 +163,7 @@ async fn an_index_that_is_nowhere_is_a_mistake_and_one_that_does_not_come_is_sai
 
 #[tokio::test(start_paused = true)]
 async fn a_watcher_of_leases_gets_the_state_then_changes_then_progress() {
-    let world = World::founded().await;
+    let world = World::initialized().await;
     let response = world.send(&worker(EAST), "GET", "/v1/leases", "").await;
     let mut body = response.into_body().into_data_stream();
     let mut next =
@@ -191,8 +191,8 @@ async fn a_watcher_of_leases_gets_the_state_then_changes_then_progress() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_is_read_to_its_end_whatever_is_wrong_with_the_request() {
-    let world = World::founded().await;
+async fn body_is_fully_read_before_an_error_response() {
+    let world = World::initialized().await;
     for path in ["/v1/promotions/none/approve", "/v1/rules/none/deny", "/v1/nowhere"] {
         let read = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&read);

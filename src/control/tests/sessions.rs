@@ -2,7 +2,7 @@
 
 use super::world::{EAST, WEST, World, caller, worker};
 use crate::api::KnownVersions;
-use crate::log::Log;
+use crate::log::ReplicatedLog;
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::report::WorkerReport;
 use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
@@ -22,8 +22,8 @@ fn key(region: &str) -> SessionKey {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_opens_renews_and_is_told_what_to_be() {
-    let world = World::founded().await;
+async fn worker_opens_a_session_renews_and_receives_directives() {
+    let world = World::initialized().await;
     let opened = world.api.open_session(&worker(EAST), open()).await.unwrap();
     assert_eq!(opened.renewed.session, key(EAST));
     assert_eq!(opened.timing, super::world::config().timing);
@@ -54,13 +54,13 @@ async fn a_worker_opens_renews_and_is_told_what_to_be() {
     let (_, quiet): (u16, RenewAnswer) = world.json(&worker(EAST), "POST", &path, &body).await;
     assert_eq!(quiet.directives, []);
     world.api.open_session(&worker(WEST), open()).await.unwrap();
-    let (_, told): (u16, RenewAnswer) = world.json(&worker(EAST), "POST", &path, &body).await;
-    assert_eq!(told.directives[0].peers.len(), 1, "{:?}", told.directives);
+    let (_, sent): (u16, RenewAnswer) = world.json(&worker(EAST), "POST", &path, &body).await;
+    assert_eq!(sent.directives[0].peers.len(), 1, "{:?}", sent.directives);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_is_told_who_may_read_when_it_opens_and_again_only_when_that_is_newer() {
-    let world = World::founded().await;
+async fn user_table_is_sent_on_open_and_when_newer() {
+    let world = World::initialized().await;
     let opened = world.api.open_session(&worker(EAST), open()).await.unwrap();
     let PeopleTable { version, people } = opened.people.unwrap();
     assert_eq!(people, super::world::config().people);
@@ -68,7 +68,7 @@ async fn a_worker_is_told_who_may_read_when_it_opens_and_again_only_when_that_is
     let cluster = opened.renewed.cluster;
     let renew = RenewRequest { cluster, seq: 1, report: WorkerReport::default() };
     let body = serde_json::to_string(&renew).unwrap();
-    for (known, told) in [
+    for (known, sent) in [
         (format!("?people={version}"), false),
         (format!("?people={}", version - 1), true),
         // A worker that has no user table yet, because the node that opened its session sent none.
@@ -76,13 +76,13 @@ async fn a_worker_is_told_who_may_read_when_it_opens_and_again_only_when_that_is
     ] {
         let path = format!("/v1/sessions/{}/renew{known}", key(EAST));
         let (_, answer): (u16, RenewAnswer) = world.json(&worker(EAST), "POST", &path, &body).await;
-        assert_eq!(answer.people.is_some(), told, "{path}");
+        assert_eq!(answer.people.is_some(), sent, "{path}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_cannot_touch_another_ones_session() {
-    let world = World::founded().await;
+async fn worker_cannot_access_another_workers_session() {
+    let world = World::initialized().await;
     world.api.open_session(&worker(EAST), open()).await.unwrap();
     let (status, _): (u16, Problem) =
         world.json(&worker(WEST), "DELETE", &format!("/v1/sessions/{}", key(EAST)), "").await;
@@ -91,8 +91,8 @@ async fn a_worker_cannot_touch_another_ones_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_of_another_cluster_is_told_so() {
-    let world = World::founded().await;
+async fn renewal_for_another_cluster_is_rejected() {
+    let world = World::initialized().await;
     world.api.open_session(&worker(EAST), open()).await.unwrap();
     let renew = RenewRequest {
         cluster: cryptorun_core::model::config::ClusterId(8),
@@ -109,13 +109,13 @@ async fn a_session_of_another_cluster_is_told_so() {
 
 #[tokio::test(start_paused = true)]
 async fn directives_are_pushed_when_they_change_and_only_then() {
-    let world = World::founded().await;
+    let world = World::initialized().await;
     world.api.open_session(&worker(EAST), open()).await.unwrap();
     let mut sets = world.api.directives(&worker(EAST), key(EAST)).unwrap();
     assert!(matches!(sets.recv().await.unwrap()[0].want, Want::Replica { .. }));
     let log = world.log.clone();
-    let log: std::sync::Arc<dyn Log> = log;
-    tokio::spawn(crate::controller::control(log, world.api.parts().platform.clone()));
+    let log: std::sync::Arc<dyn ReplicatedLog> = log;
+    tokio::spawn(crate::controller::control(log, world.api.deps().platform.clone()));
     // The worker's sink is reported by its renewal; the controller then reserves a first token.
     let mut report = WorkerReport::default();
     report.scopes.insert("warm/global".parse().unwrap(), Default::default());
@@ -123,14 +123,14 @@ async fn directives_are_pushed_when_they_change_and_only_then() {
     let renew = RenewRequest { cluster, seq: 1, report };
     world.api.renew(&worker(EAST), key(EAST), renew, KnownVersions::default()).await.unwrap();
     let set = sets.recv().await.unwrap();
-    let seals = set.iter().filter(|told| matches!(told.want, Want::Seal { .. }));
-    let scopes: Vec<String> = seals.map(|told| told.scope.to_string()).collect();
+    let seals = set.iter().filter(|sent| matches!(sent.want, Want::Seal { .. }));
+    let scopes: Vec<String> = seals.map(|sent| sent.scope.to_string()).collect();
     assert_eq!(scopes, ["warm/global"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_stream_ends_with_the_session() {
-    let world = World::founded().await;
+async fn directive_stream_ends_with_the_session() {
+    let world = World::initialized().await;
     world.api.open_session(&worker(EAST), open()).await.unwrap();
     let mut sets = world.api.directives(&worker(EAST), key(EAST)).unwrap();
     sets.recv().await.unwrap();
@@ -140,7 +140,7 @@ async fn the_stream_ends_with_the_session() {
 
 #[tokio::test(start_paused = true)]
 async fn two_regions_may_each_have_a_worker_of_the_same_id() {
-    let world = World::founded().await;
+    let world = World::initialized().await;
     world.raise_version().await;
     let [east, west] = [EAST, WEST].map(|region| caller("worker", region, "w1"));
     let opened = world.api.open_session(&east, open()).await.unwrap();

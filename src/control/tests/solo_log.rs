@@ -4,9 +4,9 @@
 //! other.
 
 use crate::log::{
-    CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
-    LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
-    ReadError, ReadInfo, Voters,
+    CallError, ChangeFeed, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
+    LocalSnapshot, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
+    RaftReadError, ReadInfo, ReplicatedLog, Voters,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -48,7 +48,7 @@ struct State {
     commit_takes: Duration,
     in_flight: InFlight,
     handler: Option<Arc<dyn ForwardHandler>>,
-    reached: BTreeMap<u64, Arc<SoloLog>>,
+    peers: BTreeMap<u64, Arc<SoloLog>>,
 }
 
 impl SoloLog {
@@ -67,14 +67,14 @@ impl SoloLog {
     }
 
     /// Connects this node to `other`, and treats `other` as the leader if `leads` is true.
-    pub fn reach(&self, other: &Arc<SoloLog>, leads: bool) {
-        self.state().reached.insert(other.node, Arc::clone(other));
+    pub fn connect(&self, other: &Arc<SoloLog>, leads: bool) {
+        self.state().peers.insert(other.node, Arc::clone(other));
         if leads {
-            self.follow(Some(other.node));
+            self.set_leader(Some(other.node));
         }
     }
 
-    pub fn follow(&self, leader: Option<u64>) {
+    pub fn set_leader(&self, leader: Option<u64>) {
         self.leadership.send_replace(Leadership { term: 2, leader, ..Leadership::default() });
     }
 
@@ -84,12 +84,12 @@ impl SoloLog {
     }
 
     /// Sets the delay between appending a command and applying it.
-    pub fn set_commit_takes(&self, span: Duration) {
+    pub fn set_commit_delay(&self, span: Duration) {
         self.state().commit_takes = span;
     }
 
     /// Replaces the state machine, as replication would.
-    pub fn show(&self, machine: Machine, index: u64) {
+    pub fn install_state(&self, machine: Machine, index: u64) {
         let mut state = self.state();
         state.machine = machine;
         state.index = index;
@@ -118,7 +118,7 @@ impl SoloLog {
 }
 
 #[async_trait]
-impl Log for SoloLog {
+impl ReplicatedLog for SoloLog {
     fn node(&self) -> u64 {
         self.node
     }
@@ -167,10 +167,10 @@ impl Log for SoloLog {
         Ok(Committed { index, stamp, answer })
     }
 
-    async fn read(&self, consistency: Consistency) -> Result<ReadInfo, ReadError> {
+    async fn read(&self, consistency: Consistency) -> Result<ReadInfo, RaftReadError> {
         let state = self.state();
         if state.quorum_lost.is_some() && consistency != Consistency::Stale {
-            return Err(ReadError::NoQuorum);
+            return Err(RaftReadError::NoQuorum);
         }
         let leadership = *self.leadership.borrow();
         Ok(ReadInfo {
@@ -185,9 +185,9 @@ impl Log for SoloLog {
         Voters { up: 3, all: 3 }
     }
 
-    fn with_machine(&self, look: &mut dyn FnMut(&Machine, u64)) {
+    fn with_machine(&self, read: &mut dyn FnMut(&Machine, u64)) {
         let state = self.state();
-        look(&state.machine, state.index);
+        read(&state.machine, state.index);
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
@@ -198,7 +198,7 @@ impl Log for SoloLog {
         self.last_change.subscribe()
     }
 
-    fn changes(&self, of: fn(&RecordKey) -> bool) -> Changes {
+    fn changes(&self, of: fn(&RecordKey) -> bool) -> ChangeFeed {
         self.followers.add(of)
     }
 
@@ -240,10 +240,10 @@ impl Log for SoloLog {
                 at: Member::from(&here),
             }
         };
-        state.reached.keys().copied().chain([self.node]).map(seen).collect()
+        state.peers.keys().copied().chain([self.node]).map(seen).collect()
     }
 
-    fn members_joint(&self) -> bool {
+    fn is_joint_consensus(&self) -> bool {
         false
     }
 
@@ -263,7 +263,7 @@ impl Log for SoloLog {
         None
     }
 
-    fn extent(&self) -> LogPositions {
+    fn positions(&self) -> LogPositions {
         let index = self.state().index;
         LogPositions { term: 1, applied: index, committed: index, last: (1, index) }
     }
@@ -285,7 +285,7 @@ impl Log for SoloLog {
     }
 
     async fn transfer_leader(&self, to: u64) -> Result<(), MemberError> {
-        self.follow(Some(to));
+        self.set_leader(Some(to));
         Ok(())
     }
 
@@ -313,7 +313,7 @@ impl Log for SoloLog {
         Err(MemberError::Refused(format!("node {node} is no member")))
     }
 
-    async fn settle_members(&self) -> Result<bool, MemberError> {
+    async fn finish_membership_change(&self) -> Result<bool, MemberError> {
         Ok(false)
     }
 
@@ -324,7 +324,7 @@ impl Log for SoloLog {
     async fn forward(&self, to: u64, body: Bytes, ttl: Duration) -> Result<Bytes, CallError> {
         let handler = {
             let state = self.state();
-            let peer = state.reached.get(&to).ok_or(CallError::Unreachable)?;
+            let peer = state.peers.get(&to).ok_or(CallError::Unreachable)?;
             peer.state().handler.clone().ok_or(CallError::Unreachable)?
         };
         let answered = tokio::time::timeout(ttl, handler.handle(self.node, body)).await;

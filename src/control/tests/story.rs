@@ -2,8 +2,8 @@
 //! and the simulation of the recorded history.
 
 use super::world::{EAST, WEST, World, caller, config, person, worker};
-use crate::api::{KnownVersions, simulate_elsewhere};
-use crate::log::{Log, Proposal, read_machine};
+use crate::api::{KnownVersions, simulate_offline};
+use crate::log::{Proposal, ReplicatedLog, read_machine};
 use crate::{controller, recorder};
 use cryptorun_core::controller::directive::{Directive, Want};
 use cryptorun_core::model::command::{Command, Report};
@@ -36,13 +36,13 @@ pub(super) fn warm() -> ScopeId {
 }
 
 /// A fake worker with one sink, which follows every directive immediately.
-struct Hand {
+struct FakeWorker {
     region: &'static str,
     seq: u64,
     report: WorkerReport,
 }
 
-impl Hand {
+impl FakeWorker {
     async fn start(world: &World, region: &'static str) -> Self {
         let boot = format!("{:016x}", 1);
         let open = OpenSessionRequest { boot, addresses: WorkerAddresses::default(), scope: None };
@@ -52,7 +52,7 @@ impl Hand {
         Self { region, seq: 0, report }
     }
 
-    fn obey(&mut self, directives: &[Directive], wall: WallTime) {
+    fn apply_directives(&mut self, directives: &[Directive], wall: WallTime) {
         let sink = self.report.scopes.entry(warm()).or_default();
         let Some(directive) = directives.iter().find(|d| d.scope == warm()) else { return };
         sink.rev = directive.rev;
@@ -76,9 +76,9 @@ impl Hand {
     }
 }
 
-pub(super) struct Story {
+pub(super) struct Scenario {
     pub world: World,
-    hands: Vec<Hand>,
+    workers: Vec<FakeWorker>,
     /// The region that is down: it neither renews nor reports, and the others cannot reach it.
     pub silent: Option<&'static str>,
     silent_for: u64,
@@ -86,88 +86,93 @@ pub(super) struct Story {
     pub east_ahead_ms: i64,
 }
 
-impl Story {
+impl Scenario {
     pub async fn start() -> Self {
         Self::on(World::empty()).await
     }
 
     /// Initializes the cluster in `world`, and starts the controller, the recorder and one worker per region.
     pub async fn on(world: World) -> Self {
-        world.found().await;
+        world.initialize().await;
         world.raise_version().await;
-        let (log, platform) = (world.log.clone(), world.api.parts().platform.clone());
-        let log: Arc<dyn Log> = log;
+        let (log, platform) = (world.log.clone(), world.api.deps().platform.clone());
+        let log: Arc<dyn ReplicatedLog> = log;
         tokio::spawn(controller::control(log.clone(), platform.clone()));
-        tokio::spawn(recorder::record(log, platform, world.api.parts().history.clone()));
-        let mut hands = Vec::new();
+        tokio::spawn(recorder::record(log, platform, world.api.deps().history.clone()));
+        let mut workers = Vec::new();
         for (_, region) in REGIONS {
-            hands.push(Hand::start(&world, region).await);
+            workers.push(FakeWorker::start(&world, region).await);
         }
-        Self { world, hands, silent: None, silent_for: 0, east_ahead_ms: 0 }
+        Self { world, workers, silent: None, silent_for: 0, east_ahead_ms: 0 }
     }
 
     /// Brings a region back: its worker opens a new session and keeps its existing sink.
-    pub async fn starts_again(&mut self, region: &str) {
+    pub async fn restart_region(&mut self, region: &str) {
         self.silent = None;
         self.silent_for = 0;
-        if let Some(hand) = self.hands.iter_mut().find(|hand| hand.region == region) {
-            let mut had = std::mem::take(&mut hand.report.scopes);
-            *hand = Hand::start(&self.world, hand.region).await;
+        if let Some(fake_worker) =
+            self.workers.iter_mut().find(|fake_worker| fake_worker.region == region)
+        {
+            let mut had = std::mem::take(&mut fake_worker.report.scopes);
+            *fake_worker = FakeWorker::start(&self.world, fake_worker.region).await;
             had.values_mut().for_each(|sink| sink.role = Role::Replica);
-            hand.report.scopes = had;
+            fake_worker.report.scopes = had;
         }
     }
 
     /// Advances the clock by one second, in which every live region renews and reports.
-    pub async fn second(&mut self) {
+    pub async fn advance_one_second(&mut self) {
         self.world.clock.advance(Duration::from_secs(1));
         self.silent_for += u64::from(self.silent.is_some());
-        self.renewals().await;
-        self.observations().await;
+        self.renew_all().await;
+        self.report_all().await;
         self.propose(Actor::Node(1), Command::Tick).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
     /// Renews the session of each live worker in turn.
-    async fn renewals(&mut self) {
-        for at in 0..self.hands.len() {
-            if Some(self.hands[at].region) != self.silent {
-                self.renewal(at).await;
+    async fn renew_all(&mut self) {
+        for at in 0..self.workers.len() {
+            if Some(self.workers[at].region) != self.silent {
+                self.renew_worker(at).await;
             }
         }
     }
 
     /// Renews one worker's session with its report, and applies the directives in the response.
-    async fn renewal(&mut self, at: usize) {
+    async fn renew_worker(&mut self, at: usize) {
         let wall = self.world.clock.wall();
-        let primary = self.hands.iter().find_map(|hand| {
-            let sink = &hand.report.scopes[&warm()];
+        let primary = self.workers.iter().find_map(|fake_worker| {
+            let sink = &fake_worker.report.scopes[&warm()];
             (sink.role == Role::Primary).then_some((sink.end, sink.rows, sink.sealed_at))
         });
-        let hand = &mut self.hands[at];
-        let sink = hand.report.scopes.get_mut(&warm()).unwrap();
+        let fake_worker = &mut self.workers[at];
+        let sink = fake_worker.report.scopes.get_mut(&warm()).unwrap();
         if let (Role::Replica, Some((end, rows, at)), None) = (sink.role, primary, self.silent) {
             (sink.end, sink.rows, sink.sealed_at) = (end, rows, at);
         }
-        hand.seq += 1;
-        let request =
-            RenewRequest { cluster: ClusterId(7), seq: hand.seq, report: hand.report.clone() };
-        let session = SessionKey { worker: format!("w-{}", hand.region).into(), boot: 1 };
+        fake_worker.seq += 1;
+        let request = RenewRequest {
+            cluster: ClusterId(7),
+            seq: fake_worker.seq,
+            report: fake_worker.report.clone(),
+        };
+        let session = SessionKey { worker: format!("w-{}", fake_worker.region).into(), boot: 1 };
         let answer = self
             .world
             .api
-            .renew(&worker(hand.region), session, request, KnownVersions::default())
+            .renew(&worker(fake_worker.region), session, request, KnownVersions::default())
             .await
             .unwrap();
-        hand.obey(&answer.directives, wall);
+        fake_worker.apply_directives(&answer.directives, wall);
     }
 
     /// Proposes each live node's report of the regions that it reaches.
-    async fn observations(&self) {
+    async fn report_all(&self) {
         let (wall, silent) = (self.world.clock.wall(), self.silent);
         for (node, region) in REGIONS.iter().filter(|(_, region)| Some(*region) != silent) {
             let down = Path::down(Millis::secs(self.silent_for));
-            let ways: BTreeMap<RegionName, Path> = REGIONS
+            let paths: BTreeMap<RegionName, Path> = REGIONS
                 .iter()
                 .filter(|(_, other)| other != region)
                 .map(|(_, other)| {
@@ -180,8 +185,8 @@ impl Story {
                 (*region != EAST && self.east_ahead_ms != 0).then_some(east).into_iter().collect();
             let report = RegionReport {
                 wall,
-                control: ways.clone(),
-                data: ways,
+                control: paths.clone(),
+                data: paths,
                 offsets,
                 ..Default::default()
             };
@@ -196,7 +201,7 @@ impl Story {
     }
 
     /// Approves a promotion as ben and eve, and asserts that both approvals succeed.
-    pub async fn two_agree(&self, id: PromotionId) {
+    pub async fn approve_as_two_users(&self, id: PromotionId) {
         for who in ["ben", "eve"] {
             let path = format!("/v1/promotions/{id}/approve");
             let answer = self.world.send(&person(who), "POST", &path, r#"{"reason":"lost"}"#).await;
@@ -221,17 +226,17 @@ impl Story {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation() {
-    let mut story = Story::start().await;
+async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() {
+    let mut story = Scenario::start().await;
     for _ in 0..10 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     assert_eq!(story.holder().as_deref(), Some(EAST), "the first grant goes to the primary");
     let start = story.world.clock.wall();
 
     story.silent = Some(EAST);
     for _ in 0..75 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     assert_eq!(story.holder(), None);
     let asked = story.promotion().await;
@@ -252,14 +257,14 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
     let other = story.status("oncall").await;
     assert!(other.todo[0].contains("ana or ben or eve"), "{:?}", other.todo);
 
-    story.two_agree(PromotionId(1)).await;
+    story.approve_as_two_users(PromotionId(1)).await;
     let seen = story.promotion().await.promotion.approvals;
     assert!(
         seen.values().all(|approval| approval.certificate.as_deref() == Some("0a")),
         "{seen:?}"
     );
     for _ in 0..60 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let done = story.promotion().await;
     assert!(matches!(done.promotion.state, State::Ended(_)), "{:?}", done.promotion.steps);
@@ -312,7 +317,7 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
         let file = folder.path().join(format!("history/{day}.jsonl"));
         std::fs::write(file, lines.join("\n")).unwrap();
     }
-    assert_eq!(simulate_elsewhere(folder.path(), &request), Ok(found.clone()));
+    assert_eq!(simulate_offline(folder.path(), &request), Ok(found.clone()));
     // The export of a window without events is a single full snapshot.
     let (quiet, end) = (start + Millis(1), start + Millis(2));
     let path = format!("/v1/incident?since={quiet}&until={end}");
@@ -321,7 +326,7 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
     assert!(lines.len() == 1 && lines[0].contains("\"whole\":true"), "{lines:?}");
 
     let before = SimulationRequest { start: WallTime(1), ..request.clone() };
-    assert!(simulate_elsewhere(folder.path(), &before).unwrap_err().contains("has no incident"));
+    assert!(simulate_offline(folder.path(), &before).unwrap_err().contains("has no incident"));
 
     // The refusal ledger covers only the time before the failover was requested.
     let path = format!("/v1/refusals?tier=warm&since={start}&until={}", request.end);
@@ -344,20 +349,20 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_asked_for_in_vain_is_counted_and_compared_with_other_rules() {
-    let mut story = Story::start().await;
+async fn simulation_counts_unnecessary_requests_under_both_policies() {
+    let mut story = Scenario::start().await;
     for _ in 0..10 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let start = story.world.clock.wall();
     story.silent = Some(EAST);
     for _ in 0..90 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     // The region returns before the failover is approved.
-    story.starts_again(EAST).await;
+    story.restart_region(EAST).await;
     for _ in 0..30 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let mut eager = config();
     eager.limits.detection = Millis::secs(15);
@@ -380,24 +385,24 @@ async fn what_was_asked_for_in_vain_is_counted_and_compared_with_other_rules() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_report_allows_takes_one_commit_with_it() {
+async fn report_and_the_steps_it_enables_share_one_commit() {
     const COMMIT: Duration = Duration::from_millis(400);
-    let mut story = Story::start().await;
+    let mut story = Scenario::start().await;
     for _ in 0..10 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     story.silent = Some(EAST);
     for _ in 0..75 {
-        story.second().await;
+        story.advance_one_second().await;
     }
-    story.two_agree(PromotionId(1)).await;
+    story.approve_as_two_users(PromotionId(1)).await;
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller's proposals commit.
     let sealing = |step: &StepRecord| step.step == Step::Seal && step.state == StepState::Started;
     assert!(story.promotion().await.promotion.steps.iter().any(sealing));
-    story.second().await; // The sinks receive the directive and seal.
-    story.renewal(1).await;
+    story.advance_one_second().await; // The sinks receive the directive and seal.
+    story.renew_worker(1).await;
     tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller process the renewal.
-    story.world.log.set_commit_takes(COMMIT);
+    story.world.log.set_commit_delay(COMMIT);
     let log = story.world.log.clone();
     let (mut applied, asked) = (log.applied(), tokio::time::Instant::now());
     let granted = async {
@@ -406,21 +411,21 @@ async fn what_a_report_allows_takes_one_commit_with_it() {
         }
         asked.elapsed()
     };
-    let (took, ()) = tokio::join!(granted, story.renewal(2));
+    let (took, ()) = tokio::join!(granted, story.renew_worker(2));
     assert_eq!(took, COMMIT, "the last report and the steps it enables share a commit");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_scope_is_left_alone_by_the_controller_and_shown_to_people() {
-    let mut story = Story::start().await;
+async fn paused_scope_is_diagnosed_but_not_failed_over() {
+    let mut story = Scenario::start().await;
     for _ in 0..10 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let pause = r#"{"tier":"warm","reason":"disks","for_ms":3600000}"#;
     story.world.send(&person("ana"), "POST", "/v1/pauses", pause).await;
     story.silent = Some(EAST);
     for _ in 0..80 {
-        story.second().await;
+        story.advance_one_second().await;
     }
     let status = story.status("ana").await;
     assert_eq!(status.open, vec![], "no promotion was requested");

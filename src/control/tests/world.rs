@@ -1,13 +1,13 @@
 //! Test fixture: a cluster on one node, with users, workers and a manual clock.
 
 use super::solo_log::SoloLog;
-use crate::api::{Api, ApiParts, PeerAddress};
+use crate::api::{Api, ApiDeps, PeerAddress};
 use crate::caller::Caller;
-use crate::drivers::{DeliveryError, NotificationSender, shown};
+use crate::drivers::{DeliveryError, NotificationSender, redacted_destination};
 use crate::health::Health;
-use crate::history::History;
+use crate::history::ReportHistory;
 use crate::http::{Limiter, router};
-use crate::log::{Log, Proposal};
+use crate::log::{Proposal, ReplicatedLog};
 use crate::peer_rpc::PeerHandler;
 use crate::settings::read_cluster_text;
 use crate::watch::LeaseWatch;
@@ -62,37 +62,37 @@ pub(crate) struct World {
     pub router: Router,
     pub metrics: Metrics,
     pub stop: CancellationToken,
-    pub notification_sender: Arc<Pager>,
+    pub notification_sender: Arc<FakeSender>,
     /// The configuration that the cluster is initialized with.
     pub config: ClusterConfig,
 }
 
 /// A fake notification sender that records every notice, and fails while `failing` is set.
 #[derive(Default)]
-pub(crate) struct Pager {
-    pub told: Mutex<Vec<(String, NoticeSent)>>,
+pub(crate) struct FakeSender {
+    pub sent: Mutex<Vec<(String, NoticeSent)>>,
     pub failing: Mutex<Option<String>>,
     /// The active and the resolved alerts of each reminder.
     pub reminded: Mutex<Vec<(Vec<String>, Vec<String>)>>,
 }
 
 #[async_trait::async_trait]
-impl NotificationSender for Pager {
+impl NotificationSender for FakeSender {
     async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
-        self.told.lock().unwrap().push((shown(&driver.way), notice.clone()));
+        self.sent.lock().unwrap().push((redacted_destination(&driver.way), notice.clone()));
         self.failing.lock().unwrap().clone().map_or(Ok(()), |why| Err(why.into()))
     }
 
     async fn remind(
         &self,
         _: &Driver,
-        standing: &[NoticeSent],
-        over: &[NoticeSent],
+        active: &[NoticeSent],
+        resolved: &[NoticeSent],
     ) -> Result<(), DeliveryError> {
         let named = |notices: &[NoticeSent]| {
             notices.iter().map(|notice| format!("{} {}", notice.subject, notice.event)).collect()
         };
-        self.reminded.lock().unwrap().push((named(standing), named(over)));
+        self.reminded.lock().unwrap().push((named(active), named(resolved)));
         Ok(())
     }
 }
@@ -134,9 +134,9 @@ impl World {
             })
             .collect::<BTreeMap<_, _>>();
         let metrics = Metrics::new();
-        let history = Arc::new(History::open(platform.disk.clone(), u64::MAX).unwrap());
-        let notification_sender = Arc::new(Pager::default());
-        let api = Api::new(ApiParts {
+        let history = Arc::new(ReportHistory::open(platform.disk.clone(), u64::MAX).unwrap());
+        let notification_sender = Arc::new(FakeSender::default());
+        let api = Api::new(ApiDeps {
             log: log.clone(),
             platform: platform.clone(),
             region: region.into(),
@@ -158,17 +158,17 @@ impl World {
     }
 
     /// Creates node 1 of a three-node cluster, initialized by eve. The other nodes do not run.
-    pub async fn founded() -> Self {
+    pub async fn initialized() -> Self {
         let world = Self::empty();
-        world.found().await;
+        world.initialize().await;
         world
     }
 
-    pub async fn found(&self) {
+    pub async fn initialize(&self) {
         self.log.initialize(BTreeMap::new()).await.unwrap();
         let config = self.config.clone();
         self.as_eve(Command::Found(Found { id: ClusterId(7), config })).await;
-        self.api.parts().leases.follow(self.log.clone(), &TokioSpawn);
+        self.api.deps().leases.follow(self.log.clone(), &TokioSpawn);
     }
 
     /// Raises the cluster version to this build's, which the initializing admin may do without approval.

@@ -1,11 +1,11 @@
 //! The cause and the next command for each vacant scope and each diagnosis that needs an operator.
 
 use cryptorun_core::controller::explain::explain;
-use cryptorun_core::controller::feed_stand_in::{HandBack, hand_back};
+use cryptorun_core::controller::feed_stand_in::{HandBackBlocker, hand_back_blocker};
 use cryptorun_core::controller::incident::remedy;
-use cryptorun_core::controller::steps::wanted;
+use cryptorun_core::controller::steps::suggest_move;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::diagnose::{Class, Diagnosis, gone};
+use cryptorun_core::machine::diagnose::{Class, Diagnosis, region_or_holder_lost};
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::model::scope::{Mode, Scope, Tier};
 use cryptorun_core::model::severity::Severity;
@@ -52,7 +52,9 @@ impl Advice<'_> {
         if machine.live_lease(&scope.id).is_some() || open.any(|it| it.state == State::Waiting) {
             return None;
         }
-        if machine.is_job(scope) && gone(machine, scope).is_none_or(|found| !found.confirmed) {
+        if machine.is_job(scope)
+            && region_or_holder_lost(machine, scope).is_none_or(|found| !found.confirmed)
+        {
             return None;
         }
         let (cause, next) = self.cause_and_next();
@@ -94,7 +96,7 @@ impl Advice<'_> {
         let Some((session, report)) = machine.sink_of(region, &scope.id) else {
             return self.without_worker();
         };
-        if scope.reservation.is_some() || machine.may_succeed(scope, session) {
+        if scope.reservation.is_some() || machine.is_eligible_for_regrant(scope, session) {
             return (format!("it is being granted in {region}"), watch);
         }
         let (regrants, limits) = (machine.recent_regrants(scope), machine.limits());
@@ -128,7 +130,9 @@ impl Advice<'_> {
             false => "start the worker: systemctl start cryptorun-worker".to_owned(),
         };
         let detection = machine.detection(&scope.id);
-        let next = match gone(machine, scope).filter(|_| scope.policy.members.len() > 1) {
+        let next = match region_or_holder_lost(machine, scope)
+            .filter(|_| scope.policy.members.len() > 1)
+        {
             None => start,
             Some(found) if !found.confirmed => {
                 let left = Millis(detection.0.saturating_sub(found.lasting.0));
@@ -138,7 +142,7 @@ impl Advice<'_> {
                 };
                 format!("{what} in {left}, unless you {start}")
             }
-            Some(_) if wanted(machine, scope).is_some() => {
+            Some(_) if suggest_move(machine, scope).is_some() => {
                 "the controller is requesting a failover: cryptorun replication watch".to_owned()
             }
             Some(_) => self.command_elsewhere(),
@@ -188,11 +192,13 @@ impl Advice<'_> {
     }
 
     fn hand_back(&self) -> Option<String> {
-        let (home, reason) = hand_back(self.machine, self.scope)?;
+        let (home, reason) = hand_back_blocker(self.machine, self.scope)?;
         let held = format!("{} is served by {}", self.scope.id, self.scope.assigned);
         Some(match reason {
-            HandBack::NotAutomatic => format!("{held}; to hand it back, {}", self.command(home)),
-            HandBack::Waits(why) => {
+            HandBackBlocker::NotAutomatic => {
+                format!("{held}; to hand it back, {}", self.command(home))
+            }
+            HandBackBlocker::Waits(why) => {
                 format!("{held} and returns to {home} by itself; for now, {why}")
             }
         })

@@ -31,12 +31,12 @@ pub fn promotion_status(
     let decision = promotion.is_open().then(|| decide(machine, &ask).ok()).flatten();
     let differences = match &decision {
         Some(decision) if waiting => {
-            promotion.bound.differences(&bound_now(machine, promotion, decision))
+            promotion.bound.differences(&current_bound_facts(machine, promotion, decision))
         }
         _ => Vec::new(),
     };
     PromotionStatus {
-        people_missing: if waiting { promotion.people_missing() } else { 0 },
+        people_missing: if waiting { promotion.approvals_missing() } else { 0 },
         approve_with: waiting.then(|| format!("cryptorun replication approve {}", promotion.id)),
         decision,
         differences,
@@ -56,7 +56,11 @@ fn receipts_for(machine: &Machine, promotion: &Promotion) -> Vec<Receipt> {
 }
 
 /// Returns the facts that an approval would be bound to now.
-fn bound_now(machine: &Machine, promotion: &Promotion, decision: &Decision) -> BoundFacts {
+fn current_bound_facts(
+    machine: &Machine,
+    promotion: &Promotion,
+    decision: &Decision,
+) -> BoundFacts {
     let scope = machine.scopes().get(&promotion.scope);
     BoundFacts {
         assignment_version: scope.map_or(0, |scope| scope.assignment_version),
@@ -95,11 +99,11 @@ fn write_pause(machine: &Machine, decision: &Decision) -> Millis {
     if decision.kind != Kind::Switchover {
         return Millis::ZERO;
     }
-    let way = machine
+    let path = machine
         .regions()
         .get(&decision.from)
         .and_then(|region| region.report.control.get(&decision.to));
-    let rtt_ms = match way.map(|way| way.reach) {
+    let rtt_ms = match path.map(|path| path.reach) {
         Some(Reach::Up { rtt_us }) => rtt_us.div_ceil(1000),
         Some(Reach::Down { .. }) | None => 0,
     };

@@ -1,7 +1,7 @@
 //! Builds a scope's status: its holder, its sinks and the regions that it could move to.
 
 use cryptorun_core::machine::Machine;
-use cryptorun_core::machine::decide::{MoveRequest, age, behind, decide, fitting_kind};
+use cryptorun_core::machine::decide::{MoveRequest, age, applicable_kind, behind, decide};
 use cryptorun_core::model::application::PROGRAM_CHECK;
 use cryptorun_core::model::checks::CheckStatus;
 use cryptorun_core::model::decision::{Predicate, Verdict};
@@ -27,13 +27,13 @@ pub fn scope_status(
     scope: &Scope,
     wall: WallTime,
     by: Option<&OperatorId>,
-    decided: &CandidateCache,
+    candidate_cache: &CandidateCache,
 ) -> ScopeStatus {
     let holder = live_holder(machine, scope);
     ScopeStatus {
         scope: scope.id.clone(),
         mode: scope.mode,
-        phase: match holder.and_then(|it| it.report.scopes.get(&scope.id)?.read_only()) {
+        phase: match holder.and_then(|it| it.report.scopes.get(&scope.id)?.read_only_cause()) {
             Some(why) if scope.phase == Phase::Active => Phase::Degraded { why },
             _ => scope.phase.clone(),
         },
@@ -43,7 +43,7 @@ pub fn scope_status(
         lease: lease_left(machine, scope),
         pause: scope.pause.clone().filter(|pause| !pause.is_over(machine.now())),
         regions: sinks(machine, scope, wall),
-        next: decided.candidates((machine, index), scope, by),
+        next: candidate_cache.candidates((machine, index), scope, by),
         moving: scope.moving,
         unsealed: scope.reservation.as_ref().map(|r| r.unsealed.clone()).unwrap_or_default(),
         forks: forks(machine, scope),
@@ -143,11 +143,11 @@ fn sink(
         None if scope.last_known.as_ref().is_none_or(|known| known.end.seq == 0) => Level::Ok,
         None => Level::Crit,
     };
-    let uncovered: Vec<String> = report.uncovered().map(str::to_owned).collect();
+    let uncovered: Vec<String> = report.uncovered_symbols().map(str::to_owned).collect();
     let (holds, program) = (holder == Some(&session.key), report.program_failure());
     let level = level.max(level_of_feeds(holds, &uncovered));
     let level = match report.failures().any(|(check, _)| check.is_about_integrity()) {
-        _ if holds && report.read_only().is_some() => Level::Crit,
+        _ if holds && report.read_only_cause().is_some() => Level::Crit,
         true => level.max(Level::Warn),
         false if program.is_some() => level.max(Level::Warn),
         false => level,
@@ -197,12 +197,12 @@ fn level_of_feeds(holds: bool, uncovered: &[String]) -> Level {
 /// Caches each scope's promotion candidates for the last requested log index. Reads are more frequent than log entries,
 /// and a decision depends only on the state machine.
 #[derive(Default)]
-pub struct CandidateCache(Mutex<(u64, BTreeMap<Question, Vec<Candidate>>)>);
+pub struct CandidateCache(Mutex<(u64, BTreeMap<CacheKey, Vec<Candidate>>)>);
 
-type Question = (ScopeId, Option<OperatorId>);
+type CacheKey = (ScopeId, Option<OperatorId>);
 
 /// Enough for all scopes and a handful of users.
-const DECIDED_MAX: usize = 256;
+const CACHE_ENTRIES_MAX: usize = 256;
 
 impl CandidateCache {
     fn candidates(
@@ -213,12 +213,12 @@ impl CandidateCache {
     ) -> Vec<Candidate> {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, answers) = &mut *kept;
-        if *at != index || answers.len() > DECIDED_MAX {
+        if *at != index || answers.len() > CACHE_ENTRIES_MAX {
             answers.clear();
             *at = index;
         }
-        let question = (scope.id.clone(), by.cloned());
-        answers.entry(question).or_insert_with(|| candidates(machine, scope, by)).clone()
+        let key = (scope.id.clone(), by.cloned());
+        answers.entry(key).or_insert_with(|| candidates(machine, scope, by)).clone()
     }
 }
 
@@ -228,7 +228,7 @@ fn candidates(machine: &Machine, scope: &Scope, by: Option<&OperatorId>) -> Vec<
     targets
         .map(|region| {
             let ask = MoveRequest {
-                kind: fitting_kind(machine, &scope.id, region),
+                kind: applicable_kind(machine, &scope.id, region),
                 scope: scope.id.clone(),
                 to: region.clone(),
                 by: by.cloned().into(),

@@ -195,7 +195,7 @@ pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
                 scope: scope.id.clone(),
                 rev: scope.rev,
                 want,
-                reconcile: machine.to_reconcile(&scope.id).filter(|_| writes),
+                reconcile: machine.pending_merge_order(&scope.id).filter(|_| writes),
                 partition_writes: scope.policy.partition_writes,
                 quarantined: machine.quarantined().cloned().collect(),
                 residency: scope.policy.residency.clone(),
@@ -220,7 +220,7 @@ fn validation_round(machine: &Machine, scope: &Scope, region: &RegionName) -> Op
     let running =
         machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
     let round = |promotion: &Promotion| {
-        let step = promotion.current()?.step;
+        let step = promotion.current_step()?.step;
         checks::round(promotion.id, step)
             .filter(|_| step == Step::Validate || promotion.to == *region)
     };
@@ -252,8 +252,8 @@ fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
     let lease = machine.live_lease(&scope.id);
     if let Some(lease) = lease.filter(|lease| lease.holder == session.key) {
         return match machine.successor(scope) {
-            Some(_) => follow(machine, scope),
-            None => as_holder(machine, scope, lease.token),
+            Some(_) => desired_replica_state(machine, scope),
+            None => desired_holder_state(machine, scope, lease.token),
         };
     }
     let mut workers = machine.sink_sessions(&session.region, scope);
@@ -263,13 +263,13 @@ fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
         return Want::Idle; // Another session of the region keeps the sink.
     }
     match &scope.reservation {
-        Some(reservation) => as_sink(machine, session, reservation),
-        None => follow(machine, scope),
+        Some(reservation) => desired_sink_state(machine, session, reservation),
+        None => desired_replica_state(machine, scope),
     }
 }
 
 /// Returns the holder's desired state: write, drain or hand over, or become a replica once a higher token is reserved.
-fn as_holder(machine: &Machine, scope: &Scope, token: Token) -> Want {
+fn desired_holder_state(machine: &Machine, scope: &Scope, token: Token) -> Want {
     let moving = scope.moving.and_then(|id| machine.promotions().get(&id));
     if let Some(promotion) = moving.filter(|p| p.plan.steps.contains(&Step::Drain)) {
         if let (Some(end), Some(reservation)) = (promotion.barrier, &scope.reservation) {
@@ -283,19 +283,19 @@ fn as_holder(machine: &Machine, scope: &Scope, token: Token) -> Want {
         };
     }
     if scope.is_superseded() {
-        return follow(machine, scope);
+        return desired_replica_state(machine, scope);
     }
     let start = scope.epoch().map(|epoch| epoch.start).unwrap_or_default();
     Want::Primary { token, start }
 }
 
 /// Returns a sink's desired state while a token is reserved: seal, and then, for the candidate, fetch the tail.
-fn as_sink(machine: &Machine, session: &Session, reservation: &Reservation) -> Want {
+fn desired_sink_state(machine: &Machine, session: &Session, reservation: &Reservation) -> Want {
     let fetching = reservation.candidate == session.key
         && reservation
             .promotion
             .and_then(|id| machine.promotions().get(&id))
-            .is_some_and(|p| p.is_at(Step::FetchTail));
+            .is_some_and(|p| p.is_at_step(Step::FetchTail));
     if !fetching {
         return Want::Seal { token: reservation.token };
     }
@@ -309,7 +309,7 @@ fn as_sink(machine: &Machine, session: &Session, reservation: &Reservation) -> W
     Want::FetchTail { token: reservation.token, to, from }
 }
 
-fn follow(machine: &Machine, scope: &Scope) -> Want {
+fn desired_replica_state(machine: &Machine, scope: &Scope) -> Want {
     let held = machine.live_lease(&scope.id).is_some() && scope.phase != Phase::Vacant;
     Want::Replica {
         upstream: held.then(|| scope.assigned.clone()),

@@ -3,14 +3,14 @@
 //! A dry run applies the command to a copy of the state machine, so it performs every check of a real run.
 
 use crate::machine::Machine;
-use crate::model::command::{Answer, Command, Entry};
+use crate::model::command::{Command, CommandResult, Entry};
 use crate::model::users::Actor;
 
 /// Returns the response that an actor's command would get now.
 ///
 /// # Errors
 /// The refusal that the command would get.
-pub fn answer(machine: &Machine, actor: &Actor, command: Command) -> Answer {
+pub fn try_command(machine: &Machine, actor: &Actor, command: Command) -> CommandResult {
     let (stamp, actor) = (machine.now(), actor.clone());
     machine.clone().apply(0, &Entry { stamp, actor, via: None, request: None, command }).answer
 }
@@ -27,10 +27,10 @@ mod tests {
     use crate::types::time::Millis;
 
     #[test]
-    fn a_trial_hears_what_the_real_thing_would_and_leaves_no_trace() {
+    fn dry_run_returns_the_real_response_and_changes_nothing() {
         let mut world = World::current(Mode::Approve);
         let to = "us-west-2";
-        let ask = || {
+        let request = || {
             Command::RequestPromotion(RequestPromotion {
                 kind: Kind::Switchover,
                 scope: warm(),
@@ -49,12 +49,20 @@ mod tests {
         let (ana, guest) = (Actor::Person("ana".into()), Actor::Person("guest".into()));
         let before = world.machine.clone();
         let first = Ok(Outcome::Promotion { id: PromotionId(1), people_missing: 1 });
-        assert_eq!(answer(&world.machine, &ana, ask()), first);
-        assert!(matches!(answer(&world.machine, &guest, ask()), Err(Refusal::NotAllowed { .. })));
-        assert!(answer(&world.machine, &ana, over).unwrap_err().to_string().contains("is over"));
-        assert!(answer(&world.machine, &ana, later).is_ok());
+        assert_eq!(try_command(&world.machine, &ana, request()), first);
+        assert!(matches!(
+            try_command(&world.machine, &guest, request()),
+            Err(Refusal::NotAllowed { .. })
+        ));
+        assert!(
+            try_command(&world.machine, &ana, over).unwrap_err().to_string().contains("is over")
+        );
+        assert!(try_command(&world.machine, &ana, later).is_ok());
         assert!(world.machine == before);
         world.switchover(to);
-        assert!(matches!(answer(&world.machine, &ana, ask()), Err(Refusal::AlreadyAsked { .. })));
+        assert!(matches!(
+            try_command(&world.machine, &ana, request()),
+            Err(Refusal::AlreadyAsked { .. })
+        ));
     }
 }

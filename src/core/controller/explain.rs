@@ -14,7 +14,7 @@ use crate::types::time::Millis;
 
 /// The explanation of whether and how a scope can move to a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Explained {
+pub struct MoveExplanation {
     /// The decision for the most suitable kind of promotion. An allowed kind is preferred.
     pub decision: Decision,
     /// The promotion for this move that waits for approval, if any.
@@ -22,7 +22,7 @@ pub struct Explained {
     /// The CLI command that requests or approves the move.
     pub command: Option<String>,
     /// The time until a promotion becomes possible, if none is now and the time can be predicted.
-    pub opens_in: Option<Millis>,
+    pub time_until_allowed: Option<Millis>,
     /// The effect of the `on_silence` policy on the waiting promotion.
     pub silence: Option<Silence>,
 }
@@ -36,8 +36,8 @@ pub fn explain(
     scope: &ScopeId,
     to: &RegionName,
     by: Option<OperatorId>,
-) -> Result<Explained, Refusal> {
-    let ask = |kind, promotion| MoveRequest {
+) -> Result<MoveExplanation, Refusal> {
+    let request = |kind, promotion| MoveRequest {
         kind,
         scope: scope.clone(),
         to: to.clone(),
@@ -49,18 +49,24 @@ pub fn explain(
         .find(|p| p.state == State::Waiting && p.scope == *scope && p.to == *to);
     if let Some(promotion) = waiting {
         let decision = decide::decide(machine, &MoveRequest::of(promotion))?;
-        let counts = by.as_ref().is_none_or(|who| !promotion.approvals.contains_key(who));
-        let command = (decision.choice != Choice::Refuse && counts)
+        let can_approve = by.as_ref().is_none_or(|who| !promotion.approvals.contains_key(who));
+        let command = (decision.choice != Choice::Refuse && can_approve)
             .then(|| format!("cryptorun replication approve {}", promotion.id));
         let (waiting, silence) = (Some(promotion.id), Silence::of(machine, promotion));
-        return Ok(Explained { decision, waiting, command, opens_in: None, silence });
+        return Ok(MoveExplanation {
+            decision,
+            waiting,
+            command,
+            time_until_allowed: None,
+            silence,
+        });
     }
-    let first = decide::fitting_kind(machine, scope, to);
+    let first = decide::applicable_kind(machine, scope, to);
     let mut kinds = vec![first];
     kinds.extend(Kind::ALL.into_iter().filter(|kind| *kind != first));
     let mut decisions = Vec::new();
     for kind in kinds {
-        decisions.push(decide::decide(machine, &ask(kind, None))?);
+        decisions.push(decide::decide(machine, &request(kind, None))?);
     }
     let open = decisions.iter().position(|d| d.choice != Choice::Refuse);
     let decision = decisions.swap_remove(open.unwrap_or(0));
@@ -68,17 +74,23 @@ pub fn explain(
     let moves =
         |p: &Promotion| p.scope == *scope && p.state == State::Running && !p.is_past_grant();
     // The command would be refused while another promotion is moving the scope.
-    let on_its_way = machine.open_promotions().any(moves);
-    let command = (open && !on_its_way).then(|| line(&decision));
+    let is_moving = machine.open_promotions().any(moves);
+    let command = (open && !is_moving).then(|| command_line(&decision));
     let opens_in = match open {
         true => None,
-        false => opens_in(machine, scope, &decision),
+        false => time_until_allowed(machine, scope, &decision),
     };
-    Ok(Explained { decision, waiting: None, command, opens_in, silence: None })
+    Ok(MoveExplanation {
+        decision,
+        waiting: None,
+        command,
+        time_until_allowed: opens_in,
+        silence: None,
+    })
 }
 
 /// Returns the CLI command that requests the decided move.
-fn line(decision: &Decision) -> String {
+fn command_line(decision: &Decision) -> String {
     let group = match decision.scope.group.as_str() {
         "global" => String::new(),
         group => format!(" --group {group}"),
@@ -105,10 +117,10 @@ fn line(decision: &Decision) -> String {
 }
 
 /// Returns the time until a move is allowed, if only the detection time of a lost holder blocks it.
-fn opens_in(machine: &Machine, scope: &ScopeId, decision: &Decision) -> Option<Millis> {
+fn time_until_allowed(machine: &Machine, scope: &ScopeId, decision: &Decision) -> Option<Millis> {
     let only_time = decision
         .blocking()
         .all(|p| matches!(p.name, PredicateName::Primary | PredicateName::Lease));
-    let lasting = diagnose::gone(machine, machine.scopes().get(scope)?)?.lasting;
+    let lasting = diagnose::region_or_holder_lost(machine, machine.scopes().get(scope)?)?.lasting;
     only_time.then(|| Millis((machine.limits().detection.0 + 1).saturating_sub(lasting.0)))
 }

@@ -7,41 +7,43 @@ use crate::machine::Machine;
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::decision::{Choice, Decision, Predicate};
 use crate::model::promotion::Kind;
-use crate::model::report::{RegionRecord, Trouble};
+use crate::model::report::{RegionFault, RegionRecord};
 use crate::model::scope::{Mode, Scope, Tier};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
 /// How long a region must receive no venue before another region stands in. A shorter detection time overrides this.
-const SILENT_FOR: Millis = Millis::secs(30);
+const FEED_SILENCE_TIMEOUT: Millis = Millis::secs(30);
 /// Each move within this window lengthens the backoff before the next, so that a flapping feed settles.
-const COUNTED: Millis = Millis::mins(60);
+const BACKOFF_WINDOW: Millis = Millis::mins(60);
 
 /// Returns the target and the reason of the switchover that a hot scope needs now.
-pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
-    let home = home(machine, scope).filter(|_| scope.mode == Mode::Auto)?;
-    let wait = SILENT_FOR.min(machine.limits().detection);
+pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
+    let home = home_region(machine, scope).filter(|_| scope.mode == Mode::Auto)?;
+    let wait = FEED_SILENCE_TIMEOUT.min(machine.limits().detection);
     if backoff_left(machine, scope) > Millis::ZERO {
         return None;
     }
     let holder = machine.regions().get(&scope.assigned)?;
-    let (targets, why) = match silent_for(holder).filter(|silent| *silent > wait) {
+    let (targets, why) = match feed_silence(holder).filter(|silent| *silent > wait) {
         Some(silent) => {
             let why = format!("stand in: {} has heard no venue for {silent}", holder.name);
-            (nearest(machine, scope, home), why)
+            (members_by_distance(machine, scope, home), why)
         }
         None if holder.name != home.name => {
             (vec![home], format!("hand back: {} hears its venues", home.name))
         }
         None => return None,
     };
-    let to = targets.into_iter().find(|to| hears(to) && goes(machine, scope, &to.name))?;
+    let to = targets
+        .into_iter()
+        .find(|to| has_live_feed(to) && is_switchover_allowed(machine, scope, &to.name))?;
     Some((to.name.clone(), why))
 }
 
 /// The reason why a hot scope has not returned to its home region.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HandBack {
+pub enum HandBackBlocker {
     /// The scope's mode is not `auto`, so a user must request the move.
     NotAutomatic,
     /// The controller returns the scope when this condition ends.
@@ -49,34 +51,37 @@ pub enum HandBack {
 }
 
 /// Returns the home region of a hot scope that another region holds, and the reason why it has not returned.
-pub fn hand_back<'m>(machine: &'m Machine, scope: &Scope) -> Option<(&'m RegionName, HandBack)> {
-    let home = home(machine, scope).filter(|home| home.name != scope.assigned)?;
+pub fn hand_back_blocker<'m>(
+    machine: &'m Machine,
+    scope: &Scope,
+) -> Option<(&'m RegionName, HandBackBlocker)> {
+    let home = home_region(machine, scope).filter(|home| home.name != scope.assigned)?;
     machine.live_lease(&scope.id)?;
     let (name, backoff) = (&home.name, backoff_left(machine, scope));
-    let decision = switchover(machine, scope, name)?;
+    let decision = decide_switchover(machine, scope, name)?;
     let blocking = decision.blocking().next().map(Predicate::summary);
     let reason = if scope.mode != Mode::Auto {
-        HandBack::NotAutomatic
+        HandBackBlocker::NotAutomatic
     } else if machine.sink_of(name, &scope.id).is_none() {
-        HandBack::Waits(format!("{name} has no running worker"))
-    } else if !hears(home) {
-        HandBack::Waits(format!("{name} receives none of its venues"))
+        HandBackBlocker::Waits(format!("{name} has no running worker"))
+    } else if !has_live_feed(home) {
+        HandBackBlocker::Waits(format!("{name} receives none of its venues"))
     } else if backoff > Millis::ZERO {
-        HandBack::Waits(format!("it moved lately; {backoff} of backoff is left"))
+        HandBackBlocker::Waits(format!("it moved lately; {backoff} of backoff is left"))
     } else {
-        HandBack::Waits(blocking?)
+        HandBackBlocker::Waits(blocking?)
     };
     Some((name, reason))
 }
 
 /// Returns the region that a hot scope is named after.
-fn home<'m>(machine: &'m Machine, scope: &Scope) -> Option<&'m RegionRecord> {
+fn home_region<'m>(machine: &'m Machine, scope: &Scope) -> Option<&'m RegionRecord> {
     let home = machine.regions().get(scope.id.group.as_str())?;
     (scope.id.tier == Tier::Hot && scope.policy.members.contains(&home.name)).then_some(home)
 }
 
 /// Returns the scope's members other than the assigned one: the home region first, then the nearest to it.
-fn nearest<'m>(
+fn members_by_distance<'m>(
     machine: &'m Machine,
     scope: &Scope,
     home: &'m RegionRecord,
@@ -89,35 +94,36 @@ fn nearest<'m>(
     others
 }
 
-fn hears(region: &RegionRecord) -> bool {
+fn has_live_feed(region: &RegionRecord) -> bool {
     region.report.feeds.values().any(|feed| feed.live)
 }
 
 /// Returns how long a region had received none of its venues at its last report. The time since then does not count,
 /// because the feed may be back while the reports are cut off.
-fn silent_for(region: &RegionRecord) -> Option<Millis> {
+fn feed_silence(region: &RegionRecord) -> Option<Millis> {
     let reported_at = region.reported_at?;
     let silent = region.troubles.iter().filter_map(|(trouble, since)| match trouble {
-        Trouble::Venue(_) => Some(reported_at.since(*since)),
+        RegionFault::Venue(_) => Some(reported_at.since(*since)),
         _ => None,
     });
-    silent.min().filter(|_| !hears(region))
+    silent.min().filter(|_| !has_live_feed(region))
 }
 
 /// Returns whether every predicate of the switchover holds.
-fn goes(machine: &Machine, scope: &Scope, to: &RegionName) -> bool {
-    switchover(machine, scope, to).is_some_and(|decision| decision.choice == Choice::Act)
+fn is_switchover_allowed(machine: &Machine, scope: &Scope, to: &RegionName) -> bool {
+    decide_switchover(machine, scope, to).is_some_and(|decision| decision.choice == Choice::Act)
 }
 
-fn switchover(machine: &Machine, scope: &Scope, to: &RegionName) -> Option<Decision> {
+fn decide_switchover(machine: &Machine, scope: &Scope, to: &RegionName) -> Option<Decision> {
     let (kind, by) = (Kind::Switchover, Requester::Controller);
-    let ask = MoveRequest { kind, scope: scope.id.clone(), to: to.clone(), by, promotion: None };
-    decide::decide(machine, &ask).ok()
+    let request =
+        MoveRequest { kind, scope: scope.id.clone(), to: to.clone(), by, promotion: None };
+    decide::decide(machine, &request).ok()
 }
 
 fn backoff_left(machine: &Machine, scope: &Scope) -> Millis {
-    let per_move = 2 * SILENT_FOR.min(machine.limits().detection).0;
-    let recent = machine.own_promotions(COUNTED);
+    let per_move = 2 * FEED_SILENCE_TIMEOUT.min(machine.limits().detection).0;
+    let recent = machine.open_and_controller_promotions(BACKOFF_WINDOW);
     let own = recent.iter().filter(|p| p.scope == scope.id && p.kind == Kind::Switchover);
     let (moves, last) = own.fold((0, None), |(moves, last), promotion| {
         (moves + 1, last.max(Some(promotion.ended.unwrap_or(promotion.opened).log)))
@@ -135,14 +141,14 @@ mod tests {
 
     const HOME: &str = "us-west-2";
 
-    fn feed(report: &mut RegionReport, live: bool) {
+    fn set_feed(report: &mut RegionReport, live: bool) {
         report.feeds.insert("kraken".to_owned(), FeedState { live, ..FeedState::default() });
     }
 
     fn world(mode: Mode) -> World {
         let mut world = World::of(ScopeId::new(Tier::Hot, HOME), HOME, mode);
         for region in ["us-east-1", "eu-west-1", HOME] {
-            world.says.insert(region.into(), |report| feed(report, true));
+            world.report_overrides.insert(region.into(), |report| set_feed(report, true));
         }
         world.advance(Millis::secs(90));
         assert_eq!(world.holder(), Some(HOME.into()));
@@ -154,14 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_that_hears_stands_in_and_hands_back() {
+    fn nearest_live_feed_stands_in_and_hands_back() {
         let mut world = world(Mode::Auto);
-        world.says.insert("us-east-1".into(), |report| {
-            feed(report, true);
+        world.report_overrides.insert("us-east-1".into(), |report| {
+            set_feed(report, true);
             report.data.values_mut().for_each(|way| way.usual_us = 10_000);
         });
-        world.says.insert(HOME.into(), |report| {
-            feed(report, false);
+        world.report_overrides.insert(HOME.into(), |report| {
+            set_feed(report, false);
             let way = report.data.get_mut("eu-west-1").unwrap();
             way.usual_us = 140_000;
         });
@@ -174,7 +180,7 @@ mod tests {
         let reason = first.reason.as_deref().unwrap();
         assert!(reason.starts_with("stand in: us-west-2 has heard no venue for 3"), "{reason}");
 
-        world.says.insert(HOME.into(), |report| feed(report, true));
+        world.report_overrides.insert(HOME.into(), |report| set_feed(report, true));
         world.advance(Millis::secs(30));
         assert_eq!(world.holder(), Some("us-east-1".into()), "the backoff delays the return");
         world.advance(Millis::secs(60));
@@ -186,12 +192,13 @@ mod tests {
     fn scope_returns_to_a_lost_region_despite_the_cooldown_of_its_failover() {
         let mut world = world(Mode::Auto);
         world.upgrade();
-        let reason = |world: &World| hand_back(&world.machine, world.scope()).map(|(_, why)| why);
+        let reason =
+            |world: &World| hand_back_blocker(&world.machine, world.scope()).map(|(_, why)| why);
         for _ in 0..5 {
             world.lost.insert(HOME.into(), world.now);
             world.advance(Millis::secs(80));
             assert!(world.holder().is_some_and(|holder| holder.as_str() != HOME));
-            let waits = HandBack::Waits("us-west-2 has no running worker".to_owned());
+            let waits = HandBackBlocker::Waits("us-west-2 has no running worker".to_owned());
             assert_eq!(reason(&world), Some(waits));
             world.lost.clear();
             world.advance(Millis::mins(4));
@@ -202,25 +209,25 @@ mod tests {
     #[test]
     fn time_without_reports_is_not_silence_of_the_feed() {
         let mut world = world(Mode::Auto);
-        world.says.insert(HOME.into(), |report| feed(report, false));
+        world.report_overrides.insert(HOME.into(), |report| set_feed(report, false));
         world.advance(Millis::secs(27));
-        world.mute.insert(HOME.into());
+        world.muted.insert(HOME.into());
         world.advance(Millis::secs(6));
-        world.mute.clear();
-        world.says.insert(HOME.into(), |report| feed(report, true));
+        world.muted.clear();
+        world.report_overrides.insert(HOME.into(), |report| set_feed(report, true));
         world.advance(Millis::secs(30));
         assert_eq!(moves(&world), Vec::<&Promotion>::new());
     }
 
     #[test]
-    fn a_feed_that_comes_and_goes_settles() {
+    fn flapping_feed_causes_few_moves() {
         let mut world = world(Mode::Auto);
         for minute in 0..60 {
             let says = match minute % 2 {
-                0 => |report: &mut RegionReport| feed(report, false),
-                _ => |report: &mut RegionReport| feed(report, true),
+                0 => |report: &mut RegionReport| set_feed(report, false),
+                _ => |report: &mut RegionReport| set_feed(report, true),
             };
-            world.says.insert(HOME.into(), says);
+            world.report_overrides.insert(HOME.into(), says);
             world.advance(Millis::mins(1));
         }
         let count = moves(&world).len();
@@ -228,13 +235,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_moves_where_nobody_hears_or_people_decide() {
-        for (mode, others_hear) in [(Mode::Auto, false), (Mode::Approve, true)] {
+    fn no_move_without_a_live_feed_or_mode_auto() {
+        for (mode, others_are_live) in [(Mode::Auto, false), (Mode::Approve, true)] {
             let mut world = world(mode);
-            world.says.insert(HOME.into(), |report| feed(report, false));
-            if !others_hear {
+            world.report_overrides.insert(HOME.into(), |report| set_feed(report, false));
+            if !others_are_live {
                 for region in ["us-east-1", "eu-west-1"] {
-                    world.says.insert(region.into(), |report| feed(report, false));
+                    world.report_overrides.insert(region.into(), |report| set_feed(report, false));
                 }
             }
             world.advance(Millis::mins(5));

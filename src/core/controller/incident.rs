@@ -14,7 +14,7 @@ pub use action::remedy;
 
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, Class, Diagnosis};
-use crate::model::command::{Command, cut};
+use crate::model::command::{Command, truncate_text};
 use crate::model::incident::{INCIDENTS_SINCE, OpenIncident};
 use crate::model::node_condition::NodeCondition;
 use crate::model::scope::ScopeId;
@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 /// How long a node must be unreachable to be confirmed as down. A restart takes less.
 const NODE_DOWN_AFTER: Millis = Millis::secs(10);
 /// A leader election takes less than this.
-const ELECTION_WITHIN: Millis = Millis::secs(10);
+const MAX_ELECTION_DURATION: Millis = Millis::secs(10);
 
 /// One cause, with its effect and the next action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +108,7 @@ pub fn incidents(
 }
 
 fn groups<'a>(machine: &Machine, diagnoses: &'a [Diagnosis], local: &LocalView) -> Vec<Group<'a>> {
-    let mut rest: Vec<&Diagnosis> = diagnoses.iter().collect();
+    let mut ungrouped: Vec<&Diagnosis> = diagnoses.iter().collect();
     // Without a quorum, all other diagnoses are outdated.
     if let Some(found) = diagnoses.iter().find(|it| it.class == Class::IsolatedSelf) {
         let subject = local.region.to_string();
@@ -116,23 +116,24 @@ fn groups<'a>(machine: &Machine, diagnoses: &'a [Diagnosis], local: &LocalView) 
             subject,
             region: None,
             cause: Cause::Diagnosed(found),
-            symptoms: rest,
+            symptoms: ungrouped,
         }];
     }
     let mut groups = Vec::new();
-    let mut add = |rest: &mut Vec<&'a Diagnosis>, subject, region, cause| {
+    let mut add = |ungrouped: &mut Vec<&'a Diagnosis>, subject, region, cause| {
         let mut group = Group { subject, region, cause, symptoms: Vec::new() };
-        group.symptoms = rest.extract_if(.., |it| group.explains(machine, &it.class)).collect();
+        group.symptoms =
+            ungrouped.extract_if(.., |it| group.explains(machine, &it.class)).collect();
         groups.push(group);
     };
     for region in machine.regions().keys() {
-        if let Some(cause) = cause_in(machine, region, &rest, local) {
-            add(&mut rest, region.to_string(), Some(region.clone()), cause);
+        if let Some(cause) = cause_in(machine, region, &ungrouped, local) {
+            add(&mut ungrouped, region.to_string(), Some(region.clone()), cause);
         }
     }
-    while let Some(first) = rest.first().copied() {
+    while let Some(first) = ungrouped.first().copied() {
         let (subject, region) = subject_of(&first.class);
-        add(&mut rest, subject, region, Cause::Diagnosed(first));
+        add(&mut ungrouped, subject, region, Cause::Diagnosed(first));
     }
     groups
 }
@@ -234,7 +235,7 @@ impl Group<'_> {
     /// Returns whether this node has been without a quorum for no longer than an election takes.
     fn is_election(&self) -> bool {
         matches!(self.cause, Cause::Diagnosed(found)
-            if found.class == Class::IsolatedSelf && found.lasting < ELECTION_WITHIN)
+            if found.class == Class::IsolatedSelf && found.lasting < MAX_ELECTION_DURATION)
     }
 
     fn is_shown(&self) -> bool {
@@ -282,7 +283,7 @@ impl Group<'_> {
         let recorded = recorded.map(|it| machine.now().log.since(it.began.log));
         let lasting = self.lasting().max(recorded.unwrap_or_default());
         let scopes = effect::scopes(machine, self);
-        let (action, command) = action::next(machine, self, &scopes, local);
+        let (action, command) = action::next_action(machine, self, &scopes, local);
         ActiveIncident {
             subject: self.subject.clone(),
             cause: self.cause_name().to_owned(),
@@ -303,7 +304,7 @@ impl Group<'_> {
 }
 
 /// Returns the commands that record new paging incidents, and that add newly affected scopes to open ones.
-pub fn to_open(machine: &Machine, incidents: &[ActiveIncident]) -> Vec<Command> {
+pub fn open_incident_commands(machine: &Machine, incidents: &[ActiveIncident]) -> Vec<Command> {
     let is_due = |it: &&ActiveIncident| match machine.open_incident(&it.subject) {
         Some(record) => it.scopes.iter().any(|scope| !record.opening.scopes.contains(scope)),
         None => it.confirmed,
@@ -316,7 +317,7 @@ pub fn to_open(machine: &Machine, incidents: &[ActiveIncident]) -> Vec<Command> 
 impl OpenIncident {
     /// Copies an incident's description.
     pub fn of(incident: &ActiveIncident) -> Self {
-        let text = |text: &str| cut(text, TEXT_BYTES_MAX);
+        let text = |text: &str| truncate_text(text, TEXT_BYTES_MAX);
         Self {
             subject: Name::new(&incident.subject),
             cause: incident.cause.clone(),

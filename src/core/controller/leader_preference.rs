@@ -11,22 +11,22 @@ use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
 /// How long a preferred node must have been healthy before it gets the leadership.
-pub const WELL_FOR: Millis = Millis::secs(60);
+pub const MIN_HEALTHY_DURATION: Millis = Millis::secs(60);
 /// Minimum time from the start of a leadership to its transfer.
-pub const REST: Millis = Millis::mins(10);
+pub const TRANSFER_COOLDOWN: Millis = Millis::mins(10);
 
 /// One leader's view of the other nodes. Each leadership has a new tracker, which restarts the cooldown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreferenceTracker {
     began: Millis,
     /// Since when each region's node has been healthy.
-    well_since: BTreeMap<RegionName, Millis>,
+    healthy_since: BTreeMap<RegionName, Millis>,
 }
 
 impl PreferenceTracker {
     /// Creates the tracker of a leadership that begins at `now`, on any monotonic clock.
     pub fn new(now: Millis) -> Self {
-        Self { began: now, well_since: BTreeMap::new() }
+        Self { began: now, healthy_since: BTreeMap::new() }
     }
 
     /// Records which nodes are healthy, meaning that they respond and have nearly all of the log. Returns the region to
@@ -36,23 +36,23 @@ impl PreferenceTracker {
         now: Millis,
         own: &RegionName,
         preferred: &[RegionName],
-        well: impl Fn(&RegionName) -> bool,
+        is_healthy: impl Fn(&RegionName) -> bool,
     ) -> Option<RegionName> {
         for region in preferred {
-            if well(region) {
-                self.well_since.entry(region.clone()).or_insert(now);
+            if is_healthy(region) {
+                self.healthy_since.entry(region.clone()).or_insert(now);
             } else {
-                self.well_since.remove(region);
+                self.healthy_since.remove(region);
             }
         }
-        if now.0.saturating_sub(self.began.0) < REST.0 {
+        if now.0.saturating_sub(self.began.0) < TRANSFER_COOLDOWN.0 {
             return None;
         }
         let better = preferred.iter().take_while(|region| *region != own);
         let lasting = |region: &&RegionName| {
-            self.well_since
+            self.healthy_since
                 .get(*region)
-                .is_some_and(|since| now.0.saturating_sub(since.0) >= WELL_FOR.0)
+                .is_some_and(|since| now.0.saturating_sub(since.0) >= MIN_HEALTHY_DURATION.0)
         };
         better.into_iter().find(lasting).cloned()
     }
@@ -67,42 +67,44 @@ mod tests {
     }
 
     #[test]
-    fn leadership_goes_to_the_first_that_has_been_well_for_a_minute_and_not_before_the_rest_is_over()
-     {
+    fn leadership_moves_to_the_best_healthy_region_after_the_cooldown() {
         let preferred = regions(&["us-east-1", "us-west-2"]);
         let own = RegionName::from("eu-west-1");
-        let mut watch = PreferenceTracker::new(Millis(5));
+        let mut tracker = PreferenceTracker::new(Millis(5));
         for second in 0..599 {
-            let seen = watch.observe(Millis(5 + second * 1000), &own, &preferred, |_| true);
+            let seen = tracker.observe(Millis(5 + second * 1000), &own, &preferred, |_| true);
             assert_eq!(seen, None, "at {second} s");
         }
-        let seen = watch.observe(Millis(5 + 600_000), &own, &preferred, |_| true);
+        let seen = tracker.observe(Millis(5 + 600_000), &own, &preferred, |_| true);
         assert_eq!(seen, Some("us-east-1".into()));
         let east_is_gone = |region: &RegionName| region.as_str() != "us-east-1";
-        let seen = watch.observe(Millis(5 + 601_000), &own, &preferred, east_is_gone);
+        let seen = tracker.observe(Millis(5 + 601_000), &own, &preferred, east_is_gone);
         assert_eq!(seen, Some("us-west-2".into()), "the second choice is healthy");
     }
 
     #[test]
-    fn a_region_that_comes_and_goes_gets_nothing() {
+    fn flapping_region_never_gets_the_leadership() {
         let preferred = regions(&["us-east-1"]);
         let own = RegionName::from("eu-west-1");
-        let mut watch = PreferenceTracker::new(Millis(0));
+        let mut tracker = PreferenceTracker::new(Millis(0));
         for second in 0..3600 {
-            let well = second % 50 != 0;
-            assert_eq!(watch.observe(Millis(second * 1000), &own, &preferred, |_| well), None);
+            let is_healthy = second % 50 != 0;
+            assert_eq!(
+                tracker.observe(Millis(second * 1000), &own, &preferred, |_| is_healthy),
+                None
+            );
         }
     }
 
     #[test]
-    fn who_leads_where_it_is_wanted_or_where_nothing_is_wanted_stays() {
+    fn leader_stays_if_preferred_or_without_a_preference() {
         let own = RegionName::from("us-east-1");
-        let mut watch = PreferenceTracker::new(Millis(0));
+        let mut tracker = PreferenceTracker::new(Millis(0));
         let preferred = regions(&["us-east-1", "us-west-2"]);
         for hour in 0..10 {
             let now = Millis(hour * 3_600_000);
-            assert_eq!(watch.observe(now, &own, &preferred, |_| true), None);
-            assert_eq!(watch.observe(now, &own, &[], |_| true), None);
+            assert_eq!(tracker.observe(now, &own, &preferred, |_| true), None);
+            assert_eq!(tracker.observe(now, &own, &[], |_| true), None);
         }
     }
 }

@@ -5,8 +5,8 @@
 //! change constantly, so a new entry starts only when the kind of promotion or the blocking predicates change.
 
 use crate::machine::Machine;
-use crate::machine::decide::{MoveRequest, Requester, decide, fitting_kind};
-use crate::machine::diagnose::cause;
+use crate::machine::decide::{MoveRequest, Requester, applicable_kind, decide};
+use crate::machine::diagnose::failover_cause;
 use crate::model::decision::Decision;
 use crate::model::decision::{Choice, PredicateName, Verdict};
 use crate::model::promotion::Kind;
@@ -18,65 +18,68 @@ use std::collections::BTreeMap;
 use std::collections::VecDeque;
 
 /// Maximum number of spans kept, newest first, so that a link that flaps for a day cannot flood the output.
-pub const KEPT: usize = 500;
+pub const MAX_SPANS: usize = 500;
 
 /// The history of refused moves of one scope.
 pub struct RefusalLedger {
     scope: ScopeId,
     /// The current refusal for each target region.
-    lasting: BTreeMap<RegionName, (Shape, RefusedSpan)>,
-    over: VecDeque<RefusedSpan>,
-    left_out: u64,
+    current: BTreeMap<RegionName, (RefusalKey, RefusedSpan)>,
+    finished: VecDeque<RefusedSpan>,
+    dropped: u64,
 }
 
 /// The parts of a decision that distinguish one refusal from the next.
-type Shape = (Kind, Vec<(PredicateName, Verdict)>);
+type RefusalKey = (Kind, Vec<(PredicateName, Verdict)>);
 
 impl RefusalLedger {
     pub fn of(scope: ScopeId) -> Self {
-        Self { scope, lasting: BTreeMap::new(), over: VecDeque::new(), left_out: 0 }
+        Self { scope, current: BTreeMap::new(), finished: VecDeque::new(), dropped: 0 }
     }
 
     /// Updates the ledger with the next state.
     pub fn observe(&mut self, at: WallTime, machine: &Machine) {
-        let refused = self.refused(machine);
-        let (mut over, mut goes_on) = (Vec::new(), BTreeMap::new());
-        for (region, (shape, span)) in std::mem::take(&mut self.lasting) {
+        let refused = self.current_refusals(machine);
+        let (mut over, mut continuing) = (Vec::new(), BTreeMap::new());
+        for (region, (shape, span)) in std::mem::take(&mut self.current) {
             match refused.get(&region) {
-                Some((now, ..)) if *now == shape => drop(goes_on.insert(region, (shape, span))),
+                Some((now, ..)) if *now == shape => drop(continuing.insert(region, (shape, span))),
                 _ => over.push(RefusedSpan { until: at, ..span }),
             }
         }
-        self.lasting = goes_on;
-        over.into_iter().for_each(|span| self.keep(span));
+        self.current = continuing;
+        over.into_iter().for_each(|span| self.push_finished(span));
         for (region, (shape, because, decision)) in refused {
-            let since = self.lasting.get(&region).map_or(at, |(_, span)| span.since);
+            let since = self.current.get(&region).map_or(at, |(_, span)| span.since);
             let span = RefusedSpan { since, until: at, because, decision };
-            self.lasting.insert(region, (shape, span));
+            self.current.insert(region, (shape, span));
         }
     }
 
     /// Returns the current refusals by target region. Empty if the scope is healthy or moving, or if any target is
     /// allowed.
-    fn refused(&self, machine: &Machine) -> BTreeMap<RegionName, (Shape, String, Decision)> {
+    fn current_refusals(
+        &self,
+        machine: &Machine,
+    ) -> BTreeMap<RegionName, (RefusalKey, String, Decision)> {
         let mut refused = BTreeMap::new();
         let Some(scope) = machine.scopes().get(&self.scope) else { return refused };
-        let Some(cause) = cause(machine, scope).filter(|_| scope.moving.is_none()) else {
+        let Some(cause) = failover_cause(machine, scope).filter(|_| scope.moving.is_none()) else {
             return refused;
         };
         for to in scope.policy.members.iter().filter(|member| **member != scope.assigned) {
-            let ask = MoveRequest {
-                kind: fitting_kind(machine, &self.scope, to),
+            let request = MoveRequest {
+                kind: applicable_kind(machine, &self.scope, to),
                 scope: self.scope.clone(),
                 to: to.clone(),
                 by: Requester::Controller,
                 promotion: None,
             };
-            match decide(machine, &ask) {
+            match decide(machine, &request) {
                 Ok(decision) if decision.choice == Choice::Refuse => {
                     let blocking = decision.blocking().map(|p| (p.name, p.verdict)).collect();
                     let because = cause.sentence();
-                    refused.insert(to.clone(), ((ask.kind, blocking), because, decision));
+                    refused.insert(to.clone(), ((request.kind, blocking), because, decision));
                 }
                 // One allowed target is enough: the controller moves the scope there or requests approval.
                 Ok(_) => return BTreeMap::new(),
@@ -86,22 +89,22 @@ impl RefusalLedger {
         refused
     }
 
-    fn keep(&mut self, span: RefusedSpan) {
-        if self.over.len() == KEPT {
-            self.over.pop_front();
-            self.left_out += 1;
+    fn push_finished(&mut self, span: RefusedSpan) {
+        if self.finished.len() == MAX_SPANS {
+            self.finished.pop_front();
+            self.dropped += 1;
         }
-        self.over.push_back(span);
+        self.finished.push_back(span);
     }
 
     /// Returns the spans ordered by start time, and the number of older spans that were dropped.
     pub fn finish(mut self) -> (Vec<RefusedSpan>, u64) {
-        for (_, span) in std::mem::take(&mut self.lasting).into_values() {
-            self.keep(span);
+        for (_, span) in std::mem::take(&mut self.current).into_values() {
+            self.push_finished(span);
         }
-        let mut spans = Vec::from(self.over);
+        let mut spans = Vec::from(self.finished);
         spans.sort_by_key(|span| span.since);
-        (spans, self.left_out)
+        (spans, self.dropped)
     }
 }
 
@@ -131,18 +134,18 @@ mod tests {
     }
 
     #[test]
-    fn each_answer_stands_once_with_the_time_it_lasted_and_none_once_it_is_asked_for() {
+    fn each_refusal_has_one_span_until_a_failover_is_requested() {
         let mut world = World::running(Mode::Approve);
         let mut ledger = RefusalLedger::of(warm());
-        let mut shown = |world: &mut World, secs: u64| {
+        let mut observe_for = |world: &mut World, secs: u64| {
             for _ in 0..secs {
                 world.advance(Millis::secs(1));
                 ledger.observe(world.wall(), &world.machine);
             }
         };
-        shown(&mut world, 20);
+        observe_for(&mut world, 20);
         world.lost.insert("us-east-1".into(), world.now);
-        shown(&mut world, 120);
+        observe_for(&mut world, 120);
         let (spans, left_out) = ledger.finish();
         assert_eq!(left_out, 0);
         let to_west: Vec<_> =

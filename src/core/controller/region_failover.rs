@@ -71,7 +71,7 @@ fn plan_scope(machine: &Machine, scope: &Scope, by: &OperatorId) -> ScopeFailove
         loss: decision.loss,
         promotion: open.map(|it| it.id),
         approved_by: open.iter().flat_map(|it| it.approvals.keys().cloned()).collect(),
-        approvals_missing: open.map_or(scope.policy.people, Promotion::people_missing),
+        approvals_missing: open.map_or(scope.policy.people, Promotion::approvals_missing),
     });
     ScopeFailover { scope: scope.id.clone(), target, blockers }
 }

@@ -8,16 +8,16 @@ use crate::model::scope::Scope;
 use crate::types::region::RegionName;
 
 /// Returns the target and the reason of a scope's due switchover, or `None` while a predicate blocks it.
-pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
+pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let due = machine.schedule().get(&scope.id).filter(|it| it.is_due(machine.now()))?;
-    let ask = MoveRequest {
+    let request = MoveRequest {
         kind: Kind::Switchover,
         scope: scope.id.clone(),
         to: due.to.clone(),
-        by: Requester::Before(due.by.clone()),
+        by: Requester::PreApproved(due.by.clone()),
         promotion: None,
     };
-    let goes = decide::decide(machine, &ask).is_ok_and(|it| it.choice != Choice::Refuse);
+    let is_allowed = decide::decide(machine, &request).is_ok_and(|it| it.choice != Choice::Refuse);
     let why = due.reason.as_deref().unwrap_or("none given");
-    goes.then(|| (due.to.clone(), format!("for {} ({}): {why}", due.at, due.rule)))
+    is_allowed.then(|| (due.to.clone(), format!("for {} ({}): {why}", due.at, due.rule)))
 }

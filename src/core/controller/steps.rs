@@ -14,8 +14,8 @@ use crate::machine::diagnose::{self, Diagnosis};
 use crate::machine::drain_plan;
 use crate::machine::traffic;
 use crate::model::command::{
-    Answer, Command, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone, StepFailed,
-    StepStarted,
+    Command, CommandResult, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone,
+    StepFailed, StepStarted,
 };
 use crate::model::decision::{Choice, Predicate, PredicateName, Verdict};
 use crate::model::plan::Step;
@@ -43,12 +43,12 @@ pub fn advance(machine: &Machine) -> Vec<Command> {
             // A job's run that has begun takes precedence over its switchover.
             moving |=
                 !promotion.is_past_grant() && (scope.is_idle() || !promotion.plan.only_assigns());
-            commands.extend(drive(machine, scope, promotion));
+            commands.extend(next_step_command(machine, scope, promotion));
         }
         if !moving {
             commands.extend(regrant(machine, scope));
-            commands.extend(ask(machine, scope));
-            commands.extend(asks_nobody(machine, scope));
+            commands.extend(request_failover(machine, scope));
+            commands.extend(request_automatic_switchover(machine, scope));
         }
     }
     commands
@@ -61,7 +61,7 @@ pub fn is_under_way(machine: &Machine) -> bool {
 }
 
 /// Maximum number of rounds in [`plan_ahead`]. A promotion needs six between two responses from workers.
-const AHEAD_MAX: usize = 16;
+const MAX_LOOKAHEAD_ROUNDS: usize = 16;
 
 /// Returns the commands that `next` yields now, and those that it would yield afterwards if nothing intervened. They
 /// may be proposed together in this order, so that a chain of steps takes one commit instead of one per step.
@@ -73,7 +73,7 @@ const AHEAD_MAX: usize = 16;
 /// A speculative command is included only if a copy of the state machine accepted it. If the real state has changed
 /// meanwhile, `apply` refuses the commands that no longer fit, as it does for a late leader. If an entry is lost from
 /// the log, so are the entries after it.
-pub fn ahead<'a>(
+pub fn plan_ahead<'a>(
     machine: &Machine,
     index: u64,
     in_flight: impl IntoIterator<Item = &'a Arc<Entry>>,
@@ -88,11 +88,12 @@ pub fn ahead<'a>(
     }
     let mut wanted = next(ahead.as_ref().unwrap_or(machine));
     let mut proposed = Vec::new();
-    for round in 0..AHEAD_MAX {
+    for round in 0..MAX_LOOKAHEAD_ROUNDS {
         let before = proposed.len();
         for command in wanted {
-            let taken = take(ahead.get_or_insert_with(copy), index, &command).is_ok();
-            if taken || round == 0 {
+            let is_accepted =
+                apply_as_controller(ahead.get_or_insert_with(copy), index, &command).is_ok();
+            if is_accepted || round == 0 {
                 proposed.push(command);
             }
         }
@@ -106,7 +107,11 @@ pub fn ahead<'a>(
 }
 
 /// Applies a command as the controller, at the state machine's current time.
-pub(crate) fn take(machine: &mut Machine, index: u64, command: &Command) -> Answer {
+pub(crate) fn apply_as_controller(
+    machine: &mut Machine,
+    index: u64,
+    command: &Command,
+) -> CommandResult {
     let (stamp, command) = (machine.now(), command.clone());
     let entry = Entry { stamp, actor: Actor::Controller, via: None, request: None, command };
     machine.apply(index, &entry).answer
@@ -114,10 +119,10 @@ pub(crate) fn take(machine: &mut Machine, index: u64, command: &Command) -> Answ
 
 /// Returns a switchover request that needs no new approval: a scheduled switchover, part of a region drain, or a change
 /// of the feed that serves a region.
-fn asks_nobody(machine: &Machine, scope: &Scope) -> Option<Command> {
-    let (to, reason) = scheduler::next(machine, scope)
-        .or_else(|| drain_plan::next(machine, scope))
-        .or_else(|| feed_stand_in::next(machine, scope))?;
+fn request_automatic_switchover(machine: &Machine, scope: &Scope) -> Option<Command> {
+    let (to, reason) = scheduler::next_move(machine, scope)
+        .or_else(|| drain_plan::next_move(machine, scope))
+        .or_else(|| feed_stand_in::next_move(machine, scope))?;
     Some(Command::RequestPromotion(RequestPromotion {
         kind: Kind::Switchover,
         scope: scope.id.clone(),
@@ -137,7 +142,7 @@ fn regrant(machine: &Machine, scope: &Scope) -> Option<Command> {
         return None;
     }
     let (session, _) = machine.sink_of(&scope.assigned, &scope.id)?;
-    if !machine.may_succeed(scope, session) {
+    if !machine.is_eligible_for_regrant(scope, session) {
         return None; // For example, its sink lacks records or its worker keeps crashing. That needs approval.
     }
     Some(Command::Reserve(Reserve {
@@ -162,20 +167,20 @@ fn finish_regrant(machine: &Machine, scope: &Scope, reservation: &Reservation) -
         }));
     }
     let sealed = machine.seals(scope, reservation).contains_key(&reservation.region);
-    let ready = sealed && scope.lease_to_outlast().is_none();
+    let ready = sealed && scope.lease_blocking_grant().is_none();
     ready.then(|| Command::Grant(Grant { scope: scope.id.clone(), token: reservation.token }))
 }
 
 /// Requests a failover or an emergency when the holder is lost, read-only or stalled, and again if a request expires
 /// while the cause persists.
-fn ask(machine: &Machine, scope: &Scope) -> Option<Command> {
+fn request_failover(machine: &Machine, scope: &Scope) -> Option<Command> {
     let waiting = machine
         .open_promotions()
         .any(|p| p.scope == scope.id && p.state == State::Waiting && p.kind != Kind::Switchover);
     if waiting {
         return None;
     }
-    let SuggestedMove { kind, to, cause } = wanted(machine, scope)?;
+    let SuggestedMove { kind, to, cause } = suggest_move(machine, scope)?;
     let limit = limit_reached(machine, scope, kind, &to).unwrap_or_default();
     Some(Command::RequestPromotion(RequestPromotion {
         kind,
@@ -208,11 +213,11 @@ pub struct SuggestedMove {
 }
 
 /// Returns the move that the controller would request now, ignoring requests that already wait.
-pub fn wanted(machine: &Machine, scope: &Scope) -> Option<SuggestedMove> {
+pub fn suggest_move(machine: &Machine, scope: &Scope) -> Option<SuggestedMove> {
     if scope.mode == Mode::Observe || scope.policy.members.len() < 2 {
         return None;
     }
-    let cause = diagnose::cause(machine, scope).filter(|found| found.confirmed)?;
+    let cause = diagnose::failover_cause(machine, scope).filter(|found| found.confirmed)?;
     let (kind, to) = best_candidate(machine, scope)?;
     Some(SuggestedMove { kind, to, cause })
 }
@@ -227,8 +232,9 @@ fn best_candidate(machine: &Machine, scope: &Scope) -> Option<(Kind, RegionName)
         {
             let (id, by) = (scope.id.clone(), Requester::Controller);
             let ask = MoveRequest { kind, scope: id, to: to.clone(), by, promotion: None };
-            let goes = decide::decide(machine, &ask).is_ok_and(|d| d.choice != Choice::Refuse);
-            if goes {
+            let is_allowed =
+                decide::decide(machine, &ask).is_ok_and(|d| d.choice != Choice::Refuse);
+            if is_allowed {
                 let end = machine.sink_of(to, &scope.id).map_or(0, |(_, report)| report.end.seq);
                 found.push((kind, std::cmp::Reverse(end), rank, to.clone()));
             }
@@ -239,8 +245,8 @@ fn best_candidate(machine: &Machine, scope: &Scope) -> Option<(Kind, RegionName)
 }
 
 /// Returns the next command of a running promotion.
-fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Command> {
-    let record = promotion.current()?;
+fn next_step_command(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Command> {
+    let record = promotion.current_step()?;
     if record.state == StepState::Pending {
         if record.step == Step::Drain && machine.live_lease(&scope.id).is_none() {
             // There is no holder to stop, and waiting would block a regrant of the scope.
@@ -256,7 +262,7 @@ fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Comm
             attempt: record.attempt,
         }));
     }
-    let run = Run { machine, scope, promotion, record };
+    let run = StepRun { machine, scope, promotion, record };
     let next = match record.step {
         Step::Preflight => run.preflight(),
         Step::Drain => run.drain(),
@@ -270,31 +276,31 @@ fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Comm
         Step::Validate => run.validate(),
         Step::Report if promotion.plan.only_assigns() => match scope.is_idle() {
             true => Some(run.done(format!("the next run is in {}", promotion.to))),
-            false => run.late("the job did not end"),
+            false => run.fail_if_late("the job did not end"),
         },
         Step::Report => Some(run.done(run.summary())),
     };
-    next.or_else(|| run.after_its_grant_ended())
+    next.or_else(|| run.finish_if_lease_ended())
 }
 
 /// The current step of a promotion, evaluated at the state machine's time.
-struct Run<'a> {
+struct StepRun<'a> {
     machine: &'a Machine,
     scope: &'a Scope,
     promotion: &'a Promotion,
     record: &'a StepRecord,
 }
 
-impl<'a> Run<'a> {
+impl<'a> StepRun<'a> {
     fn done(&self, note: String) -> Command {
-        self.ended(Done::Note(note))
+        self.finish_with(Done::Note(note))
     }
 
     fn skip(&self, why: &str) -> Command {
-        self.ended(Done::Skipped(why.to_owned()))
+        self.finish_with(Done::Skipped(why.to_owned()))
     }
 
-    fn ended(&self, done: Done) -> Command {
+    fn finish_with(&self, done: Done) -> Command {
         Command::StepDone(StepDone {
             promotion: self.promotion.id,
             step: self.record.step,
@@ -312,16 +318,16 @@ impl<'a> Run<'a> {
         })
     }
 
-    fn took(&self) -> Millis {
+    fn elapsed(&self) -> Millis {
         self.record.started.map_or(Millis::ZERO, |at| self.machine.now().log.since(at.log))
     }
 
     fn is_late(&self) -> bool {
-        self.took() > self.record.step.deadline(self.machine.session_expiry())
+        self.elapsed() > self.record.step.deadline(self.machine.session_expiry())
     }
 
-    fn late(&self, what: &str) -> Option<Command> {
-        self.is_late().then(|| self.failed(format!("{what} within {}", self.took())))
+    fn fail_if_late(&self, what: &str) -> Option<Command> {
+        self.is_late().then(|| self.failed(format!("{what} within {}", self.elapsed())))
     }
 
     fn sink(
@@ -346,12 +352,12 @@ impl<'a> Run<'a> {
             // Wait until the deadline, so that a brief worker outage does not discard the approvals.
             return self.is_late().then(|| self.failed(blocking.join("; ")));
         }
-        if let Some(no) = traffic::refused(self.machine, self.promotion) {
-            return Some(self.failed(no));
+        if let Some(refusal_reason) = traffic::driver_refusal(self.machine, self.promotion) {
+            return Some(self.failed(refusal_reason));
         }
         let hold = format!("{} predicates hold{validated}", decision.predicates.len());
-        let unheard = traffic::pending_drivers(self.machine, self.promotion);
-        let names: Vec<&str> = unheard.iter().map(|call| call.driver.as_str()).collect();
+        let unanswered = traffic::pending_drivers(self.machine, self.promotion);
+        let names: Vec<&str> = unanswered.iter().map(|call| call.driver.as_str()).collect();
         let silent = || format!("{} did not say whether it may go", names.join(", "));
         match (names.is_empty(), self.is_late()) {
             (true, _) => Some(self.done(hold)),
@@ -366,9 +372,9 @@ impl<'a> Run<'a> {
             return Some(self.failed("the holder's lease ran out"));
         }
         let barrier = self.sink(&self.promotion.from).and_then(|(_, report)| report.barrier);
-        let Some(barrier) = barrier else { return self.late("no barrier") };
+        let Some(barrier) = barrier else { return self.fail_if_late("no barrier") };
         let has = |region: &RegionName| self.sink(region).is_some_and(|(_, r)| r.end == barrier);
-        let mut seconds = self
+        let mut other_replicas = self
             .scope
             .policy
             .members
@@ -376,12 +382,13 @@ impl<'a> Run<'a> {
             .filter(|r| **r != self.promotion.from && **r != self.promotion.to)
             .filter(|r| self.sink(r).is_some())
             .peekable();
-        let second =
-            seconds.peek().is_none() || seconds.any(has) || self.took() > SECOND_REPLICA_WAIT;
+        let second = other_replicas.peek().is_none()
+            || other_replicas.any(has)
+            || self.elapsed() > SECOND_REPLICA_WAIT;
         if has(&self.promotion.to) && second {
-            return Some(self.ended(Done::Barrier(barrier)));
+            return Some(self.finish_with(Done::Barrier(barrier)));
         }
-        self.late("the barrier did not reach the target")
+        self.fail_if_late("the barrier did not reach the target")
     }
 
     fn reserve(&self) -> Option<Command> {
@@ -399,7 +406,7 @@ impl<'a> Run<'a> {
                 promotion: Some(self.promotion.id),
                 candidate,
             })),
-            _ => self.late("no token could be reserved"),
+            _ => self.fail_if_late("no token could be reserved"),
         }
     }
 
@@ -429,9 +436,9 @@ impl<'a> Run<'a> {
             .cloned()
             .partition(|region| self.sink(region).is_some() || *region == reservation.region);
         if waiting.is_empty() && ends.len() >= self.scope.sinks_needed() {
-            return Some(self.ended(Done::Sealed { ends: Vec::new(), unsealed: silent }));
+            return Some(self.finish_with(Done::Sealed { ends: Vec::new(), unsealed: silent }));
         }
-        self.late("sinks did not seal")
+        self.fail_if_late("sinks did not seal")
     }
 
     fn fetch_tail(&self) -> Option<Command> {
@@ -448,7 +455,7 @@ impl<'a> Run<'a> {
             let fetched = tail.seq.saturating_sub(before.seq);
             return Some(self.done(format!("{fetched} records")));
         }
-        self.late("the tail was not fetched")
+        self.fail_if_late("the tail was not fetched")
     }
 
     fn grant(&self) -> Option<Command> {
@@ -458,10 +465,10 @@ impl<'a> Run<'a> {
         if self.machine.live_session(&reservation.candidate).is_none() {
             return Some(self.failed("the candidate is gone"));
         }
-        match self.scope.lease_to_outlast() {
+        match self.scope.lease_blocking_grant() {
             // Wait until the holder hands over or its lease expires.
-            Some(_) => self.late("the old lease did not end"),
-            None if self.is_late() => self.late("no grant"),
+            Some(_) => self.fail_if_late("the old lease did not end"),
+            None if self.is_late() => self.fail_if_late("no grant"),
             None => Some(Command::Grant(Grant {
                 scope: self.scope.id.clone(),
                 token: reservation.token,
@@ -478,7 +485,7 @@ impl<'a> Run<'a> {
     }
 
     /// Ends a step that waits for a holder that has left or was lost. The vacant scope has its own diagnosis.
-    fn after_its_grant_ended(&self) -> Option<Command> {
+    fn finish_if_lease_ended(&self) -> Option<Command> {
         let has_ended = self.promotion.is_past_grant()
             && self.scope.lease.is_none()
             && self.scope.reservation.is_none();
@@ -500,7 +507,7 @@ impl<'a> Run<'a> {
         if drivers == 0 {
             return Some(self.skip("no driver is configured"));
         }
-        let behind = traffic::behind(self.machine, self.scope);
+        let behind = traffic::pending_redirects(self.machine, self.scope);
         if behind.is_empty() {
             return Some(self.done(format!("{drivers} followed")));
         }

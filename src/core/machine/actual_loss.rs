@@ -13,35 +13,36 @@ use crate::model::session::SessionKey;
 use crate::types::token::Token;
 
 /// Returns whether a sink's token or forks have changed, so that a promotion's loss may have become known.
-pub(super) fn may_settle(before: Option<&ScopeReport>, after: &ScopeReport) -> bool {
+pub(super) fn may_reveal_loss(before: Option<&ScopeReport>, after: &ScopeReport) -> bool {
     before.is_none_or(|before| before.token != after.token || before.forks != after.forks)
 }
 
 impl Machine {
     /// Records the actual loss of each granted promotion of a scope for which it has become known.
-    pub(super) fn settle(&mut self, context: &mut ApplyContext, scope: &ScopeId) {
+    pub(super) fn record_known_losses(&mut self, context: &mut ApplyContext, scope: &ScopeId) {
         let open = self.promotions.values().filter(|promotion| {
             promotion.scope == *scope
                 && !scope.is_application()
                 && promotion.is_past_grant()
                 && promotion.measured.lost_rows.is_none()
         });
-        let found: Vec<_> =
-            open.filter_map(|promotion| Some((promotion.id, self.lost(promotion)?))).collect();
+        let found: Vec<_> = open
+            .filter_map(|promotion| Some((promotion.id, self.lost_forks(promotion)?)))
+            .collect();
         for (id, forks) in found {
-            self.settled(context, id, &forks);
+            self.record_loss(context, id, &forks);
         }
     }
 
     /// Returns the forks that a promotion caused, or `None` while an unsealed sink does not follow the new epoch.
-    pub(super) fn lost(&self, promotion: &Promotion) -> Option<Vec<Fork>> {
+    pub(super) fn lost_forks(&self, promotion: &Promotion) -> Option<Vec<Fork>> {
         let (token, start) = (promotion.token?, promotion.start?);
         let report = |region| self.sink_of(region, &promotion.scope).map(|(_, report)| report);
-        let back = |region| report(region).is_some_and(|report| report.token >= token);
-        if !promotion.unsealed.iter().all(back) {
+        let has_returned = |region| report(region).is_some_and(|report| report.token >= token);
+        if !promotion.unsealed.iter().all(has_returned) {
             return None;
         }
-        let since = self.moved_before(&promotion.scope, token);
+        let since = self.previous_promotion_token(&promotion.scope, token);
         let members = &self.scopes.get(&promotion.scope)?.policy.members;
         let forks = members.iter().filter_map(report).flat_map(|report| &report.forks);
         let own = |fork: &&Fork| {
@@ -51,7 +52,7 @@ impl Machine {
     }
 
     /// Returns the token of the previous promotion. Forks with a lower token were caused by earlier promotions.
-    fn moved_before(&self, scope: &ScopeId, token: Token) -> Token {
+    fn previous_promotion_token(&self, scope: &ScopeId, token: Token) -> Token {
         let history = self.scopes.get(scope).map(|scope| &scope.history[..]).unwrap_or_default();
         let before = history.iter().rev().filter(|epoch| epoch.token < token);
         before.filter(|epoch| epoch.promotion.is_some()).map(|r| r.token).next().unwrap_or_default()
@@ -80,13 +81,18 @@ impl Machine {
         self.change_scope(context, id, |scope| {
             scope.apart.insert(region, fork.to_seq);
         });
-        self.note(context, "wrote_apart", &id.to_string(), &format!("{what} ({} rows)", fork.rows));
+        self.append_audit(
+            context,
+            "wrote_apart",
+            &id.to_string(),
+            &format!("{what} ({} rows)", fork.rows),
+        );
         if !told {
             self.create_review(context, id, what);
         }
     }
 
-    fn settled(&mut self, context: &mut ApplyContext, id: PromotionId, forks: &[Fork]) {
+    fn record_loss(&mut self, context: &mut ApplyContext, id: PromotionId, forks: &[Fork]) {
         let records = forks.iter().map(|fork| fork.to_seq + 1 - fork.from_seq).sum();
         let rows = forks.iter().map(|fork| fork.rows).sum();
         let Some(promotion) = self.promotions.get(&id) else { return };
@@ -113,7 +119,7 @@ impl Machine {
                 format!("{what}; review {review}; told before: {told}")
             }
         };
-        self.note(context, "settled", &id.to_string(), &detail);
+        self.append_audit(context, "settled", &id.to_string(), &detail);
     }
 }
 
@@ -134,13 +140,13 @@ mod tests {
     const P2: PromotionId = PromotionId(2);
 
     /// Loses the holder's region, and has two users approve the failover.
-    fn moved_away(world: &mut World, from: &str, id: PromotionId) {
+    fn fail_over_from(world: &mut World, from: &str, id: PromotionId) {
         world.lost.insert(from.into(), world.now);
         world.advance(Millis::secs(90));
         for person in ["ana", "ben"] {
             let reason = Some("lost".to_owned());
             let approve = Approve { promotion: id, reason, certificate: None };
-            world.by(person, Command::Approve(approve)).unwrap();
+            world.run_as_user(person, Command::Approve(approve)).unwrap();
         }
         world.advance(Millis::secs(40));
         let promotion = &world.machine.promotions()[&id];
@@ -154,12 +160,12 @@ mod tests {
         (measured.lost_records, measured.lost_rows)
     }
 
-    fn told(world: &World) -> Vec<&AuditEntry> {
+    fn settled_entries(world: &World) -> Vec<&AuditEntry> {
         world.machine.audit().values().filter(|entry| entry.action == "settled").collect()
     }
 
     /// Adds a fork of two records from the given epoch to a report.
-    fn forked(report: &mut WorkerReport, epoch: u64, rows: u64) {
+    fn add_fork(report: &mut WorkerReport, epoch: u64, rows: u64) {
         let Some(sink) = report.scopes.get_mut(&warm()) else { return };
         let from_seq = sink.end.seq + 1;
         sink.forks.push(Fork {
@@ -173,38 +179,44 @@ mod tests {
     }
 
     /// Reports a fork of records that were written during an isolation.
-    fn isolated(report: &mut WorkerReport, to_seq: u64) {
+    fn add_isolation_fork(report: &mut WorkerReport, to_seq: u64) {
         let Some(sink) = report.scopes.get_mut(&warm()) else { return };
         let (name, token) = ("warm-global-apart-us-east-1".to_owned(), Token::NONE);
         sink.forks = vec![Fork { name, token, from_seq: 1, to_seq, rows: 9, bytes: 900 }];
     }
 
     #[test]
-    fn what_was_lost_is_not_known_before_who_had_it_is_back() {
+    fn loss_is_unknown_until_the_old_holder_returns() {
         let mut world = World::running(Mode::Approve);
-        moved_away(&mut world, EAST, P1);
+        fail_over_from(&mut world, EAST, P1);
         world.advance(Millis::mins(30));
-        assert_eq!((lost(&world, P1), told(&world).len()), ((None, None), 0));
+        assert_eq!((lost(&world, P1), settled_entries(&world).len()), ((None, None), 0));
         world.lost.clear();
         world.advance(Millis::secs(30));
         assert_eq!(lost(&world, P1), (Some(0), Some(0)));
-        assert!(told(&world)[0].detail.starts_with("nothing was lost; told before: 0, and what"));
+        assert!(
+            settled_entries(&world)[0]
+                .detail
+                .starts_with("nothing was lost; told before: 0, and what")
+        );
     }
 
     #[test]
-    fn what_a_region_wrote_in_isolation_is_left_to_people_once_each_time() {
+    fn isolated_writes_open_one_review_per_isolation() {
         let mut world = World::running(Mode::Approve);
         let open = |world: &World| {
             world.machine.reviews().values().filter(|review| review.decided.is_none()).count()
         };
-        world.worker_says.insert(EAST.into(), |report| isolated(report, 4));
+        world.worker_report_overrides.insert(EAST.into(), |report| add_isolation_fork(report, 4));
         world.advance(Millis::secs(30));
         assert_eq!(open(&world), 1);
         let decision = "it has all been traded again".to_owned();
-        world.by("ana", Command::DecideReview(DecideReview { review: 1, decision })).unwrap();
+        world
+            .run_as_user("ana", Command::DecideReview(DecideReview { review: 1, decision }))
+            .unwrap();
         world.advance(Millis::secs(30));
         assert_eq!(open(&world), 0, "the same writes open no second review");
-        world.worker_says.insert(EAST.into(), |report| isolated(report, 7));
+        world.worker_report_overrides.insert(EAST.into(), |report| add_isolation_fork(report, 7));
         world.advance(Millis::secs(30));
         assert_eq!(open(&world), 1, "a second isolation opens a new review");
         let told = world.machine.audit().values().filter(|entry| entry.action == "wrote_apart");
@@ -212,28 +224,32 @@ mod tests {
     }
 
     #[test]
-    fn each_promotion_counts_the_forks_that_were_cut_for_it() {
+    fn each_promotion_counts_only_its_own_forks() {
         let mut world = World::running(Mode::Approve);
-        moved_away(&mut world, EAST, P1);
-        world.worker_says.insert(EAST.into(), |report| forked(report, 1, 7));
+        fail_over_from(&mut world, EAST, P1);
+        world.worker_report_overrides.insert(EAST.into(), |report| add_fork(report, 1, 7));
         world.lost.clear();
         world.advance(Millis::secs(30));
-        assert_eq!(lost(&world, P1), (Some(2), Some(7)), "{:?}", told(&world));
-        assert_eq!(told(&world).len(), 1, "audited once despite repeated renewals");
-        assert!(told(&world)[0].detail.contains("warm-global-0.1 (records"), "{:?}", told(&world));
+        assert_eq!(lost(&world, P1), (Some(2), Some(7)), "{:?}", settled_entries(&world));
+        assert_eq!(settled_entries(&world).len(), 1, "audited once despite repeated renewals");
+        assert!(
+            settled_entries(&world)[0].detail.contains("warm-global-0.1 (records"),
+            "{:?}",
+            settled_entries(&world)
+        );
         let review = &world.machine.reviews()[&1];
         assert!(review.what.starts_with("P-1: 7 rows in 2 records"), "{review:?}");
         let decide = |decision: &str| {
             Command::DecideReview(DecideReview { review: 1, decision: decision.to_owned() })
         };
-        assert!(world.by("guest", decide("whatever")).is_err());
-        assert!(world.by("ana", decide(" ")).is_err());
-        world.by("ana", decide("computed again from the venue's history")).unwrap();
-        assert!(world.by("ben", decide("too late")).is_err());
+        assert!(world.run_as_user("guest", decide("whatever")).is_err());
+        assert!(world.run_as_user("ana", decide(" ")).is_err());
+        world.run_as_user("ana", decide("computed again from the venue's history")).unwrap();
+        assert!(world.run_as_user("ben", decide("too late")).is_err());
 
         world.advance(Millis::mins(15)); // Wait for the controller's cooldown.
-        moved_away(&mut world, WEST, P2);
-        world.worker_says.insert(WEST.into(), |report| forked(report, 2, 5));
+        fail_over_from(&mut world, WEST, P2);
+        world.worker_report_overrides.insert(WEST.into(), |report| add_fork(report, 2, 5));
         world.lost.clear();
         world.advance(Millis::secs(30));
         assert_eq!(lost(&world, P2), (Some(2), Some(5)), "the older fork is still reported");

@@ -57,7 +57,12 @@ impl Machine {
             .filter_map(|it| Some((it.id.clone(), self.longest_copy(it)?)))
             .collect();
         for (id, region) in homes {
-            self.note(context, "adopt", &id.to_string(), &format!("from {region} ({})", rule.id));
+            self.append_audit(
+                context,
+                "adopt",
+                &id.to_string(),
+                &format!("from {region} ({})", rule.id),
+            );
             self.change_scope(context, &id, |scope| {
                 scope.assignment_version += u64::from(scope.assigned != region);
                 scope.assigned = region;

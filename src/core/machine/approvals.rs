@@ -4,7 +4,7 @@ use super::promotions::is_blank;
 use super::{ApplyContext, Machine};
 use crate::machine::decide::{self, MoveRequest};
 use crate::model::audit::sentence;
-use crate::model::command::{Answer, Approve, Outcome};
+use crate::model::command::{Approve, CommandResult, Outcome};
 use crate::model::decision::{Decision, PredicateName};
 use crate::model::promotion::{self, BoundFacts, Promotion, PromotionId, State};
 use crate::model::refusal::Refusal;
@@ -13,11 +13,15 @@ use crate::model::users::{OperatorId, Role};
 use crate::types::region::RegionName;
 
 impl Machine {
-    pub(super) fn approve(&mut self, context: &mut ApplyContext, approve: &Approve) -> Answer {
-        let operator = context.person(Role::Approver)?;
+    pub(super) fn approve(
+        &mut self,
+        context: &mut ApplyContext,
+        approve: &Approve,
+    ) -> CommandResult {
+        let operator = context.require_user(Role::Approver)?;
         let promotion = self.promotion(approve.promotion)?.clone();
-        self.still_waiting(context, &promotion)?;
-        self.allowed(&operator, Role::Approver, &promotion.scope, Some(&promotion.to))?;
+        self.require_waiting(context, &promotion)?;
+        self.require_role(&operator, Role::Approver, &promotion.scope, Some(&promotion.to))?;
         if promotion.approvals.contains_key(&operator) {
             return Err(Refusal::SamePerson { operator, promotion: promotion.id });
         }
@@ -37,19 +41,19 @@ impl Machine {
             p.approvals.insert(operator, approval);
         });
         let agreed = self.promotion(promotion.id)?;
-        let people_missing = agreed.people_missing();
-        let detail = sentence::approval(agreed, approve.reason.as_deref());
-        self.note(context, "approve", &promotion.id.to_string(), &detail);
+        let people_missing = agreed.approvals_missing();
+        let detail = sentence::format_approval(agreed, approve.reason.as_deref());
+        self.append_audit(context, "approve", &promotion.id.to_string(), &detail);
         if people_missing == 0 {
             // Audit the evidence at the time of approval, in addition to the evidence at the time of the request.
             let decision = decide::decide(self, &MoveRequest::of(&promotion))?;
-            self.note(
+            self.append_audit(
                 context,
                 "evidence",
                 &promotion.id.to_string(),
                 &sentence::evidence(&decision),
             );
-            self.agree(context, promotion.id);
+            self.start_promotion(context, promotion.id);
         }
         Ok(Outcome::Promotion { id: promotion.id, people_missing })
     }
@@ -60,7 +64,7 @@ impl Machine {
         context: &mut ApplyContext,
         id: PromotionId,
     ) -> Result<(), Refusal> {
-        let refused = self.still_bound(self.promotion(id)?);
+        let refused = self.check_bound_facts(self.promotion(id)?);
         if let Err(Refusal::Void { differences, .. }) = &refused {
             let differences = differences.clone();
             self.end_promotion(context, id, promotion::Outcome::Void { differences });
@@ -68,16 +72,16 @@ impl Machine {
         refused
     }
 
-    pub(super) fn agree(&mut self, context: &mut ApplyContext, id: PromotionId) {
+    pub(super) fn start_promotion(&mut self, context: &mut ApplyContext, id: PromotionId) {
         let at = context.at;
         self.change_promotion(context, id, |promotion| {
             promotion.state = State::Running;
             promotion.agreed = Some(at);
         });
-        context.direct();
+        context.mark_directives_changed();
     }
 
-    pub(super) fn still_waiting(
+    pub(super) fn require_waiting(
         &self,
         context: &ApplyContext,
         promotion: &Promotion,
@@ -98,15 +102,15 @@ impl Machine {
             State::Ended(outcome) => return Err(over(outcome.as_str().to_owned())),
         }
         // The request expires as soon as either clock reaches its deadline.
-        let over_time =
+        let has_expired =
             context.now() >= promotion.expires_log || context.at.wall >= promotion.expires_wall;
-        if over_time {
+        if has_expired {
             return Err(over("expired".to_owned()));
         }
         Ok(())
     }
 
-    pub(super) fn allowed(
+    pub(super) fn require_role(
         &self,
         operator: &OperatorId,
         role: Role,
@@ -114,7 +118,7 @@ impl Machine {
         region: Option<&RegionName>,
     ) -> Result<(), Refusal> {
         let person = self.cluster.as_ref().and_then(|c| c.config.people.get(operator));
-        if person.is_some_and(|person| person.has(role, Some(scope), region)) {
+        if person.is_some_and(|person| person.has_role(role, Some(scope), region)) {
             return Ok(());
         }
         Err(Refusal::NotAllowed { who: operator.to_string(), role })
@@ -122,20 +126,20 @@ impl Machine {
 
     /// Checks a role for an action on a whole scope, such as a pause or a review. A role that covers only some of the
     /// scope's member regions is not enough.
-    pub(super) fn allowed_in(
+    pub(super) fn require_scope_role(
         &self,
         operator: &OperatorId,
         role: Role,
         scope: &ScopeId,
     ) -> Result<(), Refusal> {
-        self.allowed(operator, role, scope, None)?;
+        self.require_role(operator, role, scope, None)?;
         // Before cluster version 3, a role for one target region is enough.
         let members = self.scopes.get(scope).filter(|_| self.has_cluster_version(3));
         let mut regions = members.iter().flat_map(|scope| &scope.policy.members);
-        regions.try_for_each(|region| self.allowed(operator, role, scope, Some(region)))
+        regions.try_for_each(|region| self.require_role(operator, role, scope, Some(region)))
     }
 
-    pub(super) fn bound(&self, decision: &Decision) -> BoundFacts {
+    pub(super) fn bound_facts(&self, decision: &Decision) -> BoundFacts {
         let version = self.scopes.get(&decision.scope).map_or(0, |s| s.assignment_version);
         BoundFacts {
             assignment_version: version,
@@ -158,16 +162,16 @@ impl Machine {
     /// Returns the approved facts that have changed. Predicates are evaluated against the current state.
     pub fn bound_differences(&self, promotion: &Promotion) -> Vec<promotion::Difference> {
         match decide::decide(self, &MoveRequest::of(promotion)) {
-            Ok(decision) => promotion.bound.differences(&self.bound(&decision)),
+            Ok(decision) => promotion.bound.differences(&self.bound_facts(&decision)),
             Err(_) => Vec::new(),
         }
     }
 
     /// Checks that a promotion's approvals are still valid. A changed fact returns [`Refusal::Void`]. A hard predicate
     /// that currently fails returns [`Refusal::Predicates`], and the promotion keeps waiting.
-    pub(super) fn still_bound(&self, promotion: &Promotion) -> Result<(), Refusal> {
+    pub(super) fn check_bound_facts(&self, promotion: &Promotion) -> Result<(), Refusal> {
         let decision = decide::decide(self, &MoveRequest::of(promotion))?;
-        let now = self.bound(&decision);
+        let now = self.bound_facts(&decision);
         let mut facts = promotion.bound.clone();
         facts.verdicts.clear();
         let mut differences = facts.differences(&now);
@@ -177,7 +181,7 @@ impl Machine {
         }
         // Once a token is reserved, the promotion's own steps deal with the lease and the old primary, so these
         // predicates no longer block.
-        let settled = |name: PredicateName| {
+        let is_exempt = |name: PredicateName| {
             promotion.token.is_some()
                 && matches!(
                     name,
@@ -188,7 +192,7 @@ impl Machine {
                         | PredicateName::Token
                 )
         };
-        if decision.blocking().any(|p| !settled(p.name)) {
+        if decision.blocking().any(|p| !is_exempt(p.name)) {
             return Err(Refusal::Predicates {
                 kind: promotion.kind,
                 scope: promotion.scope.clone(),

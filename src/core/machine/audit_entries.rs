@@ -2,8 +2,8 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::audit::{AuditEntry, marks};
-use crate::model::command::{Answer, Command, Outcome, TurnedAway};
-use crate::model::config::edit::exact;
+use crate::model::command::{Command, CommandResult, Outcome, TurnedAway};
+use crate::model::config::edit::format_duration;
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::users::{Actor, Role};
@@ -11,17 +11,17 @@ use crate::types::position::Hash;
 use crate::types::time::Millis;
 
 /// Identical refusals of the same actor within this window are audited once.
-const REFUSAL_QUIET: Millis = Millis::secs(60);
+const REFUSAL_DEDUP_WINDOW: Millis = Millis::secs(60);
 
 impl Machine {
     /// Formats a duration as users type it. Refusals are hashed into the audit chain, so the older format is kept
     /// before cluster version 3.
-    pub(super) fn typed(&self, span: Millis) -> String {
-        if self.has_cluster_version(3) { exact(span) } else { span.to_string() }
+    pub(super) fn format_duration(&self, span: Millis) -> String {
+        if self.has_cluster_version(3) { format_duration(span) } else { span.to_string() }
     }
 
     /// Appends an audit entry for the actor of the current log entry.
-    pub(super) fn note(
+    pub(super) fn append_audit(
         &mut self,
         context: &mut ApplyContext,
         action: &str,
@@ -29,21 +29,21 @@ impl Machine {
         detail: &str,
     ) {
         let actor = context.actor.clone();
-        self.note_as(context, actor, action, subject, detail);
+        self.append_audit_as(context, actor, action, subject, detail);
     }
 
     /// Appends an audit entry for an event that time alone caused, such as an expiry.
-    pub(super) fn note_time(
+    pub(super) fn append_timed_audit(
         &mut self,
         context: &mut ApplyContext,
         action: &str,
         subject: &str,
         detail: &str,
     ) {
-        self.note_as(context, Actor::Time, action, subject, detail);
+        self.append_audit_as(context, Actor::Time, action, subject, detail);
     }
 
-    pub(super) fn note_as(
+    pub(super) fn append_audit_as(
         &mut self,
         context: &mut ApplyContext,
         actor: Actor,
@@ -52,7 +52,7 @@ impl Machine {
         detail: &str,
     ) {
         let kept = self.limits().audit_kept;
-        if marks::pass(&mut self.audit_marks, &self.audit_head, context.now(), kept) {
+        if marks::update_marks(&mut self.audit_marks, &self.audit_head, context.now(), kept) {
             context.touch(RecordKey::AuditMarks);
         }
         let entry = self.audit_head.append(AuditEntry {
@@ -67,14 +67,18 @@ impl Machine {
             hash: Hash::ZERO,
         });
         context.touch(RecordKey::AuditHead);
-        self.keep_audit(context, entry);
+        self.store_audit_entry(context, entry);
     }
 
     /// Stores an audit entry, and evicts the oldest entries that exceed the retention.
-    pub(super) fn keep_audit(&mut self, context: &mut ApplyContext, entry: AuditEntry) {
+    pub(super) fn store_audit_entry(&mut self, context: &mut ApplyContext, entry: AuditEntry) {
         context.touch(RecordKey::Audit(entry.seq));
-        let given_up = self.audit_marks.first().map_or(0, |mark| mark.head.end.seq);
-        let oldest_kept = entry.seq.saturating_sub(crate::model::audit::KEPT).max(given_up) + 1;
+        let pruned_through = self.audit_marks.first().map_or(0, |mark| mark.head.end.seq);
+        let oldest_kept = entry
+            .seq
+            .saturating_sub(crate::model::audit::IN_MEMORY_ENTRIES_MAX)
+            .max(pruned_through)
+            + 1;
         self.audit.insert(entry.seq, entry);
         while let Some((&oldest, _)) = self.audit.first_key_value() {
             if oldest >= oldest_kept {
@@ -92,48 +96,48 @@ impl Machine {
         command: &Command,
         refusal: &Refusal,
     ) {
-        let Some(subject) = command.subject() else { return };
+        let Some(subject) = command.audit_subject() else { return };
         let detail = format!("{}: {refusal}", refusal.kind());
-        self.note_refusal(context, context.actor.clone(), &subject, &detail);
+        self.append_refusal_once(context, context.actor.clone(), &subject, &detail);
     }
 
     /// Audits a request that a node denied before it reached the log, in the same way as a refusal.
     pub(super) fn audit_access_denial(
         &mut self,
         context: &mut ApplyContext,
-        away: &TurnedAway,
-    ) -> Answer {
+        denial: &TurnedAway,
+    ) -> CommandResult {
         if !matches!(context.actor, Actor::Node(_)) {
             return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
         }
         let lengths = [
-            ("subject", away.subject.len(), TurnedAway::SUBJECT_MAX),
-            ("reason", away.why.len(), TurnedAway::WHY_MAX),
+            ("subject", denial.subject.len(), TurnedAway::SUBJECT_MAX),
+            ("reason", denial.why.len(), TurnedAway::WHY_MAX),
         ];
         if let Some((what, _, most)) = lengths.into_iter().find(|(_, is, most)| is > most) {
             let why = format!("is longer than {most} bytes");
             return Err(Refusal::Invalid { what: what.to_owned(), why });
         }
-        self.note_refusal(context, away.who.clone(), &away.subject, &away.why);
+        self.append_refusal_once(context, denial.who.clone(), &denial.subject, &denial.why);
         Ok(Outcome::Done)
     }
 
-    fn note_refusal(
+    fn append_refusal_once(
         &mut self,
         context: &mut ApplyContext,
         who: Actor,
         subject: &str,
         detail: &str,
     ) {
-        let said = self.audit.values().rev().take(32).any(|entry| {
+        let is_duplicate = self.audit.values().rev().take(32).any(|entry| {
             entry.action == "refused"
                 && entry.subject == subject
                 && entry.actor == who
                 && entry.detail == detail
-                && context.now().since(entry.at.log) < REFUSAL_QUIET
+                && context.now().since(entry.at.log) < REFUSAL_DEDUP_WINDOW
         });
-        if !said {
-            self.note_as(context, who, "refused", subject, detail);
+        if !is_duplicate {
+            self.append_audit_as(context, who, "refused", subject, detail);
         }
     }
 }

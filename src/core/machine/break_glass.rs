@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::break_glass::BrokenGlass;
-use crate::model::command::{Answer, Approve, BreakGlass, Outcome, ReviewGlass};
+use crate::model::command::{Approve, BreakGlass, CommandResult, Outcome, ReviewGlass};
 use crate::model::promotion::{Kind, PromotionId, State};
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
@@ -12,45 +12,50 @@ use std::collections::BTreeMap;
 impl Machine {
     /// Returns the break-glass promotions that a second approver has not reviewed yet.
     pub fn unreviewed_break_glass(&self) -> &BTreeMap<PromotionId, BrokenGlass> {
-        &self.glass
+        &self.unreviewed_break_glass
     }
 
-    pub(super) fn break_glass(&mut self, context: &mut ApplyContext, word: &BreakGlass) -> Answer {
-        let by = context.person(Role::Approver)?;
-        let id = word.promotion;
+    pub(super) fn break_glass(
+        &mut self,
+        context: &mut ApplyContext,
+        request: &BreakGlass,
+    ) -> CommandResult {
+        let by = context.require_user(Role::Approver)?;
+        let id = request.promotion;
         let promotion = self.promotion(id)?;
-        let no = |why: String| {
+        let refuse = |why: String| {
             Err(Refusal::Invalid { what: format!("breaking the glass for {id}"), why })
         };
         if promotion.kind == Kind::Switchover {
-            return no("a switchover can wait: its holder answers".to_owned());
+            return refuse("a switchover can wait: its holder answers".to_owned());
         }
-        if word.reason.trim().is_empty() {
+        if request.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: format!("breaking the glass for {id}") });
         }
-        if let Some(open) = self.glass.values().find(|glass| glass.by == by) {
+        if let Some(open) = self.unreviewed_break_glass.values().find(|glass| glass.by == by) {
             let (open, at) = (open.promotion, open.at.wall);
-            return no(format!(
+            return refuse(format!(
                 "nobody has looked at {open} yet, which {by} moved alone at {at}: cryptorun replication review {open}"
             ));
         }
         // Break-glass counts as this user's approval and passes the same checks. Other approvals are then waived.
         if !promotion.approvals.contains_key(&by) {
-            let reason = Some(word.reason.clone());
-            let approve = Approve { promotion: id, reason, certificate: word.certificate.clone() };
+            let reason = Some(request.reason.clone());
+            let approve =
+                Approve { promotion: id, reason, certificate: request.certificate.clone() };
             self.approve(context, &approve)?;
         } else {
-            self.still_waiting(context, promotion)?;
+            self.require_waiting(context, promotion)?;
             self.void_if_facts_changed(context, id)?;
         }
         let promotion = self.promotion(id)?;
         if promotion.state == State::Waiting {
-            self.go_alone(context, id, by, &word.reason);
+            self.waive_missing_approvals(context, id, by, &request.reason);
         }
         Ok(Outcome::Promotion { id, people_missing: 0 })
     }
 
-    fn go_alone(
+    fn waive_missing_approvals(
         &mut self,
         context: &mut ApplyContext,
         id: PromotionId,
@@ -59,10 +64,10 @@ impl Machine {
     ) {
         let mut missing = 0;
         self.change_promotion(context, id, |promotion| {
-            missing = promotion.people_missing();
+            missing = promotion.approvals_missing();
             promotion.people_needed -= missing;
         });
-        self.note(
+        self.append_audit(
             context,
             "break_glass",
             &id.to_string(),
@@ -70,23 +75,23 @@ impl Machine {
         );
         let glass = BrokenGlass { promotion: id, by, reason: reason.to_owned(), at: context.at };
         context.touch(RecordKey::Glass(id));
-        self.glass.insert(id, glass);
-        self.agree(context, id);
+        self.unreviewed_break_glass.insert(id, glass);
+        self.start_promotion(context, id);
     }
 
     pub(super) fn review_break_glass(
         &mut self,
         context: &mut ApplyContext,
         review: &ReviewGlass,
-    ) -> Answer {
-        let who = context.person(Role::Approver)?;
+    ) -> CommandResult {
+        let who = context.require_user(Role::Approver)?;
         let id = review.promotion;
         let invalid =
             |why: &str| Refusal::Invalid { what: format!("reviewing {id}"), why: why.to_owned() };
         let promotion = self.promotion(id)?;
-        self.allowed(&who, Role::Approver, &promotion.scope, Some(&promotion.to))?;
+        self.require_role(&who, Role::Approver, &promotion.scope, Some(&promotion.to))?;
         let glass = self
-            .glass
+            .unreviewed_break_glass
             .get(&id)
             .ok_or_else(|| invalid("nobody moved it alone, or it was reviewed"))?;
         if glass.by == who {
@@ -96,9 +101,9 @@ impl Machine {
             return Err(Refusal::ReasonMissing { what: format!("reviewing {id}") });
         }
         let detail = format!("moved alone by {}: {}", glass.by, review.reason);
-        self.glass.remove(&id);
+        self.unreviewed_break_glass.remove(&id);
         context.touch(RecordKey::Glass(id));
-        self.note(context, "review", &id.to_string(), &detail);
+        self.append_audit(context, "review", &id.to_string(), &detail);
         Ok(Outcome::Done)
     }
 }

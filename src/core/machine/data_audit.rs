@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, Machine};
 use crate::model::checks::{CHECKS_SINCE, Check};
-use crate::model::command::{Answer, AuditDataAct, Outcome};
+use crate::model::command::{AuditDataAct, CommandResult, Outcome};
 use crate::model::data_act::DataAct;
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
@@ -16,10 +16,10 @@ impl Machine {
     pub(super) fn audit_data_act(
         &mut self,
         context: &mut ApplyContext,
-        asked: &AuditDataAct,
-    ) -> Answer {
-        self.worker_itself(context, &asked.session)?;
-        let DataAct { scope, action, by, detail } = &asked.act;
+        request: &AuditDataAct,
+    ) -> CommandResult {
+        self.require_own_session(context, &request.session)?;
+        let DataAct { scope, action, by, detail } = &request.act;
         self.scope(scope)?;
         let fits = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
         if !ACTIONS.contains(&action.as_str()) || !fits(by) || !fits(detail) {
@@ -27,7 +27,7 @@ impl Machine {
                 format!("must be one of {}, in at most {TEXT_BYTES_MAX} bytes", ACTIONS.join(", "));
             return Err(Refusal::Invalid { what: "the act".to_owned(), why });
         }
-        self.note(context, action, &scope.to_string(), &format!("by {by}: {detail}"));
+        self.append_audit(context, action, &scope.to_string(), &format!("by {by}: {detail}"));
         Ok(Outcome::Done)
     }
 
@@ -54,7 +54,7 @@ impl Machine {
                 }
                 _ => continue,
             };
-            self.note(context, action, &scope.to_string(), &detail);
+            self.append_audit(context, action, &scope.to_string(), &detail);
         }
     }
 }

@@ -30,7 +30,7 @@ pub enum Requester {
     Person(OperatorId),
     /// The controller, on behalf of a user who approved a scheduled switchover or a region drain. A pause also blocks
     /// such a request, because the approvers may not have known about the pause.
-    Before(OperatorId),
+    PreApproved(OperatorId),
 }
 
 impl Requester {
@@ -38,7 +38,7 @@ impl Requester {
     pub fn person(&self) -> Option<&OperatorId> {
         match self {
             Self::Controller => None,
-            Self::Person(id) | Self::Before(id) => Some(id),
+            Self::Person(id) | Self::PreApproved(id) => Some(id),
         }
     }
 }
@@ -70,9 +70,9 @@ impl MoveRequest {
             to: promotion.to.clone(),
             by: match &promotion.requester {
                 Actor::Person(id) => Requester::Person(id.clone()),
-                _ if promotion.was_agreed_before() => {
+                _ if promotion.is_preapproved() => {
                     let first = promotion.approvals.keys().next();
-                    first.map_or(Requester::Controller, |id| Requester::Before(id.clone()))
+                    first.map_or(Requester::Controller, |id| Requester::PreApproved(id.clone()))
                 }
                 _ => Requester::Controller,
             },
@@ -86,24 +86,24 @@ impl MoveRequest {
 /// # Errors
 /// The scope is unknown, the target is not a member, residency forbids the move, or the scope is already assigned to
 /// the target and the request is not for a grant in place.
-pub fn decide(machine: &Machine, ask: &MoveRequest) -> Result<Decision, Refusal> {
-    let scope = machine.scopes().get(&ask.scope).ok_or_else(|| Refusal::NoScope {
-        scope: ask.scope.clone(),
+pub fn decide(machine: &Machine, request: &MoveRequest) -> Result<Decision, Refusal> {
+    let scope = machine.scopes().get(&request.scope).ok_or_else(|| Refusal::NoScope {
+        scope: request.scope.clone(),
         known: machine.scopes().keys().map(ToString::to_string).collect::<Vec<_>>().join(", "),
     })?;
-    makes_sense(machine, scope, ask)?;
-    let mut decision = judge(machine, scope, ask);
-    decision.changes = changes(machine, scope, ask, &decision);
+    validate_request(machine, scope, request)?;
+    let mut decision = evaluate_predicates(machine, scope, request);
+    decision.changes = required_changes(machine, scope, request, &decision);
     Ok(decision)
 }
 
 /// Computes the decision without its `changes`.
-fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
-    let view = View::new(machine, scope, ask);
-    let loss = match ask.kind {
+fn evaluate_predicates(machine: &Machine, scope: &Scope, request: &MoveRequest) -> Decision {
+    let view = View::new(machine, scope, request);
+    let loss = match request.kind {
         _ if scope.id.is_application() => Loss::unknown(),
         Kind::Switchover => Loss::none(),
-        Kind::Failover | Kind::Emergency => loss::at_risk(machine, scope, &ask.to),
+        Kind::Failover | Kind::Emergency => loss::possible_loss(machine, scope, &request.to),
     };
     let mut predicates = vec![view.holder(), view.primary()];
     predicates.extend(view.witnesses());
@@ -120,9 +120,9 @@ fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
         view.pause(),
         view.mode(),
         view.cooldown(),
-        view.people(),
+        view.approvals(),
     ]);
-    let only_assigns = ask.kind == Kind::Switchover && machine.is_job(scope);
+    let only_assigns = request.kind == Kind::Switchover && machine.is_job(scope);
     if only_assigns {
         use PredicateName::{Candidate, Checks, Clock, Lease, Primary, Sinks};
         predicates
@@ -136,9 +136,10 @@ fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
         Some(cluster) if cluster.version < 2 => cluster.config.version,
         _ => scope.policy.fingerprint().into(),
     };
-    let plan = Plan::new(&scope.id, ask.kind, (&scope.assigned, &ask.to), &scope.policy, version);
+    let plan =
+        Plan::new(&scope.id, request.kind, (&scope.assigned, &request.to), &scope.policy, version);
     let plan = if only_assigns { plan.assignment_only() } else { plan };
-    let (needed, missing) = view.people_counts();
+    let (needed, missing) = view.approval_counts();
     let blocked = predicates.iter().any(|p| p.blocks() && p.name != PredicateName::People);
     let choice = match (blocked, missing) {
         (true, _) => Choice::Refuse,
@@ -147,10 +148,10 @@ fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
     };
     Decision {
         choice,
-        kind: ask.kind,
+        kind: request.kind,
         scope: scope.id.clone(),
         from: scope.assigned.clone(),
-        to: ask.to.clone(),
+        to: request.to.clone(),
         predicates,
         loss,
         plan,
@@ -161,17 +162,19 @@ fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
 
 /// Returns the smallest set of changes that would allow the move: another kind of promotion if one is allowed, or else
 /// the changes that the blocking predicates need together. Includes the approvals that would still be missing.
-fn changes(
+fn required_changes(
     machine: &Machine,
     scope: &Scope,
-    ask: &MoveRequest,
+    request: &MoveRequest,
     decision: &Decision,
 ) -> Vec<Change> {
     let people = |missing| (missing > 0).then_some(Change::MorePeople { missing });
-    if decision.choice == Choice::Refuse && ask.promotion.is_none() {
-        let others = Kind::ALL.into_iter().filter(|kind| *kind != ask.kind);
+    if decision.choice == Choice::Refuse && request.promotion.is_none() {
+        let others = Kind::ALL.into_iter().filter(|kind| *kind != request.kind);
         let open = others
-            .map(|kind| judge(machine, scope, &MoveRequest { kind, ..ask.clone() }))
+            .map(|kind| {
+                evaluate_predicates(machine, scope, &MoveRequest { kind, ..request.clone() })
+            })
             .find(|other| other.choice != Choice::Refuse);
         if let Some(other) = open {
             let ask_for = Change::AskFor { kind: other.kind };
@@ -179,7 +182,9 @@ fn changes(
         }
     }
     let wanted = decision.blocking().map(|predicate| &predicate.turned_by);
-    let Some(mut changes) = crate::model::change::smallest(wanted) else { return Vec::new() };
+    let Some(mut changes) = crate::model::change::smallest_change_set(wanted) else {
+        return Vec::new();
+    };
     let missing = match changes.contains(&Change::PersonAsks) {
         // The requesting user counts as one approver. Mode `auto` waives approval only for the controller.
         true => scope.policy.people.saturating_sub(1),
@@ -191,9 +196,9 @@ fn changes(
 
 /// Returns the kind of promotion that fits the current state: a switchover while the holder responds, a failover while
 /// the loss is known and small, and otherwise an emergency.
-pub fn fitting_kind(machine: &Machine, id: &ScopeId, to: &RegionName) -> Kind {
+pub fn applicable_kind(machine: &Machine, id: &ScopeId, to: &RegionName) -> Kind {
     let Some(scope) = machine.scopes().get(id) else { return Kind::Switchover };
-    if holder_answers(machine, scope) {
+    if is_holder_responsive(machine, scope) {
         return Kind::Switchover;
     }
     let loss = behind(machine, scope, to);
@@ -203,39 +208,46 @@ pub fn fitting_kind(machine: &Machine, id: &ScopeId, to: &RegionName) -> Kind {
     }
 }
 
-fn makes_sense(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Result<(), Refusal> {
-    if let Some(home) = scope.policy.residency.as_ref().filter(|home| **home != ask.to) {
+fn validate_request(
+    machine: &Machine,
+    scope: &Scope,
+    request: &MoveRequest,
+) -> Result<(), Refusal> {
+    if let Some(home) = scope.policy.residency.as_ref().filter(|home| **home != request.to) {
         return Err(Refusal::Residency {
             scope: scope.id.clone(),
-            to: ask.to.clone(),
+            to: request.to.clone(),
             home: home.clone(),
         });
     }
-    if !scope.policy.members.contains(&ask.to) {
+    if !scope.policy.members.contains(&request.to) {
         let members: Vec<String> = scope.policy.members.iter().map(ToString::to_string).collect();
         return Err(Refusal::NotAMember {
-            region: ask.to.clone(),
+            region: request.to.clone(),
             scope: scope.id.clone(),
             members: members.join(", "),
         });
     }
-    if scope.assigned == ask.to && ask.promotion.is_none() && !is_in_place(machine, scope, ask) {
-        return Err(Refusal::AlreadyThere { to: ask.to.clone(), scope: scope.id.clone() });
+    if scope.assigned == request.to
+        && request.promotion.is_none()
+        && !is_in_place(machine, scope, request)
+    {
+        return Err(Refusal::AlreadyThere { to: request.to.clone(), scope: scope.id.clone() });
     }
     Ok(())
 }
 
 /// Returns whether a user asks to grant a vacant scope to the region that it is assigned to.
-fn is_in_place(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> bool {
-    let is_asked = match ask.promotion {
+fn is_in_place(machine: &Machine, scope: &Scope, request: &MoveRequest) -> bool {
+    let is_requested = match request.promotion {
         Some(id) => machine.promotions().get(&id).is_some_and(|it| it.from == it.to),
-        None => ask.by.person().is_some() && machine.live_lease(&scope.id).is_none(),
+        None => request.by.person().is_some() && machine.live_lease(&scope.id).is_none(),
     };
-    machine.has_cluster_version(4) && scope.assigned == ask.to && is_asked
+    machine.has_cluster_version(4) && scope.assigned == request.to && is_requested
 }
 
 /// Returns whether the holder has a live lease and a fresh report, and can write a barrier.
-fn holder_answers(machine: &Machine, scope: &Scope) -> bool {
+fn is_holder_responsive(machine: &Machine, scope: &Scope) -> bool {
     machine.live_lease(&scope.id).is_some()
         && machine.sink_of(&scope.assigned, &scope.id).is_some()
         && crate::machine::diagnose::degraded_holder(machine, scope).is_none()

@@ -13,15 +13,15 @@ mod troubles;
 mod workers;
 
 pub use clocks::{
-    CLOCK_CRITICAL_MS, CLOCK_QUARANTINE_MS, CLOCK_RIGHT_FOR, CLOCK_TARGET_MS, CLOCK_WARN_MS,
-    offset, worst as worst_clock, wrong_at,
+    CLOCK_CRITICAL_MS, CLOCK_QUARANTINE_MS, CLOCK_RECOVERY_PERIOD, CLOCK_TARGET_MS, CLOCK_WARN_MS,
+    last_clock_fault, offset, worst_offset as worst_clock,
 };
 pub use data::degraded_holder;
 pub use data::is_verified;
 pub use health::health;
 pub use links::node_unreachable;
-pub use lost::{gone, region_lost};
-pub use troubles::{cause, stalled_holder, troubles, worst_disk};
+pub use lost::{region_lost, region_or_holder_lost};
+pub use troubles::{current_faults, failover_cause, stalled_holder, worst_disk};
 pub use workers::has_renewing_worker;
 
 use crate::machine::Machine;
@@ -160,7 +160,7 @@ pub enum Class {
 
 impl Class {
     /// Returns whether this problem can make a region respond with errors.
-    fn brings_errors(&self, of: &RegionName) -> bool {
+    fn can_cause_errors(&self, of: &RegionName) -> bool {
         match self {
             Self::SlowDisk { region } | Self::Overloaded { region } => region == of,
             Self::Flapping { a, b }
@@ -309,23 +309,23 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
         }
         _ => false,
     };
-    found.extend(troubles::stalled(machine).into_iter().filter(|it| !is_explained(it)));
+    found.extend(troubles::stalled_workers(machine).into_iter().filter(|it| !is_explained(it)));
     found.extend(degraded);
     found.extend(data::failed_checks(machine));
-    found.extend(troubles::inside(machine));
-    found.extend(troubles::venues(machine));
-    let down = workers::down(machine);
-    found.extend(links::links(machine, &lost, &down.keys().copied().collect::<Vec<_>>()));
+    found.extend(troubles::region_faults(machine));
+    found.extend(troubles::venue_faults(machine));
+    let down = workers::down_workers(machine);
+    found.extend(links::link_faults(machine, &lost, &down.keys().copied().collect::<Vec<_>>()));
     found.extend(down.into_values());
     found.extend(workers::duplicates(machine));
-    found.extend(overdue(machine));
-    errors_explained(&mut found);
-    drained(machine, &mut found);
+    found.extend(overdue_promotions(machine));
+    merge_explained_errors(&mut found);
+    add_drained_regions(machine, &mut found);
     found.sort_by(|a, b| (a.severity, &a.class).cmp(&(b.severity, &b.class)));
     found
 }
 
-fn overdue(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
+fn overdue_promotions(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
     let now = machine.now().log;
     // Older clients cannot read this class.
     let open = machine.open_promotions().filter(|_| machine.has_cluster_version(4));
@@ -348,11 +348,11 @@ fn overdue(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
 
 /// Turns a region's high error rate into evidence of a confirmed link fault, overload or disk fault that explains it,
 /// so that it is not a separate diagnosis.
-fn errors_explained(found: &mut Vec<Diagnosis>) {
+fn merge_explained_errors(found: &mut Vec<Diagnosis>) {
     let is_errors = |d: &mut Diagnosis| matches!(d.class, Class::ErrorsHigh { .. });
     for mut errors in found.extract_if(.., is_errors).collect::<Vec<_>>() {
         let Class::ErrorsHigh { region } = &errors.class else { continue };
-        match found.iter_mut().find(|d| d.confirmed && d.class.brings_errors(region)) {
+        match found.iter_mut().find(|d| d.confirmed && d.class.can_cause_errors(region)) {
             Some(cause) => cause.evidence.append(&mut errors.evidence),
             None => found.push(errors),
         }
@@ -360,7 +360,7 @@ fn errors_explained(found: &mut Vec<Diagnosis>) {
 }
 
 /// Adds a diagnosis for each drained region, and lowers its other diagnoses to `Info` so that they do not page.
-fn drained(machine: &Machine, found: &mut Vec<Diagnosis>) {
+fn add_drained_regions(machine: &Machine, found: &mut Vec<Diagnosis>) {
     let now = machine.now();
     for drain in machine.drains().values().filter(|drain| !drain.is_over(now)) {
         for other in found.iter_mut().filter(|other| other.class.concerns(&drain.region)) {
@@ -379,17 +379,17 @@ fn drained(machine: &Machine, found: &mut Vec<Diagnosis>) {
 }
 
 /// Returns the age of a region's last committed report, or `None` if it has never reported.
-fn silence(machine: &Machine, record: &RegionRecord) -> Option<Millis> {
+fn region_report_age(machine: &Machine, record: &RegionRecord) -> Option<Millis> {
     record.reported_at.map(|at| machine.now().log.since(at))
 }
 
 /// Returns the regions whose last report is younger than `report_fresh`.
-fn fresh(machine: &Machine) -> impl Iterator<Item = &RegionRecord> {
+fn fresh_regions(machine: &Machine) -> impl Iterator<Item = &RegionRecord> {
     let limit = machine.limits().report_fresh;
     machine
         .regions()
         .values()
-        .filter(move |record| silence(machine, record).is_some_and(|age| age < limit))
+        .filter(move |record| region_report_age(machine, record).is_some_and(|age| age < limit))
 }
 
 /// Returns the other regions whose reports are fresh.
@@ -397,5 +397,5 @@ fn other_regions<'a>(
     machine: &'a Machine,
     region: &'a RegionName,
 ) -> impl Iterator<Item = &'a RegionRecord> {
-    fresh(machine).filter(move |record| record.name != *region)
+    fresh_regions(machine).filter(move |record| record.name != *region)
 }

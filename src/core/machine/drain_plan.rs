@@ -11,12 +11,12 @@ use crate::types::region::RegionName;
 use crate::types::time::{Millis, Stamp};
 
 /// Delay before a drain retries a failed switchover.
-const AGAIN_AFTER: Millis = Millis::secs(30);
+const RETRY_DELAY: Millis = Millis::secs(30);
 
 /// Returns the move that each of a region's scopes would make if the given user drained the region now.
-pub fn planned(machine: &Machine, region: &RegionName, by: &OperatorId) -> Vec<Move> {
+pub fn plan_moves(machine: &Machine, region: &RegionName, by: &OperatorId) -> Vec<Move> {
     let held = machine.scopes().values().filter(|scope| scope.assigned == *region);
-    held.map(|scope| match target(machine, scope, by) {
+    held.map(|scope| match best_target(machine, scope, by) {
         Ok(to) => Move { scope: scope.id.clone(), to: Some(to), why: None, stays: false },
         Err(why) => Move {
             scope: scope.id.clone(),
@@ -39,11 +39,11 @@ fn targets(scope: &Scope) -> impl Iterator<Item = &RegionName> {
 }
 
 /// Returns the allowed switchover target with the most data, or the reason why there is none.
-fn target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionName, String> {
+fn best_target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionName, String> {
     let mut best: Option<(u64, RegionName)> = None;
     let mut why = None;
     for to in targets(scope) {
-        match refused(machine, scope, to, by) {
+        match refusal_reason(machine, scope, to, by) {
             None => {
                 let end = machine.sink_of(to, &scope.id).map_or(0, |(_, report)| report.end.seq);
                 if best.as_ref().is_none_or(|(most, _)| end > *most) {
@@ -58,15 +58,20 @@ fn target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionNam
 }
 
 /// Returns why a switchover to a region would be refused now, or `None` if it is allowed.
-fn refused(machine: &Machine, scope: &Scope, to: &RegionName, by: &OperatorId) -> Option<String> {
-    let ask = MoveRequest {
+fn refusal_reason(
+    machine: &Machine,
+    scope: &Scope,
+    to: &RegionName,
+    by: &OperatorId,
+) -> Option<String> {
+    let request = MoveRequest {
         kind: Kind::Switchover,
         scope: scope.id.clone(),
         to: to.clone(),
-        by: Requester::Before(by.clone()),
+        by: Requester::PreApproved(by.clone()),
         promotion: None,
     };
-    match decide::decide(machine, &ask) {
+    match decide::decide(machine, &request) {
         Ok(decision) if decision.choice != Choice::Refuse => None,
         Ok(decision) => decision.blocking().next().map(Predicate::to_string),
         Err(refusal) => Some(refusal.to_string()),
@@ -74,37 +79,37 @@ fn refused(machine: &Machine, scope: &Scope, to: &RegionName, by: &OperatorId) -
 }
 
 /// Returns the target and the reason of the switchover that a drain needs now for a scope.
-pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
+pub fn next_move(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let now = machine.now();
     let drain = machine.drains().values().find(|drain| match drain.stage {
         Stage::Away => drain.region == scope.assigned && drain.is_cordoned(now),
-        Stage::Back => drain.covers(scope, &drain.region, now),
+        Stage::Back => drain.authorizes_move(scope, &drain.region, now),
     })?;
-    if rests(machine, scope) {
+    if is_backing_off(machine, scope) {
         return None;
     }
     let to = match drain.stage {
-        Stage::Away => target(machine, scope, &drain.by).ok()?,
-        Stage::Back => refused(machine, scope, &drain.region, &drain.by)
+        Stage::Away => best_target(machine, scope, &drain.by).ok()?,
+        Stage::Back => refusal_reason(machine, scope, &drain.region, &drain.by)
             .is_none()
             .then(|| drain.region.clone())?,
     };
     let why = drain.reason.as_deref().unwrap_or("none given");
-    let way = match drain.stage {
+    let direction = match drain.stage {
         Stage::Away => "is drained",
         Stage::Back => "takes back what left it",
     };
-    Some((to, format!("{} {way} ({}): {why}", drain.region, drain.rule)))
+    Some((to, format!("{} {direction} ({}): {why}", drain.region, drain.rule)))
 }
 
 /// Returns whether the scope's last pre-approved switchover is still open, or failed within [`RETRY_DELAY`].
-fn rests(machine: &Machine, scope: &Scope) -> bool {
-    let own = |p: &&&Promotion| p.scope == scope.id && p.was_agreed_before();
-    let recent = machine.own_promotions(AGAIN_AFTER);
+fn is_backing_off(machine: &Machine, scope: &Scope) -> bool {
+    let own = |p: &&&Promotion| p.scope == scope.id && p.is_preapproved();
+    let recent = machine.open_and_controller_promotions(RETRY_DELAY);
     recent.iter().rev().find(own).is_some_and(|last| {
         let failed =
             !matches!(last.state, State::Ended(Outcome::Done | Outcome::Superseded { .. }));
-        let lately = |at: Stamp| machine.now().log.since(at.log) < AGAIN_AFTER;
-        failed && last.ended.is_none_or(lately)
+        let is_recent = |at: Stamp| machine.now().log.since(at.log) < RETRY_DELAY;
+        failed && last.ended.is_none_or(is_recent)
     })
 }

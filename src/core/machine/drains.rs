@@ -3,7 +3,7 @@
 use super::{ApplyContext, Machine};
 use crate::machine::diagnose;
 use crate::machine::drain_plan;
-use crate::model::command::{Answer, Outcome, RestoreRegion};
+use crate::model::command::{CommandResult, Outcome, RestoreRegion};
 use crate::model::drain::{Drain, Stage};
 use crate::model::promotion::PromotionId;
 use crate::model::record::RecordKey;
@@ -28,24 +28,25 @@ impl Machine {
     }
 
     /// Returns a region's unexpired drain, which silences the region's alerts.
-    pub fn quiet(&self, region: &RegionName) -> Option<&Drain> {
+    pub fn silencing_drain(&self, region: &RegionName) -> Option<&Drain> {
         self.drains.get(region).filter(|drain| !drain.is_over(self.clock.now))
     }
 
     /// Checks that a region may be drained now for the given duration.
     pub(super) fn may_drain(&self, region: &RegionName, span: Millis) -> Result<(), Refusal> {
-        let no = |why: String| Err(Refusal::Invalid { what: format!("draining {region}"), why });
+        let refuse =
+            |why: String| Err(Refusal::Invalid { what: format!("draining {region}"), why });
         if !self.regions.contains_key(region) {
-            return no("it is not configured".to_owned());
+            return refuse("it is not configured".to_owned());
         }
         if span == Millis::ZERO || span > PAUSE_MAX {
-            let (span, most) = (self.typed(span), self.typed(PAUSE_MAX));
-            return no(format!("{span} is not between 1 ms and {most}"));
+            let (span, most) = (self.format_duration(span), self.format_duration(PAUSE_MAX));
+            return refuse(format!("{span} is not between 1 ms and {most}"));
         }
         let now = self.clock.now;
         if let Some(drain) = self.drains.values().find(|drain| !drain.is_over(now)) {
             let (other, rule, until) = (&drain.region, drain.rule, drain.until_wall);
-            return no(match other == region {
+            return refuse(match other == region {
                 true => format!("it is drained until {until} ({rule})"),
                 false => format!(
                     "{other} is, until {until} ({rule}), and two at once would leave no quorum: \
@@ -57,14 +58,18 @@ impl Machine {
             *other != region && diagnose::region_lost(self, other).is_some_and(|d| d.confirmed)
         };
         match self.regions.keys().find(lost) {
-            Some(other) => no(format!("{other} is lost, and two would leave no quorum")),
+            Some(other) => refuse(format!("{other} is lost, and two would leave no quorum")),
             None => Ok(()),
         }
     }
 
     /// Checks that every movable scope of a region has an allowed target.
-    pub(super) fn may_empty(&self, region: &RegionName, by: &OperatorId) -> Result<(), Refusal> {
-        let stuck = drain_plan::planned(self, region, by)
+    pub(super) fn require_drain_targets(
+        &self,
+        region: &RegionName,
+        by: &OperatorId,
+    ) -> Result<(), Refusal> {
+        let stuck = drain_plan::plan_moves(self, region, by)
             .into_iter()
             .find(|scope| scope.to.is_none() && !scope.stays);
         let Some(scope) = stuck else { return Ok(()) };
@@ -100,7 +105,7 @@ impl Machine {
         let detail = format!("until {} by {}: {why}", drain.until_wall, rule.id);
         context.touch(RecordKey::Drain(region.clone()));
         self.drains.insert(region.clone(), drain);
-        self.note(context, "drain", region.as_str(), &detail);
+        self.append_audit(context, "drain", region.as_str(), &detail);
     }
 
     /// Ends a region's maintenance. Its scopes return under the approvals that were given for the drain.
@@ -108,9 +113,9 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         restore: &RestoreRegion,
-    ) -> Answer {
-        let who = context.person(Role::Operator)?;
-        self.allowed_everywhere(&who, Role::Operator)?;
+    ) -> CommandResult {
+        let who = context.require_user(Role::Operator)?;
+        self.require_global_role(&who, Role::Operator)?;
         let region = &restore.region;
         let Some(drain) = self.drains.get_mut(region) else {
             let what = format!("restoring {region}");
@@ -120,19 +125,24 @@ impl Machine {
         let left: Vec<String> = drain.left.iter().map(ToString::to_string).collect();
         let back = if left.is_empty() { "nothing had left".to_owned() } else { left.join(", ") };
         context.touch(RecordKey::Drain(region.clone()));
-        self.note(context, "restore_region", region.as_str(), &format!("to come back: {back}"));
+        self.append_audit(
+            context,
+            "restore_region",
+            region.as_str(),
+            &format!("to come back: {back}"),
+        );
         self.end_drains(context);
         Ok(Outcome::Done)
     }
 
     /// Returns the drain whose approvals cover a switchover that the controller requests.
-    pub(super) fn drain_behind(&self, scope: &Scope, to: &RegionName) -> Option<&Drain> {
-        self.drains.values().find(|drain| drain.covers(scope, to, self.clock.now))
+    pub(super) fn covering_drain(&self, scope: &Scope, to: &RegionName) -> Option<&Drain> {
+        self.drains.values().find(|drain| drain.authorizes_move(scope, to, self.clock.now))
     }
 
     /// Updates the drains after a promotion has moved a scope. The scope may have left a drained region, returned to
     /// it, or been moved elsewhere by a user, in which case it does not return.
-    pub(super) fn scope_moved(
+    pub(super) fn update_drains_after_move(
         &mut self,
         context: &mut ApplyContext,
         id: &ScopeId,
@@ -141,14 +151,14 @@ impl Machine {
     ) {
         let Some(promotion) = self.promotions.get(&by) else { return };
         let promotion = promotion.clone();
-        let follows = self.drains.values().any(|drain| drain.asked_for(&promotion));
-        let by_person = matches!(promotion.requester, Actor::Person(_))
-            || (promotion.was_agreed_before() && !follows); // A scheduled switchover.
+        let follows = self.drains.values().any(|drain| drain.is_origin_of(&promotion));
+        let by_user = matches!(promotion.requester, Actor::Person(_))
+            || (promotion.is_preapproved() && !follows); // A scheduled switchover.
         let mut changed = Vec::new();
         for drain in self.drains.values_mut() {
-            let touched = match drain.asked_for(&promotion) && *from == drain.region {
+            let touched = match drain.is_origin_of(&promotion) && *from == drain.region {
                 true => drain.left.insert(id.clone()),
-                false if promotion.to == drain.region || by_person => drain.left.remove(id),
+                false if promotion.to == drain.region || by_user => drain.left.remove(id),
                 false => false,
             };
             changed.extend(touched.then(|| drain.region.clone()));
@@ -160,19 +170,24 @@ impl Machine {
     /// Ends the drains whose scopes have all returned. A drain stays while its region is isolated, because the
     /// maintenance still explains the isolation.
     pub(super) fn end_drains(&mut self, context: &mut ApplyContext) {
-        let away = |region: &RegionName| {
+        let is_isolated = |region: &RegionName| {
             let record: Option<&RegionRecord> = self.regions.get(region);
             record.is_some_and(|record| matches!(record.link, Link::Isolated { .. }))
         };
         let back = |drain: &&Drain| {
-            drain.stage == Stage::Back && drain.left.is_empty() && !away(&drain.region)
+            drain.stage == Stage::Back && drain.left.is_empty() && !is_isolated(&drain.region)
         };
         let ended: Vec<RegionName> =
             self.drains.values().filter(back).map(|drain| drain.region.clone()).collect();
         for region in ended {
             self.drains.remove(&region);
             context.touch(RecordKey::Drain(region.clone()));
-            self.note(context, "restored_region", region.as_str(), "it has what was its own");
+            self.append_audit(
+                context,
+                "restored_region",
+                region.as_str(),
+                "it has what was its own",
+            );
         }
     }
 }

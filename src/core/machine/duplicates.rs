@@ -12,7 +12,7 @@ use crate::model::session::{Session, SessionKey};
 use crate::types::time::Millis;
 
 /// How long a refused process is remembered after its last attempt.
-const REMEMBERED_FOR: Millis = Millis::mins(5);
+const DUPLICATE_RETENTION: Millis = Millis::mins(5);
 
 impl Machine {
     /// Refuses to open a session while another instance of the worker has a live one.
@@ -35,7 +35,7 @@ impl Machine {
         let (mut attempts, now) = (earlier.cloned(), context.now());
         if attempts.is_none() {
             let detail = format!("{} refused: {address} has the session", open.addresses.api);
-            self.note(context, "duplicate_worker", &open.session.to_string(), &detail);
+            self.append_audit(context, "duplicate_worker", &open.session.to_string(), &detail);
         }
         let attempts = attempts.get_or_insert_with(|| Session::opened(open, now));
         if now.since(attempts.renewed_at) > self.session_expiry() {
@@ -52,7 +52,7 @@ impl Machine {
 
     /// If `refused` records the recent attempts of a duplicate process, returns the live session that blocked them.
     pub fn original_of(&self, refused: &Session) -> Option<&Session> {
-        let is_recent = self.clock.now.log.since(refused.renewed_at) < REMEMBERED_FOR;
+        let is_recent = self.clock.now.log.since(refused.renewed_at) < DUPLICATE_RETENTION;
         if !self.has_cluster_version(4) || !refused.barred || refused.renew_seq > 0 || !is_recent {
             return None;
         }

@@ -1,9 +1,9 @@
 //! Records the start and the end of incidents.
 
 use super::{ApplyContext, Machine};
-use crate::model::command::{Answer, Outcome};
+use crate::model::command::{CommandResult, Outcome};
 use crate::model::incident::{CloseIncident, IncidentRecord, OpenIncident};
-use crate::model::notify::RECEIPT_KEPT;
+use crate::model::notify::RECEIPT_RETENTION;
 use crate::model::record::RecordKey;
 use crate::types::name::Name;
 use std::collections::BTreeMap;
@@ -24,8 +24,8 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         open: &OpenIncident,
-    ) -> Answer {
-        context.controller_only()?;
+    ) -> CommandResult {
+        context.require_controller()?;
         context.touch(RecordKey::Incident(open.subject.clone()));
         if let Some(record) = self.incidents.get_mut(&open.subject).filter(|it| it.ended.is_none())
         {
@@ -38,7 +38,7 @@ impl Machine {
         let (began, opened) = (context.at.earlier(open.lasting), context.at);
         let record = IncidentRecord { opening: open.clone(), began, opened, ended: None };
         self.incidents.insert(open.subject.clone(), record);
-        self.note(
+        self.append_audit(
             context,
             "incident",
             &open.subject,
@@ -51,15 +51,15 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         close: &CloseIncident,
-    ) -> Answer {
-        context.controller_only()?;
+    ) -> CommandResult {
+        context.require_controller()?;
         if let Some(record) = self.incidents.get_mut(&close.subject).filter(|it| it.ended.is_none())
         {
             let ended = context.at.earlier(close.ago.min(context.now().since(record.opened.log)));
             record.ended = Some(ended);
             let detail = format!("after {}", ended.log.since(record.began.log));
             context.touch(RecordKey::Incident(close.subject.clone()));
-            self.note(context, "resolved", &close.subject, &detail);
+            self.append_audit(context, "resolved", &close.subject, &detail);
         }
         Ok(Outcome::Done)
     }
@@ -67,7 +67,7 @@ impl Machine {
     pub(super) fn forget_incidents(&mut self, context: &mut ApplyContext) {
         let now = context.now();
         self.incidents.retain(|subject, record| {
-            let is_kept = record.ended.is_none_or(|end| now.since(end.log) < RECEIPT_KEPT);
+            let is_kept = record.ended.is_none_or(|end| now.since(end.log) < RECEIPT_RETENTION);
             if !is_kept {
                 context.touch(RecordKey::Incident(subject.clone()));
             }

@@ -9,7 +9,7 @@
 use super::Machine;
 use crate::machine::lease_expiry;
 use crate::machine::notify::due;
-use crate::model::notify::{CallKey, RELEVANT};
+use crate::model::notify::{CallKey, NOTICE_AGE_MAX};
 use crate::model::promotion::{Promotion, PromotionId};
 use crate::model::record::{RecordKey, Request, RequestKey, Review};
 use crate::model::scope::{Scope, ScopeId};
@@ -29,25 +29,25 @@ pub(crate) struct Index {
     sink_sessions: SessionsByRegion,
     /// Unbarred sessions of each application scope by region, the newest last.
     candidates: BTreeMap<ScopeId, SessionsByRegion>,
-    open: BTreeSet<PromotionId>,
+    open_promotions: BTreeSet<PromotionId>,
     /// Ended promotions, by end time.
     ended: BTreeSet<(LogTime, PromotionId)>,
     /// Ended promotions that the controller requested. They count against its budget.
-    own: BTreeSet<(LogTime, PromotionId)>,
+    controller_requested: BTreeSet<(LogTime, PromotionId)>,
     /// Ended promotions whose notifications may not all have been delivered.
-    untold: BTreeSet<(LogTime, PromotionId)>,
-    undecided: BTreeSet<u64>,
+    pending_notification: BTreeSet<(LogTime, PromotionId)>,
+    open_reviews: BTreeSet<u64>,
     /// Stored idempotent requests by identity, the oldest first.
-    asked: BTreeMap<String, BTreeSet<(LogTime, u64, String)>>,
+    requests: BTreeMap<String, BTreeSet<(LogTime, u64, String)>>,
     /// No lease or session expires before this time. Renewals only postpone expiries.
-    quiet_until: LogTime,
-    looked_at: LogTime,
+    no_expiry_before: LogTime,
+    last_expiry_scan: LogTime,
     /// See [`Machine::last_change`].
     last_change: u64,
 }
 
 /// The value of `last_change` after records were loaded, because the entry that changed them is unknown.
-const UNKNOWN: u64 = u64::MAX;
+const UNKNOWN_CHANGE_INDEX: u64 = u64::MAX;
 
 /// All indexes compare equal, so that two state machines with the same records are equal.
 impl PartialEq for Index {
@@ -59,7 +59,7 @@ impl PartialEq for Index {
 impl Eq for Index {}
 
 impl Index {
-    pub fn holds(&self, key: &SessionKey) -> bool {
+    pub fn holds_any_lease(&self, key: &SessionKey) -> bool {
         self.held.contains_key(key)
     }
 
@@ -69,7 +69,12 @@ impl Index {
     }
 
     /// Records a change of a scope's lease holder.
-    pub fn passed(&mut self, id: &ScopeId, from: Option<&SessionKey>, to: Option<&SessionKey>) {
+    pub fn update_holder(
+        &mut self,
+        id: &ScopeId,
+        from: Option<&SessionKey>,
+        to: Option<&SessionKey>,
+    ) {
         if from == to {
             return;
         }
@@ -86,107 +91,114 @@ impl Index {
         }
     }
 
-    pub fn opened(&mut self, session: &Session) {
-        self.pool(&session.key).entry(session.region.clone()).or_default().insert(place(session));
+    pub fn add_session(&mut self, session: &Session) {
+        self.session_pool(&session.key)
+            .entry(session.region.clone())
+            .or_default()
+            .insert(session_sort_key(session));
     }
 
     /// Removes a session that was barred or deleted.
     pub fn ended(&mut self, session: &Session) {
-        if let Some(sink_sessions) = self.pool(&session.key).get_mut(&session.region) {
-            sink_sessions.remove(&place(session));
+        if let Some(sink_sessions) = self.session_pool(&session.key).get_mut(&session.region) {
+            sink_sessions.remove(&session_sort_key(session));
         }
     }
 
-    fn pool(&mut self, key: &SessionKey) -> &mut SessionsByRegion {
+    fn session_pool(&mut self, key: &SessionKey) -> &mut SessionsByRegion {
         match key.application() {
             Some((scope, _)) => self.candidates.entry(scope).or_default(),
             None => &mut self.sink_sessions,
         }
     }
 
-    pub fn remembered(&mut self, request: &Request) {
+    pub fn add_request(&mut self, request: &Request) {
         let RequestKey { identity, key } = request.key.clone();
-        let of_identity = self.asked.entry(identity).or_default();
+        let of_identity = self.requests.entry(identity).or_default();
         of_identity.insert((request.at.log, request.index, key));
     }
 
-    pub fn forgotten(&mut self, request: &Request) {
+    pub fn remove_request(&mut self, request: &Request) {
         let RequestKey { identity, key } = request.key.clone();
-        if let Some(of_identity) = self.asked.get_mut(&identity) {
+        if let Some(of_identity) = self.requests.get_mut(&identity) {
             of_identity.remove(&(request.at.log, request.index, key));
             if of_identity.is_empty() {
-                self.asked.remove(&identity);
+                self.requests.remove(&identity);
             }
         }
     }
 
     /// Returns an identity's oldest request, if the identity has at least `most` requests.
-    pub fn surplus(&self, identity: &str, most: usize) -> Option<RequestKey> {
-        let of_identity = self.asked.get(identity).filter(|all| all.len() >= most)?;
+    pub fn request_to_evict(&self, identity: &str, most: usize) -> Option<RequestKey> {
+        let of_identity = self.requests.get(identity).filter(|all| all.len() >= most)?;
         let (_, _, key) = of_identity.first()?;
         Some(RequestKey { identity: identity.to_owned(), key: key.clone() })
     }
 
     /// Returns the requests that are at least `kept` old.
-    pub fn stale(&self, now: LogTime, kept: Millis) -> Vec<RequestKey> {
+    pub fn expired_requests(&self, now: LogTime, kept: Millis) -> Vec<RequestKey> {
         let of = |(identity, all): (&String, &BTreeSet<(LogTime, u64, String)>)| {
             let old = all.iter().take_while(|(at, ..)| now.since(*at) >= kept);
             let key = |key: &String| RequestKey { identity: identity.clone(), key: key.clone() };
             old.map(|(_, _, it)| key(it)).collect::<Vec<_>>()
         };
-        self.asked.iter().flat_map(of).collect()
+        self.requests.iter().flat_map(of).collect()
     }
 
-    fn promotion(&mut self, id: PromotionId, now: Option<&Promotion>) {
+    fn update_promotion(&mut self, id: PromotionId, now: Option<&Promotion>) {
         let open = now.is_some_and(Promotion::is_open);
         if open {
-            self.open.insert(id);
+            self.open_promotions.insert(id);
         } else {
-            self.open.remove(&id);
+            self.open_promotions.remove(&id);
         }
         match now {
             Some(promotion) if !open => {
-                self.ended.insert(end(promotion));
+                self.ended.insert(end_time_key(promotion));
                 if promotion.requester == Actor::Controller {
-                    self.own.insert(end(promotion));
+                    self.controller_requested.insert(end_time_key(promotion));
                 }
             }
             Some(_) => {}
             None => {
-                for all in [&mut self.ended, &mut self.own, &mut self.untold] {
+                for all in [
+                    &mut self.ended,
+                    &mut self.controller_requested,
+                    &mut self.pending_notification,
+                ] {
                     all.retain(|(_, ended)| *ended != id);
                 }
             }
         }
     }
 
-    fn review(&mut self, id: u64, now: Option<&Review>) {
+    fn update_review(&mut self, id: u64, now: Option<&Review>) {
         match now.is_some_and(|review| review.decided.is_none()) {
-            true => self.undecided.insert(id),
-            false => self.undecided.remove(&id),
+            true => self.open_reviews.insert(id),
+            false => self.open_reviews.remove(&id),
         };
     }
 
     /// Records that a lease or a session may expire as early as `at`.
-    pub fn ends(&mut self, at: LogTime) {
-        self.quiet_until = self.quiet_until.min(at);
+    pub fn schedule_expiry_scan(&mut self, at: LogTime) {
+        self.no_expiry_before = self.no_expiry_before.min(at);
     }
 
     /// Forces an expiry scan at the next entry.
     pub fn invalidate_expiry(&mut self) {
-        self.ends(LogTime::default());
+        self.schedule_expiry_scan(LogTime::default());
     }
 
-    pub fn is_quiet(&self, now: LogTime) -> bool {
-        now < self.quiet_until
+    pub fn can_skip_expiry_scan(&self, now: LogTime) -> bool {
+        now < self.no_expiry_before
     }
 
     pub fn record_expiry_scan(&mut self, now: LogTime, quiet_until: LogTime) {
-        (self.looked_at, self.quiet_until) = (now, quiet_until);
+        (self.last_expiry_scan, self.no_expiry_before) = (now, quiet_until);
     }
 
     pub fn last_expiry_scan(&self) -> LogTime {
-        self.looked_at
+        self.last_expiry_scan
     }
 
     pub fn last_change(&self) -> u64 {
@@ -198,21 +210,21 @@ impl Index {
     }
 
     /// Records that the state was modified outside `apply`. The next entry sets `last_change` and scans for expiries.
-    pub fn loaded(&mut self) {
-        self.last_change = UNKNOWN;
+    pub fn mark_loaded(&mut self) {
+        self.last_change = UNKNOWN_CHANGE_INDEX;
         self.invalidate_expiry();
     }
 
-    pub fn is_unknown(&self) -> bool {
-        self.last_change == UNKNOWN
+    pub fn is_last_change_unknown(&self) -> bool {
+        self.last_change == UNKNOWN_CHANGE_INDEX
     }
 }
 
-fn end(promotion: &Promotion) -> (LogTime, PromotionId) {
+fn end_time_key(promotion: &Promotion) -> (LogTime, PromotionId) {
     (promotion.ended.map(|at| at.log).unwrap_or_default(), promotion.id)
 }
 
-pub(super) fn place(session: &Session) -> (LogTime, u64, SessionKey) {
+pub(super) fn session_sort_key(session: &Session) -> (LogTime, u64, SessionKey) {
     (session.opened_at, session.key.boot, session.key.clone())
 }
 
@@ -236,7 +248,7 @@ impl Machine {
             // Before cluster version 3, the newest session keeps all scopes of its region.
             false => (
                 self.index.sink_sessions.get(region),
-                self.has_cluster_version(3) && self.is_shared(region),
+                self.has_cluster_version(3) && self.has_several_workers(region),
             ),
         };
         let there = |key| self.live_session(key).filter(|session| session.region == *region);
@@ -251,40 +263,44 @@ impl Machine {
     }
 
     /// Returns whether a region has more than one unbarred worker session.
-    pub(super) fn is_shared(&self, region: &RegionName) -> bool {
+    pub(super) fn has_several_workers(&self, region: &RegionName) -> bool {
         self.index.sink_sessions.get(region).is_some_and(|all| all.len() > 1)
     }
 
     /// Returns the open promotions, ordered by id.
     pub fn open_promotions(&self) -> impl DoubleEndedIterator<Item = &Promotion> + Clone {
-        self.index.open.iter().filter_map(|id| self.promotions.get(id))
+        self.index.open_promotions.iter().filter_map(|id| self.promotions.get(id))
     }
 
     /// Returns the open promotions and those that ended within `span`, ordered by id, without scanning the history.
     pub fn recent_promotions(&self, span: Millis) -> Vec<&Promotion> {
-        self.open_and(&self.index.ended, span)
+        self.open_and_recently_ended(&self.index.ended, span)
     }
 
     /// Returns all open promotions, and the controller's promotions that ended within `span`, ordered by id.
-    pub fn own_promotions(&self, span: Millis) -> Vec<&Promotion> {
-        self.open_and(&self.index.own, span)
+    pub fn open_and_controller_promotions(&self, span: Millis) -> Vec<&Promotion> {
+        self.open_and_recently_ended(&self.index.controller_requested, span)
     }
 
     /// Returns the open promotions, and the ended ones that may have undelivered notifications, ordered by id.
     pub(crate) fn promotions_to_notify(&self) -> Vec<&Promotion> {
-        self.open_and(&self.index.untold, RELEVANT)
+        self.open_and_recently_ended(&self.index.pending_notification, NOTICE_AGE_MAX)
     }
 
-    fn open_and(&self, ended: &BTreeSet<(LogTime, PromotionId)>, span: Millis) -> Vec<&Promotion> {
+    fn open_and_recently_ended(
+        &self,
+        ended: &BTreeSet<(LogTime, PromotionId)>,
+        span: Millis,
+    ) -> Vec<&Promotion> {
         let since = LogTime(self.now().log.0.saturating_sub(span.0));
         let ended = ended.range((since, PromotionId(0))..).map(|(_, id)| id);
-        let ids: BTreeSet<&PromotionId> = self.index.open.iter().chain(ended).collect();
+        let ids: BTreeSet<&PromotionId> = self.index.open_promotions.iter().chain(ended).collect();
         ids.into_iter().filter_map(|id| self.promotions.get(id)).collect()
     }
 
     /// Returns the undecided reviews, ordered by id.
     pub fn open_reviews(&self) -> impl DoubleEndedIterator<Item = &Review> + Clone {
-        self.index.undecided.iter().filter_map(|id| self.reviews.get(id))
+        self.index.open_reviews.iter().filter_map(|id| self.reviews.get(id))
     }
 
     /// Updates the index after a record was written or removed. This runs at the end of `apply` at the latest. A new
@@ -292,34 +308,34 @@ impl Machine {
     pub(super) fn index_record(&mut self, key: &RecordKey) {
         match key {
             RecordKey::Promotion(id) => {
-                self.index.promotion(*id, self.promotions.get(id));
-                self.look_whether_told(*id);
+                self.index.update_promotion(*id, self.promotions.get(id));
+                self.update_pending_notification(*id);
             }
             RecordKey::Receipt(call) => {
                 if let Ok(id) = call.notice.subject.parse() {
-                    self.look_whether_told(id);
+                    self.update_pending_notification(id);
                 }
             }
             // The drivers may have changed, and a new driver has not been notified yet.
-            RecordKey::Cluster => self.index.untold = self.index.ended.clone(),
-            RecordKey::Review(id) => self.index.review(*id, self.reviews.get(id)),
+            RecordKey::Cluster => self.index.pending_notification = self.index.ended.clone(),
+            RecordKey::Review(id) => self.index.update_review(*id, self.reviews.get(id)),
             _ => {}
         }
     }
 
-    fn look_whether_told(&mut self, id: PromotionId) {
+    fn update_pending_notification(&mut self, id: PromotionId) {
         let Some(promotion) = self.promotions.get(&id).filter(|it| !it.is_open()) else { return };
-        let end = end(promotion);
+        let end = end_time_key(promotion);
         if due::is_delivered(self, promotion) {
-            self.index.untold.remove(&end);
+            self.index.pending_notification.remove(&end);
         } else {
-            self.index.untold.insert(end);
+            self.index.pending_notification.insert(end);
         }
     }
 
     pub(super) fn forget_request(&mut self, key: &RequestKey) {
         if let Some(request) = self.requests.remove(key) {
-            self.index.forgotten(&request);
+            self.index.remove_request(&request);
         }
     }
 
@@ -327,7 +343,7 @@ impl Machine {
     pub fn unload_session(&mut self, key: &SessionKey) {
         if let Some(session) = self.sessions.remove(key) {
             self.index.ended(&session);
-            self.index.loaded();
+            self.index.mark_loaded();
         }
     }
 
@@ -337,8 +353,8 @@ impl Machine {
         /// The period of the controller's budget.
         const A_DAY: Millis = Millis::mins(24 * 60);
         /// The number of recent audit entries that are searched for a duplicate refusal.
-        const AUDIT: usize = 32;
-        let recent = self.own_promotions(A_DAY.max(self.limits().cooldown));
+        const AUDIT_TAIL_LEN: usize = 32;
+        let recent = self.open_and_controller_promotions(A_DAY.max(self.limits().cooldown));
         let mut promotions: BTreeMap<_, _> =
             recent.into_iter().map(|p| (p.id, p.clone())).collect();
         for scope in self.scopes.values() {
@@ -353,11 +369,16 @@ impl Machine {
         let rules = self.rules.values().filter(|rule| rule.is_open() || Some(rule.id) == last);
         // Receipts about ended promotions are needed only for sending notifications.
         let is_over = |call: &CallKey| {
-            call.notice.subject.parse().is_ok_and(|id| !self.index.open.contains(&id))
+            call.notice.subject.parse().is_ok_and(|id| !self.index.open_promotions.contains(&id))
         };
         let receipts = self.receipts.iter().filter(|(call, _)| !is_over(call));
-        let audit =
-            self.audit.iter().rev().take(AUDIT).map(|(seq, it)| (*seq, it.clone())).collect();
+        let audit = self
+            .audit
+            .iter()
+            .rev()
+            .take(AUDIT_TAIL_LEN)
+            .map(|(seq, it)| (*seq, it.clone()))
+            .collect();
         Self {
             clock: self.clock,
             cluster: self.cluster.clone(),
@@ -375,17 +396,17 @@ impl Machine {
             preference: self.preference.clone(),
             receipts: receipts.map(|(call, receipt)| (call.clone(), receipt.clone())).collect(),
             drains: self.drains.clone(),
-            glass: self.glass.clone(),
+            unreviewed_break_glass: self.unreviewed_break_glass.clone(),
             schedule: self.schedule.clone(),
             reconciliations: self.reconciliations.clone(),
             retired: BTreeMap::new(),
             incidents: self.incidents.clone(),
-            index: Index { asked: BTreeMap::new(), ..self.index.clone() },
+            index: Index { requests: BTreeMap::new(), ..self.index.clone() },
         }
     }
 
     /// Returns when the next lease or session expires, unless it is renewed.
-    pub(super) fn next_end(&self) -> LogTime {
+    pub(super) fn next_expiry(&self) -> LogTime {
         let never = LogTime(u64::MAX);
         let Some(timing) = self.timing() else { return never };
         let leases = self.scopes.values().filter_map(|scope| self.lease_expires(scope));
@@ -397,7 +418,7 @@ impl Machine {
     pub(super) fn index_scope(&mut self, before: Option<&Scope>, after: &Scope) {
         let from = before.and_then(|scope| scope.lease.as_ref()).map(|lease| &lease.holder);
         let to = after.lease.as_ref().map(|lease| &lease.holder);
-        self.index.passed(&after.id, from, to);
+        self.index.update_holder(&after.id, from, to);
     }
 
     pub(super) fn index_session(&mut self, before: Option<&Session>, after: &Session) {
@@ -405,7 +426,7 @@ impl Machine {
             self.index.ended(before);
         }
         if !after.barred {
-            self.index.opened(after);
+            self.index.add_session(after);
         }
     }
 }
@@ -415,7 +436,7 @@ mod tests {
     use super::*;
     use crate::machine::ApplyContext;
     use crate::machine::tests::world::{World, warm};
-    use crate::machine::upkeep::REVIEWS_KEPT;
+    use crate::machine::upkeep::MAX_REVIEWS_KEPT;
     use crate::model::command::{Cancel, Command, DecideReview, Entry, OpenReview, Outcome};
     use crate::model::record::Record;
     use crate::model::scope::Mode;
@@ -427,7 +448,7 @@ mod tests {
         world.machine.apply(world.index(), &entry).answer.unwrap()
     }
 
-    fn decided_reviews(world: &mut World, count: usize) {
+    fn add_decided_reviews(world: &mut World, count: usize) {
         for n in 0..count {
             let what = format!("{n} rows");
             let open = Command::OpenReview(OpenReview { scope: warm(), what });
@@ -443,23 +464,23 @@ mod tests {
     }
 
     #[test]
-    fn decided_reviews_are_let_go_once_there_are_many_and_open_ones_never() {
+    fn only_decided_reviews_are_pruned() {
         let mut world = World::current(Mode::Approve);
         let first = OpenReview { scope: warm(), what: "the first".to_owned() };
         apply(&mut world, Actor::Controller, Command::OpenReview(first));
-        decided_reviews(&mut world, REVIEWS_KEPT + 10);
-        assert_eq!(world.machine.reviews().len(), REVIEWS_KEPT);
+        add_decided_reviews(&mut world, MAX_REVIEWS_KEPT + 10);
+        assert_eq!(world.machine.reviews().len(), MAX_REVIEWS_KEPT);
         let open: Vec<&str> = world.machine.open_reviews().map(|review| &*review.what).collect();
         assert_eq!(open, ["the first", "the last"]);
 
         let mut older = World::running(Mode::Approve);
-        decided_reviews(&mut older, REVIEWS_KEPT + 10);
+        add_decided_reviews(&mut older, MAX_REVIEWS_KEPT + 10);
         let kept = older.machine.reviews().len();
-        assert_eq!(kept, REVIEWS_KEPT + 11, "older cluster versions do not prune reviews");
+        assert_eq!(kept, MAX_REVIEWS_KEPT + 11, "older cluster versions do not prune reviews");
     }
 
     #[test]
-    fn a_review_is_known_to_the_entry_that_opened_it() {
+    fn new_review_is_indexed_within_the_same_entry() {
         let mut world = World::running(Mode::Approve);
         let actor = Actor::Controller;
         let mut context = ApplyContext {
@@ -467,7 +488,7 @@ mod tests {
             at: world.machine.now(),
             actor: &actor,
             via: None,
-            directs: false,
+            directives_changed: false,
             changed: BTreeSet::new(),
         };
         let id = world.machine.create_review(&mut context, &warm(), "two rows".to_owned());
@@ -475,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_long_ago_is_not_copied_to_think_ahead() {
+    fn clone_without_history_omits_old_promotions() {
         let mut world = World::running(Mode::Approve);
         for _ in 0..20 {
             let promotion = world.switchover("us-west-2");

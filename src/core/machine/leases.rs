@@ -4,10 +4,10 @@
 //! where the new epoch starts. A new epoch becomes `Active` only through a grant, after the old lease has ended: either
 //! it expired, or its holder gave it up after it had stopped writing for good.
 
-use super::index::place;
+use super::index::session_sort_key;
 use super::{ApplyContext, Machine};
 use crate::machine::diagnose;
-use crate::model::command::{Answer, Grant, Handover, Outcome, Release, Reserve, Rollback};
+use crate::model::command::{CommandResult, Grant, Handover, Outcome, Release, Reserve, Rollback};
 use crate::model::config::LIVENESS_SINCE;
 use crate::model::plan::Step;
 use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepState};
@@ -21,13 +21,17 @@ use crate::types::time::{Millis, Stamp};
 use crate::types::token::Token;
 
 /// The time that a worker is allowed for connecting to its venues after its session was opened.
-const JOINS_WITHIN: Millis = Millis::secs(30);
+const VENUE_CONNECT_ALLOWANCE: Millis = Millis::secs(30);
 /// The longest time for which a worker may ask that a released scope be kept for its return.
-const KEEP_MAX: Millis = Millis::secs(60);
+const MAX_KEEP_AFTER_RELEASE: Millis = Millis::secs(60);
 
 impl Machine {
-    pub(super) fn reserve(&mut self, context: &mut ApplyContext, reserve: &Reserve) -> Answer {
-        context.controller_only()?;
+    pub(super) fn reserve(
+        &mut self,
+        context: &mut ApplyContext,
+        reserve: &Reserve,
+    ) -> CommandResult {
+        context.require_controller()?;
         let scope = self.scope(&reserve.scope)?;
         if scope.reservation.is_some() {
             return Err(wrong_phase(scope, "no token reserved"));
@@ -37,8 +41,8 @@ impl Machine {
         };
         let region = session.region.clone();
         self.may_grant()?;
-        self.member(scope, &region)?;
-        self.no_foreign_token(scope)?;
+        self.require_member(scope, &region)?;
+        self.require_no_foreign_token(scope)?;
         let (required, unsealed) = match reserve.promotion {
             Some(id) => self.may_reserve_for(scope, id, &region)?,
             None => self.may_regrant(scope, session)?,
@@ -62,16 +66,21 @@ impl Machine {
         });
         if let Some(id) = reserve.promotion {
             let (at, candidate) = (context.at, reserve.candidate.clone());
-            self.supersede_others(context, &reserve.scope, id);
+            self.supersede_granted_promotions(context, &reserve.scope, id);
             self.change_promotion(context, id, |promotion| {
                 promotion.token = Some(token);
                 promotion.candidate = Some(candidate);
                 promotion.unsealed = unsealed;
-                finish(promotion, Step::Reserve, at, format!("epoch {}", token.epoch));
+                finish_step(promotion, Step::Reserve, at, format!("epoch {}", token.epoch));
             });
         }
         let detail = format!("token={token} for {region}");
-        self.note(context, "reserve", &subject(&reserve.scope, reserve.promotion), &detail);
+        self.append_audit(
+            context,
+            "reserve",
+            &audit_subject(&reserve.scope, reserve.promotion),
+            &detail,
+        );
         Ok(Outcome::Reserved { token })
     }
 
@@ -84,24 +93,29 @@ impl Machine {
         region: &RegionName,
     ) -> Result<(Vec<RegionName>, Vec<RegionName>), Refusal> {
         let promotion = self.promotion(id)?;
-        if !promotion.is_at(Step::Reserve) || promotion.scope != scope.id || promotion.to != *region
+        if !promotion.is_at_step(Step::Reserve)
+            || promotion.scope != scope.id
+            || promotion.to != *region
         {
             return Err(Refusal::NotAtStep { promotion: id, step: Step::Reserve.to_string() });
         }
-        self.still_bound(promotion)?;
+        self.check_bound_facts(promotion)?;
         if scope.id.is_application() {
             // Other standbys have nothing to seal, so a slow one must not delay the move.
             let holder = (promotion.kind == Kind::Switchover).then(|| promotion.from.clone());
             return Ok((holder.into_iter().chain([region.clone()]).collect(), Vec::new()));
         }
         // A stalled holder may never seal, so the promotion waits for its lease to expire instead.
-        let idle = diagnose::stalled_holder(self, scope).map(|_| &promotion.from);
+        let stalled_region = diagnose::stalled_holder(self, scope).map(|_| &promotion.from);
         let (required, unsealed): (Vec<_>, Vec<_>) =
             scope.policy.members.iter().cloned().partition(|member| {
-                Some(member) != idle && self.sink_of(member, &scope.id).is_some()
+                Some(member) != stalled_region && self.sink_of(member, &scope.id).is_some()
             });
         if required.len() < scope.sinks_needed() {
-            return Err(Refusal::NotSealed { scope: scope.id.clone(), missing: list(&unsealed) });
+            return Err(Refusal::NotSealed {
+                scope: scope.id.clone(),
+                missing: join_regions(&unsealed),
+            });
         }
         Ok((required, unsealed))
     }
@@ -126,7 +140,7 @@ impl Machine {
                 members: format!("{} (assigned)", scope.assigned),
             });
         }
-        self.furthest_after_restore(scope, session)?;
+        self.require_longest_copy_after_restore(scope, session)?;
         let recent = self.recent_regrants(scope);
         if self.is_regrant_refused(scope, session) && !scope.history.is_empty() {
             let count = u32::try_from(recent).unwrap_or(u32::MAX);
@@ -170,22 +184,22 @@ impl Machine {
 
     /// Returns whether a session of the assigned region may be granted a scope without approval: its sink is intact, it
     /// has every record that the last holder is known to have written, and the regrant limit is not reached.
-    pub fn may_succeed(&self, scope: &Scope, session: &Session) -> bool {
+    pub fn is_eligible_for_regrant(&self, scope: &Scope, session: &Session) -> bool {
         let known = scope.last_known.as_ref().filter(|known| known.region == scope.assigned);
-        let is_whole = |report: &ScopeReport| {
+        let is_intact = |report: &ScopeReport| {
             report.highest <= scope.highest
                 && known.is_none_or(|known| report.end.seq >= known.end.seq)
         };
-        session.report.scopes.get(&scope.id).is_some_and(is_whole)
+        session.report.scopes.get(&scope.id).is_some_and(is_intact)
             && self.may_grant().is_ok()
-            && self.furthest_after_restore(scope, session).is_ok()
+            && self.require_longest_copy_after_restore(scope, session).is_ok()
             && !self.is_regrant_refused(scope, session)
     }
 
     /// Returns the newer worker in the holder's region that should take over the lease. It must keep the scope, have
     /// the holder's records, and have received the trades that follow them from the venues itself.
     pub fn successor(&self, scope: &Scope) -> Option<&Session> {
-        if !self.is_shared(&scope.assigned)
+        if !self.has_several_workers(&scope.assigned)
             || scope.id.is_application()
             || scope.phase != Phase::Active
             || scope.moving.is_some()
@@ -195,16 +209,20 @@ impl Machine {
         let lease = self.live_lease(&scope.id)?;
         let mut workers = self.sink_sessions(&scope.assigned, scope);
         let holder = workers.next().filter(|session| session.key == lease.holder)?;
-        let newer = workers.next().filter(|session| place(session) > place(holder))?;
+        let newer = workers
+            .next()
+            .filter(|session| session_sort_key(session) > session_sort_key(holder))?;
         let report = newer.report.scopes.get(&scope.id)?;
         let open_for = self.clock.now.log.since(newer.opened_at);
-        let heard_from = self.clock.now.wall.0.saturating_sub(open_for.0) + JOINS_WITHIN.0;
-        let goes_on = report.watermark.0 >= heard_from && report.uncovered().next().is_none();
-        (goes_on && self.may_succeed(scope, newer)).then_some(newer)
+        let receiving_since =
+            self.clock.now.wall.0.saturating_sub(open_for.0) + VENUE_CONNECT_ALLOWANCE.0;
+        let has_full_feed =
+            report.watermark.0 >= receiving_since && report.uncovered_symbols().next().is_none();
+        (has_full_feed && self.is_eligible_for_regrant(scope, newer)).then_some(newer)
     }
 
-    pub(super) fn grant(&mut self, context: &mut ApplyContext, grant: &Grant) -> Answer {
-        context.controller_only()?;
+    pub(super) fn grant(&mut self, context: &mut ApplyContext, grant: &Grant) -> CommandResult {
+        context.require_controller()?;
         let scope = self.scope(&grant.scope)?;
         let Some(reservation) = scope.reservation.clone() else {
             return Err(wrong_phase(scope, "a reserved token"));
@@ -212,18 +230,20 @@ impl Machine {
         if reservation.token != grant.token {
             return Err(wrong_token(scope, grant.token, reservation.token));
         }
-        if let (Some(lease), Some(until)) = (scope.lease_to_outlast(), self.lease_expires(scope)) {
+        if let (Some(lease), Some(until)) =
+            (scope.lease_blocking_grant(), self.lease_expires(scope))
+        {
             let holder = lease.holder.to_string();
             return Err(Refusal::LeaseHeld { scope: scope.id.clone(), holder, until });
         }
         if let Some(id) = reservation.promotion {
             let promotion = self.promotion(id)?;
-            if !promotion.is_at(Step::Grant) {
+            if !promotion.is_at_step(Step::Grant) {
                 return Err(Refusal::NotAtStep { promotion: id, step: Step::Grant.to_string() });
             }
-            self.still_bound(promotion)?;
+            self.check_bound_facts(promotion)?;
         }
-        let start = self.start_of(scope, &reservation)?;
+        let start = self.next_epoch_start(scope, &reservation)?;
         self.grant_lease(context, &grant.scope, reservation, start);
         Ok(Outcome::Granted { token: grant.token, start })
     }
@@ -231,8 +251,12 @@ impl Machine {
     /// Ends the holder's lease during a switchover, usually while other sinks are still sealing, so that the grant need
     /// not wait for it. If the promotion is rolled back, the assigned region gets a regrant, as after any reserved
     /// token.
-    pub(super) fn handover(&mut self, context: &mut ApplyContext, handover: &Handover) -> Answer {
-        self.worker_itself(context, &handover.session)?;
+    pub(super) fn handover(
+        &mut self,
+        context: &mut ApplyContext,
+        handover: &Handover,
+    ) -> CommandResult {
+        self.require_own_session(context, &handover.session)?;
         let promotion = self.promotion(handover.promotion)?.clone();
         let scope = self.scope(&promotion.scope)?;
         let held = self.live_lease(&scope.id).filter(|lease| lease.holder == handover.session);
@@ -250,7 +274,7 @@ impl Machine {
                 step: Step::Grant.to_string(),
             });
         }
-        self.still_bound(&promotion)?;
+        self.check_bound_facts(&promotion)?;
         if promotion.barrier != Some(handover.end) {
             let has = promotion.barrier.unwrap_or_default();
             return Err(Refusal::TailMissing { has: has.seq, needs: handover.end.seq });
@@ -259,14 +283,23 @@ impl Machine {
             let now = context.now();
             self.change_scope(context, &promotion.scope, |scope| scope.kept_until = Some(now));
         }
-        let detail = format!("handed over: {}", self.give_back(context, &promotion.scope));
-        self.note(context, "vacant", &subject(&promotion.scope, Some(promotion.id)), &detail);
+        let detail = format!("handed over: {}", self.release_lease(context, &promotion.scope));
+        self.append_audit(
+            context,
+            "vacant",
+            &audit_subject(&promotion.scope, Some(promotion.id)),
+            &detail,
+        );
         Ok(Outcome::Done)
     }
 
     /// Returns the position at which the next epoch starts. Every required sink must reject lower tokens, and the
     /// candidate must have every record that any of those sinks holds.
-    fn start_of(&self, scope: &Scope, reservation: &Reservation) -> Result<Position, Refusal> {
+    fn next_epoch_start(
+        &self,
+        scope: &Scope,
+        reservation: &Reservation,
+    ) -> Result<Position, Refusal> {
         let sealed = self.seals(scope, reservation);
         let missing: Vec<RegionName> = reservation
             .required
@@ -277,7 +310,10 @@ impl Machine {
             .cloned()
             .collect();
         if !missing.is_empty() {
-            return Err(Refusal::NotSealed { scope: scope.id.clone(), missing: list(&missing) });
+            return Err(Refusal::NotSealed {
+                scope: scope.id.clone(),
+                missing: join_regions(&missing),
+            });
         }
         let session = self
             .live_session(&reservation.candidate)
@@ -314,9 +350,9 @@ impl Machine {
         let before = self.scopes.get(id).map(|scope| scope.assigned.clone());
         let follows_crash = self.scopes.get(id).is_some_and(|scope| !self.was_released(scope))
             && self.sessions.get(&candidate).is_none_or(|it| !self.has_not_crashed(it, id));
-        let starts_anew = promotion.is_some() && self.has_cluster_version(4);
+        let resets_regrants = promotion.is_some() && self.has_cluster_version(4);
         self.change_scope(context, id, |scope| {
-            if starts_anew {
+            if resets_regrants {
                 scope.regrants.clear();
             } else if promotion.is_none() && !scope.history.is_empty() && follows_crash {
                 scope.regrants.push(at.log);
@@ -345,7 +381,7 @@ impl Machine {
         if let Some(promotion) = promotion {
             self.change_promotion(context, promotion, |promotion| {
                 promotion.start = Some(start);
-                finish(promotion, Step::Grant, at, format!("starts after record {start}"));
+                finish_step(promotion, Step::Grant, at, format!("starts after record {start}"));
             });
         }
         let before = before.filter(|before| *before != region);
@@ -354,18 +390,23 @@ impl Machine {
             None => region.to_string(),
         };
         let detail = format!("{moved} token={token} start={start}");
-        self.note(context, "grant", &subject(id, promotion), &detail);
+        self.append_audit(context, "grant", &audit_subject(id, promotion), &detail);
         if let Some((before, promotion)) = before.zip(promotion) {
-            self.scope_moved(context, id, &before, promotion);
+            self.update_drains_after_move(context, id, &before, promotion);
             if self.has_cluster_version(3) {
-                self.end_rivals(context, id, promotion);
+                self.supersede_waiting_promotions(context, id, promotion);
             }
         }
     }
 
     /// Ends the scope's other waiting promotions as superseded. They are bound to the previous assignment and can no
     /// longer be approved, so they must neither notify approvers nor block new requests.
-    pub(super) fn end_rivals(&mut self, context: &mut ApplyContext, id: &ScopeId, by: PromotionId) {
+    pub(super) fn supersede_waiting_promotions(
+        &mut self,
+        context: &mut ApplyContext,
+        id: &ScopeId,
+        by: PromotionId,
+    ) {
         let waits = |p: &&Promotion| p.state == State::Waiting && p.scope == *id && p.id != by;
         let rivals: Vec<PromotionId> = self.open_promotions().filter(waits).map(|p| p.id).collect();
         for rival in rivals {
@@ -373,8 +414,12 @@ impl Machine {
         }
     }
 
-    pub(super) fn release(&mut self, context: &mut ApplyContext, release: &Release) -> Answer {
-        self.worker_itself(context, &release.session)?;
+    pub(super) fn release(
+        &mut self,
+        context: &mut ApplyContext,
+        release: &Release,
+    ) -> CommandResult {
+        self.require_own_session(context, &release.session)?;
         let scope = self.scope(&release.scope)?;
         let Some(lease) = scope.lease.as_ref().filter(|l| l.holder == release.session) else {
             return Err(wrong_phase(scope, "a lease of the one who releases"));
@@ -382,25 +427,29 @@ impl Machine {
         if lease.token != release.token {
             return Err(wrong_token(scope, release.token, lease.token));
         }
-        let kept = release.keep_for.map(|span| context.now() + span.min(KEEP_MAX));
-        let tells_end = self.has_cluster_version(3) && kept.is_none();
+        let kept = release.keep_for.map(|span| context.now() + span.min(MAX_KEEP_AFTER_RELEASE));
+        let records_end = self.has_cluster_version(3) && kept.is_none();
         let kept = kept.or(self.has_cluster_version(4).then(|| context.now()));
         self.change_scope(context, &release.scope, |scope| {
             scope.kept_until = kept;
             // Another worker of the region may take over, but only if it has every record that was written.
-            if let Some(known) = scope.last_known.as_mut().filter(|_| tells_end)
+            if let Some(known) = scope.last_known.as_mut().filter(|_| records_end)
                 && known.end.seq < release.end.seq
             {
                 known.end = release.end;
             }
         });
-        let detail = format!("released: {}", self.give_back(context, &release.scope));
-        self.note(context, "vacant", &release.scope.to_string(), &detail);
+        let detail = format!("released: {}", self.release_lease(context, &release.scope));
+        self.append_audit(context, "vacant", &release.scope.to_string(), &detail);
         Ok(Outcome::Done)
     }
 
-    pub(super) fn rollback(&mut self, context: &mut ApplyContext, rollback: &Rollback) -> Answer {
-        context.controller_only()?;
+    pub(super) fn rollback(
+        &mut self,
+        context: &mut ApplyContext,
+        rollback: &Rollback,
+    ) -> CommandResult {
+        context.require_controller()?;
         let scope = self.scope(&rollback.scope)?;
         match rollback.promotion {
             Some(id) => {
@@ -419,14 +468,19 @@ impl Machine {
                         hint,
                     });
                 }
-                self.undo(context, id, &rollback.why);
+                self.roll_back_promotion(context, id, &rollback.why);
             }
             None => {
                 if scope.reservation.as_ref().is_none_or(|r| r.promotion.is_some()) {
                     return Err(wrong_phase(scope, "a regrant under way"));
                 }
                 self.unreserve(context, &rollback.scope);
-                self.note(context, "regrant_undone", &rollback.scope.to_string(), &rollback.why);
+                self.append_audit(
+                    context,
+                    "regrant_undone",
+                    &rollback.scope.to_string(),
+                    &rollback.why,
+                );
             }
         }
         Ok(Outcome::Done)
@@ -434,7 +488,12 @@ impl Machine {
 
     /// Rolls back a promotion before its grant. A reserved token is never reused, so the old holder resumes under a new
     /// token. If no token was reserved, it continues under its current one.
-    pub(super) fn undo(&mut self, context: &mut ApplyContext, id: PromotionId, why: &str) {
+    pub(super) fn roll_back_promotion(
+        &mut self,
+        context: &mut ApplyContext,
+        id: PromotionId,
+        why: &str,
+    ) {
         let Some(scope) = self.promotions.get(&id).map(|p| p.scope.clone()) else { return };
         self.unreserve(context, &scope);
         self.end_promotion(context, id, promotion::Outcome::RolledBack { why: why.to_owned() });
@@ -454,7 +513,12 @@ impl Machine {
     }
 
     /// Ends the scope's other open promotions that are past their grant, as superseded.
-    fn supersede_others(&mut self, context: &mut ApplyContext, scope: &ScopeId, by: PromotionId) {
+    fn supersede_granted_promotions(
+        &mut self,
+        context: &mut ApplyContext,
+        scope: &ScopeId,
+        by: PromotionId,
+    ) {
         let others: Vec<PromotionId> = self
             .open_promotions()
             .filter(|p| p.is_open() && p.scope == *scope && p.id != by && p.is_past_grant())
@@ -492,7 +556,7 @@ impl Machine {
         Some((session, session.report.scopes.get(id)?))
     }
 
-    fn no_foreign_token(&self, scope: &Scope) -> Result<(), Refusal> {
+    fn require_no_foreign_token(&self, scope: &Scope) -> Result<(), Refusal> {
         let seen = scope
             .policy
             .members
@@ -504,23 +568,23 @@ impl Machine {
         if seen > scope.highest { Err(wrong_token(scope, seen, scope.highest)) } else { Ok(()) }
     }
 
-    fn member(&self, scope: &Scope, region: &RegionName) -> Result<(), Refusal> {
+    fn require_member(&self, scope: &Scope, region: &RegionName) -> Result<(), Refusal> {
         if scope.policy.members.contains(region) {
             return Ok(());
         }
         Err(Refusal::NotAMember {
             region: region.clone(),
             scope: scope.id.clone(),
-            members: list(&scope.policy.members),
+            members: join_regions(&scope.policy.members),
         })
     }
 
-    pub(super) fn worker_itself(
+    pub(super) fn require_own_session(
         &self,
         context: &ApplyContext,
         session: &SessionKey,
     ) -> Result<(), Refusal> {
-        self.owner_only(context, session, self.region_of(session))?;
+        self.require_session_owner(context, session, self.region_of(session))?;
         if self.sessions.contains_key(session) {
             return Ok(());
         }
@@ -537,7 +601,7 @@ impl Machine {
     }
 
     /// Records the ends of the sealed sinks, lists the unreached sinks, and returns the step's note.
-    pub(super) fn sealed(
+    pub(super) fn record_seals(
         &mut self,
         context: &mut ApplyContext,
         id: PromotionId,
@@ -552,9 +616,9 @@ impl Machine {
         let ends = self.seals(scope, reservation);
         // An unreachable holder may resume writing after its barrier until its lease ends. Only its own sealed sink
         // proves that nothing more was written there.
-        let unheard = Some(&promotion.from)
+        let unsealed_holder = Some(&promotion.from)
             .filter(|from| promotion.kind == Kind::Switchover && !ends.contains_key(*from));
-        let gave_up = |region: &RegionName| {
+        let is_unreachable = |region: &RegionName| {
             unsealed.contains(region)
                 && *region != reservation.region
                 && self.sink_of(region, &scope.id).is_none()
@@ -562,13 +626,16 @@ impl Machine {
         let missing: Vec<RegionName> = reservation
             .required
             .iter()
-            .filter(|region| !ends.contains_key(*region) && !gave_up(region))
-            .filter(|region| unheard != Some(*region))
-            .chain(unheard)
+            .filter(|region| !ends.contains_key(*region) && !is_unreachable(region))
+            .filter(|region| unsealed_holder != Some(*region))
+            .chain(unsealed_holder)
             .cloned()
             .collect();
         if !missing.is_empty() || ends.len() < scope.sinks_needed() {
-            return Err(Refusal::NotSealed { scope: scope.id.clone(), missing: list(&missing) });
+            return Err(Refusal::NotSealed {
+                scope: scope.id.clone(),
+                missing: join_regions(&missing),
+            });
         }
         let sinks = scope.policy.members.iter().filter(|_| !scope.id.is_application());
         let all_unsealed: Vec<RegionName> =
@@ -579,7 +646,7 @@ impl Machine {
             ends.values().max().copied().unwrap_or_default(),
             match all_unsealed.is_empty() {
                 true => String::new(),
-                false => format!(", not reached: {}", list(&all_unsealed)),
+                false => format!(", not reached: {}", join_regions(&all_unsealed)),
             }
         );
         let scope = scope.id.clone();
@@ -597,7 +664,7 @@ impl Machine {
 }
 
 /// Marks a step as done.
-pub(super) fn finish(
+pub(super) fn finish_step(
     promotion: &mut crate::model::promotion::Promotion,
     step: Step,
     at: Stamp,
@@ -610,7 +677,7 @@ pub(super) fn finish(
     }
 }
 
-fn subject(scope: &ScopeId, promotion: Option<PromotionId>) -> String {
+fn audit_subject(scope: &ScopeId, promotion: Option<PromotionId>) -> String {
     promotion.map_or_else(|| scope.to_string(), |id| format!("{scope} {id}"))
 }
 
@@ -626,6 +693,6 @@ fn wrong_token(scope: &Scope, shown: Token, current: Token) -> Refusal {
     Refusal::WrongToken { scope: scope.id.clone(), shown, current }
 }
 
-fn list(regions: &[RegionName]) -> String {
+fn join_regions(regions: &[RegionName]) -> String {
     regions.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

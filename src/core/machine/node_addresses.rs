@@ -1,7 +1,7 @@
 //! Commands that set the addresses of control nodes and the leader preference.
 
 use super::{ApplyContext, Machine};
-use crate::model::command::{Answer, Outcome, PreferLeader, RemoveNode};
+use crate::model::command::{CommandResult, Outcome, PreferLeader, RemoveNode};
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::restore::NodeAddress;
@@ -25,7 +25,7 @@ impl Machine {
         who: &OperatorId,
         address: &NodeAddress,
     ) -> Result<(), Refusal> {
-        self.allowed_everywhere(who, Role::Admin)?;
+        self.require_global_role(who, Role::Admin)?;
         let invalid = |what, why| Err(Refusal::Invalid { what, why });
         let Some(cluster) = &self.cluster else { return Err(Refusal::NotFounded) };
         match cluster.config.region_of(address.node) {
@@ -43,16 +43,16 @@ impl Machine {
     ///
     /// # Errors
     /// The refusal that the command itself would get.
-    pub fn may_leave(&self, who: &OperatorId) -> Result<(), Refusal> {
-        self.allowed_everywhere(who, Role::Admin)
+    pub fn may_remove_node(&self, who: &OperatorId) -> Result<(), Refusal> {
+        self.require_global_role(who, Role::Admin)
     }
 
     pub(super) fn set_node_address(
         &mut self,
         context: &mut ApplyContext,
         address: &NodeAddress,
-    ) -> Answer {
-        self.may_set_node_address(&context.person(Role::Admin)?, address)?;
+    ) -> CommandResult {
+        self.may_set_node_address(&context.require_user(Role::Admin)?, address)?;
         let known = self.cluster.as_mut().and_then(|c| c.config.regions.get_mut(&address.region));
         let Some(region) = known else { return Err(Refusal::NotFounded) };
         let before = region.node;
@@ -63,15 +63,19 @@ impl Machine {
         }
         context.touch(RecordKey::Cluster);
         let detail = format!("node {before} -> node {} at {}", address.node, address.raft);
-        self.note(context, "seat", address.region.as_str(), &detail);
+        self.append_audit(context, "seat", address.region.as_str(), &detail);
         Ok(Outcome::Done)
     }
 
     /// Audits a node's removal from Raft. Its region keeps the configured address until another node replaces it.
-    pub(super) fn remove_node(&mut self, context: &mut ApplyContext, leave: &RemoveNode) -> Answer {
-        self.may_leave(&context.person(Role::Admin)?)?;
+    pub(super) fn remove_node(
+        &mut self,
+        context: &mut ApplyContext,
+        leave: &RemoveNode,
+    ) -> CommandResult {
+        self.may_remove_node(&context.require_user(Role::Admin)?)?;
         let detail = format!("node {} was taken out", leave.node);
-        self.note(context, "seat", leave.region.as_str(), &detail);
+        self.append_audit(context, "seat", leave.region.as_str(), &detail);
         Ok(Outcome::Done)
     }
 
@@ -79,9 +83,9 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         prefer: &PreferLeader,
-    ) -> Answer {
-        let who = context.person(Role::Admin)?;
-        self.allowed_everywhere(&who, Role::Admin)?;
+    ) -> CommandResult {
+        let who = context.require_user(Role::Admin)?;
+        self.require_global_role(&who, Role::Admin)?;
         let distinct: BTreeSet<&RegionName> = prefer.regions.iter().collect();
         let unknown = prefer.regions.iter().find(|region| !self.regions.contains_key(*region));
         if let Some(region) = unknown {
@@ -100,7 +104,7 @@ impl Machine {
         context.touch(RecordKey::Preference);
         let shown: Vec<&str> = prefer.regions.iter().map(RegionName::as_str).collect();
         let shown = if shown.is_empty() { "none".to_owned() } else { shown.join(", ") };
-        self.note(context, "leader_preference", "cluster", &shown);
+        self.append_audit(context, "leader_preference", "cluster", &shown);
         Ok(Outcome::Done)
     }
 }

@@ -5,8 +5,8 @@ use crate::machine::Machine;
 use crate::machine::diagnose::region_lost;
 use crate::machine::silence::Silence;
 use crate::machine::traffic;
-use crate::model::command::{Answer, NotificationResult, Outcome};
-use crate::model::notify::{CallKey, Event, RECEIPT_KEPT, Receipt};
+use crate::model::command::{CommandResult, NotificationResult, Outcome};
+use crate::model::notify::{CallKey, Event, RECEIPT_RETENTION, Receipt};
 use crate::model::promotion;
 use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::record::RecordKey;
@@ -24,12 +24,12 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         notification_result: &NotificationResult,
-    ) -> Answer {
+    ) -> CommandResult {
         let call = &notification_result.call;
-        let tested = call.notice.event == Event::Test;
+        let is_test = call.notice.event == Event::Test;
         match context.actor {
-            Actor::Controller if !tested => {}
-            Actor::Person(id) if tested && self.is_operator(id) => {}
+            Actor::Controller if !is_test => {}
+            Actor::Person(id) if is_test && self.is_operator(id) => {}
             other => {
                 return Err(Refusal::NotAllowed { who: other.to_string(), role: Role::Operator });
             }
@@ -44,7 +44,7 @@ impl Machine {
             return Err(Refusal::Invalid { what: "reason".to_owned(), why });
         }
         let earlier = self.receipts.get(call);
-        if earlier.is_some_and(Receipt::is_over) {
+        if earlier.is_some_and(Receipt::is_final) {
             return Ok(Outcome::Done); // Already delivered or refused.
         }
         let (event, driver) = (call.notice.event, &call.driver);
@@ -63,9 +63,9 @@ impl Machine {
                 Event::Moving => "ask",
                 _ => "ring",
             };
-            self.note(context, action, &call.notice.subject, &detail);
+            self.append_audit(context, action, &call.notice.subject, &detail);
         }
-        if tested {
+        if is_test {
             return Ok(Outcome::Done);
         }
         if notification_result.failed.is_none() {
@@ -86,7 +86,7 @@ impl Machine {
     /// Returns whether a user is an operator of any scope. Drivers are shared by all scopes.
     fn is_operator(&self, who: &OperatorId) -> bool {
         let person = self.cluster.as_ref().and_then(|c| c.config.people.get(who));
-        person.is_some_and(|person| person.has(Role::Operator, None, None))
+        person.is_some_and(|person| person.has_role(Role::Operator, None, None))
     }
 
     /// Starts the `on_silence` timer of each promotion that a delivered notice asked to approve.
@@ -117,18 +117,23 @@ impl Machine {
             .filter_map(|p| Some((p, Silence::of(self, p)?)))
             .filter(|(p, silence)| {
                 let people = u32::try_from(p.approvals.len()).unwrap_or(u32::MAX);
-                silence.has_lasted(now) && people >= silence.people
+                silence.is_in_effect(now) && people >= silence.people
             })
             .map(|(p, silence)| (p.id, silence))
             .collect();
         for (id, silence) in enough {
-            self.go_without(context, id, &silence);
+            self.start_with_fewer_approvals(context, id, &silence);
         }
     }
 
-    fn go_without(&mut self, context: &mut ApplyContext, id: PromotionId, silence: &Silence) {
+    fn start_with_fewer_approvals(
+        &mut self,
+        context: &mut ApplyContext,
+        id: PromotionId,
+        silence: &Silence,
+    ) {
         let Some(promotion) = self.promotions.get(&id).cloned() else { return };
-        match self.still_bound(&promotion) {
+        match self.check_bound_facts(&promotion) {
             Ok(()) => {}
             Err(Refusal::Void { differences, .. }) => {
                 return self.end_promotion(context, id, promotion::Outcome::Void { differences });
@@ -149,8 +154,8 @@ impl Machine {
         );
         let people = silence.people;
         self.change_promotion(context, id, |promotion| promotion.people_needed = people);
-        self.note_time(context, "on_silence", &id.to_string(), &detail);
-        self.agree(context, id);
+        self.append_timed_audit(context, "on_silence", &id.to_string(), &detail);
+        self.start_promotion(context, id);
     }
 
     /// Drops the receipts of notices that are no longer sent.
@@ -159,7 +164,7 @@ impl Machine {
         let stale: Vec<CallKey> = self
             .receipts
             .values()
-            .filter(|receipt| now.since(receipt.at.log) >= RECEIPT_KEPT)
+            .filter(|receipt| now.since(receipt.at.log) >= RECEIPT_RETENTION)
             .filter(|receipt| !traffic::is_current(self, &receipt.call.notice))
             .map(|receipt| receipt.call.clone())
             .collect();
@@ -184,7 +189,7 @@ pub fn shares_page(machine: &Machine, promotion: &Promotion) -> bool {
     machine.has_cluster_version(4)
         && promotion.state == State::Waiting
         && promotion.requester == Actor::Controller
-        && machine.quiet(region).is_none()
+        && machine.silencing_drain(region).is_none()
         && machine.scopes().values().filter(needs_approval).count() > 1
         && is_with_isolation()
 }

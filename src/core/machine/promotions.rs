@@ -1,12 +1,12 @@
 //! Promotion commands: request, deny and cancel, and the start and end of each step.
 
-use super::leases::finish;
+use super::leases::finish_step;
 use super::{ApplyContext, Machine};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::audit::sentence;
 use crate::model::checks::{self, CHECKS_SINCE};
 use crate::model::command::{
-    Answer, Cancel, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
+    Cancel, CommandResult, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
 };
 use crate::model::config::LIVENESS_SINCE;
 use crate::model::decision::Decision;
@@ -25,87 +25,89 @@ impl Machine {
     pub(super) fn request_promotion(
         &mut self,
         context: &mut ApplyContext,
-        ask: &RequestPromotion,
-    ) -> Answer {
-        let scope = self.scope(&ask.scope)?;
+        request: &RequestPromotion,
+    ) -> CommandResult {
+        let scope = self.scope(&request.scope)?;
         let (by, people) = match context.actor {
             Actor::Person(id) => {
-                self.allowed(id, Role::Operator, &ask.scope, Some(&ask.to))?;
-                let (at, reason) = (context.at, ask.reason.clone());
+                self.require_role(id, Role::Operator, &request.scope, Some(&request.to))?;
+                let (at, reason) = (context.at, request.reason.clone());
                 let approval = promotion::Approval { at, reason, certificate: None };
                 (Requester::Person(id.clone()), BTreeMap::from([(id.clone(), approval)]))
             }
-            Actor::Controller => match self.advance_approvers(scope, &ask.to, context) {
-                Some((by, names)) if ask.kind == Kind::Switchover => (Requester::Before(by), names),
+            Actor::Controller => match self.advance_approvers(scope, &request.to, context) {
+                Some((by, names)) if request.kind == Kind::Switchover => {
+                    (Requester::PreApproved(by), names)
+                }
                 _ => (Requester::Controller, BTreeMap::new()),
             },
             other => {
                 return Err(Refusal::NotAllowed { who: other.to_string(), role: Role::Operator });
             }
         };
-        if by.person().is_some() && ask.kind == Kind::Emergency && is_blank(&ask.reason) {
+        if by.person().is_some() && request.kind == Kind::Emergency && is_blank(&request.reason) {
             return Err(Refusal::ReasonMissing { what: "an emergency".to_owned() });
         }
-        self.named_holder_holds(scope, ask.from.as_ref())?;
-        self.nothing_in_the_way(ask)?;
+        self.require_named_holder(scope, request.from.as_ref())?;
+        self.require_no_conflicting_promotion(request)?;
         let decision = decide::decide(
             self,
             &MoveRequest {
-                kind: ask.kind,
-                scope: ask.scope.clone(),
-                to: ask.to.clone(),
+                kind: request.kind,
+                scope: request.scope.clone(),
+                to: request.to.clone(),
                 by,
                 promotion: None,
             },
         )?;
         if decision.blocking().next().is_some() {
             return Err(Refusal::Predicates {
-                kind: ask.kind,
-                scope: ask.scope.clone(),
-                to: ask.to.clone(),
+                kind: request.kind,
+                scope: request.scope.clone(),
+                to: request.to.clone(),
                 predicates: decision.predicates,
             });
         }
         let plan = decision.plan.hash();
-        if let Some(named) = ask.plan.filter(|named| *named != plan) {
+        if let Some(named) = request.plan.filter(|named| *named != plan) {
             return Err(Refusal::PlanChanged { named: named.short(), current: plan.short() });
         }
-        let id = self.open_promotion(context, ask, decision, people);
-        if *context.actor == Actor::Controller && ask.kind == Kind::Switchover {
-            self.unschedule(context, &ask.scope);
+        let id = self.open_promotion(context, request, decision, people);
+        if *context.actor == Actor::Controller && request.kind == Kind::Switchover {
+            self.unschedule(context, &request.scope);
         }
-        let people_missing = self.promotion(id)?.people_missing();
+        let people_missing = self.promotion(id)?.approvals_missing();
         Ok(Outcome::Promotion { id, people_missing })
     }
 
     fn open_promotion(
         &mut self,
         context: &mut ApplyContext,
-        ask: &RequestPromotion,
+        request: &RequestPromotion,
         decision: Decision,
         approvals: BTreeMap<OperatorId, promotion::Approval>,
     ) -> PromotionId {
         let id = PromotionId(self.clock.next_promotion);
         self.clock.next_promotion += 1;
         let limits = self.limits();
-        let mode = self.scopes.get(&ask.scope).map(|scope| scope.mode);
-        let alone = *context.actor == Actor::Controller
+        let mode = self.scopes.get(&request.scope).map(|scope| scope.mode);
+        let is_automatic = *context.actor == Actor::Controller
             && mode == Some(Mode::Auto)
-            && (ask.kind == Kind::Switchover || decision.people.0 == 0);
+            && (request.kind == Kind::Switchover || decision.people.0 == 0);
         let evidence = sentence::evidence(&decision);
         let bundle = Hash::of(evidence.as_bytes());
         let promotion = Promotion {
             id,
-            kind: ask.kind,
-            scope: ask.scope.clone(),
+            kind: request.kind,
+            scope: request.scope.clone(),
             from: decision.from.clone(),
-            to: ask.to.clone(),
+            to: request.to.clone(),
             requester: context.actor.clone(),
-            reason: ask.reason.clone().filter(|reason| !reason.trim().is_empty()),
+            reason: request.reason.clone().filter(|reason| !reason.trim().is_empty()),
             opened: context.at,
             expires_log: context.now() + limits.approval,
             expires_wall: context.at.wall + limits.approval,
-            bound: self.bound(&decision),
+            bound: self.bound_facts(&decision),
             steps: decision
                 .plan
                 .steps
@@ -120,7 +122,7 @@ impl Machine {
                 .collect(),
             plan: decision.plan,
             evidence: bundle,
-            people_needed: if alone { 0 } else { decision.people.0 },
+            people_needed: if is_automatic { 0 } else { decision.people.0 },
             approvals,
             state: State::Waiting,
             rung: None,
@@ -134,50 +136,52 @@ impl Machine {
             measured: Default::default(),
             ended: None,
         };
-        let missing = promotion.people_missing();
+        let missing = promotion.approvals_missing();
         let detail = sentence::RequestSummary::of(&promotion).to_string();
-        let along: Vec<(OperatorId, String)> = match context.actor {
+        let advance_approvals: Vec<(OperatorId, String)> = match context.actor {
             Actor::Person(_) => Vec::new(), // The user is already audited as the requester.
             _ => promotion
                 .approvals
                 .iter()
-                .map(|(who, a)| (who.clone(), sentence::approval(&promotion, a.reason.as_deref())))
+                .map(|(who, a)| {
+                    (who.clone(), sentence::format_approval(&promotion, a.reason.as_deref()))
+                })
                 .collect(),
         };
         context.touch(RecordKey::Promotion(id));
         self.promotions.insert(id, promotion);
         self.index_record(&RecordKey::Promotion(id));
-        self.note(context, "request", &id.to_string(), &detail);
-        self.note(context, "evidence", &id.to_string(), &evidence);
-        for (who, detail) in along {
-            self.note_as(context, Actor::Person(who), "approve", &id.to_string(), &detail);
+        self.append_audit(context, "request", &id.to_string(), &detail);
+        self.append_audit(context, "evidence", &id.to_string(), &evidence);
+        for (who, detail) in advance_approvals {
+            self.append_audit_as(context, Actor::Person(who), "approve", &id.to_string(), &detail);
         }
         if missing == 0 {
-            self.agree(context, id);
+            self.start_promotion(context, id);
         }
         id
     }
 
-    pub(super) fn deny(&mut self, context: &mut ApplyContext, deny: &Deny) -> Answer {
-        let by = context.person(Role::Approver)?;
+    pub(super) fn deny(&mut self, context: &mut ApplyContext, deny: &Deny) -> CommandResult {
+        let by = context.require_user(Role::Approver)?;
         let promotion = self.promotion(deny.promotion)?.clone();
-        self.allowed(&by, Role::Approver, &promotion.scope, Some(&promotion.to))?;
+        self.require_role(&by, Role::Approver, &promotion.scope, Some(&promotion.to))?;
         if deny.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: format!("denying {}", promotion.id) });
         }
-        self.before_reserve(&promotion)?;
+        self.require_before_reserve(&promotion)?;
         let why = deny.reason.clone();
         self.stop_early(context, &promotion, promotion::Outcome::Denied { by, why });
         Ok(Outcome::Done)
     }
 
-    pub(super) fn cancel(&mut self, context: &mut ApplyContext, cancel: &Cancel) -> Answer {
-        let by = context.person(Role::Operator)?;
+    pub(super) fn cancel(&mut self, context: &mut ApplyContext, cancel: &Cancel) -> CommandResult {
+        let by = context.require_user(Role::Operator)?;
         let promotion = self.promotion(cancel.promotion)?.clone();
         let own = promotion.requester == *context.actor;
         let role = if own { Role::Operator } else { Role::Approver };
-        self.allowed(&by, role, &promotion.scope, Some(&promotion.to))?;
-        self.before_reserve(&promotion)?;
+        self.require_role(&by, role, &promotion.scope, Some(&promotion.to))?;
+        self.require_before_reserve(&promotion)?;
         let by = context.actor.clone();
         self.stop_early(context, &promotion, promotion::Outcome::Cancelled { by });
         Ok(Outcome::Done)
@@ -212,14 +216,14 @@ impl Machine {
         outcome: promotion::Outcome,
     ) {
         let at = context.at;
-        let (word, detail) = (outcome.as_str(), describe(&outcome));
+        let (action, detail) = (outcome.as_str(), describe(&outcome));
         self.change_promotion(context, id, |promotion| {
             promotion.state = State::Ended(outcome);
             promotion.ended = Some(at);
         });
         match context.actor {
-            Actor::Node(_) => self.note_time(context, word, &id.to_string(), &detail), // A node is the actor only for a tick.
-            _ => self.note(context, word, &id.to_string(), &detail),
+            Actor::Node(_) => self.append_timed_audit(context, action, &id.to_string(), &detail), // A node is the actor only for a tick.
+            _ => self.append_audit(context, action, &id.to_string(), &detail),
         }
     }
 
@@ -227,10 +231,10 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         step: &StepStarted,
-    ) -> Answer {
-        context.controller_only()?;
+    ) -> CommandResult {
+        context.require_controller()?;
         let promotion = self.promotion(step.promotion)?;
-        self.at_step(promotion, step.step, step.attempt, &StepState::Pending)?;
+        self.require_step(promotion, step.step, step.attempt, &StepState::Pending)?;
         let scope = promotion.scope.clone();
         if step.step == Step::Drain {
             if self.live_lease(&scope).is_none() {
@@ -258,21 +262,25 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn step_done(&mut self, context: &mut ApplyContext, done: &StepDone) -> Answer {
-        context.controller_only()?;
+    pub(super) fn step_done(
+        &mut self,
+        context: &mut ApplyContext,
+        done: &StepDone,
+    ) -> CommandResult {
+        context.require_controller()?;
         let promotion = self.promotion(done.promotion)?.clone();
-        self.at_step(&promotion, done.step, done.attempt, &StepState::Started)?;
+        self.require_step(&promotion, done.step, done.attempt, &StepState::Started)?;
         let at = context.at;
         let wrong =
             || Refusal::NotAtStep { promotion: done.promotion, step: done.step.to_string() };
         let note = match (&done.done, done.step) {
             (Done::Barrier(end), Step::Drain) => {
-                self.barrier_holds(&promotion, *end)?;
+                self.verify_barrier(&promotion, *end)?;
                 self.change_promotion(context, promotion.id, |p| p.barrier = Some(*end));
                 format!("barrier after record {end}")
             }
             (Done::Sealed { unsealed, .. }, Step::Seal) => {
-                self.sealed(context, promotion.id, unsealed)?
+                self.record_seals(context, promotion.id, unsealed)?
             }
             // `Drain` and `Seal` need their own result types. `Reserve` and `Grant` are finished by their own commands.
             (_, Step::Drain | Step::Seal | Step::Reserve | Step::Grant) => return Err(wrong()),
@@ -296,18 +304,18 @@ impl Machine {
         let is_validation = checks::round(promotion.id, done.step).is_some();
         if is_validation && self.has_cluster_version(CHECKS_SINCE) {
             let detail = format!("{}: {note}", done.step);
-            self.note(context, "validated", &promotion.id.to_string(), &detail);
+            self.append_audit(context, "validated", &promotion.id.to_string(), &detail);
         }
         let measured = self.measure(&promotion, done.step, context);
         self.change_promotion(context, promotion.id, |promotion| {
-            finish(promotion, done.step, at, note);
+            finish_step(promotion, done.step, at, note);
             if let Some(measured) = measured {
                 promotion.measured = measured;
             }
         });
         self.change_scope(context, &promotion.scope, |_| {});
         if done.step == Step::Report {
-            self.settle(context, &promotion.scope);
+            self.record_known_losses(context, &promotion.scope);
             self.end_promotion(context, promotion.id, promotion::Outcome::Done);
         }
         Ok(Outcome::Done)
@@ -329,8 +337,8 @@ impl Machine {
             scope.assigned = to.clone();
             scope.assignment_version += 1;
         });
-        self.scope_moved(context, scope, from, *id);
-        self.end_rivals(context, scope, *id);
+        self.update_drains_after_move(context, scope, from, *id);
+        self.supersede_waiting_promotions(context, scope, *id);
         Ok(())
     }
 
@@ -338,10 +346,10 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         failed: &StepFailed,
-    ) -> Answer {
-        context.controller_only()?;
+    ) -> CommandResult {
+        context.require_controller()?;
         let promotion = self.promotion(failed.promotion)?.clone();
-        self.at_step(&promotion, failed.step, failed.attempt, &StepState::Started)?;
+        self.require_step(&promotion, failed.step, failed.attempt, &StepState::Started)?;
         let at = context.at;
         self.change_promotion(context, failed.promotion, |promotion| {
             if let Some(record) = promotion.steps.iter_mut().find(|r| r.step == failed.step) {
@@ -351,16 +359,16 @@ impl Machine {
         });
         if !promotion.is_past_grant() {
             let why = format!("{} failed: {}", failed.step, failed.why);
-            self.undo(context, failed.promotion, &why);
+            self.roll_back_promotion(context, failed.promotion, &why);
         } else if failed.step == Step::Validate && self.has_cluster_version(CHECKS_SINCE) {
             let detail = format!("{} failed: {}", failed.step, failed.why);
-            self.note(context, "validated", &promotion.id.to_string(), &detail);
+            self.append_audit(context, "validated", &promotion.id.to_string(), &detail);
         }
         Ok(Outcome::Done)
     }
 
     /// Checks that the holder reports `end` as its barrier, and that the target's copy ends there too.
-    fn barrier_holds(
+    fn verify_barrier(
         &self,
         promotion: &Promotion,
         end: crate::types::position::Position,
@@ -414,7 +422,7 @@ impl Machine {
         self.promotions.get(&id).ok_or(Refusal::NoPromotion { promotion: id })
     }
 
-    fn at_step(
+    fn require_step(
         &self,
         promotion: &Promotion,
         step: Step,
@@ -423,7 +431,7 @@ impl Machine {
     ) -> Result<(), Refusal> {
         let at = promotion.state == State::Running
             && promotion
-                .current()
+                .current_step()
                 .is_some_and(|r| r.step == step && r.attempt == attempt && r.state == *state);
         if at {
             return Ok(());
@@ -431,7 +439,7 @@ impl Machine {
         Err(Refusal::NotAtStep { promotion: promotion.id, step: step.to_string() })
     }
 
-    fn before_reserve(&self, promotion: &Promotion) -> Result<(), Refusal> {
+    fn require_before_reserve(&self, promotion: &Promotion) -> Result<(), Refusal> {
         match &promotion.state {
             State::Ended(outcome) => Err(Refusal::Ended {
                 promotion: promotion.id,
@@ -446,7 +454,11 @@ impl Machine {
         }
     }
 
-    fn named_holder_holds(&self, scope: &Scope, named: Option<&RegionName>) -> Result<(), Refusal> {
+    fn require_named_holder(
+        &self,
+        scope: &Scope,
+        named: Option<&RegionName>,
+    ) -> Result<(), Refusal> {
         let Some(from) = named.filter(|from| **from != scope.assigned) else { return Ok(()) };
         let epoch = scope.epoch();
         Err(Refusal::NotTheHolder {
@@ -462,13 +474,14 @@ impl Machine {
     }
 
     /// Checks that no other promotion is moving the scope, and that no identical request is waiting.
-    fn nothing_in_the_way(&self, ask: &RequestPromotion) -> Result<(), Refusal> {
-        for other in self.open_promotions().filter(|p| p.is_open() && p.scope == ask.scope) {
+    fn require_no_conflicting_promotion(&self, request: &RequestPromotion) -> Result<(), Refusal> {
+        for other in self.open_promotions().filter(|p| p.is_open() && p.scope == request.scope) {
             let running = other.state == State::Running && !other.is_past_grant();
             if running {
-                return Err(Refusal::Moving { scope: ask.scope.clone(), promotion: other.id });
+                return Err(Refusal::Moving { scope: request.scope.clone(), promotion: other.id });
             }
-            if other.state == State::Waiting && other.kind == ask.kind && other.to == ask.to {
+            if other.state == State::Waiting && other.kind == request.kind && other.to == request.to
+            {
                 return Err(Refusal::AlreadyAsked { promotion: other.id });
             }
         }

@@ -1,8 +1,10 @@
 //! Fork merges: an approver orders a merge, and the scope's holder reports the result.
 
 use super::{ApplyContext, Machine};
-use crate::model::command::{Answer, Outcome, Reconcile};
-use crate::model::reconcile::{End, Fates, Forks, Order, ReconcileResult, Reconciliation, digest};
+use crate::model::command::{CommandResult, Outcome, Reconcile};
+use crate::model::reconcile::{
+    End, Fates, ForksByRegion, Order, ReconcileResult, Reconciliation, digest,
+};
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::scope::{Scope, ScopeId};
@@ -11,7 +13,7 @@ use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
 /// A merge order without a result may be replaced after this time.
-const PATIENCE: Millis = Millis::mins(10);
+const MERGE_ORDER_TIMEOUT: Millis = Millis::mins(10);
 
 impl Machine {
     /// Returns the latest fork merge of each scope.
@@ -20,7 +22,7 @@ impl Machine {
     }
 
     /// Returns the forks that a scope's reachable sinks report.
-    pub fn forks(&self, scope: &Scope) -> Forks {
+    pub fn forks(&self, scope: &Scope) -> ForksByRegion {
         let kept = scope.policy.members.iter().filter_map(|region| {
             let (_, report) = self.sink_of(region, &scope.id)?;
             (!report.forks.is_empty()).then(|| (region.clone(), report.forks.clone()))
@@ -29,38 +31,46 @@ impl Machine {
     }
 
     /// Returns a scope's merge order, if its holder has not reported a result yet.
-    pub fn to_reconcile(&self, scope: &ScopeId) -> Option<Order> {
+    pub fn pending_merge_order(&self, scope: &ScopeId) -> Option<Order> {
         let known = self.reconciliations.get(scope)?;
         known.ended.is_none().then_some(known.order)
     }
 
-    pub(super) fn reconcile(&mut self, context: &mut ApplyContext, ask: &Reconcile) -> Answer {
-        let by = context.person(Role::Approver)?;
+    pub(super) fn reconcile(
+        &mut self,
+        context: &mut ApplyContext,
+        ask: &Reconcile,
+    ) -> CommandResult {
+        let by = context.require_user(Role::Approver)?;
         let scope = self.scope(&ask.scope)?;
-        self.allowed_in(&by, Role::Approver, &ask.scope)?;
+        self.require_scope_role(&by, Role::Approver, &ask.scope)?;
         let what = format!("reconciling {}", ask.scope);
         if ask.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what });
         }
-        let no = |why: String| Err(Refusal::Invalid { what: what.clone(), why });
+        let refuse = |why: String| Err(Refusal::Invalid { what: what.clone(), why });
         let forks = self.forks(scope);
         if forks.is_empty() {
-            return no("nothing was cut off".to_owned());
+            return refuse("nothing was cut off".to_owned());
         }
         let kept = digest(&forks);
         if kept != ask.forks {
             let (looked, kept) = (ask.forks.short(), kept.short());
-            return no(format!("the forks are {kept} now, and {looked} was looked at: look again"));
+            return refuse(format!(
+                "the forks are {kept} now, and {looked} was looked at: look again"
+            ));
         }
         let before = self.reconciliations.get(&ask.scope).filter(|known| known.ended.is_none());
-        if let Some(open) = before.filter(|open| context.now().since(open.at.log) < PATIENCE) {
-            return no(format!(
+        if let Some(open) =
+            before.filter(|open| context.now().since(open.at.log) < MERGE_ORDER_TIMEOUT)
+        {
+            return refuse(format!(
                 "{} asked for it at {}: its holder is at it",
                 open.by, open.at.wall
             ));
         }
         let detail = format!("forks {}: {}", kept.short(), ask.reason);
-        self.note(context, "reconcile", &ask.scope.to_string(), &detail);
+        self.append_audit(context, "reconcile", &ask.scope.to_string(), &detail);
         let known = Reconciliation {
             scope: ask.scope.clone(),
             order: Order { id: context.index, forks: kept },
@@ -69,12 +79,12 @@ impl Machine {
             at: context.at,
             ended: None,
         };
-        self.keep_reconciliation(context, known);
+        self.store_reconciliation(context, known);
         self.change_scope(context, &ask.scope, |_| {}); // The holder's directive must include the order.
         Ok(Outcome::Done)
     }
 
-    fn keep_reconciliation(&mut self, context: &mut ApplyContext, known: Reconciliation) {
+    fn store_reconciliation(&mut self, context: &mut ApplyContext, known: Reconciliation) {
         context.touch(RecordKey::Reconciliation(known.scope.clone()));
         self.reconciliations.insert(known.scope.clone(), known);
     }
@@ -84,23 +94,28 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         id: &ScopeId,
-        carried: &ReconcileResult,
+        result: &ReconcileResult,
     ) {
-        let open = self.to_reconcile(id).filter(|order| order.id == carried.order);
+        let open = self.pending_merge_order(id).filter(|order| order.id == result.order);
         let (Some(_), Some(known)) = (open, self.reconciliations.get(id).cloned()) else { return };
-        let end = carried.end.clone();
-        self.note(context, "reconciled", &id.to_string(), &end.to_string());
+        let end = result.end.clone();
+        self.append_audit(context, "reconciled", &id.to_string(), &end.to_string());
         if let End::Settled { fates, .. } = &end {
-            self.leave_the_rest(context, &known, *fates);
+            self.resolve_reviews_after_merge(context, &known, *fates);
         }
         let ended = Some((end, context.at));
-        self.keep_reconciliation(context, Reconciliation { ended, ..known });
+        self.store_reconciliation(context, Reconciliation { ended, ..known });
         self.change_scope(context, id, |_| {});
     }
 
     /// Decides the scope's open reviews in the name of the user who ordered the merge. They stay open if a sink has no
     /// fresh report, or if fork rows contradict the primary's data; in that case a review is opened if there is none.
-    fn leave_the_rest(&mut self, context: &mut ApplyContext, known: &Reconciliation, fates: Fates) {
+    fn resolve_reviews_after_merge(
+        &mut self,
+        context: &mut ApplyContext,
+        known: &Reconciliation,
+        fates: Fates,
+    ) {
         let Some(scope) = self.scopes.get(&known.scope) else { return };
         let all = scope.policy.members.iter().all(|r| self.sink_of(r, &scope.id).is_some());
         let own = |review: &&crate::model::record::Review| {
@@ -115,12 +130,12 @@ impl Machine {
             }
             return;
         }
-        let said = format!("reconciled: {fates}; {}", known.reason);
+        let decision_text = format!("reconciled: {fates}; {}", known.reason);
         for id in open.into_iter().filter(|_| all) {
-            let decided = Some((known.by.clone(), said.clone(), context.at));
+            let decided = Some((known.by.clone(), decision_text.clone(), context.at));
             self.change_review(context, id, |review| review.decided = decided);
             let who = Actor::Person(known.by.clone());
-            self.note_as(context, who, "review_decided", &id.to_string(), &said);
+            self.append_audit_as(context, who, "review_decided", &id.to_string(), &decision_text);
         }
     }
 }
@@ -141,13 +156,13 @@ mod tests {
     const EAST: &str = "us-east-1";
     const WEST: &str = "us-west-2";
 
-    fn forked(report: &mut WorkerReport) {
+    fn add_fork(report: &mut WorkerReport) {
         let token = Token { incarnation: 0, epoch: 1 };
         let fork = Fork { name: "f".into(), token, from_seq: 9, to_seq: 9, rows: 3, bytes: 300 };
         report.scopes.entry(warm()).or_default().forks = vec![fork];
     }
 
-    fn ask(forks: Hash, reason: &str) -> Command {
+    fn reconcile_command(forks: Hash, reason: &str) -> Command {
         Command::Reconcile(Reconcile { scope: warm(), forks, reason: reason.to_owned() })
     }
 
@@ -159,7 +174,7 @@ mod tests {
     /// Returns a world with a fork in the west and an open review, and the digest of the forks.
     fn world() -> (World, Hash) {
         let mut world = World::current(Mode::Approve);
-        world.worker_says.insert(WEST.into(), forked);
+        world.worker_report_overrides.insert(WEST.into(), add_fork);
         world.advance(Millis::secs(10));
         let open = crate::model::command::OpenReview { scope: warm(), what: "3 rows".into() };
         world.propose(Actor::Controller, Command::OpenReview(open)).answer.unwrap();
@@ -178,75 +193,83 @@ mod tests {
     }
 
     /// Proposes a user's command without letting the workers react to it.
-    fn say(world: &mut World, who: &str, command: Command) -> Answer {
+    fn propose_as(world: &mut World, who: &str, command: Command) -> CommandResult {
         world.propose(Actor::Person(who.into()), command).answer
     }
 
     #[test]
-    fn a_person_has_the_forks_they_looked_at_taken_back_in_and_that_settles_the_review() {
+    fn merging_the_inspected_forks_decides_the_review() {
         let (mut world, seen) = world();
-        assert!(world.by("guest", ask(seen, "look")).is_err());
-        assert!(world.by("ana", ask(seen, " ")).is_err());
-        assert!(world.by("ana", ask(Hash::ZERO, "look")).is_err(), "other forks");
+        assert!(world.run_as_user("guest", reconcile_command(seen, "look")).is_err());
+        assert!(world.run_as_user("ana", reconcile_command(seen, " ")).is_err());
+        assert!(
+            world.run_as_user("ana", reconcile_command(Hash::ZERO, "look")).is_err(),
+            "other forks"
+        );
         assert_eq!(order(&world), None);
-        say(&mut world, "ana", ask(seen, "looked at them")).unwrap();
-        assert!(say(&mut world, "ben", ask(seen, "too")).is_err(), "one at a time");
+        propose_as(&mut world, "ana", reconcile_command(seen, "looked at them")).unwrap();
+        assert!(
+            propose_as(&mut world, "ben", reconcile_command(seen, "too")).is_err(),
+            "one at a time"
+        );
         assert_eq!(order(&world).map(|order| order.forks), Some(seen));
 
-        world.settles = settled(0);
+        world.merge_outcome = settled(0);
         world.advance(Millis::secs(2));
-        assert_eq!((world.machine.to_reconcile(&warm()), order(&world)), (None, None));
+        assert_eq!((world.machine.pending_merge_order(&warm()), order(&world)), (None, None));
         let review = &world.machine.reviews()[&1];
-        let (who, said, _) = review.decided.as_ref().unwrap();
+        let (who, decision_text, _) = review.decided.as_ref().unwrap();
         assert_eq!(who.to_string(), "ana");
-        assert!(said.starts_with("reconciled: 3 rows: 1 merged"), "{said}");
-        let told = |world: &World| {
+        assert!(decision_text.starts_with("reconciled: 3 rows: 1 merged"), "{decision_text}");
+        let audited_count = |world: &World| {
             world.machine.audit().values().filter(|entry| entry.action == "reconciled").count()
         };
-        assert_eq!(told(&world), 1, "audited once despite repeated reports");
-        world.by("ben", ask(seen, "once more")).unwrap();
+        assert_eq!(audited_count(&world), 1, "audited once despite repeated reports");
+        world.run_as_user("ben", reconcile_command(seen, "once more")).unwrap();
         world.advance(Millis::secs(2));
-        assert_eq!(told(&world), 2);
+        assert_eq!(audited_count(&world), 2);
     }
 
     #[test]
-    fn what_contradicts_stays_with_people_and_a_failure_changes_nothing() {
+    fn conflicting_or_failed_merge_leaves_the_review_open() {
         let (mut world, seen) = world();
-        world.settles = End::Failed { why: "us-west-2 does not answer".to_owned() };
-        world.by("ana", ask(seen, "looked at them")).unwrap();
+        world.merge_outcome = End::Failed { why: "us-west-2 does not answer".to_owned() };
+        world.run_as_user("ana", reconcile_command(seen, "looked at them")).unwrap();
         world.advance(Millis::secs(2));
         let known = &world.machine.reconciliations()[&warm()];
         assert!(matches!(&known.ended, Some((End::Failed { .. }, _))), "{known:?}");
         assert!(world.machine.reviews()[&1].decided.is_none());
-        world.settles = settled(1);
-        world.by("ana", ask(seen, "again")).unwrap();
+        world.merge_outcome = settled(1);
+        world.run_as_user("ana", reconcile_command(seen, "again")).unwrap();
         world.advance(Millis::secs(2));
         assert!(world.machine.reviews()[&1].decided.is_none());
         assert_eq!(world.machine.reviews().len(), 1, "a review is already open");
     }
 
     #[test]
-    fn a_review_is_claimed_by_one_and_decided_by_whoever_may() {
+    fn review_has_one_claimant_but_any_approver_decides() {
         let (mut world, _) = world();
         let claim = || Command::ClaimReview(ClaimReview { review: 1 });
-        assert!(world.by("guest", claim()).is_err());
-        world.by("ana", claim()).unwrap();
-        world.by("ana", claim()).unwrap();
-        let refused = world.by("ben", claim()).unwrap_err().to_string();
+        assert!(world.run_as_user("guest", claim()).is_err());
+        world.run_as_user("ana", claim()).unwrap();
+        world.run_as_user("ana", claim()).unwrap();
+        let refused = world.run_as_user("ben", claim()).unwrap_err().to_string();
         assert!(refused.contains("ana is at it"), "{refused}");
         let decision = "looked at".to_owned();
-        world.by("ben", Command::DecideReview(DecideReview { review: 1, decision })).unwrap();
-        assert!(world.by("ana", claim()).is_err(), "it is decided");
+        world
+            .run_as_user("ben", Command::DecideReview(DecideReview { review: 1, decision }))
+            .unwrap();
+        assert!(world.run_as_user("ana", claim()).is_err(), "it is decided");
     }
     #[test]
-    fn a_role_for_moves_to_one_region_settles_nothing_of_the_whole_scope() {
+    fn single_region_role_cannot_act_on_the_whole_scope() {
         let (mut world, seen) = world();
         let grant = |region: &str| {
             let region = Some(region.into());
             Grant { role: Role::Approver, tier: Some(warm().tier), region }
         };
         let all = world.scope().policy.members.clone();
-        let asked = |world: &mut World, regions: &[RegionName], version| {
+        let denials = |world: &mut World, regions: &[RegionName], version| {
             let cluster = world.machine.cluster.as_mut().unwrap();
             cluster.version = version;
             let grants = regions.iter().map(|region| grant(region.as_str())).collect();
@@ -258,13 +281,13 @@ mod tests {
                 Command::Unpause(Unpause { scope: warm() }),
                 Command::ClaimReview(ClaimReview { review: 1 }),
                 Command::DecideReview(decide),
-                ask(seen, " "),
+                reconcile_command(seen, " "),
             ];
-            let denied = |answer: Answer| matches!(answer, Err(Refusal::NotAllowed { .. }));
-            commands.map(|command| denied(say(world, "eve", command)))
+            let denied = |answer: CommandResult| matches!(answer, Err(Refusal::NotAllowed { .. }));
+            commands.map(|command| denied(propose_as(world, "eve", command)))
         };
-        assert_eq!(asked(&mut world, &[WEST.into()], CLUSTER_VERSION), [true; 5]);
-        assert_eq!(asked(&mut world, &all, CLUSTER_VERSION), [false; 5]);
-        assert_eq!(asked(&mut world, &[WEST.into()], 2), [false; 5], "an upgrade is under way");
+        assert_eq!(denials(&mut world, &[WEST.into()], CLUSTER_VERSION), [true; 5]);
+        assert_eq!(denials(&mut world, &all, CLUSTER_VERSION), [false; 5]);
+        assert_eq!(denials(&mut world, &[WEST.into()], 2), [false; 5], "an upgrade is under way");
     }
 }

@@ -3,7 +3,7 @@
 use super::ApplyContext;
 use crate::machine::Machine;
 use crate::model::audit;
-use crate::model::command::{Answer, Outcome};
+use crate::model::command::{CommandResult, Outcome};
 use crate::model::config::ClusterId;
 use crate::model::promotion::{self, Difference, PromotionId, State};
 use crate::model::record::{Record, RecordKey, RecordRef};
@@ -24,26 +24,30 @@ impl Machine {
         self.restored.as_ref()
     }
 
-    pub(super) fn restore(&mut self, context: &mut ApplyContext, restore: &Restore) -> Answer {
+    pub(super) fn restore(
+        &mut self,
+        context: &mut ApplyContext,
+        restore: &Restore,
+    ) -> CommandResult {
         if let Some(cluster) = &self.cluster {
             return Err(Refusal::AlreadyFounded { id: cluster.id });
         }
         match &restore.act {
             Act::Begin(begin) => self.begin_restore(context, restore.backup, begin),
             Act::Part { part, records } => {
-                let (_, next) = self.arriving(context, restore.backup)?;
+                let (_, next) = self.restore_in_progress(context, restore.backup)?;
                 if *part < next {
                     return Ok(Outcome::Restoring { next }); // A retry of an earlier part.
                 }
                 if *part > next {
                     return Err(invalid("part", format!("{part} is not the next one, {next}")));
                 }
-                self.fits(records)?;
-                records.iter().for_each(|record| self.take(context, record));
-                self.arrived(context, next + 1)
+                self.validate_restore_part(records)?;
+                records.iter().for_each(|record| self.restore_record(context, record));
+                self.set_next_restore_part(context, next + 1)
             }
             Act::Finish(finish) => {
-                let (begin, next) = self.arriving(context, restore.backup)?;
+                let (begin, next) = self.restore_in_progress(context, restore.backup)?;
                 if finish.parts != next {
                     return Err(invalid("parts", format!("{next} came, not {}", finish.parts)));
                 }
@@ -56,10 +60,15 @@ impl Machine {
         }
     }
 
-    fn begin_restore(&mut self, context: &mut ApplyContext, backup: Hash, begin: &Begin) -> Answer {
-        let by = context.person(Role::Admin)?;
+    fn begin_restore(
+        &mut self,
+        context: &mut ApplyContext,
+        backup: Hash,
+        begin: &Begin,
+    ) -> CommandResult {
+        let by = context.require_user(Role::Admin)?;
         let people = &begin.cluster.config.people;
-        if !people.get(&by).is_some_and(|person| person.has_everywhere(Role::Admin)) {
+        if !people.get(&by).is_some_and(|person| person.has_global_role(Role::Admin)) {
             return Err(Refusal::NotAllowed { who: by.to_string(), role: Role::Admin });
         }
         // Discard the records of any earlier attempt.
@@ -80,8 +89,12 @@ impl Machine {
     }
 
     /// Returns the header and the next part number of the restore that this user began with this backup.
-    fn arriving(&self, context: &ApplyContext, backup: Hash) -> Result<(Begin, u32), Refusal> {
-        let by = context.person(Role::Admin)?;
+    fn restore_in_progress(
+        &self,
+        context: &ApplyContext,
+        backup: Hash,
+    ) -> Result<(Begin, u32), Refusal> {
+        let by = context.require_user(Role::Admin)?;
         match &self.restored {
             Some(Restored {
                 backup: known,
@@ -93,18 +106,22 @@ impl Machine {
         }
     }
 
-    fn arrived(&mut self, context: &mut ApplyContext, came: u32) -> Answer {
+    fn set_next_restore_part(
+        &mut self,
+        context: &mut ApplyContext,
+        next_part: u32,
+    ) -> CommandResult {
         if let Some(Restored { progress: Progress::Arriving { next, .. }, .. }) = &mut self.restored
         {
-            *next = came;
+            *next = next_part;
             context.touch(RecordKey::Restored);
         }
-        Ok(Outcome::Restoring { next: came })
+        Ok(Outcome::Restoring { next: next_part })
     }
 
     /// Validates a whole part before any of it is loaded. Its audit entries must continue the hash chain, so an edited
     /// entry is rejected.
-    fn fits(&self, records: &[Record]) -> Result<(), Refusal> {
+    fn validate_restore_part(&self, records: &[Record]) -> Result<(), Refusal> {
         let mut end = self.audit_head.end;
         for record in records {
             match record {
@@ -126,12 +143,12 @@ impl Machine {
     }
 
     /// Loads one record from a backup. Skips the kinds of records that a restored cluster must not inherit.
-    fn take(&mut self, context: &mut ApplyContext, record: &Record) {
+    fn restore_record(&mut self, context: &mut ApplyContext, record: &Record) {
         let key = match record {
             Record::Audit(entry) => {
-                self.audit_head.take(entry);
+                self.audit_head.advance_to(entry);
                 context.touch(RecordKey::AuditHead);
-                return self.keep_audit(context, entry.clone());
+                return self.store_audit_entry(context, entry.clone());
             }
             Record::Region(it) => RecordKey::Region(it.name.clone()),
             Record::Scope(it) => RecordKey::Scope(it.id.clone()),
@@ -166,8 +183,8 @@ impl Machine {
         backup: Hash,
         begin: Begin,
         finish: &Finish,
-    ) -> Answer {
-        let by = context.person(Role::Admin)?;
+    ) -> CommandResult {
+        let by = context.require_user(Role::Admin)?;
         let from = begin.cluster.id;
         let taken = begin.clock.now;
         let mut cluster = begin.cluster;
@@ -181,7 +198,7 @@ impl Machine {
                 (address.node, address.raft.clone(), address.api.clone());
         }
         let incarnation = cluster.incarnation;
-        let run_out = cluster.config.timing.expiry();
+        let lease_duration = cluster.config.timing.expiry();
         self.cluster = Some(cluster);
         context.touch(RecordKey::Cluster);
         // `LogTime` continues from the backup, because the restored deadlines are expressed in it.
@@ -190,31 +207,31 @@ impl Machine {
         self.clock.now.log = log;
         (self.clock.next_promotion, self.clock.next_review) = (next_promotion, next_review);
         context.at.log = log;
-        self.end_what_was_open(context, from, finish.id);
-        self.let_go(context);
+        self.end_open_requests(context, from, finish.id);
+        self.clear_leases_and_reports(context);
         self.raise_tokens(context, incarnation);
         let detail = format!(
             "from backup {} of {from}, taken at {}; incarnation {incarnation}",
             backup.short(),
             taken.wall
         );
-        self.note(context, "restore", &finish.id.to_string(), &detail);
+        self.append_audit(context, "restore", &finish.id.to_string(), &detail);
         let change = Change::Restore { from, backup, taken };
         let rule = self.open_rule(context, &by, change, Some("restored from a backup".to_owned()));
-        let quiet_until = log + run_out;
+        let quiet_until = log + lease_duration;
         let progress = Progress::Waiting { rule, quiet_until };
         self.restored = Some(Restored { backup, by, from, progress });
         context.touch(RecordKey::Restored);
-        let people_missing = self.rules.get(&rule).map_or(0, |rule| rule.people_missing());
+        let people_missing = self.rules.get(&rule).map_or(0, |rule| rule.approvals_missing());
         if people_missing == 0 {
-            self.agree_to_restore(context);
+            self.approve_restore(context);
         }
         Ok(Outcome::Rule { id: rule, people_missing })
     }
 
     /// Ends all open promotions and rule changes, because their approvals were given to another cluster. A promotion
     /// past its grant ends as done, and its scope stays in the new region.
-    fn end_what_was_open(&mut self, context: &mut ApplyContext, from: ClusterId, to: ClusterId) {
+    fn end_open_requests(&mut self, context: &mut ApplyContext, from: ClusterId, to: ClusterId) {
         let open: Vec<(PromotionId, promotion::Outcome)> = self
             .promotions
             .values()
@@ -247,7 +264,7 @@ impl Machine {
     }
 
     /// Clears all leases, reservations and region reports, so that no session holds anything in the restored cluster.
-    fn let_go(&mut self, context: &mut ApplyContext) {
+    fn clear_leases_and_reports(&mut self, context: &mut ApplyContext) {
         let ids: Vec<ScopeId> = self.scopes.keys().cloned().collect();
         for id in ids {
             self.change_scope(context, &id, |scope| {
@@ -278,7 +295,7 @@ impl Machine {
 
     /// Marks the restore as approved. The sinks have reported their tokens by now, so the incarnation is raised above
     /// any that they have seen.
-    pub(super) fn agree_to_restore(&mut self, context: &mut ApplyContext) {
+    pub(super) fn approve_restore(&mut self, context: &mut ApplyContext) {
         let seen = self
             .sessions
             .values()
@@ -293,7 +310,7 @@ impl Machine {
             cluster.incarnation = seen.saturating_add(1);
             context.touch(RecordKey::Cluster);
             let detail = format!("was {has}; a sink has seen {seen}");
-            self.note(context, "incarnation", &(seen + 1).to_string(), &detail);
+            self.append_audit(context, "incarnation", &(seen + 1).to_string(), &detail);
             self.raise_tokens(context, seen.saturating_add(1));
         }
         let at = context.at;
@@ -310,8 +327,8 @@ impl Machine {
     /// A restore is not approved yet, or a lease of the old cluster may still be live.
     pub fn may_grant(&self) -> Result<(), Refusal> {
         let Some(restored) = &self.restored else { return Ok(()) };
-        if let Some(rule) = restored.waits_for() {
-            let missing = self.rules.get(&rule).map_or(0, |rule| rule.people_missing());
+        if let Some(rule) = restored.pending_rule() {
+            let missing = self.rules.get(&rule).map_or(0, |rule| rule.approvals_missing());
             return Err(Refusal::Restoring { rule, missing });
         }
         let until = restored.quiet_until();
@@ -323,9 +340,14 @@ impl Machine {
     ///
     /// # Errors
     /// Another region has more records, or too few sinks report to decide.
-    pub fn furthest_after_restore(&self, scope: &Scope, session: &Session) -> Result<(), Refusal> {
-        let reigned = scope.epoch().is_some_and(|r| r.token.incarnation == self.incarnation());
-        if self.restored.is_none() || reigned {
+    pub fn require_longest_copy_after_restore(
+        &self,
+        scope: &Scope,
+        session: &Session,
+    ) -> Result<(), Refusal> {
+        let has_current_epoch =
+            scope.epoch().is_some_and(|r| r.token.incarnation == self.incarnation());
+        if self.restored.is_none() || has_current_epoch {
             return Ok(());
         }
         let ends: Vec<_> = scope
@@ -338,9 +360,9 @@ impl Machine {
             })
             .collect();
         if ends.len() < scope.sinks_needed() {
-            let heard = |region| ends.iter().any(|(heard, _)| heard == region);
+            let reporting = |region| ends.iter().any(|(reporting, _)| reporting == region);
             let silent: Vec<String> = (scope.policy.members.iter())
-                .filter(|region| !heard(*region))
+                .filter(|region| !reporting(*region))
                 .map(ToString::to_string)
                 .collect();
             return Err(Refusal::NotSealed { scope: scope.id.clone(), missing: silent.join(", ") });

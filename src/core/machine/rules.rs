@@ -1,7 +1,9 @@
 //! Rule changes: requested, approved, applied on the last approval, or ended otherwise.
 
-use super::{ApplyContext, FORGOTTEN, Machine};
-use crate::model::command::{Answer, ApproveRules, CancelRules, DenyRules, Outcome, ProposeRules};
+use super::{ApplyContext, LEGACY_COMMAND_HASH, Machine};
+use crate::model::command::{
+    ApproveRules, CancelRules, CommandResult, DenyRules, Outcome, ProposeRules,
+};
 use crate::model::config::CLUSTER_VERSION;
 use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
@@ -12,7 +14,7 @@ use crate::model::users::{Actor, OperatorId, Role};
 use std::collections::BTreeMap;
 
 /// Maximum number of rule changes in the state machine. Older ended ones remain only in the audit log.
-const RULES_KEPT: usize = 1000;
+const MAX_RULES_KEPT: usize = 1000;
 
 impl Machine {
     pub fn rules(&self) -> &BTreeMap<RuleId, RuleChange> {
@@ -22,30 +24,30 @@ impl Machine {
     pub(super) fn propose_rules(
         &mut self,
         context: &mut ApplyContext,
-        ask: &ProposeRules,
-    ) -> Answer {
-        let needs = ask.change.asked_by();
-        let who = context.person(needs)?;
-        self.allowed_everywhere(&who, needs)?;
-        self.makes_sense(&ask.change)?;
-        if let Change::Drain { region, .. } = &ask.change {
-            self.may_empty(region, &who)?;
+        proposal: &ProposeRules,
+    ) -> CommandResult {
+        let needs = proposal.change.proposer_role();
+        let who = context.require_user(needs)?;
+        self.require_global_role(&who, needs)?;
+        self.validate_change(&proposal.change)?;
+        if let Change::Drain { region, .. } = &proposal.change {
+            self.require_drain_targets(region, &who)?;
         }
         let same = |rule: &&RuleChange| {
             rule.is_open()
-                && std::mem::discriminant(&rule.change) == std::mem::discriminant(&ask.change)
+                && std::mem::discriminant(&rule.change) == std::mem::discriminant(&proposal.change)
         };
         if let Some(waiting) = self.rules.values().find(same) {
             return Err(Refusal::RuleWaits { rule: waiting.id });
         }
-        let id = self.open_rule(context, &who, ask.change.clone(), ask.reason.clone());
-        self.joined(context, id)
+        let id = self.open_rule(context, &who, proposal.change.clone(), proposal.reason.clone());
+        self.apply_rule_if_approved(context, id)
     }
 
     /// Returns a change as the audit log shows it. Before cluster version 3, secrets in addresses are not masked.
-    fn told(&self, rule: &RuleChange) -> Change {
+    fn audited_change(&self, rule: &RuleChange) -> Change {
         match self.has_cluster_version(3) {
-            true => rule.change.shown(rule.id),
+            true => rule.change.redacted(rule.id),
             false => rule.change.clone(),
         }
     }
@@ -80,20 +82,23 @@ impl Machine {
             reason,
             opened: context.at,
             expires,
-            people_needed: self.cluster.as_ref().map_or(0, |c| c.config.people_for_rules()),
+            people_needed: self
+                .cluster
+                .as_ref()
+                .map_or(0, |c| c.config.approvals_for_rule_change()),
             approvals: BTreeMap::from([(who.clone(), approval)]),
             state: State::Waiting,
             ended: None,
         };
         let detail = format!(
             "{}: {}; needs {} more",
-            self.told(&rule),
+            self.audited_change(&rule),
             rule.reason.as_deref().unwrap_or("none given"),
-            rule.people_missing()
+            rule.approvals_missing()
         );
         context.touch(RecordKey::Rule(id));
         self.rules.insert(id, rule);
-        self.note(context, "request", &id.to_string(), &detail);
+        self.append_audit(context, "request", &id.to_string(), &detail);
         id
     }
 
@@ -101,10 +106,10 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         approve: &ApproveRules,
-    ) -> Answer {
-        let operator = context.person(Role::Approver)?;
-        self.allowed_everywhere(&operator, Role::Approver)?;
-        let rule = self.open(context, approve.rule)?.clone();
+    ) -> CommandResult {
+        let operator = context.require_user(Role::Approver)?;
+        self.require_global_role(&operator, Role::Approver)?;
+        let rule = self.waiting_rule(context, approve.rule)?.clone();
         if rule.approvals.contains_key(&operator) {
             return Err(Refusal::SamePersonRule { operator, rule: rule.id });
         }
@@ -112,11 +117,11 @@ impl Machine {
         if rule.approvals.values().all(|a| blank(&a.reason)) && blank(&approve.reason) {
             return Err(Refusal::ReasonMissing { what: format!("approving {}", rule.id) });
         }
-        let gone = self.revoked_rule_approver(&rule).map(|gone| Refusal::Invalid {
+        let revoked = self.revoked_rule_approver(&rule).map(|revoked| Refusal::Invalid {
             what: rule.id.to_string(),
-            why: format!("{} {}", gone.field, gone.now),
+            why: format!("{} {}", revoked.field, revoked.now),
         });
-        if let Some(refusal) = gone.or(self.makes_sense(&rule.change).err()) {
+        if let Some(refusal) = revoked.or(self.validate_change(&rule.change).err()) {
             let why = refusal.to_string();
             self.end_rule(context, rule.id, rules::Outcome::Void { why });
             return Err(refusal);
@@ -129,29 +134,29 @@ impl Machine {
         let mut missing = 0;
         self.change_rule(context, rule.id, |rule| {
             rule.approvals.insert(operator, approval);
-            missing = rule.people_missing();
+            missing = rule.approvals_missing();
         });
         let reason = approve.reason.as_deref().unwrap_or("none given");
-        let detail = format!("{}: {reason}; {missing} more needed", self.told(&rule));
-        self.note(context, "approve", &rule.id.to_string(), &detail);
-        self.joined(context, rule.id)
+        let detail = format!("{}: {reason}; {missing} more needed", self.audited_change(&rule));
+        self.append_audit(context, "approve", &rule.id.to_string(), &detail);
+        self.apply_rule_if_approved(context, rule.id)
     }
 
     /// Applies a rule change if it has all its approvals, and returns the number still missing.
-    fn joined(&mut self, context: &mut ApplyContext, id: RuleId) -> Answer {
+    fn apply_rule_if_approved(&mut self, context: &mut ApplyContext, id: RuleId) -> CommandResult {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?.clone();
-        let people_missing = rule.people_missing();
+        let people_missing = rule.approvals_missing();
         if people_missing == 0 {
-            self.carry_out(context, &rule);
+            self.apply_rule(context, &rule);
             self.end_rule(context, id, rules::Outcome::Applied);
         }
         Ok(Outcome::Rule { id, people_missing })
     }
 
-    fn carry_out(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
+    fn apply_rule(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
         match &rule.change {
             Change::ClusterVersion { to, .. } => self.raise_version(context, *to),
-            Change::Restore { .. } => self.agree_to_restore(context),
+            Change::Restore { .. } => self.approve_restore(context),
             Change::Adopt => self.adopt(context, rule),
             Change::Drain { region, span } => self.begin_drain(context, rule, region, *span),
             Change::Switchover { scope, to, at } => {
@@ -161,10 +166,14 @@ impl Machine {
         }
     }
 
-    pub(super) fn deny_rules(&mut self, context: &mut ApplyContext, deny: &DenyRules) -> Answer {
-        let by = context.person(Role::Approver)?;
-        self.allowed_everywhere(&by, Role::Approver)?;
-        let id = self.open(context, deny.rule)?.id;
+    pub(super) fn deny_rules(
+        &mut self,
+        context: &mut ApplyContext,
+        deny: &DenyRules,
+    ) -> CommandResult {
+        let by = context.require_user(Role::Approver)?;
+        self.require_global_role(&by, Role::Approver)?;
+        let id = self.waiting_rule(context, deny.rule)?.id;
         if deny.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: format!("denying {id}") });
         }
@@ -176,15 +185,15 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         cancel: &CancelRules,
-    ) -> Answer {
-        let by = context.person(Role::Operator)?;
+    ) -> CommandResult {
+        let by = context.require_user(Role::Operator)?;
         if self.cancel_scheduled(context, &by, cancel.rule)? {
             return Ok(Outcome::Done);
         }
-        let rule = self.open(context, cancel.rule)?;
+        let rule = self.waiting_rule(context, cancel.rule)?;
         let (id, own) = (rule.id, rule.requester == *context.actor);
         if !own {
-            self.allowed_everywhere(&by, Role::Approver)?;
+            self.require_global_role(&by, Role::Approver)?;
         }
         self.end_rule(context, id, rules::Outcome::Cancelled { by });
         Ok(Outcome::Done)
@@ -203,12 +212,13 @@ impl Machine {
         }
         if self.has_cluster_version(3) {
             let waiting = self.rules.values().filter(|rule| rule.is_open());
-            let dead = waiting.filter_map(|rule| Some((rule.id, self.end_of(context, rule)?)));
+            let dead = waiting
+                .filter_map(|rule| Some((rule.id, self.outcome_if_inapplicable(context, rule)?)));
             for (id, outcome) in dead.collect::<Vec<_>>() {
                 self.end_rule(context, id, outcome);
             }
         }
-        while self.rules.len() > RULES_KEPT {
+        while self.rules.len() > MAX_RULES_KEPT {
             // Prune the oldest first. The newest must stay, because the next id is derived from it.
             let Some((&id, _)) = self.rules.iter().find(|(_, rule)| !rule.is_open()) else { break };
             self.rules.remove(&id);
@@ -217,14 +227,18 @@ impl Machine {
     }
 
     /// Returns the outcome of a waiting rule change that could not be applied even if approved, or `None` if it could.
-    fn end_of(&self, context: &ApplyContext, rule: &RuleChange) -> Option<rules::Outcome> {
+    fn outcome_if_inapplicable(
+        &self,
+        context: &ApplyContext,
+        rule: &RuleChange,
+    ) -> Option<rules::Outcome> {
         let void = |why: String| rules::Outcome::Void { why };
         match &rule.change {
             Change::Switchover { at, .. } if context.at.wall >= *at => {
                 Some(rules::Outcome::Expired)
             }
             Change::Configuration { edits } => {
-                self.edited(edits).err().map(|refusal| void(refusal.to_string()))
+                self.edited_config(edits).err().map(|refusal| void(refusal.to_string()))
             }
             // A restore request waits indefinitely.
             Change::Restore { .. } => None,
@@ -233,7 +247,7 @@ impl Machine {
             | Change::Switchover { .. }
             | Change::Adopt => self
                 .revoked_rule_approver(rule)
-                .map(|gone| void(format!("{} {}", gone.field, gone.now))),
+                .map(|revoked| void(format!("{} {}", revoked.field, revoked.now))),
         }
     }
 
@@ -253,14 +267,14 @@ impl Machine {
 
     fn end_rule(&mut self, context: &mut ApplyContext, id: RuleId, outcome: rules::Outcome) {
         let at = context.at;
-        let (word, detail) = (outcome.as_str(), outcome.to_string());
+        let (action, detail) = (outcome.as_str(), outcome.to_string());
         self.change_rule(context, id, |rule| {
             rule.state = State::Ended(outcome);
             rule.ended = Some(at);
         });
         match context.actor {
-            Actor::Node(_) => self.note_time(context, word, &id.to_string(), &detail), // A node is the actor only for a tick.
-            _ => self.note(context, word, &id.to_string(), &detail),
+            Actor::Node(_) => self.append_timed_audit(context, action, &id.to_string(), &detail), // A node is the actor only for a tick.
+            _ => self.append_audit(context, action, &id.to_string(), &detail),
         }
     }
 
@@ -281,7 +295,7 @@ impl Machine {
     }
 
     /// Returns a rule change that waits for approval. Also checks its expiry, which may have passed without a tick.
-    fn open(&self, context: &ApplyContext, id: RuleId) -> Result<&RuleChange, Refusal> {
+    fn waiting_rule(&self, context: &ApplyContext, id: RuleId) -> Result<&RuleChange, Refusal> {
         let rule = self.rules.get(&id).ok_or(Refusal::NoRule { rule: id })?;
         let ended = |outcome: String| Refusal::RuleEnded { rule: id, outcome };
         match &rule.state {
@@ -296,7 +310,7 @@ impl Machine {
     }
 
     /// Checks that a change is valid in the current state.
-    fn makes_sense(&self, change: &Change) -> Result<(), Refusal> {
+    fn validate_change(&self, change: &Change) -> Result<(), Refusal> {
         let invalid =
             |what: &str, why: String| Err(Refusal::Invalid { what: what.to_owned(), why });
         match change {
@@ -325,7 +339,7 @@ impl Machine {
             },
             Change::Drain { region, span } => self.may_drain(region, *span),
             Change::Switchover { scope, to, at } => self.may_schedule(scope, to, *at),
-            Change::Configuration { edits } => self.may_place(&self.edited(edits)?),
+            Change::Configuration { edits } => self.validate_placement(&self.edited_config(edits)?),
             Change::Adopt => self.may_adopt(),
         }
     }
@@ -334,19 +348,24 @@ impl Machine {
         let Some(cluster) = &mut self.cluster else { return };
         let before = std::mem::replace(&mut cluster.version, version);
         context.touch(RecordKey::Cluster);
-        self.note(context, "cluster_version", &version.to_string(), &format!("was {before}"));
+        self.append_audit(
+            context,
+            "cluster_version",
+            &version.to_string(),
+            &format!("was {before}"),
+        );
         if before < 3 && version >= 3 {
             for request in self.requests.values_mut() {
-                request.command = FORGOTTEN;
+                request.command = LEGACY_COMMAND_HASH;
                 context.touch(RecordKey::Request(request.key.clone()));
             }
         }
     }
 
     /// Checks that a user has a role without a tier or region restriction, as cluster-wide actions require.
-    pub(super) fn allowed_everywhere(&self, who: &OperatorId, role: Role) -> Result<(), Refusal> {
+    pub(super) fn require_global_role(&self, who: &OperatorId, role: Role) -> Result<(), Refusal> {
         let person = self.cluster.as_ref().and_then(|c| c.config.people.get(who));
-        if person.is_some_and(|person| person.has_everywhere(role)) {
+        if person.is_some_and(|person| person.has_global_role(role)) {
             return Ok(());
         }
         Err(Refusal::NotAllowed { who: who.to_string(), role })

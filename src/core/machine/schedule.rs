@@ -1,12 +1,12 @@
 //! Scheduled switchovers. Each is kept until it starts, is cancelled or is missed.
 
 use super::{ApplyContext, Machine};
-use crate::model::notify::RELEVANT;
+use crate::model::notify::NOTICE_AGE_MAX;
 use crate::model::promotion::Approval;
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::rules::{self, RuleChange, RuleId};
-use crate::model::schedule::{AHEAD_MAX, Scheduled, WINDOW};
+use crate::model::schedule::{ATTEMPT_WINDOW, SCHEDULE_AHEAD_MAX, Scheduled};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId, Role};
 use crate::types::region::RegionName;
@@ -26,19 +26,21 @@ impl Machine {
         to: &RegionName,
         at: WallTime,
     ) -> Result<(), Refusal> {
-        let no = |why: String| Err(Refusal::Invalid { what: format!("moving {id} at {at}"), why });
+        let refuse =
+            |why: String| Err(Refusal::Invalid { what: format!("moving {id} at {at}"), why });
         let policy = &self.scope(id)?.policy;
         let home = policy.residency.as_ref().is_none_or(|home| home == to);
         let now = self.clock.now.wall;
         match self.schedule.get(id).filter(|other| other.missed.is_none()) {
-            _ if !home || !policy.members.contains(to) => no(format!("{to} may not keep it")),
-            _ if at <= now => no(format!("that is over: it is {now}")),
-            _ if at > now + AHEAD_MAX => {
-                no(format!("that is more than {} ahead", self.typed(AHEAD_MAX)))
-            }
+            _ if !home || !policy.members.contains(to) => refuse(format!("{to} may not keep it")),
+            _ if at <= now => refuse(format!("that is over: it is {now}")),
+            _ if at > now + SCHEDULE_AHEAD_MAX => refuse(format!(
+                "that is more than {} ahead",
+                self.format_duration(SCHEDULE_AHEAD_MAX)
+            )),
             Some(other) => {
                 let (to, at, rule) = (&other.to, other.at, other.rule);
-                no(format!("it goes to {to} at {at}: cryptorun replication cancel {rule}"))
+                refuse(format!("it goes to {to} at {at}: cryptorun replication cancel {rule}"))
             }
             None => Ok(()),
         }
@@ -77,10 +79,13 @@ impl Machine {
         let scheduled =
             self.schedule.get(&scope.id).filter(|it| it.is_due(context.at) && it.to == *to);
         if let Some(it) = scheduled {
-            return Some((it.by.clone(), rules::names(&it.people, it.rule, context.at)));
+            return Some((
+                it.by.clone(),
+                rules::inherited_approvals(&it.people, it.rule, context.at),
+            ));
         }
-        let drain = self.drain_behind(scope, to)?;
-        Some((drain.by.clone(), rules::names(&drain.people, drain.rule, context.at)))
+        let drain = self.covering_drain(scope, to)?;
+        Some((drain.by.clone(), rules::inherited_approvals(&drain.people, drain.rule, context.at)))
     }
 
     /// Removes a scope's scheduled switchover, once it has a promotion or is no longer wanted.
@@ -101,10 +106,15 @@ impl Machine {
             return Ok(false);
         };
         if found.by != *who {
-            self.allowed_everywhere(who, Role::Approver)?;
+            self.require_global_role(who, Role::Approver)?;
         }
         let scope = found.scope.clone();
-        self.note(context, "cancelled", &rule.to_string(), &format!("{scope} stays where it is"));
+        self.append_audit(
+            context,
+            "cancelled",
+            &rule.to_string(),
+            &format!("{scope} stays where it is"),
+        );
         self.unschedule(context, &scope);
         if self.has_cluster_version(3) {
             self.record_scheduled_outcome(
@@ -118,11 +128,11 @@ impl Machine {
 
     /// Marks scheduled switchovers as missed when their start window has passed, and removes missed ones that are too
     /// old to notify about.
-    pub(super) fn miss_scheduled(&mut self, context: &mut ApplyContext) {
+    pub(super) fn expire_scheduled(&mut self, context: &mut ApplyContext) {
         let now = context.at;
         let over = |it: &&Scheduled| match it.missed {
-            None => now.wall >= it.at + WINDOW,
-            Some(missed) => now.log.since(missed.log) >= RELEVANT,
+            None => now.wall >= it.at + ATTEMPT_WINDOW,
+            Some(missed) => now.log.since(missed.log) >= NOTICE_AGE_MAX,
         };
         let all: Vec<Scheduled> = self.schedule.values().filter(over).cloned().collect();
         for it in all {
@@ -131,7 +141,7 @@ impl Machine {
                 continue;
             }
             let detail = format!("{} did not go to {} at {}", it.scope, it.to, it.at);
-            self.note_time(context, "missed", &it.rule.to_string(), &detail);
+            self.append_timed_audit(context, "missed", &it.rule.to_string(), &detail);
             if self.has_cluster_version(3) {
                 self.record_scheduled_outcome(
                     context,

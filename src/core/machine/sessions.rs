@@ -1,35 +1,37 @@
 //! Session commands (open, renew and end), and the expiry of sessions and leases.
 
-use super::actual_loss::may_settle;
+use super::actual_loss::may_reveal_loss;
 use super::{ApplyContext, Machine};
 use crate::machine::lease_expiry;
 use crate::model::application::{APPLICATIONS_SINCE, IDLE};
-use crate::model::command::{Answer, EndSession, Extended, OpenSession, Outcome, Renew, Renewed};
+use crate::model::command::{
+    CommandResult, EndSession, Extended, OpenSession, Outcome, Renew, Renewed,
+};
 use crate::model::reconcile::ReconcileResult;
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
-use crate::model::session::{Session, SessionKey, Stall, worker_named};
+use crate::model::session::{Session, SessionKey, Stall, split_worker_name};
 use crate::model::users::{Actor, Role};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Timing};
 
 /// Renewals in a row without progress after which a lease is not extended (mode `auto`).
-pub const STALLED_MAX: u32 = 3;
+pub const MAX_STALLED_RENEWALS: u32 = 3;
 
 impl Machine {
     pub(super) fn open_session(
         &mut self,
         context: &mut ApplyContext,
         open: &OpenSession,
-    ) -> Answer {
-        self.owner_only(context, &open.session, Some(&open.region))?;
+    ) -> CommandResult {
+        self.require_session_owner(context, &open.session, Some(&open.region))?;
         if let Some(session) = self.sessions.get(&open.session) {
             // Accept only a retry of the original request. After a renewal or an expiry, the worker would time an old
             // response from a new start.
             return match session.renew_seq == 0 && self.live_session(&open.session).is_some() {
-                true => Ok(Outcome::Renewed(self.renewed(&open.session))),
+                true => Ok(Outcome::Renewed(self.renewal_response(&open.session))),
                 false => Err(Refusal::Expired { session: open.session.to_string() }),
             };
         }
@@ -39,11 +41,11 @@ impl Machine {
         }
         let session = Session::opened(open, context.now());
         context.touch(RecordKey::Session(open.session.clone()));
-        self.index.opened(&session);
-        self.index.ends(context.now() + self.session_expiry());
+        self.index.add_session(&session);
+        self.index.schedule_expiry_scan(context.now() + self.session_expiry());
         self.sessions.insert(open.session.clone(), session);
-        context.direct();
-        Ok(Outcome::Renewed(self.renewed(&open.session)))
+        context.mark_directives_changed();
+        Ok(Outcome::Renewed(self.renewal_response(&open.session)))
     }
 
     /// Bars a worker's earlier sessions, unless another process still uses one.
@@ -84,20 +86,21 @@ impl Machine {
 
     /// Renews a session and its leases. Each session and scope is looked up as rarely as possible, because lookups
     /// dominate the cost of a renewal in a large cluster.
-    pub(super) fn renew(&mut self, context: &mut ApplyContext, renew: &Renew) -> Answer {
-        self.owner_only(context, &renew.session, None)?;
+    pub(super) fn renew(&mut self, context: &mut ApplyContext, renew: &Renew) -> CommandResult {
+        self.require_session_owner(context, &renew.session, None)?;
         self.may_renew_application(renew)?;
         let name = || renew.session.to_string();
         let timing = self.timing().copied().ok_or(Refusal::NotFounded)?;
-        let mut answer = self.nothing_renewed(&renew.session);
+        let mut answer = self.empty_renewal_response(&renew.session);
         // Only in a region with several workers can one worker's report change another's directive.
-        let is_shared = self.region_of(&renew.session).is_some_and(|it| self.is_shared(it));
-        let passed_on = is_shared && self.passes_on(&renew.report);
+        let is_shared =
+            self.region_of(&renew.session).is_some_and(|it| self.has_several_workers(it));
+        let had_successor = is_shared && self.has_successor(&renew.report);
         let Self { sessions, scopes, index, .. } = self;
         let Some(session) = sessions.get_mut(&renew.session) else {
             return Err(Refusal::NoSession { session: name() });
         };
-        if !is_from(context, &session.region) {
+        if !is_actor_in_region(context, &session.region) {
             return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
         }
         if session.barred {
@@ -107,7 +110,7 @@ impl Machine {
             return Err(Refusal::Expired { session: name() });
         }
         if renew.seq == session.renew_seq {
-            return Ok(Outcome::Renewed(self.renewed(&renew.session)));
+            return Ok(Outcome::Renewed(self.renewal_response(&renew.session)));
         }
         if renew.seq != session.renew_seq + 1 {
             return Err(Refusal::WrongSequence { got: renew.seq, want: session.renew_seq + 1 });
@@ -118,24 +121,24 @@ impl Machine {
         let last = std::mem::replace(&mut session.renewed_at, context.now());
         for id in held {
             let Some(scope) = scopes.get_mut(id) else { continue };
-            judge_progress(context, session, last, renew, scope);
-            if extend(context, session, last, renew, scope) {
+            track_stall(context, session, last, renew, scope);
+            if extend_lease(context, session, last, renew, scope) {
                 context.touch(RecordKey::Scope(id.clone()));
             }
-            list(&mut answer, scope, session, &timing);
+            add_lease_to_response(&mut answer, scope, session, &timing);
         }
         for (id, after) in &renew.report.scopes {
-            if answers_a_seal(session.report.scopes.get(id), after)
+            if has_seal_or_role_changed(session.report.scopes.get(id), after)
                 && scopes.get(id).is_some_and(|s| s.reservation.is_some() || s.moving.is_some())
             {
-                context.direct();
+                context.mark_directives_changed();
             }
         }
-        let told = |(id, after): &(&ScopeId, &ScopeReport)| {
-            may_settle(session.report.scopes.get(*id), after)
+        let may_have_loss = |(id, after): &(&ScopeId, &ScopeReport)| {
+            may_reveal_loss(session.report.scopes.get(*id), after)
         };
-        let told: Vec<ScopeId> =
-            renew.report.scopes.iter().filter(told).map(|(id, _)| id.clone()).collect();
+        let may_have_loss: Vec<ScopeId> =
+            renew.report.scopes.iter().filter(may_have_loss).map(|(id, _)| id.clone()).collect();
         let carried: Vec<(ScopeId, ReconcileResult)> = renew
             .report
             .scopes
@@ -153,12 +156,13 @@ impl Machine {
         for (id, after) in &renew.report.scopes {
             self.audit_checks(context, (id, &region), kept.get(id), after);
         }
-        let keeps_others = || !kept.keys().eq(renew.report.scopes.keys());
-        if is_shared && (passed_on || keeps_others() || self.passes_on(&renew.report)) {
-            context.direct();
+        let scope_set_changed = || !kept.keys().eq(renew.report.scopes.keys());
+        if is_shared && (had_successor || scope_set_changed() || self.has_successor(&renew.report))
+        {
+            context.mark_directives_changed();
         }
-        for id in told {
-            self.settle(context, &id);
+        for id in may_have_loss {
+            self.record_known_losses(context, &id);
             self.record_isolated_writes(context, &id, &renew.session);
         }
         for (id, carried) in carried {
@@ -169,13 +173,13 @@ impl Machine {
     }
 
     /// Returns whether the holder of any scope in a report should yield to another worker of its region.
-    fn passes_on(&self, report: &WorkerReport) -> bool {
+    fn has_successor(&self, report: &WorkerReport) -> bool {
         let mut scopes = report.scopes.keys().filter_map(|id| self.scopes.get(id));
         scopes.any(|scope| self.successor(scope).is_some())
     }
 
     /// Checks that the actor owns a session. If `region` is `None`, the caller must check the actor's region itself.
-    pub(super) fn owner_only(
+    pub(super) fn require_session_owner(
         &self,
         context: &ApplyContext,
         session: &SessionKey,
@@ -183,13 +187,15 @@ impl Machine {
     ) -> Result<(), Refusal> {
         let own = match context.actor {
             Actor::Worker(name) if self.has_cluster_version(3) => {
-                *worker_named(name).1 == *session.worker
-                    && region.is_none_or(|region| is_from(context, region))
+                *split_worker_name(name).1 == *session.worker
+                    && region.is_none_or(|region| is_actor_in_region(context, region))
             }
             Actor::Worker(name) => *name == session.worker,
             Actor::Service(name) if self.has_cluster_version(APPLICATIONS_SINCE) => {
-                session.application().is_some_and(|(_, service)| service == worker_named(name).1)
-                    && region.is_none_or(|region| is_from(context, region))
+                session
+                    .application()
+                    .is_some_and(|(_, service)| service == split_worker_name(name).1)
+                    && region.is_none_or(|region| is_actor_in_region(context, region))
             }
             _ => false,
         };
@@ -204,19 +210,19 @@ impl Machine {
     }
 
     /// Rebuilds the response to a session's last renewal.
-    fn renewed(&self, key: &SessionKey) -> Renewed {
-        let mut answer = self.nothing_renewed(key);
+    fn renewal_response(&self, key: &SessionKey) -> Renewed {
+        let mut answer = self.empty_renewal_response(key);
         let (Some(session), Some(timing)) = (self.sessions.get(key), self.timing()) else {
             return answer;
         };
         answer.seq = session.renew_seq;
         for scope in self.index.held(key).filter_map(|id| self.scopes.get(id)) {
-            list(&mut answer, scope, session, timing);
+            add_lease_to_response(&mut answer, scope, session, timing);
         }
         answer
     }
 
-    fn nothing_renewed(&self, key: &SessionKey) -> Renewed {
+    fn empty_renewal_response(&self, key: &SessionKey) -> Renewed {
         Renewed {
             cluster: self.cluster.as_ref().map(|cluster| cluster.id).unwrap_or_default(),
             session: key.clone(),
@@ -235,8 +241,12 @@ impl Machine {
 
     /// Ends the session and the leases of a worker that has stopped. A worker cannot release a lease that it does not
     /// know about, so a newly granted lease counts as released.
-    pub(super) fn end_session(&mut self, context: &mut ApplyContext, end: &EndSession) -> Answer {
-        self.owner_only(context, &end.session, self.region_of(&end.session))?;
+    pub(super) fn end_session(
+        &mut self,
+        context: &mut ApplyContext,
+        end: &EndSession,
+    ) -> CommandResult {
+        self.require_session_owner(context, &end.session, self.region_of(&end.session))?;
         if !self.sessions.contains_key(&end.session) {
             return Err(Refusal::NoSession { session: end.session.to_string() });
         }
@@ -246,9 +256,9 @@ impl Machine {
             if self.is_newly_granted(&id, now) && self.has_cluster_version(4) {
                 self.change_scope(context, &id, |scope| scope.kept_until = Some(now));
             }
-            let detail = self.give_back(context, &id);
+            let detail = self.release_lease(context, &id);
             let detail = format!("session ended by its worker: {detail}");
-            self.note(context, "vacant", &id.to_string(), &detail);
+            self.append_audit(context, "vacant", &id.to_string(), &detail);
         }
         self.remove_session(context, &end.session);
         Ok(Outcome::Done)
@@ -258,7 +268,7 @@ impl Machine {
     pub(super) fn expire(&mut self, context: &mut ApplyContext) {
         let Some(timing) = self.timing().copied() else { return };
         let now = context.now();
-        if self.index.is_quiet(now) {
+        if self.index.can_skip_expiry_scan(now) {
             return;
         }
         let since = self.index.last_expiry_scan();
@@ -281,11 +291,11 @@ impl Machine {
             })
             .map(|scope| scope.id.clone())
             .collect();
-        let next = self.next_end();
+        let next = self.next_expiry();
         self.index.record_expiry_scan(now, next);
         for id in over {
             let detail = format!("lease ran out: {}", self.vacate(context, &id));
-            self.note_time(context, "vacant", &id.to_string(), &detail);
+            self.append_timed_audit(context, "vacant", &id.to_string(), &detail);
         }
     }
 
@@ -297,7 +307,7 @@ impl Machine {
     }
 
     /// Ends a lease that its holder gives back, and returns the holder. A job's scope is then idle until the next run.
-    pub(super) fn give_back(&mut self, context: &mut ApplyContext, id: &ScopeId) -> String {
+    pub(super) fn release_lease(&mut self, context: &mut ApplyContext, id: &ScopeId) -> String {
         if self.scopes.get(id).is_some_and(|scope| self.is_job(scope)) {
             self.change_scope(context, id, |scope| scope.kept_until = Some(IDLE));
         }
@@ -321,7 +331,7 @@ impl Machine {
 }
 
 /// Adds a lease to a renewal response, as extended or as withheld with the reason.
-fn list(answer: &mut Renewed, scope: &Scope, session: &Session, timing: &Timing) {
+fn add_lease_to_response(answer: &mut Renewed, scope: &Scope, session: &Session, timing: &Timing) {
     let Some(lease) = &scope.lease else { return };
     if let Some(why) = lease.withheld_why {
         answer.withheld.push((scope.id.clone(), why));
@@ -337,7 +347,7 @@ fn list(answer: &mut Renewed, scope: &Scope, session: &Session, timing: &Timing)
 
 /// Extends a lease with this renewal, or withholds the extension so that the lease counts from the `last` renewal.
 /// Returns whether the scope's record changed.
-fn extend(
+fn extend_lease(
     context: &ApplyContext,
     session: &Session,
     last: LogTime,
@@ -347,7 +357,7 @@ fn extend(
     let stalled = session.stalled.get(&scope.id).map_or(0, |stall| stall.renewals);
     let why = if scope.is_superseded() {
         Some(Withheld::Reserved)
-    } else if stalled >= STALLED_MAX && scope.mode == Mode::Auto {
+    } else if stalled >= MAX_STALLED_RENEWALS && scope.mode == Mode::Auto {
         Some(Withheld::NoProgress)
     } else {
         None
@@ -374,7 +384,7 @@ fn extend(
 }
 
 /// Counts the consecutive renewals in which a holder had pending input and made no progress.
-fn judge_progress(
+fn track_stall(
     context: &ApplyContext,
     session: &mut Session,
     last: LogTime,
@@ -385,7 +395,7 @@ fn judge_progress(
         || scope.pause.as_ref().is_some_and(|pause| !pause.is_over(context.at));
     let reports = (session.report.scopes.get(&scope.id), renew.report.scopes.get(&scope.id));
     match reports {
-        (Some(before), Some(after)) if !exempt && stands_still(before, after) => {
+        (Some(before), Some(after)) if !exempt && is_stalled(before, after) => {
             let begun = Stall { renewals: 0, since: last };
             session.stalled.entry(scope.id.clone()).or_insert(begun).renewals += 1;
         }
@@ -394,12 +404,12 @@ fn judge_progress(
 }
 
 /// Returns whether a report may be the response to a seal, barrier or tail directive: its seal or role has changed.
-fn answers_a_seal(before: Option<&ScopeReport>, after: &ScopeReport) -> bool {
+fn has_seal_or_role_changed(before: Option<&ScopeReport>, after: &ScopeReport) -> bool {
     before.is_none_or(|old| old.sealed != after.sealed || old.role != after.role)
 }
 
 /// Returns whether a holder has unprocessed input, and has processed none since its previous report.
-fn stands_still(before: &ScopeReport, after: &ScopeReport) -> bool {
+fn is_stalled(before: &ScopeReport, after: &ScopeReport) -> bool {
     after.token == before.token
         && after.input > after.watermark
         && after.watermark <= before.watermark
@@ -407,10 +417,10 @@ fn stands_still(before: &ScopeReport, after: &ScopeReport) -> bool {
 }
 
 /// Returns whether the actor is a worker or a service of the given region. A name without a region matches any region.
-fn is_from(context: &ApplyContext, region: &RegionName) -> bool {
+fn is_actor_in_region(context: &ApplyContext, region: &RegionName) -> bool {
     match context.actor {
         Actor::Worker(name) | Actor::Service(name) => {
-            worker_named(name).0.is_none_or(|of| of == region.as_str())
+            split_worker_name(name).0.is_none_or(|of| of == region.as_str())
         }
         _ => false,
     }
@@ -428,7 +438,7 @@ mod tests {
     const WEST: &str = "us-west-2";
 
     /// Opens a session in the west with the east worker's id. Returns the east's session, and whether it is barred.
-    fn namesake(world: &mut World, west: &str) -> (SessionKey, bool) {
+    fn open_session_with_same_id(world: &mut World, west: &str) -> (SessionKey, bool) {
         let east = world.machine.sink_of(&EAST.into(), &warm()).unwrap().0.key.clone();
         let session = SessionKey { worker: east.worker.clone(), boot: 7 };
         let addresses = WorkerAddresses::default();
@@ -439,11 +449,11 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_of_another_region_neither_ends_nor_renews_its_namesakes_session() {
+    fn same_id_in_another_region_cannot_use_the_session() {
         let mut world = World::current(Mode::Approve);
         let id = world.machine.sink_of(&EAST.into(), &warm()).unwrap().0.key.worker.to_string();
         let west = worker_name(WEST, &id);
-        let (session, barred) = namesake(&mut world, &west);
+        let (session, barred) = open_session_with_same_id(&mut world, &west);
         assert!(!barred, "the east's worker lost its session to another");
         let (seq, report) = (world.machine.sessions[&session].renew_seq + 1, Default::default());
         let renew = Command::Renew(Renew { session: session.clone(), seq, report });
@@ -458,22 +468,23 @@ mod tests {
             keep_for: None,
         });
         for command in [&renew, &end, &release] {
-            let said = world.propose(Actor::Worker(west.clone()), command.clone()).answer;
-            assert!(matches!(said, Err(Refusal::NotAllowed { .. })), "{said:?}");
+            let response = world.propose(Actor::Worker(west.clone()), command.clone()).answer;
+            assert!(matches!(response, Err(Refusal::NotAllowed { .. })), "{response:?}");
         }
         // The name may include the region, or lack it if the node does not know about cluster version 3 yet.
         for east in [worker_name(EAST, &id), id] {
-            let said = world.propose(Actor::Worker(east), renew.clone()).answer;
-            assert!(said.is_ok(), "{said:?}");
+            let response = world.propose(Actor::Worker(east), renew.clone()).answer;
+            assert!(response.is_ok(), "{response:?}");
         }
-        let said = world.propose(Actor::Worker(worker_name(EAST, &session.worker)), release).answer;
-        assert!(!matches!(said, Err(Refusal::NotAllowed { .. })), "{said:?}");
+        let response =
+            world.propose(Actor::Worker(worker_name(EAST, &session.worker)), release).answer;
+        assert!(!matches!(response, Err(Refusal::NotAllowed { .. })), "{response:?}");
     }
 
     #[test]
-    fn until_an_upgrade_is_finished_workers_are_told_apart_by_their_ids_alone() {
+    fn id_alone_identifies_a_worker_before_the_upgrade() {
         let mut world = World::running(Mode::Approve);
         let id = world.machine.sink_of(&EAST.into(), &warm()).unwrap().0.key.worker.to_string();
-        assert!(namesake(&mut world, &id).1);
+        assert!(open_session_with_same_id(&mut world, &id).1);
     }
 }

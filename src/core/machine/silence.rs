@@ -46,7 +46,7 @@ impl Silence {
     }
 
     /// Returns whether the delay has passed and the possible loss is within the policy's limit.
-    pub fn has_lasted(&self, now: Stamp) -> bool {
+    pub fn is_in_effect(&self, now: Stamp) -> bool {
         // The reduced requirement applies only once both clocks have reached the deadline.
         let over = self.at.is_some_and(|at| now.log >= at.log && now.wall >= at.wall);
         over && self.too_much.is_none()

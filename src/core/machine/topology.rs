@@ -27,7 +27,7 @@ impl Machine {
     }
 
     /// Checks that the scopes' current holders fit a new configuration.
-    pub(super) fn may_place(&self, config: &ClusterConfig) -> Result<(), Refusal> {
+    pub(super) fn validate_placement(&self, config: &ClusterConfig) -> Result<(), Refusal> {
         let refuse = |why: String| Err(Refusal::Invalid { what: "configuration".to_owned(), why });
         for (id, scope) in &self.scopes {
             let policy = config.scopes.get(id);
@@ -43,7 +43,7 @@ impl Machine {
             let region = &scope.assigned;
             let stays = match policy {
                 Some(policy) => policy.members.contains(region),
-                None => config.regions.contains_key(region) || self.may_end_now(scope),
+                None => config.regions.contains_key(region) || self.can_retire_now(scope),
             };
             if !stays {
                 return refuse(format!(
@@ -100,7 +100,7 @@ impl Machine {
 
     pub(super) fn finish_retirements(&mut self, context: &mut ApplyContext) {
         let is_due = |scope: &&Scope| {
-            self.is_retiring(&scope.id) && scope.moving.is_none() && self.may_end_now(scope)
+            self.is_retiring(&scope.id) && scope.moving.is_none() && self.can_retire_now(scope)
         };
         let due: Vec<ScopeId> =
             self.scopes.values().filter(is_due).map(|it| it.id.clone()).collect();
@@ -122,7 +122,12 @@ impl Machine {
             // Workers learn of the retirement through a new configuration version.
             self.cluster.iter_mut().for_each(|cluster| cluster.config.version += 1);
             context.touch(RecordKey::Cluster);
-            self.note_time(context, "retired", &id.to_string(), "its data stays on the workers");
+            self.append_timed_audit(
+                context,
+                "retired",
+                &id.to_string(),
+                "its data stays on the workers",
+            );
             self.end_drains(context);
         }
     }
@@ -132,7 +137,7 @@ impl Machine {
     }
 
     /// Returns whether a scope can be removed now without losing a trade from before its retirement.
-    fn may_end_now(&self, scope: &Scope) -> bool {
+    fn can_retire_now(&self, scope: &Scope) -> bool {
         let has_batches = matches!(scope.id.tier, Tier::Warm | Tier::Cold);
         if !has_batches || self.sink_of(&scope.assigned, &scope.id).is_none() {
             return true;

@@ -1,7 +1,7 @@
 //! Audits the results of the workers' trade comparisons, and opens a review if two regions contradict each other.
 
 use super::{ApplyContext, Machine};
-use crate::model::command::{Answer, CompareTrades, Outcome};
+use crate::model::command::{CommandResult, CompareTrades, Outcome};
 use crate::model::refusal::Refusal;
 use crate::model::scope::{ScopeId, Tier};
 use crate::model::trade_comparison::ComparedTrades;
@@ -11,10 +11,10 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         compared: &CompareTrades,
-    ) -> Answer {
-        self.worker_itself(context, &compared.session)?;
+    ) -> CommandResult {
+        self.require_own_session(context, &compared.session)?;
         let found = &compared.found;
-        if !found.fits() {
+        if !found.is_within_limits() {
             let (most, bytes) = (ComparedTrades::NAMED_MAX, ComparedTrades::NAME_BYTES_MAX);
             let why = format!("has more than {most} entries, or one longer than {bytes} bytes");
             return Err(Refusal::Invalid { what: "the list of conflicts".to_owned(), why });
@@ -23,7 +23,7 @@ impl Machine {
             return Err(Refusal::NoSession { session: compared.session.to_string() });
         };
         let scope = ScopeId::new(Tier::Hot, region.as_str());
-        self.note(context, "reconcile", &scope.to_string(), &found.to_string());
+        self.append_audit(context, "reconcile", &scope.to_string(), &found.to_string());
         if found.conflicts > 0 && self.scopes.contains_key(&scope) {
             self.create_review(context, &scope, found.to_string());
         }
@@ -40,10 +40,10 @@ mod tests {
     use crate::model::users::Actor;
 
     #[test]
-    fn a_worker_tells_for_itself_what_it_compared() {
+    fn worker_reports_comparisons_only_for_its_own_session() {
         let mut world = World::current(Mode::Approve);
         let key = world.machine.sink_of(&"us-east-1".into(), &warm()).unwrap().0.key.clone();
-        let say = |world: &mut World, who: &str, found: ComparedTrades| {
+        let report_as = |world: &mut World, who: &str, found: ComparedTrades| {
             let command = Command::CompareTrades(CompareTrades { session: key.clone(), found });
             world.propose(Actor::Worker(who.into()), command).answer
         };
@@ -56,15 +56,15 @@ mod tests {
             ..ComparedTrades::default()
         };
         let worker = key.worker.to_string();
-        say(&mut world, &worker, found.clone()).unwrap();
+        report_as(&mut world, &worker, found.clone()).unwrap();
         let last = world.machine.audit().values().last().unwrap();
         assert_eq!((&*last.action, &*last.subject), ("reconcile", "hot/us-east-1"));
         assert_eq!(
             &*last.detail,
             "900 trades compared with us-west-2: 2 were missing here, 1 there; 250 bytes"
         );
-        assert!(say(&mut world, "another", found.clone()).is_err());
+        assert!(report_as(&mut world, "another", found.clone()).is_err());
         let long = vec!["x".repeat(ComparedTrades::NAME_BYTES_MAX + 1)];
-        assert!(say(&mut world, &worker, ComparedTrades { named: long, ..found }).is_err());
+        assert!(report_as(&mut world, &worker, ComparedTrades { named: long, ..found }).is_err());
     }
 }

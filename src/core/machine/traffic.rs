@@ -18,7 +18,7 @@ mod tests;
 
 use crate::machine::Machine;
 use crate::model::notify::Lead;
-use crate::model::notify::{Call, CallKey, Event, Notice, NoticeKey, Receipt};
+use crate::model::notify::{CallKey, Event, Notice, NoticeKey, PendingDelivery, Receipt};
 use crate::model::plan::Step;
 use crate::model::promotion::{Promotion, StepState};
 use crate::model::scope::{Epoch, Scope, ScopeId};
@@ -26,7 +26,7 @@ use crate::types::name::Name;
 use crate::types::region::RegionName;
 
 /// Returns the epoch in which a scope arrived in its current region, and the previous region.
-fn came(scope: &Scope) -> Option<(&Epoch, Option<&RegionName>)> {
+fn arrival_epoch(scope: &Scope) -> Option<(&Epoch, Option<&RegionName>)> {
     let region = &scope.epoch()?.region;
     let stay = scope.history.iter().rev().take_while(|epoch| epoch.region == *region).count();
     let first = scope.history.len() - stay;
@@ -35,8 +35,8 @@ fn came(scope: &Scope) -> Option<(&Epoch, Option<&RegionName>)> {
 }
 
 /// Returns the notice that names a scope's primary to drivers, or `None` until the new holder writes.
-fn notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
-    let (epoch, from) = came(scope)?;
+fn redirect_notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
+    let (epoch, from) = arrival_epoch(scope)?;
     let promotion = epoch.promotion.and_then(|id| machine.promotions().get(&id));
     let step = promotion.and_then(|p| p.steps.iter().find(|record| record.step == Step::Redirect));
     if step.is_some_and(|record| record.state == StepState::Pending) {
@@ -46,37 +46,41 @@ fn notice(machine: &Machine, scope: &Scope) -> Option<Notice> {
     let key = NoticeKey { subject, event: Event::Leads, at: epoch.at.log };
     let text = format!("{} leads {}, under token {}", epoch.region, scope.id, epoch.token);
     let (region, token) = (epoch.region.clone(), epoch.token);
-    let mut told = Notice::new(key, epoch.at, text);
-    told.urgent = true;
-    told.scope = Some(scope.id.clone());
-    told.leads = Some(Lead { region, from: from.cloned(), token });
-    Some(told)
+    let mut message = Notice::new(key, epoch.at, text);
+    message.urgent = true;
+    message.scope = Some(scope.id.clone());
+    message.leads = Some(Lead { region, from: from.cloned(), token });
+    Some(message)
 }
 
 /// Returns the calls to drivers that have not redirected a scope yet, each with its last error, if any.
-pub fn behind(machine: &Machine, scope: &Scope) -> Vec<Call> {
+pub fn pending_redirects(machine: &Machine, scope: &Scope) -> Vec<PendingDelivery> {
     let drivers = machine.cluster().map(|cluster| &cluster.config.traffic);
     let Some(drivers) = drivers.filter(|drivers| !drivers.is_empty()) else { return Vec::new() };
-    let Some(notice) = notice(machine, scope) else { return Vec::new() };
+    let Some(notice) = redirect_notice(machine, scope) else { return Vec::new() };
     let call = |driver: &Name| {
         let key = CallKey { notice: notice.key.clone(), driver: driver.clone() };
         let receipt = machine.receipts().get(&key);
         let followed = receipt.is_some_and(|receipt| receipt.failed.is_none());
         let failed = receipt.and_then(|receipt| receipt.failed.clone());
-        (!followed).then(|| Call { notice: notice.clone(), driver: driver.clone(), failed })
+        (!followed).then(|| PendingDelivery {
+            notice: notice.clone(),
+            driver: driver.clone(),
+            failed,
+        })
     };
     drivers.keys().filter_map(call).collect()
 }
 
 /// Returns the calls that name each scope's primary to the drivers that have already redirected it.
-pub fn followed(machine: &Machine) -> Vec<Call> {
+pub fn completed_redirects(machine: &Machine) -> Vec<PendingDelivery> {
     let drivers = machine.cluster().map(|cluster| &cluster.config.traffic);
     let scopes = machine.scopes().values().flat_map(|scope| {
-        let behind = behind(machine, scope);
+        let behind = pending_redirects(machine, scope);
         let call = move |driver: &Name| {
-            let notice = notice(machine, scope)?;
+            let notice = redirect_notice(machine, scope)?;
             let behind = behind.iter().any(|call| call.driver == *driver);
-            (!behind).then(|| Call { notice, driver: driver.clone(), failed: None })
+            (!behind).then(|| PendingDelivery { notice, driver: driver.clone(), failed: None })
         };
         drivers.into_iter().flat_map(|drivers| drivers.keys()).filter_map(call)
     });
@@ -84,66 +88,71 @@ pub fn followed(machine: &Machine) -> Vec<Call> {
 }
 
 /// Returns all due calls to traffic drivers. Old moves are included, because a driver may be newly configured.
-pub(crate) fn calls(machine: &Machine) -> impl Iterator<Item = Call> {
+pub(crate) fn calls(machine: &Machine) -> impl Iterator<Item = PendingDelivery> {
     let asked = machine.open_promotions().flat_map(|promotion| pending_drivers(machine, promotion));
-    machine.scopes().values().flat_map(|scope| behind(machine, scope)).chain(asked)
+    machine.scopes().values().flat_map(|scope| pending_redirects(machine, scope)).chain(asked)
 }
 
 /// Returns the notice that asks drivers whether a promotion may proceed, or `None` outside its preflight step.
-fn question(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
-    if !promotion.is_at(Step::Preflight) {
+fn preflight_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
+    if !promotion.is_at_step(Step::Preflight) {
         return None;
     }
     let (at, scope) = (promotion.agreed?, machine.scopes().get(&promotion.scope)?);
     let Promotion { id, kind, from, to, .. } = promotion;
     let key = NoticeKey { subject: Name::new(id.to_string()), event: Event::Moving, at: at.log };
     let text = format!("{id} {kind} {} {from} → {to}: may it go?", scope.id);
-    let mut told = Notice::new(key, at, text);
-    told.urgent = true;
-    told.scope = Some(scope.id.clone());
-    told.leads = Some(Lead { region: to.clone(), from: Some(from.clone()), token: scope.highest });
-    Some(told)
+    let mut message = Notice::new(key, at, text);
+    message.urgent = true;
+    message.scope = Some(scope.id.clone());
+    message.leads =
+        Some(Lead { region: to.clone(), from: Some(from.clone()), token: scope.highest });
+    Some(message)
 }
 
 /// Returns the preflight call to each driver that may refuse a promotion, with its receipt, if any.
-fn answers<'m>(
+fn preflight_responses<'m>(
     machine: &'m Machine,
     promotion: &Promotion,
-) -> impl Iterator<Item = (Call, Option<&'m Receipt>)> {
+) -> impl Iterator<Item = (PendingDelivery, Option<&'m Receipt>)> {
     let drivers = machine.cluster().map(|cluster| &cluster.config.traffic);
     let asked = drivers.into_iter().flatten().filter(|(_, driver)| driver.may_refuse);
     let names: Vec<Name> = asked.map(|(name, _)| name.clone()).collect();
-    let notice = if names.is_empty() { None } else { question(machine, promotion) };
+    let notice = if names.is_empty() { None } else { preflight_notice(machine, promotion) };
     notice.into_iter().flat_map(move |notice| {
         let call = |driver: &Name| {
             let driver = driver.clone();
-            let call = Call { notice: notice.clone(), driver, failed: None };
+            let call = PendingDelivery { notice: notice.clone(), driver, failed: None };
             let receipt = machine.receipts().get(&call.key());
             let failed = receipt.and_then(|receipt| receipt.failed.clone());
-            (Call { failed, ..call }, receipt)
+            (PendingDelivery { failed, ..call }, receipt)
         };
         names.iter().map(call).collect::<Vec<_>>()
     })
 }
 
 /// Returns the preflight calls whose responses a promotion still waits for.
-pub fn pending_drivers(machine: &Machine, promotion: &Promotion) -> Vec<Call> {
-    let over = |receipt: Option<&Receipt>| receipt.is_some_and(Receipt::is_over);
-    answers(machine, promotion).filter(|(_, said)| !over(*said)).map(|(call, _)| call).collect()
+pub fn pending_drivers(machine: &Machine, promotion: &Promotion) -> Vec<PendingDelivery> {
+    let over = |receipt: Option<&Receipt>| receipt.is_some_and(Receipt::is_final);
+    preflight_responses(machine, promotion)
+        .filter(|(_, response)| !over(*response))
+        .map(|(call, _)| call)
+        .collect()
 }
 
 /// Returns the name and the reason of a driver that refuses a promotion.
-pub fn refused(machine: &Machine, promotion: &Promotion) -> Option<String> {
-    let no = |(call, said): (Call, Option<&Receipt>)| {
-        let why = said.filter(|receipt| receipt.refused)?.failed.as_deref().unwrap_or("no reason");
+pub fn driver_refusal(machine: &Machine, promotion: &Promotion) -> Option<String> {
+    let describe_refusal = |(call, response): (PendingDelivery, Option<&Receipt>)| {
+        let why =
+            response.filter(|receipt| receipt.refused)?.failed.as_deref().unwrap_or("no reason");
         Some(format!("{} refuses: {why}", call.driver))
     };
-    answers(machine, promotion).find_map(no)
+    preflight_responses(machine, promotion).find_map(describe_refusal)
 }
 
 /// Returns whether a notice still names a scope's current primary, so that its receipts must be kept.
 pub(crate) fn is_current(machine: &Machine, notice: &NoticeKey) -> bool {
     let scope = notice.subject.parse().ok().and_then(|id: ScopeId| machine.scopes().get(&id));
-    let came = scope.and_then(came).map(|(epoch, _)| epoch.at.log);
+    let came = scope.and_then(arrival_epoch).map(|(epoch, _)| epoch.at.log);
     notice.event == Event::Leads && came == Some(notice.at)
 }

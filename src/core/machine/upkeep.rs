@@ -1,11 +1,12 @@
 //! Commands for reports, links, pauses, reviews and the cluster version, and the periodic tick.
 
-use super::{ApplyContext, Machine, REQUEST_KEPT};
+use super::{ApplyContext, Machine, REQUEST_RETENTION};
 use crate::machine::decide;
 use crate::machine::diagnose;
 use crate::machine::lease_expiry;
 use crate::model::command::{
-    Answer, ClaimReview, DecideReview, OpenReview, Outcome, PauseScope, Report, SetLink, Unpause,
+    ClaimReview, CommandResult, DecideReview, OpenReview, Outcome, PauseScope, Report, SetLink,
+    Unpause,
 };
 use crate::model::config::{CLUSTER_VERSION, LIVENESS_SINCE};
 use crate::model::decision::Predicate;
@@ -20,12 +21,12 @@ use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 
 /// Maximum number of promotions in the state machine. Older ended ones remain only in the audit log.
-const PROMOTIONS_KEPT: usize = 1000;
+const MAX_PROMOTIONS_KEPT: usize = 1000;
 /// Maximum number of reviews in the state machine. Only decided reviews are pruned.
-pub(super) const REVIEWS_KEPT: usize = 1000;
+pub(super) const MAX_REVIEWS_KEPT: usize = 1000;
 
 impl Machine {
-    pub(super) fn report(&mut self, context: &mut ApplyContext, report: &Report) -> Answer {
+    pub(super) fn report(&mut self, context: &mut ApplyContext, report: &Report) -> CommandResult {
         let own = match context.actor {
             Actor::Node(id) => self
                 .cluster
@@ -47,14 +48,14 @@ impl Machine {
         }
         record.report = report.report.clone();
         record.reported_at = Some(now);
-        self.quarantine(context, &report.region);
-        let troubles = diagnose::troubles(self, &report.region);
+        self.update_quarantine(context, &report.region);
+        let troubles = diagnose::current_faults(self, &report.region);
         if let Some(record) = self.regions.get_mut(&report.region) {
             record.troubles.retain(|trouble, _| troubles.contains(trouble));
             for trouble in troubles {
-                let told = record.report.since(&trouble, now);
-                let since = record.troubles.entry(trouble).or_insert(told);
-                *since = told.min(*since);
+                let reported_since = record.report.fault_start(&trouble, now);
+                let since = record.troubles.entry(trouble).or_insert(reported_since);
+                *since = reported_since.min(*since);
             }
         }
         context.touch(RecordKey::Region(report.region.clone()));
@@ -62,8 +63,8 @@ impl Machine {
     }
 
     /// Starts or ends a region's clock quarantine after a report, and updates the workers' directives.
-    fn quarantine(&mut self, context: &mut ApplyContext, region: &RegionName) {
-        let wrong_at = diagnose::wrong_at(self, region);
+    fn update_quarantine(&mut self, context: &mut ApplyContext, region: &RegionName) {
+        let wrong_at = diagnose::last_clock_fault(self, region);
         let Some(record) = self.regions.get_mut(region) else { return };
         let before = std::mem::replace(&mut record.clock_wrong_at, wrong_at);
         let (action, detail) = match (before, wrong_at) {
@@ -71,8 +72,8 @@ impl Machine {
             (Some(_), None) => ("quarantine_over", "its clock has been right for a minute"),
             _ => return,
         };
-        self.note(context, action, region.as_str(), detail);
-        context.direct();
+        self.append_audit(context, action, region.as_str(), detail);
+        context.mark_directives_changed();
     }
 
     /// Returns the regions whose clocks are too wrong for their timestamps to be used.
@@ -84,8 +85,8 @@ impl Machine {
         self.regions.get(region).is_some_and(|record| record.clock_wrong_at.is_some())
     }
 
-    pub(super) fn set_link(&mut self, context: &mut ApplyContext, set: &SetLink) -> Answer {
-        context.controller_only()?;
+    pub(super) fn set_link(&mut self, context: &mut ApplyContext, set: &SetLink) -> CommandResult {
+        context.require_controller()?;
         let Some(record) = self.regions.get_mut(&set.region) else {
             return Err(unknown_region(&set.region.0));
         };
@@ -93,21 +94,25 @@ impl Machine {
         record.link = set.link;
         context.touch(RecordKey::Region(set.region.clone()));
         if std::mem::discriminant(&before) != std::mem::discriminant(&set.link) {
-            let word = match set.link {
+            let link_state = match set.link {
                 Link::Connected => "connected",
                 Link::Isolated { .. } => "isolated",
                 Link::Reconciling { .. } => "reconciling",
             };
-            self.note(context, "link", set.region.as_str(), word);
+            self.append_audit(context, "link", set.region.as_str(), link_state);
             self.end_drains(context);
         }
         Ok(Outcome::Done)
     }
 
-    pub(super) fn pause(&mut self, context: &mut ApplyContext, pause: &PauseScope) -> Answer {
-        let owner = context.person(Role::Operator)?;
+    pub(super) fn pause(
+        &mut self,
+        context: &mut ApplyContext,
+        pause: &PauseScope,
+    ) -> CommandResult {
+        let owner = context.require_user(Role::Operator)?;
         self.scope(&pause.scope)?;
-        self.allowed_in(&owner, Role::Operator, &pause.scope)?;
+        self.require_scope_role(&owner, Role::Operator, &pause.scope)?;
         if pause.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: "a pause".to_owned() });
         }
@@ -116,8 +121,8 @@ impl Machine {
                 what: "the pause's length".to_owned(),
                 why: format!(
                     "{} is not between 1 ms and {}",
-                    self.typed(pause.span),
-                    self.typed(PAUSE_MAX)
+                    self.format_duration(pause.span),
+                    self.format_duration(PAUSE_MAX)
                 ),
             });
         }
@@ -130,14 +135,18 @@ impl Machine {
         };
         let detail = format!("for {}: {}", pause.span, pause.reason);
         self.change_scope(context, &pause.scope, |scope| scope.pause = Some(record));
-        self.note(context, "pause", &pause.scope.to_string(), &detail);
+        self.append_audit(context, "pause", &pause.scope.to_string(), &detail);
         Ok(Outcome::Done)
     }
 
-    pub(super) fn unpause(&mut self, context: &mut ApplyContext, unpause: &Unpause) -> Answer {
-        let who = context.person(Role::Operator)?;
+    pub(super) fn unpause(
+        &mut self,
+        context: &mut ApplyContext,
+        unpause: &Unpause,
+    ) -> CommandResult {
+        let who = context.require_user(Role::Operator)?;
         let scope = self.scope(&unpause.scope)?;
-        self.allowed_in(&who, Role::Operator, &unpause.scope)?;
+        self.require_scope_role(&who, Role::Operator, &unpause.scope)?;
         if scope.pause.is_none() {
             return Err(Refusal::Invalid {
                 what: unpause.scope.to_string(),
@@ -145,17 +154,21 @@ impl Machine {
             });
         }
         self.change_scope(context, &unpause.scope, |scope| scope.pause = None);
-        self.note(context, "resume", &unpause.scope.to_string(), "pause ended by hand");
+        self.append_audit(context, "resume", &unpause.scope.to_string(), "pause ended by hand");
         Ok(Outcome::Done)
     }
 
-    pub(super) fn open_review(&mut self, context: &mut ApplyContext, open: &OpenReview) -> Answer {
+    pub(super) fn open_review(
+        &mut self,
+        context: &mut ApplyContext,
+        open: &OpenReview,
+    ) -> CommandResult {
         if !matches!(context.actor, Actor::Worker(_) | Actor::Controller) {
             return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
         }
         self.scope(&open.scope)?;
         let id = self.create_review(context, &open.scope, open.what.clone());
-        self.note(context, "review", &open.scope.to_string(), &open.what);
+        self.append_audit(context, "review", &open.scope.to_string(), &open.what);
         Ok(Outcome::Review { id })
     }
 
@@ -177,12 +190,16 @@ impl Machine {
     }
 
     /// Returns the acting user and an open review, after checking that the user may decide it.
-    fn at_review(&self, context: &ApplyContext, id: u64) -> Result<(OperatorId, &Review), Refusal> {
-        let who = context.person(Role::Approver)?;
+    fn authorize_review(
+        &self,
+        context: &ApplyContext,
+        id: u64,
+    ) -> Result<(OperatorId, &Review), Refusal> {
+        let who = context.require_user(Role::Approver)?;
         let invalid =
             |why: &str| Refusal::Invalid { what: format!("review {id}"), why: why.to_owned() };
         let review = self.reviews.get(&id).ok_or_else(|| invalid("does not exist"))?;
-        self.allowed_in(&who, Role::Approver, &review.scope)?;
+        self.require_scope_role(&who, Role::Approver, &review.scope)?;
         match review.decided {
             Some(_) => Err(invalid("was decided before")),
             None => Ok((who, review)),
@@ -194,8 +211,8 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         claim: &ClaimReview,
-    ) -> Answer {
-        let (who, review) = self.at_review(context, claim.review)?;
+    ) -> CommandResult {
+        let (who, review) = self.authorize_review(context, claim.review)?;
         if let Some((other, since)) = review.claimed.as_ref().filter(|(other, _)| *other != who) {
             return Err(Refusal::Invalid {
                 what: format!("review {}", claim.review),
@@ -203,7 +220,12 @@ impl Machine {
             });
         }
         let at = context.at;
-        self.note(context, "review_claimed", &claim.review.to_string(), "somebody looks at it");
+        self.append_audit(
+            context,
+            "review_claimed",
+            &claim.review.to_string(),
+            "somebody looks at it",
+        );
         self.change_review(context, claim.review, |review| review.claimed = Some((who, at)));
         Ok(Outcome::Done)
     }
@@ -212,14 +234,14 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         decide: &DecideReview,
-    ) -> Answer {
-        let (who, _) = self.at_review(context, decide.review)?;
+    ) -> CommandResult {
+        let (who, _) = self.authorize_review(context, decide.review)?;
         if decide.decision.trim().is_empty() {
             return Err(Refusal::ReasonMissing { what: format!("deciding {}", decide.review) });
         }
         let decided = Some((who, decide.decision.clone(), context.at));
         self.change_review(context, decide.review, |review| review.decided = decided);
-        self.note(context, "review_decided", &decide.review.to_string(), &decide.decision);
+        self.append_audit(context, "review_decided", &decide.review.to_string(), &decide.decision);
         Ok(Outcome::Done)
     }
 
@@ -241,9 +263,9 @@ impl Machine {
         &mut self,
         context: &mut ApplyContext,
         version: u32,
-    ) -> Answer {
-        let who = context.person(Role::Admin)?;
-        self.allowed_everywhere(&who, Role::Admin)?;
+    ) -> CommandResult {
+        let who = context.require_user(Role::Admin)?;
+        self.require_global_role(&who, Role::Admin)?;
         let has = self.cluster.as_ref().map_or(0, |cluster| cluster.version);
         if version > CLUSTER_VERSION || version <= has {
             return Err(Refusal::Version { needs: version, has });
@@ -271,37 +293,37 @@ impl Machine {
             self.end_promotion(context, id, promotion::Outcome::Expired);
         }
         self.expire_rules(context);
-        self.miss_scheduled(context);
+        self.expire_scheduled(context);
         self.finish_retirements(context);
-        self.void_what_has_no_cause(context);
+        self.void_obsolete_requests(context);
         self.apply_on_silence(context);
-        let rested: Vec<ScopeId> = self
+        let pause_expired: Vec<ScopeId> = self
             .scopes
             .values()
             .filter(|scope| scope.pause.as_ref().is_some_and(|pause| pause.is_over(now)))
             .map(|scope| scope.id.clone())
             .collect();
-        for id in rested {
+        for id in pause_expired {
             self.change_scope(context, &id, |scope| scope.pause = None);
-            self.note_time(context, "resume", &id.to_string(), "pause ran out");
+            self.append_timed_audit(context, "resume", &id.to_string(), "pause ran out");
         }
-        self.forget(context);
+        self.prune(context);
     }
 
     /// Voids the controller's waiting requests that need no approval any more: the holder is back, another promotion
     /// has moved the scope, or the controller may act without approval again.
-    fn void_what_has_no_cause(&mut self, context: &mut ApplyContext) {
+    fn void_obsolete_requests(&mut self, context: &mut ApplyContext) {
         let own = self
             .open_promotions()
             .filter(|p| p.state == State::Waiting && p.requester == Actor::Controller);
-        let void: Vec<_> = own.filter_map(|p| Some((p.id, self.without_cause(p)?))).collect();
+        let void: Vec<_> = own.filter_map(|p| Some((p.id, self.obsolete_cause(p)?))).collect();
         for (id, difference) in void {
             let differences = vec![difference];
             self.end_promotion(context, id, promotion::Outcome::Void { differences });
         }
     }
 
-    fn without_cause(&self, promotion: &Promotion) -> Option<Difference> {
+    fn obsolete_cause(&self, promotion: &Promotion) -> Option<Difference> {
         let scope = self.scopes.get(&promotion.scope)?;
         let bound = promotion.bound.assignment_version;
         if scope.assignment_version != bound {
@@ -311,7 +333,7 @@ impl Machine {
                 now: scope.assignment_version.to_string(),
             });
         }
-        if let Some(difference) = self.without_need(scope, promotion) {
+        if let Some(difference) = self.obsolete_approval_need(scope, promotion) {
             return Some(difference);
         }
         self.live_lease(&promotion.scope)?;
@@ -326,7 +348,7 @@ impl Machine {
     }
 
     /// Returns a difference if a job has run since the request, or the limit that required approval has passed.
-    fn without_need(&self, scope: &Scope, promotion: &Promotion) -> Option<Difference> {
+    fn obsolete_approval_need(&self, scope: &Scope, promotion: &Promotion) -> Option<Difference> {
         let difference = |name: PredicateName, bound: &str, now: &str| Difference {
             field: name.to_string(),
             bound: bound.to_owned(),
@@ -344,14 +366,15 @@ impl Machine {
     }
 
     /// Removes expired sessions, and old requests, receipts, incidents, promotions and reviews.
-    fn forget(&mut self, context: &mut ApplyContext) {
+    fn prune(&mut self, context: &mut ApplyContext) {
         let Some(timing) = self.timing().copied() else { return };
         let now = context.now();
         let gone: Vec<SessionKey> = self
             .sessions
             .values()
             .filter(|s| {
-                now >= lease_expiry::session_expires(s, &timing) && !self.index.holds(&s.key)
+                now >= lease_expiry::session_expires(s, &timing)
+                    && !self.index.holds_any_lease(&s.key)
             })
             .filter(|s| self.original_of(s).is_none())
             .map(|s| s.key.clone())
@@ -359,18 +382,18 @@ impl Machine {
         for key in gone {
             self.remove_session(context, &key);
         }
-        for key in self.index.stale(now, REQUEST_KEPT) {
+        for key in self.index.expired_requests(now, REQUEST_RETENTION) {
             self.forget_request(&key);
             context.touch(RecordKey::Request(key));
         }
         self.forget_receipts(context);
         self.forget_incidents(context);
-        while self.promotions.len() > PROMOTIONS_KEPT {
+        while self.promotions.len() > MAX_PROMOTIONS_KEPT {
             let Some((&id, _)) = self.promotions.iter().find(|(_, p)| !p.is_open()) else { break };
             self.promotions.remove(&id);
             context.touch(RecordKey::Promotion(id));
         }
-        while self.has_cluster_version(3) && self.reviews.len() > REVIEWS_KEPT {
+        while self.has_cluster_version(3) && self.reviews.len() > MAX_REVIEWS_KEPT {
             let decided = self.reviews.iter().find(|(_, review)| review.decided.is_some());
             let Some((&id, _)) = decided else { break };
             self.reviews.remove(&id);

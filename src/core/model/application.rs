@@ -25,7 +25,7 @@ pub const PROGRAM_CHECK: &str = "program";
 /// The `kept_until` of a job's scope between two runs.
 pub(crate) const IDLE: LogTime = LogTime(u64::MAX);
 /// The key in a report's checks that marks a job. Its verdict is `inconclusive` while the job is due.
-const JOB: &str = "job";
+const JOB_KEY: &str = "job";
 /// The prefix of an application's session key. No worker id contains a colon.
 const KEY_PREFIX: &str = "app:";
 
@@ -100,12 +100,12 @@ impl ScopeReport {
     /// Marks this as the report of a job.
     pub fn set_job(&mut self, state: JobState) {
         let verdict = if state == JobState::Due { Verdict::Inconclusive } else { Verdict::Yes };
-        self.checks.insert(JOB.to_owned(), verdict);
+        self.checks.insert(JOB_KEY.to_owned(), verdict);
     }
 
     /// Returns the job's state, unless this is the report of a service or a worker.
     pub fn job(&self) -> Option<JobState> {
-        let verdict = self.checks.get(JOB)?;
+        let verdict = self.checks.get(JOB_KEY)?;
         Some(if *verdict == Verdict::Yes { JobState::Served } else { JobState::Due })
     }
 

@@ -13,13 +13,13 @@ use crate::types::time::Stamp;
 use serde::{Deserialize, Serialize};
 
 pub use checkpoint::{Checkpoint, Proof, Signed};
-pub use filter::Filter;
+pub use filter::AuditFilter;
 pub use marks::Mark;
 pub use tree::{Beside, MerkleTree, ProofBuilder};
 
 /// The maximum number of entries in the state machine. Older entries stay in every node's segment files until their
 /// retention ends (see [`marks`]).
-pub const KEPT: u64 = 10_000;
+pub const IN_MEMORY_ENTRIES_MAX: u64 = 10_000;
 
 /// An audit entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ impl AuditHead {
     }
 
     /// Advances the head to an existing entry. The caller must have checked with [`verify`] that it is the next one.
-    pub fn take(&mut self, entry: &AuditEntry) {
+    pub fn advance_to(&mut self, entry: &AuditEntry) {
         self.end = Position { seq: entry.seq, hash: entry.hash };
         self.tree.push(entry.seq, entry.hash);
     }

@@ -5,7 +5,7 @@
 //! omitting any one does not (tested in `machine/tests/changes.rs`).
 
 use crate::model::promotion::Kind;
-use crate::model::report::COVERS;
+use crate::model::report::COVERS_PREFIX;
 use crate::model::rules::RuleId;
 use crate::model::users::more_people;
 use crate::types::region::RegionName;
@@ -112,11 +112,11 @@ impl fmt::Display for Change {
             }
             Self::ChecksPass { region, checks } => {
                 let symbols: Vec<&str> =
-                    checks.iter().filter_map(|check| check.strip_prefix(COVERS)).collect();
+                    checks.iter().filter_map(|check| check.strip_prefix(COVERS_PREFIX)).collect();
                 let others: Vec<&str> = checks
                     .iter()
                     .map(String::as_str)
-                    .filter(|check| !check.starts_with(COVERS))
+                    .filter(|check| !check.starts_with(COVERS_PREFIX))
                     .collect();
                 if !others.is_empty() {
                     write!(f, "{} passing in {region}", others.join(", "))?;
@@ -146,33 +146,35 @@ impl fmt::Display for Change {
 }
 
 /// Alternative sets of changes, any one of which satisfies a predicate.
-pub type Ways = Vec<Vec<Change>>;
+pub type ChangeAlternatives = Vec<Vec<Change>>;
 
 /// Combines one alternative per predicate into the fewest changes, with waits last. Ties go to the first combination.
 /// Returns `None` if a predicate has no alternative.
-pub(crate) fn smallest<'a>(wanted: impl IntoIterator<Item = &'a Ways>) -> Option<Vec<Change>> {
-    let mut found: Vec<Vec<Change>> = vec![Vec::new()];
-    for ways in wanted {
+pub(crate) fn smallest_change_set<'a>(
+    per_predicate: impl IntoIterator<Item = &'a ChangeAlternatives>,
+) -> Option<Vec<Change>> {
+    let mut combinations: Vec<Vec<Change>> = vec![Vec::new()];
+    for alternatives in per_predicate {
         let mut next = Vec::new();
-        for so_far in &found {
-            for way in ways {
+        for so_far in &combinations {
+            for alternative in alternatives {
                 let mut both = so_far.clone();
-                way.iter().for_each(|change| add(&mut both, change));
+                alternative.iter().for_each(|change| merge_change(&mut both, change));
                 if !next.contains(&both) {
                     next.push(both);
                 }
             }
         }
-        found = next;
+        combinations = next;
     }
-    let mut least = found.into_iter().min_by_key(Vec::len)?;
+    let mut least = combinations.into_iter().min_by_key(Vec::len)?;
     // Sort into the order of execution. Waits come last, because a region cannot catch up from a holder that is gone.
     least.sort_by_key(|change| matches!(change, Change::Silence { .. } | Change::Wait { .. }));
     Some(least)
 }
 
 /// Adds a change unless it is a duplicate. Two waits, or two silences of one region, merge into the longer one.
-fn add(into: &mut Vec<Change>, change: &Change) {
+fn merge_change(into: &mut Vec<Change>, change: &Change) {
     for known in into.iter_mut() {
         match (known, change) {
             (Change::Silence { region: a, span }, Change::Silence { region: b, span: more })
@@ -197,22 +199,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_turns_several_is_preferred_and_silences_are_one() {
+    fn shared_change_is_preferred_and_silences_merge() {
         let (ask, pause) = (Change::PersonAsks, Change::PauseEnds { owner: "ana".to_owned() });
         let silence = |secs| Change::Silence { region: "r".into(), span: Millis::secs(secs) };
-        let wanted: [Ways; 4] = [
+        let per_predicate: [ChangeAlternatives; 4] = [
             vec![vec![pause.clone()], vec![ask.clone()]],
             vec![vec![ask.clone()]],
             vec![vec![silence(3)]],
             vec![vec![silence(9)]],
         ];
-        assert_eq!(smallest(&wanted), Some(vec![ask, silence(9)]));
+        assert_eq!(smallest_change_set(&per_predicate), Some(vec![ask, silence(9)]));
         assert_eq!(
-            smallest(&wanted[..1]),
+            smallest_change_set(&per_predicate[..1]),
             Some(vec![pause]),
             "a tie goes to the first alternative"
         );
-        assert_eq!(smallest(&[Vec::new(), wanted[0].clone()]), None);
-        assert_eq!(smallest(&[]), Some(Vec::new()));
+        assert_eq!(smallest_change_set(&[Vec::new(), per_predicate[0].clone()]), None);
+        assert_eq!(smallest_change_set(&[]), Some(Vec::new()));
     }
 }

@@ -20,13 +20,13 @@ pub const STORAGE_CHECKS_SINCE: u32 = 5;
 /// The maximum length of a cause. It is bounded because every renewal writes the causes to the Raft log.
 const CAUSE_BYTES_MAX: usize = 200;
 /// Key prefix for the last validation round that a worker finished.
-const ROUND: &str = "validated ";
+const ROUND_PREFIX: &str = "validated ";
 /// Key prefix for the token under which every entry of a worker's cache was read.
-const CACHE_TOKEN: &str = "cached under ";
+const CACHE_TOKEN_PREFIX: &str = "cached under ";
 /// Key that is present while a check keeps failing after a rejoin or a merge.
-const ESCALATED: &str = "escalated";
+const ESCALATED_KEY: &str = "escalated";
 /// Key that is present after a process loses its session, until the same process holds the scope.
-const RESUMED: &str = "resumed";
+const RESUMED_KEY: &str = "resumed";
 
 /// A check of one region's copy of a scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +97,7 @@ impl Check {
     }
 
     /// Returns the cluster version from which workers may report this check.
-    pub fn since(self) -> u32 {
+    pub fn min_cluster_version(self) -> u32 {
         match self {
             Self::Storage | Self::EventLog => STORAGE_CHECKS_SINCE,
             _ => CHECKS_SINCE,
@@ -202,7 +202,7 @@ pub fn round(promotion: PromotionId, step: Step) -> Option<u64> {
 
 /// The progress of a worker's validation of its copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Validated {
+pub struct ValidationProgress {
     /// The last requested round that has finished; 0 before the first.
     pub round: u64,
     /// False after a start or a partition, until the copy has been checked again.
@@ -216,7 +216,7 @@ impl ScopeReport {
     }
 
     pub(crate) fn set_named_check(&mut self, check: &str, result: &CheckResult) {
-        self.checks.retain(|key, _| split(key).0 != check);
+        self.checks.retain(|key, _| split_key(key).0 != check);
         let cause = result.cause().replace(char::is_control, " ");
         let key = match &cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)] {
             "" => check.to_owned(),
@@ -231,8 +231,8 @@ impl ScopeReport {
     }
 
     pub(crate) fn named_check(&self, check: &str) -> Option<CheckResult> {
-        let (key, verdict) = self.checks.iter().find(|(key, _)| split(key).0 == check)?;
-        let cause = split(key).1.to_owned();
+        let (key, verdict) = self.checks.iter().find(|(key, _)| split_key(key).0 == check)?;
+        let cause = split_key(key).1.to_owned();
         Some(match verdict {
             Verdict::Yes => CheckResult::Pass,
             Verdict::No => CheckResult::Fail(cause),
@@ -256,7 +256,7 @@ impl ScopeReport {
     }
 
     /// Returns why a holder cannot write, if it cannot.
-    pub fn read_only(&self) -> Option<String> {
+    pub fn read_only_cause(&self) -> Option<String> {
         self.failures().find(|(check, _)| *check == Check::Writable).map(|(_, cause)| cause)
     }
 
@@ -271,10 +271,10 @@ impl ScopeReport {
             self.results().partition(|(_, result)| *result == CheckResult::Pass);
         let others =
             others.into_iter().filter(|(check, _)| !is_expected(*check)).map(|(check, result)| {
-                let word = if result.is_failure() { "fails" } else { "inconclusive" };
+                let status = if result.is_failure() { "fails" } else { "inconclusive" };
                 match result.cause() {
-                    "" => format!("{check} {word}"),
-                    cause => format!("{check} {word} ({cause})"),
+                    "" => format!("{check} {status}"),
+                    cause => format!("{check} {status} ({cause})"),
                 }
             });
         let parts: Vec<String> =
@@ -283,54 +283,54 @@ impl ScopeReport {
     }
 
     /// Records the validation progress of the copy.
-    pub fn set_validated(&mut self, Validated { round, is_current }: Validated) {
+    pub fn set_validated(&mut self, ValidationProgress { round, is_current }: ValidationProgress) {
         let verdict = if is_current { Verdict::Yes } else { Verdict::Inconclusive };
-        self.checks.retain(|key, _| !key.starts_with(ROUND));
-        self.checks.insert(format!("{ROUND}{round}"), verdict);
+        self.checks.retain(|key, _| !key.starts_with(ROUND_PREFIX));
+        self.checks.insert(format!("{ROUND_PREFIX}{round}"), verdict);
     }
 
     /// Returns the validation progress of the copy, or `None` if the worker does not validate on request.
-    pub fn validated(&self) -> Option<Validated> {
+    pub fn validated(&self) -> Option<ValidationProgress> {
         self.checks.iter().find_map(|(key, verdict)| {
-            let round = key.strip_prefix(ROUND)?.parse().ok()?;
-            Some(Validated { round, is_current: *verdict == Verdict::Yes })
+            let round = key.strip_prefix(ROUND_PREFIX)?.parse().ok()?;
+            Some(ValidationProgress { round, is_current: *verdict == Verdict::Yes })
         })
     }
 
     /// Records that a check keeps failing after a rejoin or a merge of forks. This state pages an operator.
     pub fn set_escalated(&mut self) {
-        self.checks.insert(ESCALATED.to_owned(), Verdict::Yes);
+        self.checks.insert(ESCALATED_KEY.to_owned(), Verdict::Yes);
     }
 
     /// Returns whether a check keeps failing after a rejoin or a merge of forks.
     pub fn is_escalated(&self) -> bool {
-        self.checks.contains_key(ESCALATED)
+        self.checks.contains_key(ESCALATED_KEY)
     }
 
     /// Records that this process has lost a session and kept running.
     pub fn set_resumed(&mut self) {
-        self.checks.insert(RESUMED.to_owned(), Verdict::Yes);
+        self.checks.insert(RESUMED_KEY.to_owned(), Verdict::Yes);
     }
 
     /// Returns whether this process has lost a session and kept running, and has not held the scope since.
     pub fn has_resumed(&self) -> bool {
-        self.checks.contains_key(RESUMED)
+        self.checks.contains_key(RESUMED_KEY)
     }
 
     /// Records that the cache holds no entry that was read under a token below `token`.
     pub fn set_cache_token(&mut self, token: Token) {
-        self.checks.retain(|key, _| !key.starts_with(CACHE_TOKEN));
-        self.checks.insert(format!("{CACHE_TOKEN}{token}"), Verdict::Yes);
+        self.checks.retain(|key, _| !key.starts_with(CACHE_TOKEN_PREFIX));
+        self.checks.insert(format!("{CACHE_TOKEN_PREFIX}{token}"), Verdict::Yes);
     }
 
     /// Returns the token of the cache's entries, or `None` if the worker reports no cache.
     pub fn cache_token(&self) -> Option<Token> {
-        self.checks.keys().find_map(|key| key.strip_prefix(CACHE_TOKEN)?.parse().ok())
+        self.checks.keys().find_map(|key| key.strip_prefix(CACHE_TOKEN_PREFIX)?.parse().ok())
     }
 }
 
 /// Splits a key into the check's name and the cause.
-fn split(key: &str) -> (&str, &str) {
+fn split_key(key: &str) -> (&str, &str) {
     key.split_once(": ").unwrap_or((key, ""))
 }
 
@@ -346,10 +346,10 @@ mod tests {
         assert_eq!((check, &cause[..5], cause.len()), (Check::Digest, "a: b ", 199));
         report.set_check(Check::Digest, &CheckResult::Inconclusive("nobody answers".into()));
         report.set_check(Check::Cache, &CheckResult::Pass);
-        report.set_validated(Validated { round: 7, is_current: true });
+        report.set_validated(ValidationProgress { round: 7, is_current: true });
         report.set_cache_token("0.3".parse().unwrap());
         assert_eq!(report.summary(), "1 pass; digest inconclusive (nobody answers)");
-        assert_eq!(report.validated(), Some(Validated { round: 7, is_current: true }));
+        assert_eq!(report.validated(), Some(ValidationProgress { round: 7, is_current: true }));
         assert_eq!(report.cache_token(), "0.3".parse().ok());
     }
 }

@@ -140,7 +140,7 @@ pub enum Command {
 
 impl Command {
     /// Returns the first cluster version that supports this command.
-    pub fn since(&self) -> u32 {
+    pub fn min_cluster_version(&self) -> u32 {
         match self {
             Self::PreferLeader(_)
             | Self::TurnedAway(_)
@@ -153,11 +153,11 @@ impl Command {
             Self::CompareTrades(_) => 3,
             Self::Initialize(_) | Self::AuditDataAct(_) => 4,
             Self::OpenIncident(_) | Self::CloseIncident(_) => INCIDENTS_SINCE,
-            Self::ProposeRules(ask) => match &ask.change {
+            Self::ProposeRules(request) => match &request.change {
                 rules::Change::ClusterVersion { .. } | rules::Change::Restore { .. } => 1,
                 rules::Change::Drain { .. } | rules::Change::Switchover { .. } => 2,
                 rules::Change::Configuration { edits } => {
-                    edits.iter().map(Edit::since).fold(2, u32::max)
+                    edits.iter().map(Edit::min_cluster_version).fold(2, u32::max)
                 }
                 rules::Change::Adopt => 4,
             },
@@ -170,7 +170,7 @@ impl Command {
     ///
     /// Returns `None` for commands whose refusals are not audited, because the cluster's own components keep retrying
     /// them.
-    pub fn subject(&self) -> Option<String> {
+    pub fn audit_subject(&self) -> Option<String> {
         Some(match self {
             Self::RequestPromotion(request) => request.scope.to_string(),
             Self::Approve(approve) => approve.promotion.to_string(),
@@ -184,7 +184,7 @@ impl Command {
             Self::DenyRules(deny) => deny.rule.to_string(),
             Self::CancelRules(cancel) => cancel.rule.to_string(),
             Self::RestoreRegion(restore) => restore.region.to_string(),
-            Self::BreakGlass(word) => word.promotion.to_string(),
+            Self::BreakGlass(break_glass) => break_glass.promotion.to_string(),
             Self::ReviewGlass(review) => review.promotion.to_string(),
             Self::Reconcile(ask) => ask.scope.to_string(),
             Self::ClaimReview(claim) => claim.review.to_string(),
@@ -550,7 +550,11 @@ impl TurnedAway {
 
     /// Creates the payload, truncating `subject` and `why` to their limits.
     pub fn new(who: Actor, subject: &str, why: &str) -> Self {
-        Self { who, subject: cut(subject, Self::SUBJECT_MAX), why: cut(why, Self::WHY_MAX) }
+        Self {
+            who,
+            subject: truncate_text(subject, Self::SUBJECT_MAX),
+            why: truncate_text(why, Self::WHY_MAX),
+        }
     }
 }
 
@@ -570,7 +574,12 @@ pub struct NotificationResult {
 impl NotificationResult {
     /// Creates a result that is not a refusal, truncating `failed` to its limit.
     pub fn new(call: CallKey, tries: u32, failed: Option<&str>) -> Self {
-        Self { call, tries, failed: failed.map(|why| cut(why, Receipt::WHY_MAX)), refused: false }
+        Self {
+            call,
+            tries,
+            failed: failed.map(|why| truncate_text(why, Receipt::WHY_MAX)),
+            refused: false,
+        }
     }
 }
 
@@ -580,15 +589,15 @@ pub struct RestoreRegion {
 }
 
 /// Truncates text to at most `max_bytes` bytes, ending it with `…` if it was longer.
-pub(crate) fn cut(text: &str, most: usize) -> String {
-    match text.len() > most {
-        true => format!("{}…", &text[..text.floor_char_boundary(most - '…'.len_utf8())]),
+pub(crate) fn truncate_text(text: &str, max_bytes: usize) -> String {
+    match text.len() > max_bytes {
+        true => format!("{}…", &text[..text.floor_char_boundary(max_bytes - '…'.len_utf8())]),
         false => text.to_owned(),
     }
 }
 
 /// The result that the sender of a command receives.
-pub type Answer = Result<Outcome, Refusal>;
+pub type CommandResult = Result<Outcome, Refusal>;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -153,9 +153,9 @@ impl ClusterConfig {
     }
 
     /// Returns the first cluster version that can store this configuration.
-    pub fn since(&self) -> u32 {
+    pub fn min_cluster_version(&self) -> u32 {
         let has_applications =
-            !self.services.is_empty() || self.people.values().any(Person::names_applications);
+            !self.services.is_empty() || self.people.values().any(Person::has_app_tier_grant);
         let version = match self.market.is_empty() && !has_applications {
             _ if !self.detection.is_empty() => LIVENESS_SINCE,
             _ if !self.retention.is_empty() => RETENTION_SINCE,
@@ -163,11 +163,11 @@ impl ClusterConfig {
             true => CLUSTER_VERSION_MIN,
             false => market::MARKET_SINCE,
         };
-        version.max(self.notify.since())
+        version.max(self.notify.min_cluster_version())
     }
 
     /// Returns the aliases of each region, for [`crate::types::region::resolve`].
-    pub fn names(&self) -> BTreeMap<RegionName, Vec<String>> {
+    pub fn region_aliases(&self) -> BTreeMap<RegionName, Vec<String>> {
         self.regions.iter().map(|(name, r)| (name.clone(), r.aliases.clone())).collect()
     }
 

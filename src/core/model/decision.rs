@@ -1,7 +1,7 @@
 //! The result of evaluating a promotion: each predicate, its verdict, and the choice that follows.
 
 use crate::model::change::Change;
-use crate::model::change::Ways;
+use crate::model::change::ChangeAlternatives;
 use crate::model::loss::Loss;
 use crate::model::plan::Plan;
 use crate::model::promotion::Kind;
@@ -131,7 +131,7 @@ pub struct Predicate {
     /// Whether a failure blocks the promotion.
     pub hard: bool,
     /// Alternative sets of changes that would make the predicate hold.
-    pub turned_by: Ways,
+    pub turned_by: ChangeAlternatives,
 }
 
 impl Predicate {

@@ -72,13 +72,13 @@ impl Drain {
 
     /// Returns whether a promotion was requested for this drain: it is preapproved, with exactly this drain's
     /// approvals.
-    pub fn asked_for(&self, promotion: &Promotion) -> bool {
-        let names = || rules::names(&self.people, self.rule, promotion.opened);
-        promotion.was_agreed_before() && promotion.approvals == names()
+    pub fn is_origin_of(&self, promotion: &Promotion) -> bool {
+        let names = || rules::inherited_approvals(&self.people, self.rule, promotion.opened);
+        promotion.is_preapproved() && promotion.approvals == names()
     }
 
     /// Returns whether this drain's approvals cover moving `scope` to the region `to`.
-    pub fn covers(&self, scope: &Scope, to: &RegionName, now: Stamp) -> bool {
+    pub fn authorizes_move(&self, scope: &Scope, to: &RegionName, now: Stamp) -> bool {
         match self.stage {
             Stage::Away => {
                 !self.is_over(now) && scope.assigned == self.region && *to != self.region

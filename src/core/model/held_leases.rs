@@ -36,7 +36,7 @@ pub struct HeldLease {
 
 /// A renewal that is waiting for its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Outstanding {
+struct OutstandingRenewal {
     seq: u64,
     /// The clock reading from before the first attempt was sent. Retries do not change it.
     first_sent: BootNs,
@@ -49,12 +49,12 @@ pub struct HeldLeases {
     cluster: ClusterId,
     session: SessionKey,
     seq: u64,
-    outstanding: Option<Outstanding>,
+    outstanding: Option<OutstandingRenewal>,
     held: BTreeMap<ScopeId, HeldLease>,
     /// The deadline of the leases that the last response extended.
     session_deadline: BootNs,
     /// Relinquished tokens, which a late response must not revive.
-    given_up: BTreeSet<(ScopeId, Token)>,
+    relinquished: BTreeSet<(ScopeId, Token)>,
 }
 
 impl HeldLeases {
@@ -68,7 +68,7 @@ impl HeldLeases {
             outstanding: None,
             held: BTreeMap::new(),
             session_deadline: 0,
-            given_up: BTreeSet::new(),
+            relinquished: BTreeSet::new(),
         }
     }
 
@@ -82,23 +82,24 @@ impl HeldLeases {
 
     /// Starts a renewal attempt and returns the sequence number to send. `now` must be read before sending. If a
     /// renewal is outstanding, this is a retry and keeps the first attempt's number and time.
-    pub fn attempt(&mut self, now: BootNs) -> u64 {
+    pub fn begin_attempt(&mut self, now: BootNs) -> u64 {
         let next = self.seq + 1;
-        self.outstanding.get_or_insert(Outstanding { seq: next, first_sent: now }).seq
+        self.outstanding.get_or_insert(OutstandingRenewal { seq: next, first_sent: now }).seq
     }
 
     /// Applies a renewal response. Returns `false` and changes nothing unless it matches the outstanding renewal.
-    pub fn answered(&mut self, answer: &Renewed) -> bool {
-        let counts = answer.cluster == self.cluster && answer.session == self.session;
-        let Some(sent) = self.outstanding.take_if(|o| counts && o.seq == answer.seq) else {
+    pub fn apply_response(&mut self, response: &Renewed) -> bool {
+        let is_own_session = response.cluster == self.cluster && response.session == self.session;
+        let Some(sent) = self.outstanding.take_if(|o| is_own_session && o.seq == response.seq)
+        else {
             return false;
         };
         self.seq = sent.seq;
         let span = self.timing.holder_span().0.saturating_mul(1_000_000);
         let deadline = sent.first_sent.saturating_add(span);
-        for lease in &answer.extended {
+        for lease in &response.extended {
             let key = (lease.scope.clone(), lease.token);
-            if !self.given_up.contains(&key) {
+            if !self.relinquished.contains(&key) {
                 let held = HeldLease { token: lease.token, start: lease.start, deadline };
                 self.held.insert(lease.scope.clone(), held);
             }
@@ -135,19 +136,19 @@ impl HeldLeases {
     /// handover is sent.
     pub fn relinquish(&mut self, scope: &ScopeId) -> Option<Token> {
         let held = self.held.remove(scope)?;
-        self.given_up.insert((scope.clone(), held.token));
+        self.relinquished.insert((scope.clone(), held.token));
         Some(held.token)
     }
 
     /// Allows a later renewal to revive a relinquished token. Call this only once the Raft log shows that the release
     /// or handover was refused.
-    pub fn refused(&mut self, scope: &ScopeId, token: Token) {
-        self.given_up.remove(&(scope.clone(), token));
+    pub fn undo_relinquish(&mut self, scope: &ScopeId, token: Token) {
+        self.relinquished.remove(&(scope.clone(), token));
     }
 
     /// Relinquishes all leases and returns their scopes. Used when the session ends, or when the clock's rate error
     /// exceeds its bound and so invalidates every deadline.
-    pub fn drop_all(&mut self) -> Vec<ScopeId> {
+    pub fn relinquish_all(&mut self) -> Vec<ScopeId> {
         let all: Vec<ScopeId> = self.held.keys().cloned().collect();
         for scope in &all {
             self.relinquish(scope);
@@ -172,7 +173,7 @@ mod tests {
         ScopeId::new(Tier::Warm, "global")
     }
 
-    fn answer(seq: u64, leases: &[Token]) -> Renewed {
+    fn response(seq: u64, leases: &[Token]) -> Renewed {
         Renewed {
             cluster: ClusterId(7),
             session: SessionKey { worker: "w1".into(), boot: 1 },
@@ -187,53 +188,53 @@ mod tests {
     }
 
     fn leases() -> HeldLeases {
-        HeldLeases::new(Timing::of(Profile::Wan), &answer(0, &[]))
+        HeldLeases::new(Timing::of(Profile::Wan), &response(0, &[]))
     }
 
     #[test]
     fn a_retry_keeps_the_time_of_the_first_attempt() {
         let mut leases = leases();
-        assert_eq!(leases.attempt(1000 * MS), 1);
-        assert_eq!(leases.attempt(5000 * MS), 1);
-        assert!(leases.answered(&answer(1, &[TOKEN])));
+        assert_eq!(leases.begin_attempt(1000 * MS), 1);
+        assert_eq!(leases.begin_attempt(5000 * MS), 1);
+        assert!(leases.apply_response(&response(1, &[TOKEN])));
         assert_eq!(leases.held(&warm()).unwrap().deadline, (1000 + 9400) * MS);
     }
 
     #[test]
-    fn only_the_outstanding_answer_counts() {
+    fn only_the_response_to_the_outstanding_renewal_is_accepted() {
         let mut leases = leases();
-        assert!(!leases.answered(&answer(1, &[TOKEN])), "nothing was sent");
-        leases.attempt(0);
-        let mut other = answer(1, &[TOKEN]);
+        assert!(!leases.apply_response(&response(1, &[TOKEN])), "nothing was sent");
+        leases.begin_attempt(0);
+        let mut other = response(1, &[TOKEN]);
         other.cluster = ClusterId(8);
-        assert!(!leases.answered(&other), "response from another cluster");
-        assert!(!leases.answered(&answer(2, &[TOKEN])), "wrong sequence number");
-        assert!(leases.answered(&answer(1, &[TOKEN])));
-        assert!(!leases.answered(&answer(1, &[TOKEN])), "duplicate response");
+        assert!(!leases.apply_response(&other), "response from another cluster");
+        assert!(!leases.apply_response(&response(2, &[TOKEN])), "wrong sequence number");
+        assert!(leases.apply_response(&response(1, &[TOKEN])));
+        assert!(!leases.apply_response(&response(1, &[TOKEN])), "duplicate response");
     }
 
     #[test]
-    fn a_late_answer_does_not_revive_what_was_handed_over() {
+    fn late_response_does_not_revive_a_relinquished_lease() {
         let mut leases = leases();
-        leases.attempt(0);
-        leases.answered(&answer(1, &[TOKEN]));
-        leases.attempt(1);
+        leases.begin_attempt(0);
+        leases.apply_response(&response(1, &[TOKEN]));
+        leases.begin_attempt(1);
         assert_eq!(leases.relinquish(&warm()), Some(TOKEN));
-        leases.answered(&answer(2, &[TOKEN]));
+        leases.apply_response(&response(2, &[TOKEN]));
         assert_eq!(leases.may_act(&warm(), 2), None);
-        leases.refused(&warm(), TOKEN);
-        leases.attempt(3);
-        leases.answered(&answer(3, &[TOKEN]));
+        leases.undo_relinquish(&warm(), TOKEN);
+        leases.begin_attempt(3);
+        leases.apply_response(&response(3, &[TOKEN]));
         assert_eq!(leases.may_act(&warm(), 4), Some(TOKEN));
     }
 
     #[test]
-    fn a_lease_that_is_not_listed_ends_at_its_previous_deadline() {
+    fn unlisted_lease_expires_at_its_previous_deadline() {
         let mut leases = leases();
-        leases.attempt(0);
-        leases.answered(&answer(1, &[TOKEN]));
-        leases.attempt(2000 * MS);
-        leases.answered(&answer(2, &[]));
+        leases.begin_attempt(0);
+        leases.apply_response(&response(1, &[TOKEN]));
+        leases.begin_attempt(2000 * MS);
+        leases.apply_response(&response(2, &[]));
         assert_eq!(leases.may_act(&warm(), 9400 * MS - 1), Some(TOKEN));
         assert_eq!(leases.may_act(&warm(), 9400 * MS), None);
     }
@@ -241,7 +242,7 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Event {
         Attempt,
-        Answer(u64),
+        Response(u64),
         GiveUp,
     }
 
@@ -249,11 +250,11 @@ mod tests {
         /// Whichever messages are lost, delayed or duplicated, no deadline is later than the first attempt of an
         /// acknowledged renewal plus [`Timing::holder_span`].
         #[test]
-        fn no_deadline_outlives_its_first_attempt(
+        fn deadline_is_bounded_by_first_attempt_plus_holder_span(
             events in prop::collection::vec(
                 (0u64..3000, prop_oneof![
                     3 => Just(Event::Attempt),
-                    3 => (0u64..12).prop_map(Event::Answer),
+                    3 => (0u64..12).prop_map(Event::Response),
                     1 => Just(Event::GiveUp),
                 ]), 1..60),
         ) {
@@ -264,11 +265,11 @@ mod tests {
                 now += step * MS;
                 match event {
                     Event::Attempt => {
-                        let seq = leases.attempt(now);
+                        let seq = leases.begin_attempt(now);
                         first.entry(seq).or_insert(now);
                     }
-                    Event::Answer(seq) => {
-                        leases.answered(&answer(seq, &[TOKEN]));
+                    Event::Response(seq) => {
+                        leases.apply_response(&response(seq, &[TOKEN]));
                     }
                     Event::GiveUp => gone |= leases.relinquish(&warm()).is_some(),
                 }

@@ -23,12 +23,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The age from which a notice is no longer sent.
-pub const RELEVANT: Millis = Millis::mins(60);
+pub const NOTICE_AGE_MAX: Millis = Millis::mins(60);
 /// A region's isolation becomes critical after this long.
-pub const LONG_ISOLATED: Millis = Millis::mins(30);
+pub const ISOLATION_CRITICAL_AFTER: Millis = Millis::mins(30);
 /// How long receipts are kept, after which their notices are too old to be sent again. The receipt of a traffic notice
 /// that is still current is kept longer.
-pub(crate) const RECEIPT_KEPT: Millis = Millis::mins(120);
+pub(crate) const RECEIPT_RETENTION: Millis = Millis::mins(120);
 
 /// Notification settings. Without drivers, no notifications are sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ impl Notify {
     pub const DRIVERS_MAX: usize = 8;
 
     /// Returns the first cluster version that can store these settings.
-    pub fn since(&self) -> u32 {
+    pub fn min_cluster_version(&self) -> u32 {
         let is_new = |it: &Driver| it.way.keeps_alerts() || matches!(it.way, Way::Slack { .. });
         if self.drivers.values().any(is_new) { INCIDENTS_SINCE } else { CLUSTER_VERSION_MIN }
     }
@@ -163,7 +163,7 @@ impl Way {
     }
 
     /// Returns whether the receiver forgets active alerts unless they are sent again.
-    pub fn forgets(&self) -> bool {
+    pub fn needs_resend(&self) -> bool {
         matches!(self, Self::Alertmanager { .. })
     }
 }
@@ -283,24 +283,24 @@ impl Receipt {
     pub const WHY_MAX: usize = 256;
 
     /// Returns whether no retry is needed, because the notice was delivered or the receiver refused the move.
-    pub fn is_over(&self) -> bool {
+    pub fn is_final(&self) -> bool {
         self.failed.is_none() || self.refused
     }
 }
 
 /// The escalation levels that receive a notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub(crate) enum Audience {
     /// The first level. A later level is used only if all earlier deliveries failed.
-    First,
+    FirstLevel,
     /// Each level in turn, once its delay has passed.
-    Ladder,
+    Escalating,
     /// All levels at once.
-    Everybody,
+    AllLevels,
     /// The levels that escalation reaches within this time.
     Within(Millis),
     /// No level. A notice that resolves an alert still goes to the drivers that keep alerts open.
-    Nobody,
+    NoLevel,
 }
 
 /// A notification about one event, before it is delivered through a driver.
@@ -327,7 +327,7 @@ pub struct Notice {
     pub alert: Name,
     /// Whether this notice resolves `alert`.
     pub resolves: bool,
-    pub(crate) reach: Reach,
+    pub(crate) audience: Audience,
 }
 
 impl Notice {
@@ -351,25 +351,25 @@ impl Notice {
             command: None,
             until: None,
             leads: None,
-            reach: Reach::First,
+            audience: Audience::FirstLevel,
         }
     }
 
-    pub(crate) fn urgent(self, reach: Reach) -> Self {
-        Self { urgent: true, reach, ..self }
+    pub(crate) fn urgent(self, audience: Audience) -> Self {
+        Self { urgent: true, audience, ..self }
     }
 }
 
 /// A notice that is due for delivery through one driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct PendingDelivery {
     pub notice: Notice,
     pub driver: Name,
     /// The cause of the last failed attempt, once a receipt records it.
     pub failed: Option<String>,
 }
 
-impl Call {
+impl PendingDelivery {
     pub fn key(&self) -> CallKey {
         CallKey { notice: self.notice.key.clone(), driver: self.driver.clone() }
     }

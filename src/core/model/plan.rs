@@ -71,13 +71,13 @@ impl Step {
     }
 
     /// Returns the step's time limit. Exceeding it fails the step, or raises an alert if the lease is already granted.
-    pub fn deadline(self, run_out: Millis) -> Millis {
+    pub fn deadline(self, lease_expiry: Millis) -> Millis {
         match self {
             Self::Preflight | Self::Reserve | Self::Report => Millis::secs(10),
             Self::Drain | Self::Seal => Millis::secs(30),
             Self::FetchTail => Millis::mins(2),
             // A grant waits for at most one expiry of the old lease.
-            Self::Grant => Millis(run_out.0 + 10_000),
+            Self::Grant => Millis(lease_expiry.0 + 10_000),
             Self::Activate | Self::Validate => Millis::secs(60),
             Self::InvalidateCaches | Self::Redirect => Millis::secs(30),
         }

@@ -227,7 +227,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// The [`Outcome::as_str`] name of every outcome.
-    pub const WORDS: [&str; 7] =
+    pub const NAMES: [&str; 7] =
         ["done", "rolled_back", "superseded", "denied", "cancelled", "expired", "void"];
 
     pub fn as_str(&self) -> &'static str {
@@ -362,7 +362,7 @@ pub struct Promotion {
 
 impl Promotion {
     /// Returns the number of approvals still needed.
-    pub fn people_missing(&self) -> u32 {
+    pub fn approvals_missing(&self) -> u32 {
         self.people_needed.saturating_sub(u32::try_from(self.approvals.len()).unwrap_or(u32::MAX))
     }
 
@@ -379,7 +379,7 @@ impl Promotion {
     /// Returns whether the promotion needs no approvals of its own: it is a scheduled switchover or part of a drain,
     /// both approved in advance, or it switches a feed to or from another region's stand-in. These are the only
     /// switchovers that the controller requests.
-    pub fn was_agreed_before(&self) -> bool {
+    pub fn is_preapproved(&self) -> bool {
         self.requester == Actor::Controller && self.kind == Kind::Switchover
     }
 
@@ -388,7 +388,7 @@ impl Promotion {
     }
 
     /// Returns whether a user denied or cancelled the promotion.
-    pub fn ended_by_a_person(&self) -> bool {
+    pub fn was_denied_or_cancelled(&self) -> bool {
         matches!(&self.state, State::Ended(Outcome::Denied { .. } | Outcome::Cancelled { .. }))
     }
 
@@ -398,7 +398,7 @@ impl Promotion {
     }
 
     /// Returns the first step that is pending or started.
-    pub fn current(&self) -> Option<&StepRecord> {
+    pub fn current_step(&self) -> Option<&StepRecord> {
         self.steps
             .iter()
             .find(|record| matches!(record.state, StepState::Pending | StepState::Started))
@@ -406,7 +406,7 @@ impl Promotion {
 
     /// Returns the current step of a running promotion if it is overdue, and the time at which it became overdue.
     pub fn overdue(&self, now: LogTime, session_expiry: Millis) -> Option<(Step, LogTime)> {
-        let record = self.current().filter(|_| self.state == State::Running)?;
+        let record = self.current_step().filter(|_| self.state == State::Running)?;
         let previous_end = self.steps.iter().filter_map(|it| it.ended).max_by_key(|at| at.log);
         let begun = record.started.or(previous_end).or(self.agreed)?;
         let due = begun.log + record.step.deadline(session_expiry) + OVERDUE_AFTER;
@@ -414,9 +414,9 @@ impl Promotion {
     }
 
     /// Returns whether the promotion is running and `step` is in progress.
-    pub fn is_at(&self, step: Step) -> bool {
+    pub fn is_at_step(&self, step: Step) -> bool {
         self.state == State::Running
-            && self.current().is_some_and(|r| r.step == step && r.state == StepState::Started)
+            && self.current_step().is_some_and(|r| r.step == step && r.state == StepState::Started)
     }
 }
 
@@ -425,7 +425,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_outcome_has_its_word_in_the_list() {
+    fn names_list_covers_every_outcome() {
         let (by, why) = (OperatorId::from("ana"), String::new());
         let all = [
             Outcome::Done,
@@ -436,6 +436,6 @@ mod tests {
             Outcome::Expired,
             Outcome::Void { differences: Vec::new() },
         ];
-        assert_eq!(all.each_ref().map(Outcome::as_str), Outcome::WORDS);
+        assert_eq!(all.each_ref().map(Outcome::as_str), Outcome::NAMES);
     }
 }

@@ -21,10 +21,10 @@ use std::fmt;
 use std::ops::AddAssign;
 
 /// The forks that each region keeps.
-pub type Forks = BTreeMap<RegionName, Vec<Fork>>;
+pub type ForksByRegion = BTreeMap<RegionName, Vec<Fork>>;
 
 /// Returns a hash that identifies a set of forks. It is equal if the same regions keep the same forks, in any order.
-pub fn digest(forks: &Forks) -> Hash {
+pub fn digest(forks: &ForksByRegion) -> Hash {
     let mut lines: Vec<String> = forks
         .iter()
         .flat_map(|(region, forks)| forks.iter().map(move |fork| (region, fork)))
@@ -166,7 +166,7 @@ mod tests {
     use crate::types::token::Token;
 
     #[test]
-    fn forks_are_named_by_what_they_are_and_not_by_their_order() {
+    fn digest_depends_on_fork_content_but_not_order() {
         let fork = |epoch, rows| Fork {
             name: format!("warm-global-0.{epoch}"),
             token: Token { incarnation: 0, epoch },
@@ -175,7 +175,7 @@ mod tests {
             rows,
             bytes: 10,
         };
-        let of = |region: &str, forks: Vec<Fork>| Forks::from([(region.into(), forks)]);
+        let of = |region: &str, forks: Vec<Fork>| ForksByRegion::from([(region.into(), forks)]);
         let seen = digest(&of("us-east-1", vec![fork(1, 3), fork(2, 4)]));
         assert_eq!(seen, digest(&of("us-east-1", vec![fork(2, 4), fork(1, 3)])));
         assert_ne!(seen, digest(&of("us-west-2", vec![fork(1, 3), fork(2, 4)])));

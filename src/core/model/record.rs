@@ -157,7 +157,7 @@ pub struct Request {
     pub at: Stamp,
     /// The stored response.
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
-    pub answer: crate::model::command::Answer,
+    pub answer: crate::model::command::CommandResult,
 }
 
 /// A conflict that needs a user's decision.

@@ -177,7 +177,7 @@ pub enum Refusal {
         count: u32,
     },
     /// A hard predicate failed.
-    #[error("{kind} of {scope} to {to} is refused: {}", first_no(.predicates, Predicate::to_string))]
+    #[error("{kind} of {scope} to {to} is refused: {}", describe_blocking(.predicates, Predicate::to_string))]
     Predicates {
         /// The kind of promotion.
         kind: Kind,
@@ -213,7 +213,7 @@ pub enum Refusal {
         hint: String,
     },
     /// The approved facts have changed.
-    #[error("{promotion} is void: {}", changed(.differences))]
+    #[error("{promotion} is void: {}", describe_differences(.differences))]
     Void {
         /// The promotion.
         promotion: PromotionId,
@@ -398,12 +398,12 @@ pub const NOT_GRANTED: &str = "not_granted";
 /// The [`Refusal::kind`] that tells a worker to exit.
 pub const DUPLICATE_WORKER: &str = "duplicate_worker";
 
-fn first_no(predicates: &[Predicate], text: fn(&Predicate) -> String) -> String {
+fn describe_blocking(predicates: &[Predicate], text: fn(&Predicate) -> String) -> String {
     let failing: Vec<String> = predicates.iter().filter(|p| p.blocks()).take(3).map(text).collect();
     failing.join("; ")
 }
 
-fn changed(differences: &[Difference]) -> String {
+fn describe_differences(differences: &[Difference]) -> String {
     let lines: Vec<String> =
         differences.iter().map(|d| format!("{} was {}, is {}", d.field, d.bound, d.now)).collect();
     lines.join("; ")
@@ -465,7 +465,7 @@ impl Refusal {
     pub fn explanation(&self) -> String {
         match self {
             Self::Predicates { kind, scope, to, predicates } => {
-                let failing = first_no(predicates, Predicate::summary);
+                let failing = describe_blocking(predicates, Predicate::summary);
                 format!("{kind} of {scope} to {to} is refused: {failing}")
             }
             Self::NotFounded => {

@@ -83,13 +83,13 @@ pub struct ScopeReport {
 
 /// The name prefix of per-symbol checks, such as `covers BTC/USD`. The check is inconclusive while the worker could not
 /// continue the scope's candles for that symbol, and is omitted otherwise.
-pub const COVERS: &str = "covers ";
+pub const COVERS_PREFIX: &str = "covers ";
 
 impl ScopeReport {
     /// Returns the scope's symbols for which the worker receives no trades.
-    pub fn uncovered(&self) -> impl Iterator<Item = &str> {
+    pub fn uncovered_symbols(&self) -> impl Iterator<Item = &str> {
         let doubted = self.checks.iter().filter(|(_, verdict)| **verdict != Verdict::Yes);
-        doubted.filter_map(|(name, _)| name.strip_prefix(COVERS))
+        doubted.filter_map(|(name, _)| name.strip_prefix(COVERS_PREFIX))
     }
 }
 
@@ -198,9 +198,9 @@ pub struct RegionReport {
 impl RegionReport {
     /// Returns when a fault began, judging by this report alone. A silent feed reports how long it has been silent,
     /// even across reconnects, new sessions and gaps between reports. Any other fault counts from `now`.
-    pub fn since(&self, trouble: &Trouble, now: LogTime) -> LogTime {
-        match trouble {
-            Trouble::Venue(venue) => {
+    pub fn fault_start(&self, fault: &RegionFault, now: LogTime) -> LogTime {
+        match fault {
+            RegionFault::Venue(venue) => {
                 let silent = self.feeds.get(venue).map_or(Millis::ZERO, |feed| feed.silent);
                 LogTime(now.0.saturating_sub(silent.0))
             }
@@ -240,13 +240,13 @@ pub struct RegionRecord {
     /// ([`crate::machine::diagnose::CLOCK_QUARANTINE_MS`]).
     pub clock_wrong_at: Option<LogTime>,
     /// The region's current faults, each with the time since which it has been present in every report.
-    pub troubles: BTreeMap<Trouble, LogTime>,
+    pub troubles: BTreeMap<RegionFault, LogTime>,
 }
 
 /// A fault in a region, according to its own and the other regions' reports. [`crate::machine::diagnose`] defines when
 /// each fault is present, and maps it to a diagnosis class.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trouble {
+pub enum RegionFault {
     /// The region's disk is slow, full or failed.
     Disk,
     /// Too many of the region's API responses are errors.
@@ -259,7 +259,7 @@ pub enum Trouble {
     Venue(String),
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for RegionFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disk => f.pad("disk"),
@@ -271,7 +271,7 @@ impl fmt::Display for Trouble {
     }
 }
 
-impl FromStr for Trouble {
+impl FromStr for RegionFault {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         match (text, text.split_once(' ')) {
@@ -286,4 +286,4 @@ impl FromStr for Trouble {
 }
 
 // Serialized as text because it is a map key: recorded history is JSON lines, and JSON keys must be strings.
-crate::types::text::text_serde!(Trouble);
+crate::types::text::text_serde!(RegionFault);

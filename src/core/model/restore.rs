@@ -124,7 +124,7 @@ pub enum Progress {
 
 impl Restored {
     /// Returns the rule change whose approval the restore is waiting for, if any.
-    pub fn waits_for(&self) -> Option<RuleId> {
+    pub fn pending_rule(&self) -> Option<RuleId> {
         match self.progress {
             Progress::Waiting { rule, .. } => Some(rule),
             Progress::Arriving { .. } | Progress::Agreed { .. } => None,

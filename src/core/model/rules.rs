@@ -87,7 +87,7 @@ pub enum Change {
 
 impl Change {
     /// Returns the role that a user needs to propose this change.
-    pub fn asked_by(&self) -> Role {
+    pub fn proposer_role(&self) -> Role {
         match self {
             Self::Drain { .. } | Self::Switchover { .. } => Role::Operator,
             Self::ClusterVersion { .. }
@@ -100,7 +100,7 @@ impl Change {
 
 impl Change {
     /// Returns whether the last approval only schedules this change, so that it can still be cancelled afterwards.
-    pub fn is_ahead(&self) -> bool {
+    pub fn is_scheduled(&self) -> bool {
         matches!(self, Self::Switchover { .. })
     }
 }
@@ -219,14 +219,14 @@ pub struct RuleChange {
 }
 
 /// Returns a rule change's approvals in the form in which they are recorded on a promotion that results from it.
-pub fn names(
+pub fn inherited_approvals(
     people: &BTreeMap<OperatorId, Approval>,
     rule: RuleId,
     at: Stamp,
 ) -> BTreeMap<OperatorId, Approval> {
     let reason = Some(format!("agreed to {rule}"));
     let name = |approval: &Approval| Approval { at, reason: reason.clone(), ..approval.clone() };
-    people.iter().map(|(who, approval)| (who.clone(), name(approval))).collect()
+    people.iter().map(|(approver, approval)| (approver.clone(), name(approval))).collect()
 }
 
 impl RuleChange {
@@ -236,7 +236,7 @@ impl RuleChange {
     }
 
     /// Returns the number of approvals still needed.
-    pub fn people_missing(&self) -> u32 {
+    pub fn approvals_missing(&self) -> u32 {
         let have = u32::try_from(self.approvals.len()).unwrap_or(u32::MAX);
         self.people_needed.saturating_sub(have)
     }

@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// How long after its scheduled time a switchover is still attempted.
-pub const WINDOW: Millis = Millis::mins(30);
+pub const ATTEMPT_WINDOW: Millis = Millis::mins(30);
 /// How far ahead a switchover may be scheduled. Needs further in the future cannot be foreseen.
-pub const AHEAD_MAX: Millis = Millis::mins(7 * 24 * 60);
+pub const SCHEDULE_AHEAD_MAX: Millis = Millis::mins(7 * 24 * 60);
 
 /// An approved, scheduled switchover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

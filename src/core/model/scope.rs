@@ -455,7 +455,7 @@ impl Scope {
     }
 
     /// Returns the lease that a grant must wait for, because its holder may still act under it.
-    pub fn lease_to_outlast(&self) -> Option<&Lease> {
+    pub fn lease_blocking_grant(&self) -> Option<&Lease> {
         self.lease.as_ref()
     }
 
@@ -470,10 +470,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scope_names_read_back_and_odd_ones_are_refused() {
+    fn scope_ids_round_trip_and_invalid_ones_are_rejected() {
         assert_eq!("warm/global".parse::<ScopeId>().unwrap().to_string(), "warm/global");
-        for odd in ["warm", "warm/", "tepid/global", "warm/a b", "warm/a/b"] {
-            assert!(odd.parse::<ScopeId>().is_err(), "{odd}");
+        for invalid in ["warm", "warm/", "tepid/global", "warm/a b", "warm/a/b"] {
+            assert!(invalid.parse::<ScopeId>().is_err(), "{invalid}");
         }
     }
 }

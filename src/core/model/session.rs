@@ -18,7 +18,7 @@ pub fn worker_name(region: &str, id: &str) -> String {
 }
 
 /// Splits a worker's name into its region and id. Names written by older programs have no region.
-pub fn worker_named(name: &str) -> (Option<&str>, &str) {
+pub fn split_worker_name(name: &str) -> (Option<&str>, &str) {
     match name.split_once('/') {
         Some((region, id)) => (Some(region), id),
         None => (None, name),
@@ -36,7 +36,7 @@ pub struct SessionKey {
 
 impl SessionKey {
     /// Returns a boot id: the `instance` in its upper half, and `random` in the lower.
-    pub fn boot_of(instance: u32, random: u64) -> u64 {
+    pub fn boot_id(instance: u32, random: u64) -> u64 {
         u64::from(instance) << 32 | (random & u64::from(u32::MAX))
     }
 
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn session_ids_read_back() {
+    fn session_ids_round_trip() {
         let key = SessionKey { worker: "w.1".into(), boot: 0xab };
         assert_eq!(key.to_string(), "w.1.00000000000000ab");
         assert_eq!(key.to_string().parse(), Ok(key));

@@ -32,7 +32,7 @@ pub enum Objective {
 
 /// The unit of an objective's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum SloUnit {
     /// Milliseconds; less is better.
     Millis,
     /// Parts per million; less is better.
@@ -49,7 +49,7 @@ pub struct Thresholds {
     /// The display name.
     pub name: &'static str,
     /// The unit of `target`, `warning` and `critical`.
-    pub unit: Unit,
+    pub unit: SloUnit,
     /// A breach ends when the value is back within this limit.
     pub target: u64,
     /// A breach begins when the value is worse than this limit.
@@ -93,7 +93,7 @@ impl Objective {
             let recovery = (recovery_s > 0).then(|| Millis::secs(recovery_s));
             Thresholds { tier, name, unit, target, warning, critical, recovery }
         };
-        let (time, share) = (Unit::Millis, Unit::Share);
+        let (time, share) = (SloUnit::Millis, SloUnit::Share);
         match self {
             Self::HotLag => row(Some(Hot), "replication lag", time, [500, 1_000, 5_000], 30),
             Self::HotGaps => row(Some(Hot), "gaps of a feed", share, [0, 1_000, PERCENT], 60),
@@ -102,7 +102,7 @@ impl Objective {
             }
             Self::CacheHits => {
                 let levels = [90 * PERCENT, 85 * PERCENT, 70 * PERCENT];
-                row(Some(Warm), "cache hits", Unit::SuccessShare, levels, 300)
+                row(Some(Warm), "cache hits", SloUnit::SuccessShare, levels, 300)
             }
             Self::ColdLag => {
                 row(Some(Cold), "file sync lag", time, [300_000, 600_000, 1_800_000], 3_600)
@@ -117,7 +117,7 @@ impl Objective {
 impl Thresholds {
     /// Returns whether `value` is worse than `limit`.
     pub fn is_past(&self, value: u64, limit: u64) -> bool {
-        if self.unit == Unit::SuccessShare { value < limit } else { value > limit }
+        if self.unit == SloUnit::SuccessShare { value < limit } else { value > limit }
     }
 
     /// Returns the level of a value.
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_breach_lasts_from_the_warning_until_the_value_is_back_within_target() {
+    fn breach_lasts_from_warning_until_back_within_target() {
         let (thresholds, mut timer) = (Objective::HotLag.thresholds(), RecoveryTimer::default());
         for (second, value) in [(1, 900), (2, 1_500), (5, 900)] {
             timer.sample(&thresholds, value, Millis::secs(second));

@@ -1,6 +1,6 @@
 //! The result of comparing one region's trades with those of other regions.
 
-use crate::model::command::cut;
+use crate::model::command::truncate_text;
 use crate::types::region::RegionName;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -33,15 +33,15 @@ impl ComparedTrades {
     pub const NAME_BYTES_MAX: usize = 512;
 
     /// Counts a trade that differs between regions, and lists its description if there is room.
-    pub fn name(&mut self, conflict: &str) {
+    pub fn add_conflict(&mut self, conflict: &str) {
         self.conflicts += 1;
         if self.named.len() < Self::NAMED_MAX {
-            self.named.push(cut(conflict, Self::NAME_BYTES_MAX));
+            self.named.push(truncate_text(conflict, Self::NAME_BYTES_MAX));
         }
     }
 
     /// Returns whether `named` is within the limits on count and length.
-    pub fn fits(&self) -> bool {
+    pub fn is_within_limits(&self) -> bool {
         let short = |name: &String| name.len() <= Self::NAME_BYTES_MAX;
         self.named.len() <= Self::NAMED_MAX && self.named.iter().all(short)
     }

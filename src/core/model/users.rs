@@ -99,7 +99,12 @@ pub struct Person {
 impl Person {
     /// Returns whether this user has at least `role` for moving `scope` to `region`. An argument of `None` matches a
     /// grant for any tier or region.
-    pub fn has(&self, role: Role, scope: Option<&ScopeId>, region: Option<&RegionName>) -> bool {
+    pub fn has_role(
+        &self,
+        role: Role,
+        scope: Option<&ScopeId>,
+        region: Option<&RegionName>,
+    ) -> bool {
         self.grants.iter().any(|grant| {
             grant.role.includes(role)
                 && grant.tier.is_none_or(|tier| scope.is_none_or(|s| s.tier == tier))
@@ -108,7 +113,7 @@ impl Person {
     }
 
     /// Returns whether a grant is limited to the tier `app`, which older programs cannot read.
-    pub fn names_applications(&self) -> bool {
+    pub fn has_app_tier_grant(&self) -> bool {
         self.grants.iter().any(|grant| grant.tier == Some(Tier::App))
     }
 
@@ -118,7 +123,7 @@ impl Person {
     }
 
     /// Returns whether this user has at least `role` for all tiers and regions.
-    pub fn has_everywhere(&self, role: Role) -> bool {
+    pub fn has_global_role(&self, role: Role) -> bool {
         self.grants.iter().any(|grant| {
             grant.role.includes(role) && grant.tier.is_none() && grant.region.is_none()
         })
@@ -137,7 +142,10 @@ pub struct PeopleTable {
 
 /// Looks up an actor in the table of users. Services are listed as `service:<id>`, so that a service with a user's name
 /// gets none of that user's roles.
-pub fn line_of<'p>(people: &'p BTreeMap<OperatorId, Person>, actor: &Actor) -> Option<&'p Person> {
+pub fn lookup_actor<'p>(
+    people: &'p BTreeMap<OperatorId, Person>,
+    actor: &Actor,
+) -> Option<&'p Person> {
     match actor {
         Actor::Person(id) => people.get(id),
         Actor::Service(name) => people.get(&OperatorId(format!("service:{name}"))),
@@ -213,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn an_actor_reads_as_the_audit_writes_it() {
+    fn actor_round_trips_through_its_audit_text() {
         for actor in [
             Actor::Person("ana".into()),
             Actor::Service("grafana".to_owned()),
@@ -231,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_is_held_only_where_it_was_given() {
+    fn role_applies_only_to_its_granted_tier_and_region() {
         let warm_west = Person {
             grants: vec![Grant {
                 role: Role::Approver,
@@ -242,10 +250,10 @@ mod tests {
         let warm = ScopeId::new(Tier::Warm, "global");
         let cold = ScopeId::new(Tier::Cold, "global");
         let (west, east) = ("us-west-2".into(), "us-east-1".into());
-        assert!(warm_west.has(Role::Operator, Some(&warm), Some(&west)));
-        assert!(!warm_west.has(Role::Admin, Some(&warm), Some(&west)));
-        assert!(!warm_west.has(Role::Approver, Some(&cold), Some(&west)));
-        assert!(!warm_west.has(Role::Approver, Some(&warm), Some(&east)));
-        assert!(!Person::default().has(Role::Reader, None, None));
+        assert!(warm_west.has_role(Role::Operator, Some(&warm), Some(&west)));
+        assert!(!warm_west.has_role(Role::Admin, Some(&warm), Some(&west)));
+        assert!(!warm_west.has_role(Role::Approver, Some(&cold), Some(&west)));
+        assert!(!warm_west.has_role(Role::Approver, Some(&warm), Some(&east)));
+        assert!(!Person::default().has_role(Role::Reader, None, None));
     }
 }

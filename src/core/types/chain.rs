@@ -72,7 +72,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_edit_is_found_at_its_record(
+        fn modification_is_detected_at_its_record(
             bodies in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..20), 1..12),
             at in any::<prop::sample::Index>(), bit in 0usize..8,
         ) {
@@ -84,7 +84,7 @@ mod tests {
         }
 
         #[test]
-        fn removal_and_reordering_are_found(
+        fn removal_and_reordering_are_detected(
             bodies in prop::collection::btree_set(prop::collection::vec(any::<u8>(), 1..20), 3..12),
         ) {
             let links = build(&bodies.into_iter().collect::<Vec<_>>());

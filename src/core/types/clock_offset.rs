@@ -17,7 +17,7 @@ pub struct Offset {
 
 impl Offset {
     /// Returns the lower bound of the offset's magnitude, in milliseconds.
-    pub fn certain_ms(self) -> u64 {
+    pub fn lower_bound_ms(self) -> u64 {
         self.ms.unsigned_abs().saturating_sub(self.within_ms)
     }
 
@@ -37,8 +37,8 @@ pub struct OffsetFilter(Vec<Offset>);
 impl OffsetFilter {
     /// Adds a sample. The remote wall clock read `theirs` between `sent_at` and `received_at` on the local wall clock,
     /// all in milliseconds. `rtt_us` is the round-trip time.
-    pub fn take(&mut self, theirs: u64, (asked, answered): (u64, u64), rtt_us: u64) {
-        let half_way = i128::from(asked) + (i128::from(answered) - i128::from(asked)) / 2;
+    pub fn add_sample(&mut self, theirs: u64, (sent_at, received_at): (u64, u64), rtt_us: u64) {
+        let half_way = i128::from(sent_at) + (i128::from(received_at) - i128::from(sent_at)) / 2;
         let ms = i64::try_from(i128::from(theirs) - half_way).unwrap_or(i64::MAX);
         if self.0.len() == SAMPLES {
             self.0.remove(0);
@@ -59,16 +59,16 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_late_answer_does_not_move_a_clock() {
+    fn slow_response_does_not_change_the_estimate() {
         let mut filter = OffsetFilter::default();
         assert_eq!(filter.best(), None);
-        filter.take(10_040, (1_000, 1_080), 80_000);
+        filter.add_sample(10_040, (1_000, 1_080), 80_000);
         assert_eq!(filter.best(), Some(Offset { ms: 9_000, within_ms: 40 }));
         // The request arrives instantly, and the response takes a second.
-        filter.take(12_000, (3_000, 4_000), 1_000_000);
-        assert_eq!(filter.best().map(Offset::certain_ms), Some(8_960));
+        filter.add_sample(12_000, (3_000, 4_000), 1_000_000);
+        assert_eq!(filter.best().map(Offset::lower_bound_ms), Some(8_960));
         for at in 0..8 {
-            filter.take(100 + at, (90 + at, 110 + at), 20_000);
+            filter.add_sample(100 + at, (90 + at, 110 + at), 20_000);
         }
         assert_eq!(
             filter.best(),
@@ -80,12 +80,12 @@ mod tests {
     proptest! {
         /// For any one-way delays, the true offset lies within the reported uncertainty.
         #[test]
-        fn the_truth_lies_within(truth in -100_000i64..100_000, ways in prop::collection::vec((0u64..900, 0u64..900), 1..30)) {
+        fn true_offset_is_within_the_uncertainty(truth in -100_000i64..100_000, ways in prop::collection::vec((0u64..900, 0u64..900), 1..30)) {
             let mut filter = OffsetFilter::default();
             let mut now = 1_000_000_u64;
             for (there, back) in ways {
                 let theirs = (now + there).checked_add_signed(truth).unwrap_or(0);
-                filter.take(theirs, (now, now + there + back), (there + back) * 1000);
+                filter.add_sample(theirs, (now, now + there + back), (there + back) * 1000);
                 now += 1000;
                 let best = filter.best().unwrap();
                 prop_assert!(best.ms.abs_diff(truth) <= best.within_ms + 1, "{best:?} {truth}");

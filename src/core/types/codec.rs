@@ -13,14 +13,15 @@ pub const VALUE_MAX: usize = 15 << 20;
 
 const CONFIG: Configuration<LittleEndian, Fixint, NoLimit> =
     bincode::config::standard().with_little_endian().with_fixed_int_encoding();
-const READ: Configuration<LittleEndian, Fixint, Limit<VALUE_MAX>> = bincode::config::standard()
-    .with_little_endian()
-    .with_fixed_int_encoding()
-    .with_limit::<VALUE_MAX>();
+const DECODE_CONFIG: Configuration<LittleEndian, Fixint, Limit<VALUE_MAX>> =
+    bincode::config::standard()
+        .with_little_endian()
+        .with_fixed_int_encoding()
+        .with_limit::<VALUE_MAX>();
 
 /// A failure to decode or encode a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CodecError {
+pub enum ValueCodecError {
     /// The input is truncated, or is not valid for the type.
     #[error("body does not decode: {why}")]
     Body {
@@ -49,21 +50,21 @@ pub enum CodecError {
 ///
 /// # Errors
 /// Fails if the type has no fixed binary layout.
-pub fn put<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
+pub fn put<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), ValueCodecError> {
     bincode::serde::encode_into_std_write(value, out, CONFIG)
         .map(drop)
-        .map_err(|error| CodecError::Encode { why: error.to_string() })
+        .map_err(|error| ValueCodecError::Encode { why: error.to_string() })
 }
 
 /// Decodes a value.
 ///
 /// # Errors
 /// Fails unless `bytes` holds exactly one valid value.
-pub fn get<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let (value, used) = bincode::serde::decode_from_slice(bytes, READ)
-        .map_err(|error| CodecError::Body { why: error.to_string() })?;
+pub fn get<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ValueCodecError> {
+    let (value, used) = bincode::serde::decode_from_slice(bytes, DECODE_CONFIG)
+        .map_err(|error| ValueCodecError::Body { why: error.to_string() })?;
     match bytes.len() - used {
         0 => Ok(value),
-        bytes => Err(CodecError::Trailing { bytes }),
+        bytes => Err(ValueCodecError::Trailing { bytes }),
     }
 }

@@ -81,7 +81,7 @@ impl Path {
 
     /// Merges two paths to the same region, taking the better reachability and the higher number of changes. A region
     /// is reachable if any of its processes responds.
-    pub fn or(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         let reach = match (self.reach, other.reach) {
             (Reach::Up { rtt_us: a }, Reach::Up { rtt_us: b }) => Reach::Up { rtt_us: a.min(b) },
             (up @ Reach::Up { .. }, Reach::Down { .. })
@@ -104,52 +104,52 @@ impl Path {
 
 /// Probes from a peer count as arriving if the last one is at most this old. Probes are sent once a second, and some
 /// may be lost.
-pub const HEARD_WITHIN: Millis = Millis::secs(4);
+pub const INBOUND_PROBE_AGE_MAX: Millis = Millis::secs(4);
 /// The period that a [`Path`]'s statistics cover.
-pub const WINDOW: Millis = Millis::mins(MINUTES as u64);
+pub const WINDOW: Millis = Millis::mins(WINDOW_MINUTES as u64);
 /// The number of recent responses whose median is the current round-trip time, so that one slow response does not make
 /// a peer look slow.
 pub const LATELY: usize = 5;
 /// The number of consecutive failed probes after which a peer counts as down.
-const FAILED_BEFORE_DOWN: u32 = 3;
-const MINUTES: usize = 10;
+const FAILURES_BEFORE_DOWN: u32 = 3;
+const WINDOW_MINUTES: usize = 10;
 
 /// The probe history of one peer. The caller passes in the time, from a monotonic clock with any origin that keeps
 /// counting during suspend.
 #[derive(Clone, Debug, Default)]
 pub struct PathMonitor {
     /// The most recent round-trip times in microseconds, newest last.
-    lately: Vec<u64>,
+    recent_rtts_us: Vec<u64>,
     failed: u32,
     /// The send time of the first probe in the current run of failures.
     failing_since: Millis,
     /// Whether the peer counts as up, or `None` before the first verdict.
     up: Option<bool>,
     /// The arrival time of the last probe from the peer.
-    heard: Option<Millis>,
-    minutes: [Minute; MINUTES],
+    probe_received: Option<Millis>,
+    minutes: [MinuteStats; WINDOW_MINUTES],
 }
 
 /// The probe statistics of one minute.
 #[derive(Clone, Copy, Debug, Default)]
-struct Minute {
+struct MinuteStats {
     /// The minute's number, starting at 1 so that 0 marks an unused slot.
     number: u64,
-    least_us: Option<u64>,
+    min_rtt_us: Option<u64>,
     changes: u32,
 }
 
 impl PathMonitor {
     /// Records a probe that received a response.
-    pub fn answered(&mut self, now: Millis, rtt_us: u64) {
+    pub fn succeeded(&mut self, now: Millis, rtt_us: u64) {
         self.failed = 0;
-        if self.lately.len() == LATELY {
-            self.lately.remove(0);
+        if self.recent_rtts_us.len() == LATELY {
+            self.recent_rtts_us.remove(0);
         }
-        self.lately.push(rtt_us);
+        self.recent_rtts_us.push(rtt_us);
         let minute = self.minute(now);
-        minute.least_us = Some(minute.least_us.map_or(rtt_us, |least| least.min(rtt_us)));
-        self.counts_as(now, true);
+        minute.min_rtt_us = Some(minute.min_rtt_us.map_or(rtt_us, |least| least.min(rtt_us)));
+        self.set_reachable(now, true);
     }
 
     /// Records a probe that received no response.
@@ -158,21 +158,23 @@ impl PathMonitor {
             self.failing_since = sent;
         }
         self.failed = self.failed.saturating_add(1);
-        if self.failed >= FAILED_BEFORE_DOWN {
-            self.lately.clear();
-            self.counts_as(now, false);
+        if self.failed >= FAILURES_BEFORE_DOWN {
+            self.recent_rtts_us.clear();
+            self.set_reachable(now, false);
         }
     }
 
     /// Records the arrival of a probe from the peer.
-    pub fn heard(&mut self, at: Millis) {
-        self.heard = self.heard.max(Some(at));
+    pub fn probe_received(&mut self, at: Millis) {
+        self.probe_received = self.probe_received.max(Some(at));
     }
 
     /// Records that the prober itself was stalled for the last `span`. It could neither send nor receive probes, so
     /// that time is not counted against the peer.
     pub fn record_stall(&mut self, span: Millis) {
-        for at in [Some(&mut self.failing_since), self.heard.as_mut()].into_iter().flatten() {
+        for at in
+            [Some(&mut self.failing_since), self.probe_received.as_mut()].into_iter().flatten()
+        {
             at.0 = at.0.saturating_add(span.0);
         }
     }
@@ -185,41 +187,41 @@ impl PathMonitor {
     /// Returns the path to report, or `None` until the peer has first counted as up or down.
     pub fn path(&self, now: Millis) -> Option<Path> {
         let reach = match self.up? {
-            true => Reach::Up { rtt_us: median(&self.lately) },
+            true => Reach::Up { rtt_us: median(&self.recent_rtts_us) },
             // Report at least one millisecond, because zero would mean that the peer is up.
             false => {
                 Reach::Down { for_ms: Millis(now.0.saturating_sub(self.failing_since.0).max(1)) }
             }
         };
-        let minutes = || self.minutes.iter().filter(|minute| minute.is_within(now));
+        let minutes = || self.minutes.iter().filter(|minute| minute.is_in_window(now));
         Some(Path {
             reach,
-            usual_us: minutes().filter_map(|minute| minute.least_us).min().unwrap_or(0),
+            usual_us: minutes().filter_map(|minute| minute.min_rtt_us).min().unwrap_or(0),
             changes: minutes().map(|minute| minute.changes).sum(),
-            heard_ago: self.heard.map(|at| Millis(now.0.saturating_sub(at.0))),
+            heard_ago: self.probe_received.map(|at| Millis(now.0.saturating_sub(at.0))),
         })
     }
 
-    fn counts_as(&mut self, now: Millis, up: bool) {
+    fn set_reachable(&mut self, now: Millis, up: bool) {
         if self.up.is_some_and(|before| before != up) {
             self.minute(now).changes += 1;
         }
         self.up = Some(up);
     }
 
-    fn minute(&mut self, now: Millis) -> &mut Minute {
+    fn minute(&mut self, now: Millis) -> &mut MinuteStats {
         let number = number(now);
-        let minute = &mut self.minutes[number as usize % MINUTES];
+        let minute = &mut self.minutes[number as usize % WINDOW_MINUTES];
         if minute.number != number {
-            *minute = Minute { number, ..Minute::default() };
+            *minute = MinuteStats { number, ..MinuteStats::default() };
         }
         minute
     }
 }
 
-impl Minute {
-    fn is_within(&self, now: Millis) -> bool {
-        let oldest = number(now).saturating_sub(MINUTES as u64 - 1).max(1);
+impl MinuteStats {
+    fn is_in_window(&self, now: Millis) -> bool {
+        let oldest = number(now).saturating_sub(WINDOW_MINUTES as u64 - 1).max(1);
         self.number >= oldest
     }
 }
@@ -244,70 +246,70 @@ mod tests {
     }
 
     #[test]
-    fn two_lost_probes_are_no_outage_and_three_are() {
-        let mut watch = PathMonitor::default();
-        assert_eq!(watch.path(secs(1)), None);
-        watch.answered(secs(1), 70_000);
-        watch.failed(secs(2), secs(3));
-        assert_eq!(watch.path(secs(3)), Some(Path::up(70_000)));
-        assert!(!watch.is_up());
-        watch.failed(secs(3), secs(4));
-        assert_eq!(watch.path(secs(4)), Some(Path::up(70_000)));
-        watch.failed(secs(4), secs(5));
-        let down = watch.path(secs(9)).unwrap();
+    fn peer_is_down_after_three_lost_probes_not_two() {
+        let mut monitor = PathMonitor::default();
+        assert_eq!(monitor.path(secs(1)), None);
+        monitor.succeeded(secs(1), 70_000);
+        monitor.failed(secs(2), secs(3));
+        assert_eq!(monitor.path(secs(3)), Some(Path::up(70_000)));
+        assert!(!monitor.is_up());
+        monitor.failed(secs(3), secs(4));
+        assert_eq!(monitor.path(secs(4)), Some(Path::up(70_000)));
+        monitor.failed(secs(4), secs(5));
+        let down = monitor.path(secs(9)).unwrap();
         assert_eq!(down.reach, Reach::Down { for_ms: secs(7) });
         assert_eq!((down.usual_us, down.changes), (70_000, 1));
     }
 
     #[test]
-    fn who_stood_still_did_not_see_silence() {
-        let mut watch = PathMonitor::default();
-        watch.answered(secs(1), 70_000);
-        watch.failed(secs(2), secs(3));
-        watch.record_stall(secs(70));
-        watch.failed(secs(73), secs(74));
-        watch.failed(secs(74), secs(75));
-        assert_eq!(watch.path(secs(75)).unwrap().down_for(), secs(3));
+    fn prober_stall_does_not_count_as_downtime() {
+        let mut monitor = PathMonitor::default();
+        monitor.succeeded(secs(1), 70_000);
+        monitor.failed(secs(2), secs(3));
+        monitor.record_stall(secs(70));
+        monitor.failed(secs(73), secs(74));
+        monitor.failed(secs(74), secs(75));
+        assert_eq!(monitor.path(secs(75)).unwrap().down_for(), secs(3));
     }
 
     #[test]
-    fn a_slow_answer_among_quick_ones_is_no_slow_peer() {
-        let mut watch = PathMonitor::default();
+    fn one_slow_response_does_not_make_a_peer_slow() {
+        let mut monitor = PathMonitor::default();
         for (at, rtt) in [(1, 70), (2, 71), (3, 900), (4, 72), (5, 71)] {
-            watch.answered(secs(at), rtt);
+            monitor.succeeded(secs(at), rtt);
         }
-        assert_eq!(watch.path(secs(5)).unwrap().reach, Reach::Up { rtt_us: 71 });
+        assert_eq!(monitor.path(secs(5)).unwrap().reach, Reach::Up { rtt_us: 71 });
         for at in 6..9 {
-            watch.answered(secs(at), 900);
+            monitor.succeeded(secs(at), 900);
         }
-        let slow = watch.path(secs(9)).unwrap();
+        let slow = monitor.path(secs(9)).unwrap();
         assert_eq!((slow.reach, slow.usual_us), (Reach::Up { rtt_us: 900 }, 70));
     }
 
     #[test]
-    fn what_is_older_than_the_window_is_forgotten() {
-        let mut watch = PathMonitor::default();
-        watch.answered(secs(1), 10);
-        watch.failed(secs(2), secs(3));
-        watch.failed(secs(3), secs(4));
-        watch.failed(secs(4), secs(5));
-        watch.answered(secs(30), 90);
-        assert_eq!(watch.path(secs(31)).unwrap().changes, 2);
-        watch.answered(secs(602), 80);
-        let path = watch.path(secs(602)).unwrap();
+    fn samples_older_than_the_window_are_dropped() {
+        let mut monitor = PathMonitor::default();
+        monitor.succeeded(secs(1), 10);
+        monitor.failed(secs(2), secs(3));
+        monitor.failed(secs(3), secs(4));
+        monitor.failed(secs(4), secs(5));
+        monitor.succeeded(secs(30), 90);
+        assert_eq!(monitor.path(secs(31)).unwrap().changes, 2);
+        monitor.succeeded(secs(602), 80);
+        let path = monitor.path(secs(602)).unwrap();
         assert_eq!((path.usual_us, path.changes), (80, 0));
     }
 
     proptest! {
         /// Compares the monitor with a direct computation over the full list of probes.
         #[test]
-        fn a_watch_is_what_its_probes_say(probes in prop::collection::vec((1u64..40_000, prop::option::of(1u64..500_000)), 1..120)) {
+        fn monitor_matches_a_direct_computation(probes in prop::collection::vec((1u64..40_000, prop::option::of(1u64..500_000)), 1..120)) {
             let mut watch = PathMonitor::default();
             let (mut now, mut seen) = (0, Vec::new());
             for (after, answer) in probes {
                 now += after;
                 match answer {
-                    Some(rtt) => watch.answered(Millis(now), rtt),
+                    Some(rtt) => watch.succeeded(Millis(now), rtt),
                     None => watch.failed(Millis(now), Millis(now)),
                 }
                 seen.push((now, answer));
@@ -327,7 +329,7 @@ mod tests {
             let first = (now / 60_000).saturating_sub(9);
             let least = seen.iter().filter(|(at, _)| at / 60_000 >= first).filter_map(|(_, a)| *a).min();
             prop_assert_eq!(path.usual_us, least.unwrap_or(0));
-            prop_assert!(watch.lately.len() <= LATELY);
+            prop_assert!(watch.recent_rtts_us.len() <= LATELY);
         }
     }
 }

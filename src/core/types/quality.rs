@@ -23,7 +23,7 @@ pub enum Quality {
 
 /// The reason why a span of data is not proven complete, from the mildest to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Doubt {
+pub enum UnprovenReason {
     /// The interval is still open, or the venue's confirmation is pending.
     Unconfirmed,
     /// The span was imported, and its trade ids do not prove that it is complete.
@@ -45,18 +45,20 @@ pub enum Doubt {
 
 impl Quality {
     /// Returns the quality of a span that is unproven for this reason. `None` means that the span is proven.
-    pub fn of(doubt: Option<Doubt>) -> Self {
-        match doubt {
+    pub fn of(reason: Option<UnprovenReason>) -> Self {
+        match reason {
             None => Self::Proven,
-            Some(Doubt::Unconfirmed | Doubt::Imported | Doubt::Archived) => Self::Provisional,
             Some(
-                Doubt::Overdue
-                | Doubt::NotRecorded
-                | Doubt::Expired
-                | Doubt::Repairing
-                | Doubt::Withheld,
+                UnprovenReason::Unconfirmed | UnprovenReason::Imported | UnprovenReason::Archived,
+            ) => Self::Provisional,
+            Some(
+                UnprovenReason::Overdue
+                | UnprovenReason::NotRecorded
+                | UnprovenReason::Expired
+                | UnprovenReason::Repairing
+                | UnprovenReason::Withheld,
             ) => Self::Unknown,
-            Some(Doubt::Lost) => Self::Lost,
+            Some(UnprovenReason::Lost) => Self::Lost,
         }
     }
 
@@ -71,10 +73,10 @@ impl Quality {
     }
 }
 
-impl Doubt {
+impl UnprovenReason {
     /// Returns the `reason` text that readers receive, which is empty for a proven span.
-    pub fn reason(doubt: Option<Self>) -> &'static str {
-        match doubt {
+    pub fn reason(reason: Option<Self>) -> &'static str {
+        match reason {
             None => "",
             Some(Self::Unconfirmed) => "not confirmed yet",
             Some(Self::Imported) => "imported without proof",

@@ -60,11 +60,11 @@ pub fn resolve(
     if known.contains_key(typed) {
         return Ok(RegionName::from(typed));
     }
-    let means = |(name, aliases): &(&RegionName, &Vec<String>)| {
+    let is_match = |(name, aliases): &(&RegionName, &Vec<String>)| {
         let mut names = aliases.iter().map(String::as_str).chain([name.as_str()]);
         names.any(|name| name.eq_ignore_ascii_case(typed))
     };
-    if let Some((name, _)) = known.iter().find(means) {
+    if let Some((name, _)) = known.iter().find(is_match) {
         return Ok(name.clone());
     }
     let list: Vec<String> = known
@@ -77,7 +77,7 @@ pub fn resolve(
     let near = known
         .iter()
         .flat_map(|(name, aliases)| aliases.iter().map(String::as_str).chain([name.as_str()]))
-        .map(|candidate| (edits(typed, candidate), candidate))
+        .map(|candidate| (edit_distance(typed, candidate), candidate))
         .min()
         .filter(|(distance, _)| *distance <= 3);
     let hint = near.map(|(_, name)| format!(". Did you mean {name}?")).unwrap_or_default();
@@ -85,7 +85,7 @@ pub fn resolve(
 }
 
 /// Returns the Levenshtein distance, for "did you mean" suggestions.
-fn edits(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
     for (i, x) in a.chars().enumerate() {
         let mut diagonal = row[0];
@@ -125,7 +125,7 @@ pub enum Link {
 mod tests {
     use super::*;
 
-    fn shipped() -> BTreeMap<RegionName, Vec<String>> {
+    fn default_regions() -> BTreeMap<RegionName, Vec<String>> {
         SHIPPED_ALIASES
             .iter()
             .map(|(name, aliases)| {
@@ -135,12 +135,12 @@ mod tests {
     }
 
     #[test]
-    fn aliases_resolve_and_mistakes_list_what_is_known() {
-        assert_eq!(resolve("eu-central", &shipped()).unwrap().as_str(), "eu-west-1");
-        assert_eq!(resolve("US-East", &shipped()).unwrap().as_str(), "us-east-1");
-        assert_eq!(resolve("US-WEST-2", &shipped()).unwrap().as_str(), "us-west-2");
+    fn aliases_resolve_and_typos_list_the_known_regions() {
+        assert_eq!(resolve("eu-central", &default_regions()).unwrap().as_str(), "eu-west-1");
+        assert_eq!(resolve("US-East", &default_regions()).unwrap().as_str(), "us-east-1");
+        assert_eq!(resolve("US-WEST-2", &default_regions()).unwrap().as_str(), "us-west-2");
         assert_eq!(
-            resolve("us-est", &shipped()).unwrap_err(),
+            resolve("us-est", &default_regions()).unwrap_err(),
             "no region 'us-est'; known: eu-west-1 (eu-west, eu-central), us-east-1 (us-east), \
              us-west-2 (us-west). Did you mean us-east?"
         );

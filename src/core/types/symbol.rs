@@ -46,7 +46,7 @@ const VENUE_CODES: [(&str, &str); 20] = [
 
 /// Known quote currencies, for splitting a pair such as `BTCUSD`. A code precedes any code that is its suffix, as
 /// `PYUSD` precedes `USD`.
-const QUOTES: [&str; 16] = [
+const QUOTE_CURRENCIES: [&str; 16] = [
     "PYUSD", "USDT", "USDC", "USDG", "USDQ", "EURC", "USD", "EUR", "GBP", "CAD", "AUD", "CHF",
     "JPY", "BTC", "XBT", "ETH",
 ];
@@ -60,7 +60,7 @@ impl Symbol {
     ///
     /// # Errors
     /// Fails if the text is not a valid `BASE/QUOTE` pair.
-    pub fn exact(text: &str) -> Result<Self, SymbolError> {
+    pub fn parse_exact(text: &str) -> Result<Self, SymbolError> {
         let plain = |part: &str| {
             !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.')
         };
@@ -94,10 +94,11 @@ impl FromStr for Symbol {
     /// `BTC-USD`, `BTCUSD`, `XBT/USD` and `XXBTZUSD` are all `BTC/USD`.
     fn from_str(text: &str) -> Result<Self, SymbolError> {
         let written = text.trim();
-        let parts = written.split_once(['/', '-', '_']).or_else(|| border(written));
+        let parts = written.split_once(['/', '-', '_']).or_else(|| split_unseparated(written));
         parts
             .and_then(|(base, quote)| {
-                Self::exact(&format!("{}/{}", asset(base), asset(quote))).ok()
+                Self::parse_exact(&format!("{}/{}", canonical_asset(base), canonical_asset(quote)))
+                    .ok()
             })
             .ok_or_else(|| SymbolError { text: text.chars().take(Self::LEN_MAX).collect() })
     }
@@ -113,7 +114,7 @@ pub fn venue_alias(name: &str) -> &str {
 }
 
 /// Splits a pair that has no separator into its base and quote.
-fn border(text: &str) -> Option<(&str, &str)> {
+fn split_unseparated(text: &str) -> Option<(&str, &str)> {
     let is_code = |part: &str| {
         part.len() == 4 && VENUE_CODES.iter().any(|(code, _)| code.eq_ignore_ascii_case(part))
     };
@@ -123,14 +124,14 @@ fn border(text: &str) -> Option<(&str, &str)> {
     {
         return Some((base, quote));
     }
-    QUOTES.iter().find_map(|quote| {
+    QUOTE_CURRENCIES.iter().find_map(|quote| {
         let (base, rest) = text.split_at_checked(text.len().checked_sub(quote.len())?)?;
         (!base.is_empty() && rest.eq_ignore_ascii_case(quote)).then_some((base, rest))
     })
 }
 
 /// Returns an asset's canonical name. Tokenized shares keep their lowercase `x` suffix, as in `AAPLx`.
-fn asset(written: &str) -> String {
+fn canonical_asset(written: &str) -> String {
     let share = written.strip_suffix('x').filter(|ticker| {
         !ticker.is_empty() && ticker.bytes().all(|b| b.is_ascii_uppercase() || b == b'.')
     });
@@ -146,7 +147,7 @@ impl TryFrom<String> for Symbol {
     type Error = SymbolError;
 
     fn try_from(text: String) -> Result<Self, SymbolError> {
-        Self::exact(&text)
+        Self::parse_exact(&text)
     }
 }
 
@@ -167,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pair_has_one_name_however_it_is_written() {
+    fn all_spellings_parse_to_the_canonical_name() {
         for (name, spellings) in [
             (
                 "BTC/USD",
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_pair_is_no_symbol() {
+    fn invalid_pairs_are_rejected() {
         for text in
             ["", "BTC", "USD", "BTC/", "/USD", "BTC/USD/EUR", "BTC USD", "../etc/passwd", "a\n/b"]
         {
@@ -207,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_on_disk_keeps_its_name() {
-        assert_eq!(Symbol::exact("btc/usd").expect("a pair").as_str(), "btc/usd");
-        assert!(Symbol::exact("BTC-USD").is_err());
+    fn stored_names_are_not_normalized() {
+        assert_eq!(Symbol::parse_exact("btc/usd").expect("a pair").as_str(), "btc/usd");
+        assert!(Symbol::parse_exact("BTC-USD").is_err());
         assert!(serde_json::from_str::<Symbol>("\"XBT/USD\"").is_ok_and(|s| s.base() == "XBT"));
     }
 }

@@ -203,14 +203,14 @@ fn offset_ms(zone: &str) -> Option<i64> {
     (hours < 24 && minutes < 60).then_some(sign * (hours * 60 + minutes) * 60_000)
 }
 
-fn leap(year: u64) -> bool {
+fn is_leap_year(year: u64) -> bool {
     year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
 }
 
 fn days_in_month(year: u64, month: u64) -> u64 {
     match month {
         4 | 6 | 9 | 11 => 30,
-        2 if leap(year) => 29,
+        2 if is_leap_year(year) => 29,
         2 => 28,
         _ => 31,
     }
@@ -365,15 +365,15 @@ impl Timing {
 
     /// Returns how long a holder may act after it first sent a renewal: `TTL·(1−ρ) − G`, rounded down.
     pub fn holder_span(&self) -> Millis {
-        let give = (self.ttl.0 * u64::from(self.rate_error_permille)).div_ceil(1000);
-        Millis(self.ttl.0.saturating_sub(give).saturating_sub(self.guard.0))
+        let rate_error_ms = (self.ttl.0 * u64::from(self.rate_error_permille)).div_ceil(1000);
+        Millis(self.ttl.0.saturating_sub(rate_error_ms).saturating_sub(self.guard.0))
     }
 
     /// Returns how long after its last renewal a lease expires: `TTL·(1+ρ)`, rounded up, plus one millisecond because
     /// timestamps are rounded down to whole milliseconds.
     pub fn expiry(&self) -> Millis {
-        let give = (self.ttl.0 * u64::from(self.rate_error_permille)).div_ceil(1000);
-        Millis(self.ttl.0 + give + 1)
+        let rate_error_ms = (self.ttl.0 * u64::from(self.rate_error_permille)).div_ceil(1000);
+        Millis(self.ttl.0 + rate_error_ms + 1)
     }
 
     /// Returns the longest time from a leader's failure to the next leader's first commit: the leader lease that
@@ -416,11 +416,11 @@ impl Timing {
                 self.holder_span()
             ));
         }
-        let through = Millis((rtt.0 + fsync.0) * SNAPSHOT_PIECES);
+        let transfer_time = Millis((rtt.0 + fsync.0) * SNAPSHOT_PIECES);
         let slack = Millis(fsync.0 * SNAPSHOT_PIECES);
-        if through.0 > self.snapshot_within().0 + slack.0 {
+        if transfer_time.0 > self.snapshot_within().0 + slack.0 {
             wrong.push(format!(
-                "{SNAPSHOT_PIECES} pieces of a snapshot at rtt {rtt} take {through}, but the transfer \
+                "{SNAPSHOT_PIECES} pieces of a snapshot at rtt {rtt} take {transfer_time}, but the transfer \
                  times out after {}: a returning node could never catch up",
                 self.snapshot_within(),
             ));
@@ -435,7 +435,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn every_profile_fits_the_round_trip_it_is_meant_for() {
+    fn every_profile_supports_its_maximum_round_trip() {
         for profile in [Profile::Wan, Profile::Near, Profile::Local] {
             let timing = Timing::of(profile);
             assert_eq!(timing.check(timing.rtt_max, Millis(5)), Ok(()), "{profile:?}");
@@ -443,13 +443,13 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_a_profile_cannot_carry_is_refused_with_the_arithmetic() {
+    fn excessive_round_trip_is_rejected_with_the_calculation() {
         let wrong = Timing::of(Profile::Local).check(Millis(140), Millis(5)).unwrap_err();
         assert!(wrong[0].contains("heartbeat 50 ms < (rtt 140 ms + fsync 5 ms) / 0.75 = 194 ms"));
     }
 
     #[test]
-    fn a_snapshot_gets_through_at_the_round_trip_of_its_profile_and_is_checked_beyond() {
+    fn snapshot_timeout_covers_the_profile_and_rejects_slower_links() {
         for profile in [Profile::Wan, Profile::Near, Profile::Local] {
             let timing = Timing::of(profile);
             assert!(timing.snapshot_within().0 >= timing.rtt_max.0 * SNAPSHOT_PIECES);
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_times_read_and_write_the_same_text() {
+    fn wall_time_text_round_trips() {
         for text in ["2025-01-01T00:00:00Z", "2000-02-29T23:59:59.120Z", "1970-01-01T00:00:00Z"] {
             assert_eq!(WallTime::parse(text).unwrap().to_string(), text);
         }
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_with_an_offset_is_the_same_moment_in_utc() {
+    fn time_with_an_offset_is_converted_to_utc() {
         let utc = WallTime::parse("2026-01-10T02:00:00Z");
         assert!(utc.is_ok());
         for text in [

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const PARTITIONS: u64 = 3;
 /// This timeout only detects a hang.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns trades spread over as many pairs as there are partitions.
 fn trades(ids: std::ops::Range<u64>) -> Vec<Message> {
@@ -33,13 +33,13 @@ fn stored(brokers: &str) -> Vec<(String, u64)> {
     consumer.subscribe(&["trades"]).unwrap();
     let end = |partition| consumer.fetch_watermarks("trades", partition, PATIENCE).unwrap().1;
     let count: i64 = (0..i32::try_from(PARTITIONS).unwrap()).map(end).sum();
-    let (mut all, mut heard) = (Vec::new(), Instant::now());
+    let (mut all, mut last_received) = (Vec::new(), Instant::now());
     while all.len() < usize::try_from(count).unwrap() {
         let Some(message) = consumer.poll(Duration::from_millis(100)) else {
-            assert!(heard.elapsed() < PATIENCE, "{} of {count}", all.len());
+            assert!(last_received.elapsed() < PATIENCE, "{} of {count}", all.len());
             continue;
         };
-        heard = Instant::now();
+        last_received = Instant::now();
         let message = message.unwrap();
         assert!(message.headers().unwrap().iter().any(|it| it.key == "Cryptorun-Region"));
         let text = |bytes: Option<&[u8]>| std::str::from_utf8(bytes.unwrap()).unwrap().to_owned();
@@ -56,7 +56,7 @@ fn cluster(properties: Option<PathBuf>) -> (MockCluster<'static, DefaultProducer
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_message_is_stored_once_and_in_order_though_the_worker_begins_anew() {
+async fn messages_are_stored_once_and_in_order_across_a_restart() {
     let (cluster, target) = cluster(None);
     let brokers = cluster.bootstrap_servers();
     let broker = target.connect().await.unwrap();

@@ -1,14 +1,14 @@
 //! Tests against a real server. They need `nats-server` on the `PATH`.
 
 use async_nats::jetstream::{self, stream::Config};
-use cryptorun_fanout::{ClientCertificate, Message, NatsLogin, NatsSettings, Target};
+use cryptorun_fanout::{BrokerMessage, BrokerTarget, ClientCertificate, NatsLogin, NatsSettings};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// This timeout only detects a hang.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Server(Child);
 
@@ -27,7 +27,7 @@ fn serve(port: u16, data: &Path, args: &[&str]) -> Server {
         Server(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("nats-server"));
     let started = Instant::now();
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(started.elapsed() < PATIENCE, "nats-server does not listen");
+        assert!(started.elapsed() < HANG_TIMEOUT, "nats-server does not listen");
         std::thread::sleep(Duration::from_millis(20));
     }
     server
@@ -47,15 +47,15 @@ fn settings(port: u16) -> NatsSettings {
 }
 
 async fn publish_one(settings: &NatsSettings) -> Result<(), String> {
-    Target::Nats(settings.clone()).connect().await?.publish(&trades(0..1)).await
+    BrokerTarget::Nats(settings.clone()).connect().await?.publish(&trades(0..1)).await
 }
 
 fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-fn trades(ids: std::ops::Range<u64>) -> Vec<Message> {
-    let trade = |id: u64| Message {
+fn trades(ids: std::ops::Range<u64>) -> Vec<BrokerMessage> {
+    let trade = |id: u64| BrokerMessage {
         id: format!("kraken:BTC/USD:{id}"),
         subject: "kraken.BTC-USD".into(),
         headers: vec![("Cryptorun-Region", "us-east-1".into())],
@@ -71,12 +71,12 @@ async fn stored(url: &str) -> Vec<u64> {
     let context = async_nats::jetstream::new(async_nats::connect(url).await.unwrap());
     let mut stream = context.get_stream("prices").await.unwrap();
     let all = stream.info().await.unwrap().state.messages;
-    let how = pull::Config {
+    let config = pull::Config {
         deliver_policy: DeliverPolicy::All,
         ack_policy: AckPolicy::None,
         ..pull::Config::default()
     };
-    let messages = stream.create_consumer(how).await.unwrap().messages().await.unwrap();
+    let messages = stream.create_consumer(config).await.unwrap().messages().await.unwrap();
     let ids = messages.take(usize::try_from(all).unwrap()).map(|message| {
         let message = message.unwrap();
         assert_eq!(message.subject.as_str(), "trades.kraken.BTC-USD");
@@ -89,10 +89,10 @@ async fn stored(url: &str) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs nats-server on the PATH"]
-async fn each_message_is_stored_once_though_it_is_sent_again_and_the_server_is_killed() {
+async fn messages_are_stored_once_despite_resends_and_a_server_crash() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
     let server = serve(port, data.path(), &[]);
-    let (url, target) = (settings(port).url, Target::Nats(settings(port)));
+    let (url, target) = (settings(port).url, BrokerTarget::Nats(settings(port)));
     let broker = target.connect().await.unwrap();
     broker.publish(&trades(0..3_000)).await.unwrap();
     broker.publish(&trades(2_000..4_000)).await.unwrap();
@@ -112,7 +112,7 @@ async fn a_new_client_recreates_a_deleted_stream_with_the_configured_limits() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
     let _server = serve(port, data.path(), &[]);
     let url = settings(port).url;
-    let target = Target::Nats(NatsSettings { max_bytes: Some(1 << 20), ..settings(port) });
+    let target = BrokerTarget::Nats(NatsSettings { max_bytes: Some(1 << 20), ..settings(port) });
     let broker = target.connect().await.unwrap();
     assert_eq!(broker.warnings(), [""; 0]);
     let admin = jetstream::new(async_nats::connect(&url).await.unwrap());
@@ -142,7 +142,7 @@ async fn a_weaker_existing_stream_is_used_and_reported() {
         .await
         .unwrap();
     let broker =
-        Target::Nats(NatsSettings { replicas: 3, ..settings(port) }).connect().await.unwrap();
+        BrokerTarget::Nats(NatsSettings { replicas: 3, ..settings(port) }).connect().await.unwrap();
     broker.publish(&trades(0..1)).await.unwrap();
     let [window, replicas] = broker.warnings().try_into().unwrap();
     assert!(window.contains("only 120s"), "{window}");
@@ -199,8 +199,8 @@ async fn a_wildcard_matches_a_pair_with_a_dot() {
     let reader = async_nats::connect(settings(port).url).await.unwrap();
     let mut pairs = reader.subscribe("trades.kraken.*").await.unwrap();
     reader.flush().await.unwrap();
-    let message = Message { subject: "kraken.BRK.Bx-USD".into(), ..trades(0..1).remove(0) };
-    Target::Nats(settings(port)).connect().await.unwrap().publish(&[message]).await.unwrap();
-    let received = tokio::time::timeout(PATIENCE, pairs.next()).await.unwrap().unwrap();
+    let message = BrokerMessage { subject: "kraken.BRK.Bx-USD".into(), ..trades(0..1).remove(0) };
+    BrokerTarget::Nats(settings(port)).connect().await.unwrap().publish(&[message]).await.unwrap();
+    let received = tokio::time::timeout(HANG_TIMEOUT, pairs.next()).await.unwrap().unwrap();
     assert_eq!(received.subject.as_str(), "trades.kraken.BRK_Bx-USD");
 }

@@ -3,7 +3,7 @@
 //! Kraken streams the list and its changes. The other venues are polled, because a suspended pair
 //! just goes silent there.
 
-use super::{Action, Fetch, FetchKind, Intake, Now};
+use super::{Fetch, FetchKind, Intake, IntakeAction, Now};
 use crate::model::{Instrument, Symbol};
 use crate::rest::Priority;
 use crate::stream::Stream;
@@ -48,9 +48,9 @@ impl Listing {
 }
 
 impl Intake {
-    pub(super) fn learn(&mut self, now: Now, instrument: Instrument) {
+    pub(super) fn update_instrument(&mut self, now: Now, instrument: Instrument) {
         if self.streams.contains_key(&instrument.symbol) {
-            self.venue.learn(instrument.clone());
+            self.venue.set_instrument(instrument.clone());
             self.set_listed(now, &instrument.symbol.clone(), Some(instrument));
         }
     }
@@ -58,7 +58,7 @@ impl Intake {
     fn set_listed(&mut self, now: Now, symbol: &Symbol, listed: Option<Instrument>) {
         let Some(stream) = self.streams.get_mut(symbol) else { return };
         let before = (stream.is_listing_known(), stream.is_traded());
-        stream.listed(now.boot, listed);
+        stream.update_listing(now.boot, listed);
         match (before, stream.set_aside().filter(|_| !stream.is_traded())) {
             ((false, _) | (_, true), Some(aside)) => {
                 tracing::warn!(source = %stream.source, reason = aside.reason, "pair set aside");
@@ -75,7 +75,7 @@ impl Intake {
         if self.streams.contains_key(&instrument.symbol) {
             self.listing.seen.insert(instrument.symbol.clone());
         }
-        self.learn(now, instrument);
+        self.update_instrument(now, instrument);
     }
 
     pub(super) fn listing_streamed(&mut self, now: Now) {
@@ -92,13 +92,14 @@ impl Intake {
     }
 
     /// Requests the list by REST if that is due.
-    pub(super) fn refresh_listing(&mut self, now: Now, out: &mut Vec<Action>) {
+    pub(super) fn refresh_listing(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
         let Listing { streamed, pending, next_poll, .. } = self.listing;
         if streamed || pending > 0 || now.boot < next_poll {
             return;
         }
         // Kraken's REST describes one pair per request, so it only fills in unknown pairs.
-        let is_wanted = |stream: &Stream| !self.abilities.lists_pairs || !stream.is_listing_known();
+        let is_wanted =
+            |stream: &Stream| !self.capabilities.streams_instruments || !stream.is_listing_known();
         let wanted = self.streams.iter().filter(|(_, stream)| is_wanted(stream));
         let paths: BTreeMap<String, &Symbol> =
             wanted.map(|(symbol, _)| (self.venue.instrument_path(symbol), symbol)).collect();
@@ -106,7 +107,12 @@ impl Intake {
         self.listing.next_poll = now.boot + POLL_EVERY;
         for (path, symbol) in paths {
             let (symbol, kind) = (symbol.clone(), FetchKind::Instrument);
-            out.push(Action::Fetch(Fetch { symbol, kind, path, priority: Priority::Listing }));
+            out.push(IntakeAction::Fetch(Fetch {
+                symbol,
+                kind,
+                path,
+                priority: Priority::Listing,
+            }));
         }
     }
 
@@ -123,7 +129,7 @@ impl Intake {
             return self.listing.refresh_soon(now.boot);
         };
         let symbols: BTreeSet<Symbol> = listed.iter().map(|it| it.symbol.clone()).collect();
-        listed.into_iter().for_each(|instrument| self.learn(now, instrument));
+        listed.into_iter().for_each(|instrument| self.update_instrument(now, instrument));
         self.mark_absent(now, |intake, symbol| {
             !symbols.contains(symbol) && intake.venue.instrument_path(symbol) == fetch.path
         });

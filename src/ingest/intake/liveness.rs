@@ -3,25 +3,25 @@
 //! Heartbeats only show that the socket is open. When market data stops, the intake requests a new snapshot and the
 //! latest trades; a stream that lacks either is stalled.
 
-use super::{Action, EndReason, Intake, Now};
-use crate::feed::Phase;
+use super::{EndReason, Intake, IntakeAction, Now};
+use crate::feed::ConnectionPhase;
 use crate::rest::Priority;
-use crate::stream::{Confirmed, Stream};
+use crate::stream::{ConfirmationResult, Stream};
 use crate::venue::Channel;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
 /// The time within which the stream must deliver data that REST already shows.
-const BEHIND_MAX: Duration = Duration::from_secs(2);
+const STREAM_LAG_MAX: Duration = Duration::from_secs(2);
 
 /// How long after market data a heartbeat's time may advance the watermark, since a stalled venue may still send
 /// heartbeats. It is shorter than the candles' allowed lateness, so no candle closes while trades are held back.
-const TIME_COUNTS_FOR: Duration = Duration::from_secs(2);
+const HEARTBEAT_TIME_VALID_FOR: Duration = Duration::from_secs(2);
 
 /// The number of consecutive stalls after which the venue counts as down, even if it accepts new connections.
-const STALLS_DOWN: u32 = 2;
+const STALLS_UNTIL_DOWN: u32 = 2;
 /// A stall is forgotten after this long, because a quiet market may not deliver the data that clears it.
-const STALL_COUNTS_FOR: Duration = Duration::from_secs(60);
+const STALL_EXPIRY: Duration = Duration::from_secs(60);
 
 /// Quiet pairs are confirmed in rounds: one pair per round, and one more for each so many pairs. The REST client
 /// bounds the rate over all connections.
@@ -31,11 +31,11 @@ const PAIRS_PER_CONFIRMATION: usize = 30;
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     /// When this connection was opened or last received any message.
-    pub(super) heard: BootTime,
+    pub(super) last_message_at: BootTime,
     /// When this connection last received market data.
     data_at: Option<BootTime>,
     /// When a snapshot was last requested to probe the stream.
-    probed: BootTime,
+    probed_at: BootTime,
     next_confirmation: BootTime,
     /// The venue's time in its last confirmation.
     confirmed_us: u64,
@@ -49,7 +49,8 @@ pub(super) struct Liveness {
 impl Liveness {
     pub(super) fn connected(&mut self, now: BootTime) {
         let Self { stalls, stalled_at, .. } = *self;
-        *self = Self { heard: now, probed: now, stalls, stalled_at, ..Self::default() };
+        *self =
+            Self { last_message_at: now, probed_at: now, stalls, stalled_at, ..Self::default() };
     }
 
     pub(super) fn fell_behind(&mut self, now: BootTime) {
@@ -62,14 +63,14 @@ impl Liveness {
     }
 
     fn recent_stalls(&self, now: BootTime) -> u32 {
-        if now - self.stalled_at < STALL_COUNTS_FOR { self.stalls } else { 0 }
+        if now - self.stalled_at < STALL_EXPIRY { self.stalls } else { 0 }
     }
 
     fn has_data_since(&self, since: BootTime) -> bool {
         self.data_at.is_some_and(|at| at >= since)
     }
 
-    fn stalled(&mut self, now: BootTime, weight: u32) -> EndReason {
+    fn record_stall(&mut self, now: BootTime, weight: u32) -> EndReason {
         (self.stalls, self.stalled_at) = (self.recent_stalls(now).saturating_add(weight), now);
         EndReason::Stalled
     }
@@ -80,14 +81,14 @@ impl Intake {
     pub(super) fn is_live(&self, now: Now) -> bool {
         let mut traded = self.streams.values().filter(|stream| stream.is_traded()).peekable();
         let delivers = traded.peek().is_none() || traded.any(|it| it.is_subscribed(Channel::Trade));
-        self.phase == Phase::Live
-            && self.abilities.channels.contains(&Channel::Trade)
+        self.phase == ConnectionPhase::Live
+            && self.capabilities.channels.contains(&Channel::Trade)
             && self.counts.maintenance.is_none()
-            && self.liveness.recent_stalls(now.boot) < STALLS_DOWN
+            && self.liveness.recent_stalls(now.boot) < STALLS_UNTIL_DOWN
             && delivers
     }
 
-    pub(super) fn market_data(&mut self, now: Now) {
+    pub(super) fn record_market_data(&mut self, now: Now) {
         self.counts.data_frames += 1;
         self.counts.last_data = Some(now.boot);
         self.liveness.data_at = Some(now.boot);
@@ -95,13 +96,14 @@ impl Intake {
     }
 
     /// Returns whether a heartbeat's time shows that no earlier trade is outstanding.
-    pub(super) fn vouches_for_time(&self, now: Now) -> bool {
-        let has_data = self.liveness.data_at.is_some_and(|at| now.boot - at <= TIME_COUNTS_FOR);
+    pub(super) fn can_trust_heartbeat_time(&self, now: Now) -> bool {
+        let has_data =
+            self.liveness.data_at.is_some_and(|at| now.boot - at <= HEARTBEAT_TIME_VALID_FOR);
         has_data || self.counts.maintenance.is_some()
     }
 
     pub(super) fn set_maintenance(&mut self, halted: Option<String>) {
-        let venue = self.abilities.venue.as_str();
+        let venue = self.capabilities.venue.as_str();
         match (&self.counts.maintenance, &halted) {
             (before, Some(status)) if before.as_ref() != Some(status) => {
                 tracing::warn!(venue, status, "the venue is in maintenance");
@@ -118,25 +120,25 @@ impl Intake {
     /// Returns a reason to end the connection if it is dead or stalled; probes it if it is quiet.
     pub(super) fn check_liveness(&mut self, now: Now) -> Option<EndReason> {
         let (now, liveness) = (now.boot, &mut self.liveness);
-        if self.phase != Phase::Live {
+        if self.phase != ConnectionPhase::Live {
             return None;
         }
-        if now - liveness.heard > self.abilities.silence_max {
+        if now - liveness.last_message_at > self.capabilities.silence_max {
             return Some(EndReason::Silence);
         }
         if self.counts.maintenance.is_some() {
             return None;
         }
-        if liveness.behind_since.is_some_and(|since| now - since > BEHIND_MAX) {
-            return Some(liveness.stalled(now, 1));
+        if liveness.behind_since.is_some_and(|since| now - since > STREAM_LAG_MAX) {
+            return Some(liveness.record_stall(now, 1));
         }
         let mut overdue = self.streams.values().filter_map(|it| it.snapshot_overdue_since(now));
         if overdue.any(|since| !liveness.has_data_since(since)) {
-            return Some(liveness.stalled(now, STALLS_DOWN));
+            return Some(liveness.record_stall(now, STALLS_UNTIL_DOWN));
         }
-        let quiet_since = liveness.data_at.unwrap_or_default().max(liveness.probed);
-        if now - quiet_since > self.abilities.quiet_max {
-            liveness.probed = now;
+        let quiet_since = liveness.data_at.unwrap_or_default().max(liveness.probed_at);
+        if now - quiet_since > self.capabilities.quiet_max {
+            liveness.probed_at = now;
             if let Some(stream) = self.streams.values_mut().find(|it| it.has_settled_book()) {
                 stream.refresh_book(now);
             }
@@ -146,8 +148,8 @@ impl Intake {
 
     /// Requests the latest trades of quiet pairs by REST. New subscriptions are confirmed at once; other pairs take
     /// turns.
-    pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Vec<Action>) {
-        if self.phase != Phase::Live || self.counts.maintenance.is_some() {
+    pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
+        if self.phase != ConnectionPhase::Live || self.counts.maintenance.is_some() {
             return;
         }
         let mut turns = 0;
@@ -175,14 +177,14 @@ impl Intake {
         }
     }
 
-    pub(super) fn confirmed(&mut self, now: Now, confirmed: Confirmed, at_us: u64) {
+    pub(super) fn on_confirmation(&mut self, now: Now, confirmed: ConfirmationResult, at_us: u64) {
         self.liveness.confirmed_us = self.liveness.confirmed_us.max(at_us);
         match confirmed {
-            Confirmed::Behind => self.liveness.fell_behind(now.boot),
-            Confirmed::CaughtUp if self.liveness.is_trusted(now.boot) => {
+            ConfirmationResult::Behind => self.liveness.fell_behind(now.boot),
+            ConfirmationResult::CaughtUp if self.liveness.is_trusted(now.boot) => {
                 self.counts.last_data = Some(now.boot);
             }
-            Confirmed::CaughtUp | Confirmed::Inconclusive => {}
+            ConfirmationResult::CaughtUp | ConfirmationResult::Inconclusive => {}
         }
     }
 }

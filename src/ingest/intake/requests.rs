@@ -1,10 +1,10 @@
 //! Sends the pairs' subscription requests in batches, and handles the venue's responses.
 
-use super::{ACK_MAX, Action, EndReason, Intake, Now};
-use crate::feed::Phase;
+use super::{ACK_TIMEOUT, EndReason, Intake, IntakeAction, Now};
+use crate::feed::ConnectionPhase;
 use crate::model::Symbol;
-use crate::pace::doubled;
-use crate::stream::{Failure, Request, Stream};
+use crate::pace::exponential_delay;
+use crate::stream::{Stream, SubscriptionFailure, SubscriptionRequest};
 use crate::venue::Channel;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
@@ -44,12 +44,12 @@ impl Requests {
 }
 
 impl Intake {
-    pub(super) fn send_requests(&mut self, now: Now, out: &mut Vec<Action>) {
+    pub(super) fn send_requests(&mut self, now: Now, out: &mut Vec<IntakeAction>) {
         if now.boot < self.requests.next_batch() {
             return;
         }
         let before = out.len();
-        for channel in self.abilities.channels.iter().copied() {
+        for channel in self.capabilities.channels.iter().copied() {
             while let Some(left @ 1..) = MESSAGES_PER_BATCH.checked_sub(out.len() - before) {
                 let (unsubscribe, subscribe) = self.take_due(now, channel, left);
                 if unsubscribe.is_empty() && subscribe.is_empty() {
@@ -57,12 +57,18 @@ impl Intake {
                 }
                 if !unsubscribe.is_empty() {
                     out.extend(
-                        self.venue.unsubscribe(channel, &unsubscribe).into_iter().map(Action::Send),
+                        self.venue
+                            .unsubscribe(channel, &unsubscribe)
+                            .into_iter()
+                            .map(IntakeAction::Send),
                     );
                 }
                 if !subscribe.is_empty() {
                     out.extend(
-                        self.venue.subscribe(channel, &subscribe).into_iter().map(Action::Send),
+                        self.venue
+                            .subscribe(channel, &subscribe)
+                            .into_iter()
+                            .map(IntakeAction::Send),
                     );
                 }
             }
@@ -70,11 +76,11 @@ impl Intake {
         if out.len() > before {
             (self.requests.sent_at, self.requests.answered_at) = (Some(now.boot), None);
         }
-        if self.phase == Phase::Instruments {
+        if self.phase == ConnectionPhase::Instruments {
             if out.len() > before {
-                self.phase = Phase::Subscribing;
+                self.phase = ConnectionPhase::Subscribing;
             } else if self.streams.values().all(Stream::is_listing_known) {
-                self.phase = Phase::Live; // The venue trades none of the pairs now.
+                self.phase = ConnectionPhase::Live; // The venue trades none of the pairs now.
             }
         }
     }
@@ -87,21 +93,24 @@ impl Intake {
         channel: Channel,
         messages: usize,
     ) -> (Vec<Symbol>, Vec<Symbol>) {
-        let fits = |request: &Request| messages > 1 || *request == Request::Subscribe;
+        let fits = |request: &SubscriptionRequest| {
+            messages > 1 || *request == SubscriptionRequest::Subscribe
+        };
         let streams = self.streams.values_mut();
         let mut due: Vec<_> = streams
             .filter_map(|it| Some((it.due_request(now.boot, channel).filter(fits)?, it)))
             .collect();
         let largest = due.iter().map(|(_, it)| it.request_max(channel)).max().unwrap_or(0);
         due.retain(|(_, it)| it.request_max(channel) == largest);
-        due.truncate(largest.min(self.abilities.pairs_per_request));
+        due.truncate(largest.min(self.capabilities.pairs_per_request));
         let except = |other| -> Vec<Symbol> {
             due.iter()
                 .filter(|(request, _)| *request != other)
                 .map(|(_, it)| it.source.symbol.clone())
                 .collect()
         };
-        let (unsubscribe, subscribe) = (except(Request::Subscribe), except(Request::Unsubscribe));
+        let (unsubscribe, subscribe) =
+            (except(SubscriptionRequest::Subscribe), except(SubscriptionRequest::Unsubscribe));
         due.into_iter().for_each(|(_, it)| it.request_sent(now.boot, channel, subscribe.len()));
         (unsubscribe, subscribe)
     }
@@ -124,12 +133,12 @@ impl Intake {
         self.counts.refused += 1;
         self.venue_answered(now);
         let Some(stream) = symbol.and_then(|symbol| self.streams.get_mut(&symbol)) else {
-            tracing::warn!(venue = self.abilities.venue.as_str(), reason, "request refused");
+            tracing::warn!(venue = self.capabilities.venue.as_str(), reason, "request refused");
             self.requests.unattributed_error = Some(reason);
             return;
         };
-        for channel in channel.as_ref().map_or(self.abilities.channels, std::slice::from_ref) {
-            stream.request_failed(now.boot, *channel, Failure::Pair, &reason);
+        for channel in channel.as_ref().map_or(self.capabilities.channels, std::slice::from_ref) {
+            stream.request_failed(now.boot, *channel, SubscriptionFailure::Pair, &reason);
         }
     }
 
@@ -138,21 +147,21 @@ impl Intake {
         now: Now,
         channel: Channel,
         symbols: &[Symbol],
-        failure: Failure,
+        failure: SubscriptionFailure,
         reason: &str,
     ) {
         self.counts.refused += 1;
         self.venue_answered(now);
         tracing::warn!(
-            venue = self.abilities.venue.as_str(),
+            venue = self.capabilities.venue.as_str(),
             pairs = symbols.len(),
             reason,
             "request refused"
         );
-        if failure == Failure::RateLimit {
+        if failure == SubscriptionFailure::RateLimit {
             self.requests.throttled = self.requests.throttled.saturating_add(1);
             self.requests.paused_until =
-                now.boot + doubled(BATCH_EVERY, self.requests.throttled, PAUSE_MAX);
+                now.boot + exponential_delay(BATCH_EVERY, self.requests.throttled, PAUSE_MAX);
         }
         for symbol in symbols {
             if let Some(stream) = self.streams.get_mut(symbol) {
@@ -163,25 +172,31 @@ impl Intake {
 
     fn venue_answered(&mut self, now: Now) {
         self.requests.answered_at = Some(now.boot);
-        if self.phase == Phase::Subscribing {
-            self.phase = Phase::Live;
+        if self.phase == ConnectionPhase::Subscribing {
+            self.phase = ConnectionPhase::Live;
         }
     }
 
     /// Fails overdue requests. Returns a reason to end the connection if the venue has not responded to any request.
     pub(super) fn check_requests(&mut self, now: Now) -> Option<EndReason> {
-        if self.phase == Phase::Instruments {
-            return (now.boot - self.connected_at >= ACK_MAX).then_some(EndReason::NoInstruments);
+        if self.phase == ConnectionPhase::Instruments {
+            return (now.boot - self.connected_at >= ACK_TIMEOUT)
+                .then_some(EndReason::NoInstruments);
         }
         let unanswered = "the venue did not acknowledge the subscription";
         let reason = self.requests.unattributed_error.as_deref().unwrap_or(unanswered);
         for stream in self.streams.values_mut() {
-            for channel in self.abilities.channels.iter().copied() {
-                if stream.requested_since(channel).is_some_and(|at| now.boot - at >= ACK_MAX) {
-                    if self.phase == Phase::Subscribing {
+            for channel in self.capabilities.channels.iter().copied() {
+                if stream.requested_since(channel).is_some_and(|at| now.boot - at >= ACK_TIMEOUT) {
+                    if self.phase == ConnectionPhase::Subscribing {
                         return Some(EndReason::NotAcknowledged);
                     }
-                    stream.request_failed(now.boot, channel, Failure::Unanswered, reason);
+                    stream.request_failed(
+                        now.boot,
+                        channel,
+                        SubscriptionFailure::Unanswered,
+                        reason,
+                    );
                 }
             }
         }

@@ -67,20 +67,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digits_carry_no_leading_zeros_and_have_room() {
+    fn digits_omit_leading_zeros_and_fit_the_buffer() {
         let mut book = Book::new(10);
         let qty = i64::MAX;
-        book.restart(&[Level { price: 0, qty: 7 }], &[Level { price: 5_100, qty }]);
+        book.load_snapshot(&[Level { price: 0, qty: 7 }], &[Level { price: 5_100, qty }]);
         assert_eq!(book_checksum(&book), crc32fast::hash(b"510092233720368547758077"));
         let most: Vec<Level> = (0..10).map(|n| Level { price: qty - n, qty }).collect();
-        book.restart(&most, &most);
+        book.load_snapshot(&most, &most);
         assert_ne!(book_checksum(&book), 0);
     }
 
     #[test]
-    fn text_and_numbers_agree() {
+    fn text_and_book_checksums_agree() {
         let mut book = Book::new(10);
-        book.restart(&[Level { price: 5_000, qty: 500 }], &[Level { price: 5_005, qty: 500 }]);
+        book.load_snapshot(
+            &[Level { price: 5_000, qty: 500 }],
+            &[Level { price: 5_005, qty: 500 }],
+        );
         let text = text_checksum([("0.05005", "0.00000500")], [("0.05000", "0.00000500")]);
         assert_eq!(book_checksum(&book), text);
         assert_eq!(text, crc32fast::hash(b"50055005000500"));
@@ -90,9 +93,9 @@ mod tests {
     fn only_ten_levels_of_a_side_count() {
         let levels: Vec<Level> = (1..=12).map(|n| Level { price: n, qty: n }).collect();
         let mut deep = Book::new(1000);
-        deep.restart(&[], &levels);
+        deep.load_snapshot(&[], &levels);
         let mut shallow = Book::new(10);
-        shallow.restart(&[], &levels);
+        shallow.load_snapshot(&[], &levels);
         assert_eq!(book_checksum(&deep), book_checksum(&shallow));
     }
 }

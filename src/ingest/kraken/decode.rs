@@ -11,7 +11,7 @@ use serde_json::error::Category;
 use serde_json::value::RawValue;
 
 use crate::decimal::SCALE_MAX;
-use crate::fields::Fields;
+use crate::fields::FieldParser;
 use crate::model::{Instrument, Level, Side, Symbol, Trade, VenueId};
 use crate::venue::{BookMessage, Channel, DecodeError, VenueEvent};
 use crate::venue_time::rfc3339_us;
@@ -122,23 +122,25 @@ impl Kraken {
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
         if frame.starts_with(br#"{"channel":"book","#) {
-            return self.book_frame(data_in(Channel::Book, frame)?, out);
+            return self.book_frame(parse_data_frame(Channel::Book, frame)?, out);
         }
         if frame.starts_with(br#"{"channel":"trade","#) {
-            return self.trade_frame(data_in(Channel::Trade, frame)?, out);
+            return self.trade_frame(parse_data_frame(Channel::Trade, frame)?, out);
         }
         let envelope: Envelope<'_> =
             serde_json::from_slice(frame).map_err(|source| DecodeError::NotJson { source })?;
         if let Some(method) = &envelope.method {
-            let asked = envelope.req_id.and_then(|id| self.asked.get(&id));
-            return answer(method, &envelope, asked.map(Vec::as_slice), out);
+            let requested = envelope.req_id.and_then(|id| self.recent_subscriptions.get(&id));
+            return decode_response(method, &envelope, requested.map(Vec::as_slice), out);
         }
         match envelope.channel.as_deref() {
             Some("heartbeat") => out.push(VenueEvent::Heartbeat),
             Some("status") => status(&envelope, out)?,
             Some("instrument") => self.instruments_frame(&envelope, out)?,
-            Some("trade") => self.trade_frame(data_of(Channel::Trade, &envelope)?, out)?,
-            Some("book") => self.book_frame(data_of(Channel::Book, &envelope)?, out)?,
+            Some("trade") => {
+                self.trade_frame(parse_envelope_data(Channel::Trade, &envelope)?, out)?
+            }
+            Some("book") => self.book_frame(parse_envelope_data(Channel::Book, &envelope)?, out)?,
             Some("ticker" | "ohlc" | "level3") => out.push(VenueEvent::Ignored),
             Some(_) | None => out.push(VenueEvent::Unknown),
         }
@@ -152,13 +154,14 @@ impl Kraken {
         envelope: &Envelope<'_>,
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
-        let (snapshot, data): (_, InstrumentData<'_>) = data_of(Channel::Instrument, envelope)?;
+        let (snapshot, data): (_, InstrumentData<'_>) =
+            parse_envelope_data(Channel::Instrument, envelope)?;
         for pair in data.pairs {
             let (Some(price_scale), Some(qty_scale)) = (pair.price_precision, pair.qty_precision)
             else {
                 continue;
             };
-            let Ok(symbol) = Symbol::exact(&pair.symbol) else { continue };
+            let Ok(symbol) = Symbol::parse_exact(&pair.symbol) else { continue };
             if price_scale > SCALE_MAX || qty_scale > SCALE_MAX {
                 continue;
             }
@@ -186,7 +189,7 @@ impl Kraken {
     fn trade(&self, item: &TradeData<'_>) -> Result<Trade, DecodeError> {
         let channel = Channel::Trade;
         let symbol = symbol_of(channel, &item.symbol)?;
-        let fields = Fields { channel, instrument: self.instrument(channel, &symbol)? };
+        let fields = FieldParser { channel, instrument: self.instrument(channel, &symbol)? };
         let taker = match item.side.as_ref() {
             "buy" => Some(Side::Buy),
             "sell" => Some(Side::Sell),
@@ -221,7 +224,7 @@ impl Kraken {
                 bids,
                 asks,
                 checksum: item.checksum,
-                place: None,
+                update_range: None,
                 at_us,
             }));
         }
@@ -230,14 +233,14 @@ impl Kraken {
 }
 
 fn levels(instrument: &Instrument, data: &[LevelData<'_>]) -> Result<Vec<Level>, DecodeError> {
-    let fields = Fields { channel: Channel::Book, instrument };
+    let fields = FieldParser { channel: Channel::Book, instrument };
     data.iter().map(|level| fields.level(level.price.get(), level.qty.get())).collect()
 }
 
-fn answer(
+fn decode_response(
     method: &str,
     envelope: &Envelope<'_>,
-    asked: Option<&[Symbol]>,
+    requested: Option<&[Symbol]>,
     out: &mut Vec<VenueEvent>,
 ) -> Result<(), DecodeError> {
     if let Some(at_us) = envelope.time_out.as_deref().and_then(rfc3339_us) {
@@ -258,7 +261,8 @@ fn answer(
             _ => {
                 let is_rate_limit = reason.starts_with("Exceeded msg rate");
                 let reason = reason.chars().take(200).collect();
-                let symbols = symbol.clone().map(|it| vec![it]).or(asked.map(<[Symbol]>::to_vec));
+                let symbols =
+                    symbol.clone().map(|it| vec![it]).or(requested.map(<[Symbol]>::to_vec));
                 match channel.zip(symbols).filter(|_| is_rate_limit || envelope.symbol.is_none()) {
                     Some((channel, symbols)) => {
                         VenueEvent::RequestRefused { channel, symbols, reason, is_rate_limit }
@@ -310,7 +314,7 @@ fn status(envelope: &Envelope<'_>, out: &mut Vec<VenueEvent>) -> Result<(), Deco
 }
 
 /// Parses a whole data frame. Returns whether it is a snapshot, and its items.
-fn data_in<'a, T: Deserialize<'a>>(
+fn parse_data_frame<'a, T: Deserialize<'a>>(
     channel: Channel,
     frame: &'a [u8],
 ) -> Result<(bool, Vec<T>), DecodeError> {
@@ -325,7 +329,7 @@ fn data_in<'a, T: Deserialize<'a>>(
 }
 
 /// Parses the data of an already parsed envelope. Returns whether it is a snapshot, and the data.
-fn data_of<'a, T: Deserialize<'a>>(
+fn parse_envelope_data<'a, T: Deserialize<'a>>(
     channel: Channel,
     envelope: &Envelope<'a>,
 ) -> Result<(bool, T), DecodeError> {
@@ -346,5 +350,9 @@ fn is_snapshot(channel: Channel, kind: Option<&str>) -> Result<bool, DecodeError
 }
 
 fn symbol_of(channel: Channel, text: &str) -> Result<Symbol, DecodeError> {
-    Symbol::exact(text).map_err(|_| DecodeError::Field { channel, symbol: None, what: "symbol" })
+    Symbol::parse_exact(text).map_err(|_| DecodeError::Field {
+        channel,
+        symbol: None,
+        what: "symbol",
+    })
 }

@@ -19,8 +19,8 @@ use super::book::Book;
 use super::model::{Instrument, PairStatus, Symbol, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    Capabilities, Channel, ChecksumResult, Cursor, DecodeError, Paging, TradePage, Venue,
-    VenueEvent,
+    Capabilities, Channel, ChecksumResult, DecodeError, Paging, TradeCursor, TradePage,
+    VenueAdapter, VenueEvent,
 };
 
 /// Book depths the venue offers.
@@ -29,7 +29,7 @@ pub const DEPTHS: [u16; 5] = [10, 25, 100, 500, 1000];
 /// The maximum number of symbols per request. The venue documents no limit, and responds to each symbol separately.
 const SYMBOLS_MAX: usize = 50;
 /// The number of subscription requests that are remembered, in case one is rejected as a whole.
-const REMEMBERED_MAX: usize = 64;
+const RECENT_SUBSCRIPTIONS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub struct Kraken {
@@ -37,12 +37,17 @@ pub struct Kraken {
     instruments: BTreeMap<Symbol, Instrument>,
     requests: u64,
     /// The pairs of the latest subscription requests, by `req_id`.
-    asked: BTreeMap<u64, Vec<Symbol>>,
+    recent_subscriptions: BTreeMap<u64, Vec<Symbol>>,
 }
 
 impl Kraken {
     pub fn new(depth: u16) -> Self {
-        Self { depth, instruments: BTreeMap::new(), requests: 0, asked: BTreeMap::new() }
+        Self {
+            depth,
+            instruments: BTreeMap::new(),
+            requests: 0,
+            recent_subscriptions: BTreeMap::new(),
+        }
     }
 
     /// Returns a new request id that encodes the channel, because a rejection names the symbol but not the channel.
@@ -58,8 +63,8 @@ impl Kraken {
     }
 
     fn requests(&mut self, method: &str, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
-        let some = symbols.chunks(SYMBOLS_MAX);
-        some.map(|symbols| self.request(method, channel, symbols)).collect()
+        let chunks = symbols.chunks(SYMBOLS_MAX);
+        chunks.map(|symbols| self.request(method, channel, symbols)).collect()
     }
 
     fn request(&mut self, method: &str, channel: Channel, symbols: &[Symbol]) -> String {
@@ -72,9 +77,9 @@ impl Kraken {
         let req_id = self.request_id(channel);
         if method == "subscribe" {
             params["snapshot"] = json!(true);
-            self.asked.insert(req_id, symbols.to_vec());
-            if self.asked.len() > REMEMBERED_MAX {
-                self.asked.pop_first();
+            self.recent_subscriptions.insert(req_id, symbols.to_vec());
+            if self.recent_subscriptions.len() > RECENT_SUBSCRIPTIONS_MAX {
+                self.recent_subscriptions.pop_first();
             }
         }
         json!({ "method": method, "params": params, "req_id": req_id }).to_string()
@@ -110,7 +115,7 @@ fn channel_of_request(req_id: u64) -> Option<Channel> {
     }
 }
 
-impl Venue for Kraken {
+impl VenueAdapter for Kraken {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             venue: VenueId::Kraken,
@@ -118,9 +123,9 @@ impl Venue for Kraken {
             pairs_max: usize::MAX,
             pairs_per_request: SYMBOLS_MAX,
             paging: Paging::ByTime,
-            lives_for: None,
-            lists_pairs: true,
-            cuts_books: true,
+            max_connection_age: None,
+            streams_instruments: true,
+            truncates_books: true,
             // The venue sends a message every second: a heartbeat if there is no data.
             silence_max: Duration::from_secs(10),
             quiet_max: Duration::from_secs(10),
@@ -135,11 +140,11 @@ impl Venue for Kraken {
         }
     }
 
-    fn anew(&self) -> Box<dyn Venue> {
+    fn new_instance(&self) -> Box<dyn VenueAdapter> {
         Box::new(Self::new(self.depth))
     }
 
-    fn hello(&mut self) -> Vec<String> {
+    fn opening_messages(&mut self) -> Vec<String> {
         let req_id = self.request_id(Channel::Instrument);
         // Without `include_tokenized_assets`, tokenized shares such as `AAPLx/USD` are omitted.
         let params = json!({
@@ -171,7 +176,7 @@ impl Venue for Kraken {
         result
     }
 
-    fn check(&self, book: &Book, _: &Symbol, claimed: u32) -> ChecksumResult {
+    fn verify_checksum(&self, book: &Book, _: &Symbol, claimed: u32) -> ChecksumResult {
         let computed = checksum::book_checksum(book);
         if computed == claimed {
             ChecksumResult::Passed
@@ -180,11 +185,11 @@ impl Venue for Kraken {
         }
     }
 
-    fn learn(&mut self, instrument: Instrument) {
+    fn set_instrument(&mut self, instrument: Instrument) {
         self.instruments.insert(instrument.symbol.clone(), instrument);
     }
 
-    fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String> {
+    fn trades_path(&self, symbol: &Symbol, from: TradeCursor) -> Option<String> {
         Some(rest::trades_path(symbol, from.at_us))
     }
 

@@ -10,20 +10,20 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::decimal::SCALE_MAX;
-use crate::fields::{Fields, read};
+use crate::fields::{FieldParser, read};
 use crate::model::{Instrument, Side, Symbol, Trade, VenueId};
-use crate::venue::{Channel, Cursor, DecodeError, LATEST_TRADES, TradePage};
+use crate::venue::{Channel, DecodeError, LATEST_TRADES, TradeCursor, TradePage};
 use crate::venue_time::unix_seconds_us;
 
 /// The maximum number of trades in one response.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 pub(super) fn trades_path(symbol: &Symbol, since_us: u64) -> String {
     // The venue's cursor is exclusive and in nanoseconds, and our time may be rounded up, so start slightly earlier.
     // Trades that are listed again are deduplicated by id.
     let since_ns =
         since_us.saturating_sub(1 + VenueId::Kraken.time_tolerance_us()).saturating_mul(1_000);
-    trades_query(symbol, &format!("since={since_ns}&count={PAGE}"))
+    trades_query(symbol, &format!("since={since_ns}&count={PAGE_SIZE}"))
 }
 
 pub(super) fn latest_trades_path(symbol: &Symbol) -> String {
@@ -37,7 +37,7 @@ fn trades_query(symbol: &Symbol, range: &str) -> String {
 
 /// Returns whether a body reports a rate limit, which Kraken sends with status 200.
 pub(super) fn is_throttled(body: &[u8]) -> bool {
-    let Err(DecodeError::Answered { reason }) = result_of(Channel::Trade, body) else {
+    let Err(DecodeError::ErrorResponse { reason }) = result_of(Channel::Trade, body) else {
         return false;
     };
     ["EGeneral:Too many requests", "EAPI:Rate limit exceeded", "EService:Throttled"]
@@ -68,7 +68,7 @@ fn rest_name(symbol: &Symbol) -> String {
 }
 
 #[derive(Deserialize)]
-struct Answer<'a> {
+struct RestEnvelope<'a> {
     #[serde(default)]
     error: Vec<String>,
     #[serde(borrow)]
@@ -120,7 +120,7 @@ pub(super) fn decode_trades(
     let result = result_of(channel, body)?;
     let rows = result.iter().find(|(key, _)| *key != "last").ok_or_else(|| field("trades"))?.1;
     let rows: Vec<&RawValue> = serde_json::from_str(rows.get()).map_err(shape)?;
-    let page = TradePage::read(&rows, PAGE, |row| trade(instrument, &read(channel, row)?));
+    let page = TradePage::read(&rows, PAGE_SIZE, |row| trade(instrument, &read(channel, row)?));
 
     let cursor = match result.get("last") {
         // `last` is usually a JSON string, but a number in some responses.
@@ -128,7 +128,7 @@ pub(super) fn decode_trades(
         None => 0,
     };
     // A full page may be followed by another; a short page is the current end of the list.
-    let next = (rows.len() >= PAGE).then_some(Cursor { at_us: cursor, id: None });
+    let next = (rows.len() >= PAGE_SIZE).then_some(TradeCursor { at_us: cursor, id: None });
     Ok(TradePage { next, ..page })
 }
 
@@ -139,7 +139,7 @@ fn trade(instrument: &Instrument, row: &Row<'_>) -> Result<Trade, DecodeError> {
         "s" => Some(Side::Sell),
         _ => None,
     };
-    let fields = Fields { channel: Channel::Trade, instrument };
+    let fields = FieldParser { channel: Channel::Trade, instrument };
     fields.trade(VenueId::Kraken, *id, (price, qty), taker, unix_seconds_us(time.get()))
 }
 
@@ -164,16 +164,16 @@ pub(super) fn decode_pairs(body: &[u8]) -> Result<Vec<Instrument>, DecodeError> 
 }
 
 fn result_of(channel: Channel, body: &[u8]) -> Result<BTreeMap<String, &RawValue>, DecodeError> {
-    let answer: Answer<'_> =
+    let envelope: RestEnvelope<'_> =
         serde_json::from_slice(body).map_err(|source| DecodeError::NotJson { source })?;
     // Each message begins with its severity: `E` for an error, `W` for a warning that accompanies a result.
     let (warnings, errors): (Vec<_>, Vec<_>) =
-        answer.error.into_iter().partition(|reason| reason.starts_with('W'));
+        envelope.error.into_iter().partition(|reason| reason.starts_with('W'));
     let short = |reason: &String| reason.chars().take(200).collect::<String>();
     if let Some(reason) = errors.first() {
-        return Err(DecodeError::Answered { reason: short(reason) });
+        return Err(DecodeError::ErrorResponse { reason: short(reason) });
     }
-    match (answer.result, warnings.first()) {
+    match (envelope.result, warnings.first()) {
         (Some(result), warning) => {
             if let Some(warning) = warning {
                 tracing::warn!(
@@ -184,7 +184,7 @@ fn result_of(channel: Channel, body: &[u8]) -> Result<BTreeMap<String, &RawValue
             }
             Ok(result)
         }
-        (None, Some(warning)) => Err(DecodeError::Answered { reason: short(warning) }),
+        (None, Some(warning)) => Err(DecodeError::ErrorResponse { reason: short(warning) }),
         (None, None) => Err(DecodeError::Field { channel, symbol: None, what: "result" }),
     }
 }
@@ -217,13 +217,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_is_asked_for_by_its_old_name() {
+    fn pair_is_requested_by_its_legacy_name() {
         let path = trades_path(&btc().symbol, 1_688_669_597_827_736);
         assert_eq!(path, "/0/public/Trades?pair=XBTUSD&since=1688669597827734000&count=1000");
     }
 
     #[test]
-    fn a_share_as_token_is_asked_for_in_its_class() {
+    fn tokenized_share_is_requested_with_its_asset_class() {
         let share: Symbol = "AAPLx/USD".parse().expect("a pair");
         assert_eq!(
             trades_path(&share, 1),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_beside_a_result_is_no_error() {
+    fn warning_with_a_result_is_not_an_error() {
         let body = br#"{"error":["WGeneral:Deprecated"],"result":{"XXBTZUSD":
             {"pair_decimals":1,"lot_decimals":8,"status":"online"}}}"#;
         assert_eq!(decode_instrument(&btc().symbol, body).expect("a pair"), btc());
@@ -246,12 +246,12 @@ mod tests {
             br#"{"error":["WGeneral:Danger"]}"#,
         ] {
             let refused = decode_instrument(&btc().symbol, body);
-            assert!(matches!(refused, Err(DecodeError::Answered { .. })), "{refused:?}");
+            assert!(matches!(refused, Err(DecodeError::ErrorResponse { .. })), "{refused:?}");
         }
     }
 
     #[test]
-    fn every_pair_is_listed_by_its_usual_name() {
+    fn listed_pairs_get_their_canonical_names() {
         let body = br#"{"error":[],"result":{
             "XXBTZUSD":{"wsname":"XBT/USD","pair_decimals":1,"lot_decimals":8,"status":"online"},
             "XDGEUR":{"wsname":"XDG/EUR","pair_decimals":7,"lot_decimals":8,"status":"online"},
@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(decode_instrument(&btc().symbol, body).expect("a pair"), btc());
         let refused = decode_trades(&btc(), br#"{"error":["EGeneral:Too many requests"]}"#);
         assert!(
-            matches!(refused, Err(DecodeError::Answered { reason }) if reason.contains("many"))
+            matches!(refused, Err(DecodeError::ErrorResponse { reason }) if reason.contains("many"))
         );
         assert!(decode_trades(&btc(), br#"{"error":[],"result":{"last":"1"}}"#).is_err());
         assert!(decode_trades(&btc(), b"<html>").is_err());

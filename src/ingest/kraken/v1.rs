@@ -11,7 +11,7 @@ use crate::model::Level;
 
 /// A v1 book message for one pair, with its numbers as text.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct BookFrame {
+pub struct V1BookFrame {
     pub pair: String,
     pub snapshot: bool,
     /// (price, volume) pairs, in message order.
@@ -21,7 +21,7 @@ pub struct BookFrame {
 }
 
 #[derive(Deserialize)]
-struct Part {
+struct BookPayload {
     #[serde(rename = "as")]
     asks_all: Option<Vec<Vec<String>>>,
     #[serde(rename = "bs")]
@@ -31,7 +31,7 @@ struct Part {
     c: Option<String>,
 }
 
-impl BookFrame {
+impl V1BookFrame {
     /// Parses a frame. Returns `None` if it is not a valid book message.
     pub fn read(frame: &[u8]) -> Option<Self> {
         let items: Vec<&RawValue> = serde_json::from_slice(frame).ok()?;
@@ -43,7 +43,7 @@ impl BookFrame {
         let pair = serde_json::from_str(pair.get()).ok()?;
         let mut book = Self { pair, ..Self::default() };
         for part in parts {
-            let part: Part = serde_json::from_str(part.get()).ok()?;
+            let part: BookPayload = serde_json::from_str(part.get()).ok()?;
             book.snapshot |= part.asks_all.is_some() || part.bids_all.is_some();
             for levels in [part.asks_all, part.a].into_iter().flatten() {
                 book.asks.extend(texts(levels)?);

@@ -3,24 +3,24 @@
 
 use super::Stream;
 use crate::book::Book;
-use crate::feed::{BookGap, FeedEvent, Gap};
-use crate::intake::{Action, Fetch, FetchKind};
+use crate::feed::{BookGap, FeedEvent, FeedGap};
+use crate::intake::{Fetch, FetchKind, IntakeAction};
 use crate::model::Quote;
-use crate::pace::doubled;
+use crate::pace::exponential_delay;
 use crate::rest::Priority;
-use crate::venue::{BookMessage, Channel, ChecksumResult, Venue};
+use crate::venue::{BookMessage, Channel, ChecksumResult, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The maximum number of updates buffered while a REST snapshot is in flight. A busy book has ten a second.
-const EARLY_MAX: usize = 1_000;
+const BUFFERED_UPDATES_MAX: usize = 1_000;
 
 /// A book may be crossed briefly between two messages. If it stays crossed for longer than this, it is corrupt.
 const CROSSED_MAX: Duration = Duration::from_secs(1);
 
 /// The time within which the stream must send a requested snapshot.
-const SNAPSHOT_MAX: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The wait after a failed REST snapshot; doubled each time, up to the maximum.
 const FETCH_RETRY: Duration = Duration::from_secs(1);
@@ -30,11 +30,11 @@ const FETCH_RETRY_MAX: Duration = Duration::from_secs(30);
 const SHALLOW_LEVELS: usize = 100;
 
 /// A book that becomes invalid more often than this within [`STABLE_AFTER`] is set aside.
-const BREAKS_MAX: usize = 6;
+const FAILURES_MAX: usize = 6;
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The window over which a book's unverified time is reported.
-pub const DOUBTED_WITHIN: Duration = Duration::from_secs(300);
+pub const UNVERIFIED_WINDOW: Duration = Duration::from_secs(300);
 
 /// Where a book's snapshots come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ enum State {
     Valid,
     Broken {
         since: BootTime,
-        why: BookGap,
+        cause: BookGap,
     },
 }
 
@@ -80,17 +80,17 @@ pub(super) struct VerifiedBook {
     snapshot: Snapshot,
     fetch_failures: u32,
     /// The times at which the book became invalid within the last [`STABLE_AFTER`].
-    breaks: VecDeque<BootTime>,
+    recent_failures: VecDeque<BootTime>,
     at_us: u64,
     /// The sequence number of the last applied update, if the venue numbers updates.
-    change: Option<u64>,
+    last_update_id: Option<u64>,
     /// Whether the next update is the first after a snapshot, and so may overlap it.
-    joins: bool,
-    early: VecDeque<BookMessage>,
+    may_overlap_snapshot: bool,
+    buffered_updates: VecDeque<BookMessage>,
     pub(super) last_quote: Option<Quote>,
     /// Since when the book has been unverified. `unverified_spans` holds the earlier such periods.
-    doubted_since: Option<BootTime>,
-    doubts: VecDeque<(BootTime, BootTime)>,
+    unverified_since: Option<BootTime>,
+    unverified_spans: VecDeque<(BootTime, BootTime)>,
     crossed_since: Option<BootTime>,
 }
 
@@ -103,14 +103,14 @@ impl VerifiedBook {
             state: State::Starting,
             snapshot: Snapshot::NotNeeded,
             fetch_failures: 0,
-            breaks: VecDeque::new(),
+            recent_failures: VecDeque::new(),
             at_us: 0,
-            change: None,
-            joins: false,
-            early: VecDeque::new(),
+            last_update_id: None,
+            may_overlap_snapshot: false,
+            buffered_updates: VecDeque::new(),
             last_quote: None,
-            doubted_since: None,
-            doubts: VecDeque::new(),
+            unverified_since: None,
+            unverified_spans: VecDeque::new(),
             crossed_since: None,
         }
     }
@@ -119,7 +119,7 @@ impl VerifiedBook {
     pub(super) fn reset(&mut self, now: BootTime) {
         self.invalidate(now, State::Starting);
         self.snapshot = Snapshot::NotNeeded;
-        self.early.clear();
+        self.buffered_updates.clear();
     }
 
     /// Withholds quotes until the next snapshot. An open gap stays open until then.
@@ -128,12 +128,12 @@ impl VerifiedBook {
             self.invalidate(now, State::Discarded);
         }
         self.snapshot = Snapshot::NotNeeded;
-        self.early.clear();
+        self.buffered_updates.clear();
     }
 
     fn invalidate(&mut self, now: BootTime, state: State) {
         (self.state, self.crossed_since) = (state, None);
-        self.doubted_since = self.doubted_since.or(Some(now));
+        self.unverified_since = self.unverified_since.or(Some(now));
     }
 
     pub(super) fn subscribing(&mut self, now: BootTime) {
@@ -153,10 +153,10 @@ impl VerifiedBook {
     pub(super) fn take_over(&mut self, now: BootTime, before: Self) {
         self.last_quote = self.last_quote.or(before.last_quote);
         // Keep the old book's history: readers were served by it while this book was loading.
-        self.doubts = before.doubts;
-        match (self.doubted_since, before.doubted_since) {
-            (Some(own), before) => self.doubted_since = before.or(Some(own)),
-            (None, before) => self.doubts.extend(before.map(|since| (since, now))),
+        self.unverified_spans = before.unverified_spans;
+        match (self.unverified_since, before.unverified_since) {
+            (Some(own), before) => self.unverified_since = before.or(Some(own)),
+            (None, before) => self.unverified_spans.extend(before.map(|since| (since, now))),
         }
     }
 
@@ -178,25 +178,26 @@ impl VerifiedBook {
     }
 
     pub(super) fn unverified_for(&self, now: BootTime) -> Duration {
-        let current = self.doubted_since.map(|since| (since, now));
-        let spans = self.doubts.iter().copied().chain(current);
+        let current = self.unverified_since.map(|since| (since, now));
+        let spans = self.unverified_spans.iter().copied().chain(current);
         let within = |(from, to): (BootTime, BootTime)| {
-            (now - from).min(DOUBTED_WITHIN).saturating_sub(now - to)
+            (now - from).min(UNVERIFIED_WINDOW).saturating_sub(now - to)
         };
         spans.map(within).sum()
     }
 
     /// Loads a snapshot and applies the buffered updates. Returns false if an update is missing.
-    fn restart(&mut self, snapshot: &BookMessage) -> bool {
-        self.levels.restart(&snapshot.bids, &snapshot.asks);
+    fn load_snapshot(&mut self, snapshot: &BookMessage) -> bool {
+        self.levels.load_snapshot(&snapshot.bids, &snapshot.asks);
         if self.source != SnapshotSource::Stream {
             self.levels.truncated_at(self.rest_levels);
         }
-        (self.change, self.joins) = (snapshot.place.map(|place| place.last), true);
+        (self.last_update_id, self.may_overlap_snapshot) =
+            (snapshot.update_range.map(|place| place.last), true);
         (self.snapshot, self.fetch_failures) = (Snapshot::NotNeeded, 0);
-        while let Some(change) = self.early.pop_front() {
+        while let Some(change) = self.buffered_updates.pop_front() {
             if !self.apply(&change) {
-                self.early.push_front(change);
+                self.buffered_updates.push_front(change);
                 return false;
             }
         }
@@ -205,34 +206,35 @@ impl VerifiedBook {
 
     /// Applies an update unless the book already includes it. Returns false if earlier updates are missing.
     fn apply(&mut self, change: &BookMessage) -> bool {
-        if let (Some(at), Some(place)) = (self.change, change.place) {
-            let is_next = place.after == at || (self.joins && place.after < at && place.last > at);
+        if let (Some(at), Some(place)) = (self.last_update_id, change.update_range) {
+            let is_next = place.after == at
+                || (self.may_overlap_snapshot && place.after < at && place.last > at);
             if !is_next {
                 return place.last <= at;
             }
-            (self.change, self.joins) = (Some(place.last), false);
+            (self.last_update_id, self.may_overlap_snapshot) = (Some(place.last), false);
         }
         self.levels.apply(&change.bids, &change.asks);
         true
     }
 
-    fn keep_for_snapshot(&mut self, change: &BookMessage) {
+    fn buffer_update(&mut self, change: &BookMessage) {
         if self.source != SnapshotSource::Stream {
-            if self.early.len() == EARLY_MAX {
-                self.early.pop_front();
+            if self.buffered_updates.len() == BUFFERED_UPDATES_MAX {
+                self.buffered_updates.pop_front();
             }
-            self.early.push_back(change.clone());
+            self.buffered_updates.push_back(change.clone());
         }
     }
 }
 
 impl Stream {
-    pub fn take_book(
+    pub fn on_book_message(
         &mut self,
         now: BootTime,
         message: &BookMessage,
-        venue: &dyn Venue,
-        out: &mut Vec<Action>,
+        venue: &dyn VenueAdapter,
+        out: &mut Vec<IntakeAction>,
     ) {
         let is_subscribed = self.is_subscribed(Channel::Book);
         if !is_subscribed && self.requested_since(Channel::Book).is_none() {
@@ -240,29 +242,32 @@ impl Stream {
         }
         let book = &mut self.book;
         if message.snapshot {
-            if !book.restart(message) {
-                return self.break_book(now, BookGap::Missing, out);
+            if !book.load_snapshot(message) {
+                return self.invalidate_book(now, BookGap::Missing, out);
             }
         } else if book.is_valid() {
             let follows = book.apply(message);
             if !follows || book.snapshot != Snapshot::NotNeeded {
-                book.keep_for_snapshot(message);
+                book.buffer_update(message);
             }
             if !follows {
-                return self.break_book(now, BookGap::Missing, out);
+                return self.invalidate_book(now, BookGap::Missing, out);
             }
         } else if book.state == State::Starting
             && book.source == SnapshotSource::Stream
             && is_subscribed
         {
-            return self.break_book(now, BookGap::NoSnapshot, out);
+            return self.invalidate_book(now, BookGap::NoSnapshot, out);
         } else {
-            return book.keep_for_snapshot(message);
+            return book.buffer_update(message);
         }
-        match message.checksum.map(|sum| venue.check(&self.book.levels, &message.symbol, sum)) {
+        match message
+            .checksum
+            .map(|sum| venue.verify_checksum(&self.book.levels, &message.symbol, sum))
+        {
             Some(ChecksumResult::Failed { .. }) => {
                 self.report.checksums_failed += 1;
-                return self.break_book(now, BookGap::Checksum, out);
+                return self.invalidate_book(now, BookGap::Checksum, out);
             }
             Some(ChecksumResult::Passed) => self.report.checksums_passed += 1,
             None => {}
@@ -276,71 +281,80 @@ impl Stream {
         book.last_quote = book.quote(scales).or(book.last_quote);
     }
 
-    fn snapshot_verified(&mut self, now: BootTime, out: &mut Vec<Action>) {
+    fn snapshot_verified(&mut self, now: BootTime, out: &mut Vec<IntakeAction>) {
         let book = &mut self.book;
-        if let State::Broken { why, .. } = std::mem::replace(&mut book.state, State::Valid) {
-            let (source, gap) = (self.source.clone(), Gap::Book(why));
-            out.push(Action::Emit(FeedEvent::GapClosed { source, gap }));
+        if let State::Broken { cause, .. } = std::mem::replace(&mut book.state, State::Valid) {
+            let (source, gap) = (self.source.clone(), FeedGap::Book(cause));
+            out.push(IntakeAction::Emit(FeedEvent::GapClosed { source, gap }));
         }
-        book.doubts.extend(book.doubted_since.take().map(|since| (since, now)));
-        while book.doubts.pop_front_if(|(_, to)| now - *to > DOUBTED_WITHIN).is_some() {}
+        book.unverified_spans.extend(book.unverified_since.take().map(|since| (since, now)));
+        while book.unverified_spans.pop_front_if(|(_, to)| now - *to > UNVERIFIED_WINDOW).is_some()
+        {
+        }
         // Clear only the reason. The failure count is reset once the book has been stable for a while.
-        self.book_subscription.iter_mut().for_each(|subscription| subscription.trouble = None);
+        self.book_subscription
+            .iter_mut()
+            .for_each(|subscription| subscription.set_aside_reason = None);
     }
 
     /// Handles a REST snapshot as of `at_us`; `snapshot` is `None` if the request failed. Returns whether the snapshot
     /// is ahead of a valid book, which means that the stream is lagging.
-    pub fn take_fetched_book(
+    pub fn on_rest_snapshot(
         &mut self,
         now: BootTime,
         snapshot: Option<BookMessage>,
         at_us: u64,
-        venue: &dyn Venue,
-        out: &mut Vec<Action>,
+        venue: &dyn VenueAdapter,
+        out: &mut Vec<IntakeAction>,
     ) -> bool {
         let book = &mut self.book;
         if !matches!(book.snapshot, Snapshot::Requested { .. }) {
             return false;
         }
         let Some(mut snapshot) = snapshot else {
-            let at = now + doubled(FETCH_RETRY, book.fetch_failures, FETCH_RETRY_MAX);
+            let at = now + exponential_delay(FETCH_RETRY, book.fetch_failures, FETCH_RETRY_MAX);
             book.snapshot = Snapshot::Due { at };
             book.fetch_failures = book.fetch_failures.saturating_add(1);
             return false;
         };
-        let last = snapshot.place.map(|place| place.last);
-        let is_ahead = book.is_valid() && last > book.change;
+        let last = snapshot.update_range.map(|place| place.last);
+        let is_ahead = book.is_valid() && last > book.last_update_id;
         // A snapshot older than the buffered updates cannot be caught up, so keep the current book and retry.
-        let oldest = book.early.front().and_then(|it| it.place).map(|it| it.after).or(book.change);
+        let oldest = book
+            .buffered_updates
+            .front()
+            .and_then(|it| it.update_range)
+            .map(|it| it.after)
+            .or(book.last_update_id);
         if book.is_valid() && last < oldest {
             book.snapshot = Snapshot::Due { at: now + FETCH_RETRY };
             return false;
         }
-        if last != book.change {
+        if last != book.last_update_id {
             snapshot.at_us = snapshot.at_us.or(Some(at_us));
         }
-        self.take_book(now, &snapshot, venue, out);
+        self.on_book_message(now, &snapshot, venue, out);
         is_ahead
     }
 
     /// Marks the book as invalid, which withholds its quote, and requests a new snapshot or sets the book aside.
-    pub fn break_book(&mut self, now: BootTime, why: BookGap, out: &mut Vec<Action>) {
+    pub fn invalidate_book(&mut self, now: BootTime, cause: BookGap, out: &mut Vec<IntakeAction>) {
         self.report.resyncs += 1;
         // If the book is already invalid, the same gap stays open.
         if self.book.broken_since().is_none() {
-            self.book.invalidate(now, State::Broken { since: now, why });
+            self.book.invalidate(now, State::Broken { since: now, cause: cause });
             self.report.gaps += 1;
-            let (source, gap) = (self.source.clone(), Gap::Book(why));
-            out.push(Action::Emit(FeedEvent::GapOpened { source, gap }));
+            let (source, gap) = (self.source.clone(), FeedGap::Book(cause));
+            out.push(IntakeAction::Emit(FeedEvent::GapOpened { source, gap }));
         }
         let Some(subscription) = &mut self.book_subscription else { return };
         let book = &mut self.book;
-        book.breaks.retain(|at| now - *at < STABLE_AFTER);
-        book.breaks.push_back(now);
-        if book.breaks.len() <= BREAKS_MAX && subscription.failures == 0 {
+        book.recent_failures.retain(|at| now - *at < STABLE_AFTER);
+        book.recent_failures.push_back(now);
+        if book.recent_failures.len() <= FAILURES_MAX && subscription.failures == 0 {
             return self.refresh_book(now);
         }
-        let reason = why.description();
+        let reason = cause.description();
         tracing::warn!(source = %self.source, reason, "book set aside");
         subscription.set_aside(now, reason.to_owned(), true);
         book.discard(now);
@@ -382,11 +396,16 @@ impl Stream {
     fn overdue_snapshot(&self, now: BootTime) -> Option<BootTime> {
         let Snapshot::Requested { since } = self.book.snapshot else { return None };
         let is_owed = self.book.source == SnapshotSource::Stream && self.is_traded();
-        (is_owed && now - since >= SNAPSHOT_MAX).then_some(since)
+        (is_owed && now - since >= SNAPSHOT_TIMEOUT).then_some(since)
     }
 
     /// Runs the book's periodic checks for an overdue snapshot, a crossed book and a due refill.
-    pub fn check_book(&mut self, now: BootTime, venue: &dyn Venue, out: &mut Vec<Action>) {
+    pub fn check_book(
+        &mut self,
+        now: BootTime,
+        venue: &dyn VenueAdapter,
+        out: &mut Vec<IntakeAction>,
+    ) {
         if !self.is_traded() {
             return;
         }
@@ -397,9 +416,9 @@ impl Stream {
             {
                 subscription.failures = subscription.failures.max(1);
             }
-            self.break_book(now, BookGap::NoSnapshot, out);
+            self.invalidate_book(now, BookGap::NoSnapshot, out);
         } else if self.book.crossed_since.is_some_and(|since| now - since > CROSSED_MAX) {
-            self.break_book(now, BookGap::Crossed, out);
+            self.invalidate_book(now, BookGap::Crossed, out);
         } else if self.has_settled_book() {
             self.maintain_book(now);
         }
@@ -408,7 +427,7 @@ impl Stream {
             let symbol = self.source.symbol.clone();
             let path = venue.book_path(&symbol, self.book.rest_levels);
             out.extend(path.map(|path| {
-                Action::Fetch(Fetch {
+                IntakeAction::Fetch(Fetch {
                     symbol,
                     kind: FetchKind::Book,
                     priority: Priority::Book,
@@ -419,11 +438,12 @@ impl Stream {
     }
 
     fn maintain_book(&mut self, now: BootTime) {
-        let is_stable = self.book.doubts.back().is_none_or(|(_, to)| now - *to > STABLE_AFTER);
+        let is_stable =
+            self.book.unverified_spans.back().is_none_or(|(_, to)| now - *to > STABLE_AFTER);
         if let Some(subscription) = self.book_subscription.as_mut().filter(|_| is_stable) {
-            subscription.works();
+            subscription.reset_failures();
         }
-        if self.book.levels.runs_short() {
+        if self.book.levels.needs_refill() {
             if let SnapshotSource::Rest { deep_levels } = self.book.source {
                 self.book.rest_levels = deep_levels;
             }

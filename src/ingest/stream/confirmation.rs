@@ -5,11 +5,11 @@
 
 use super::Stream;
 use crate::feed::{Fact, FeedEvent, Latest, Via};
-use crate::intake::{Action, Fetch, FetchKind};
+use crate::intake::{Fetch, FetchKind, IntakeAction};
 use crate::model::{PairStatus, Trade};
-use crate::pace::doubled;
+use crate::pace::exponential_delay;
 use crate::rest::Priority;
-use crate::venue::{Channel, TradePage, Venue};
+use crate::venue::{Channel, TradePage, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(4);
 pub const REFRESH_AFTER: Duration = Duration::from_secs(10);
 /// Pairs last proven within the same period of this length are equally urgent, and are confirmed in this region's
 /// random order.
-const EQUAL_WAIT_NS: u64 = 30_000_000_000;
+const URGENCY_BUCKET_NS: u64 = 30_000_000_000;
 /// How far the REST trade list may lag behind the stream.
 const LISTING_LAG: Duration = Duration::from_secs(2);
 const LISTING_LAG_US: u64 = LISTING_LAG.as_micros() as u64;
@@ -32,7 +32,7 @@ const HALTED_ATTEMPTS: u32 = 3;
 /// The minimum step by which a halted pair's proof is extended.
 const HALTED_STEP_US: u64 = 5_000_000;
 /// Venues list at least this much history, so an empty list contradicts a known trade that is more recent.
-const LISTED_FOR_US: u64 = 24 * 3_600_000_000;
+const HISTORY_MIN_US: u64 = 24 * 3_600_000_000;
 /// The wait between resubscriptions of a subscription that stays silent; doubled each time.
 const RENEW_FIRST: Duration = Duration::from_secs(15);
 const RENEW_MAX: Duration = Duration::from_secs(300);
@@ -61,7 +61,7 @@ pub(super) struct Confirmation {
 
 /// The stream's state according to a confirmation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Confirmed {
+pub enum ConfirmationResult {
     /// The stream has delivered every trade that the venue lists.
     CaughtUp,
     /// The venue lists a trade that the stream should have delivered.
@@ -89,8 +89,8 @@ impl Confirmation {
 
 impl Stream {
     /// Sets the pair's rank among pairs whose confirmations are equally urgent.
-    pub fn set_proof_order(&mut self, order: u64) {
-        self.proof_order = order;
+    pub fn set_confirmation_order(&mut self, order: u64) {
+        self.confirmation_order = order;
     }
 
     /// Returns the priority and sort key of the pair's confirmation, if one is due at the venue's time `venue_us`.
@@ -101,7 +101,7 @@ impl Stream {
     ) -> Option<(Priority, impl Ord + use<>)> {
         let subscription = self.trade_subscription.as_ref()?;
         let is_needed = match self.is_traded() {
-            true => subscription.is_active() || subscription.trouble.is_some(),
+            true => subscription.is_active() || subscription.set_aside_reason.is_some(),
             false => self.may_lack_last_trades() || self.is_suspended() && self.lacks_final_proof(),
         };
         let Confirmation { due, not_before, proven_at, requested, is_behind, .. } =
@@ -109,12 +109,12 @@ impl Stream {
         if !is_needed || requested.is_some() || now < not_before {
             return None;
         }
-        let is_idle = now >= due && !(self.joined && self.holds_watermark(now));
+        let is_idle = now >= due && !(self.is_synced && self.holds_watermark(now));
         let last_us = self.sequence.last().map(|last| last.at_us);
         let awaits_proof = last_us
             .map(|at_us| (at_us / MINUTE_US + 1).saturating_mul(MINUTE_US))
             .is_some_and(|end_us| {
-                self.answered_to_us < end_us
+                self.confirmed_to_us < end_us
                     && venue_us.saturating_sub(LISTING_LAG_US + DATE_STEP_US) >= end_us
             });
         let refresh_after = if is_behind { CONFIRM_AFTER } else { REFRESH_AFTER };
@@ -126,7 +126,10 @@ impl Stream {
         };
         // On an idle connection, the most recently traded pair is the most likely to expose a stall.
         let idle = (is_idle && priority != Priority::Candle).then_some((due, Reverse(last_us)));
-        Some((priority, (idle.is_none(), idle, proven_at.0 / EQUAL_WAIT_NS, self.proof_order)))
+        Some((
+            priority,
+            (idle.is_none(), idle, proven_at.0 / URGENCY_BUCKET_NS, self.confirmation_order),
+        ))
     }
 
     /// Returns whether the subscription is waiting for its first confirmation.
@@ -146,7 +149,7 @@ impl Stream {
     }
 
     fn lacks_final_proof(&self) -> bool {
-        !self.joined && self.instrument.is_some() && self.sequence.last().is_some()
+        !self.is_synced && self.instrument.is_some() && self.sequence.last().is_some()
     }
 
     fn is_suspended(&self) -> bool {
@@ -154,29 +157,39 @@ impl Stream {
             && self.instrument.as_ref().is_some_and(|it| it.status == PairStatus::Suspended)
     }
 
-    pub fn confirm(&mut self, priority: Priority, venue: &dyn Venue, out: &mut Vec<Action>) {
+    pub fn confirm(
+        &mut self,
+        priority: Priority,
+        venue: &dyn VenueAdapter,
+        out: &mut Vec<IntakeAction>,
+    ) {
         self.confirmation.requested = Some(self.is_subscribed(Channel::Trade));
         let symbol = self.source.symbol.clone();
         let path = venue.latest_trades_path(&symbol);
-        out.push(Action::Fetch(Fetch { symbol, kind: FetchKind::LatestTrades, path, priority }));
+        out.push(IntakeAction::Fetch(Fetch {
+            symbol,
+            kind: FetchKind::LatestTrades,
+            path,
+            priority,
+        }));
     }
 
     /// Handles the venue's latest trades as of `at_us`. If the stream is `trusted`, the pair is then synced, and its
     /// watermark follows the stream's time.
-    pub fn take_latest(
+    pub fn on_latest_trades(
         &mut self,
         now: BootTime,
         page: TradePage,
         at_us: u64,
         trusted: bool,
-        out: &mut Vec<Action>,
-    ) -> Confirmed {
+        out: &mut Vec<IntakeAction>,
+    ) -> ConfirmationResult {
         let Some(was_subscribed) = self.confirmation.requested.take() else {
-            return Confirmed::Inconclusive;
+            return ConfirmationResult::Inconclusive;
         };
         let to_us = at_us.saturating_sub(LISTING_LAG_US);
         let mut trades: Vec<Trade> =
-            page.trades.into_iter().filter_map(|it| self.place(now, it, false)).collect();
+            page.trades.into_iter().filter_map(|it| self.assign_series(now, it, false)).collect();
         trades.sort_by_key(|trade| trade.id);
         let newest = trades.last().map(|trade| trade.id);
         for trade in trades {
@@ -185,64 +198,64 @@ impl Stream {
         // A list that ends before the last known trade is out of date.
         let is_current = self.sequence.last().is_none_or(|last| match newest {
             Some(newest) => newest == last.id,
-            None => last.at_us.saturating_add(LISTED_FOR_US) < to_us,
+            None => last.at_us.saturating_add(HISTORY_MIN_US) < to_us,
         });
         if is_current && page.unreadable == 0 && self.renumbering.is_none() {
             self.prove(to_us, out);
         }
-        self.complete_to(now, to_us, out);
+        self.move_watermark_to(now, to_us, out);
         let confirmation = &mut self.confirmation;
         (confirmation.failures, confirmation.proven_at, confirmation.not_before) =
             (0, now, now + LISTING_LAG);
         confirmation.postpone(now);
         if !self.is_traded() {
-            self.joined = true;
-            return Confirmed::Inconclusive;
+            self.is_synced = true;
+            return ConfirmationResult::Inconclusive;
         }
         if !was_subscribed || !self.is_subscribed(Channel::Trade) {
-            return Confirmed::Inconclusive;
+            return ConfirmationResult::Inconclusive;
         }
-        self.joined |= trusted;
+        self.is_synced |= trusted;
         let streamed_to = self.confirmation.streamed_to;
         self.confirmation.streamed_to = streamed_to.max(Some(newest));
-        let Some(streamed_to) = streamed_to else { return Confirmed::Inconclusive };
+        let Some(streamed_to) = streamed_to else { return ConfirmationResult::Inconclusive };
         // Resubscribe only after REST was ahead twice in a row. One response may just have been faster than the stream.
         if std::mem::replace(&mut self.confirmation.is_behind, newest > streamed_to) {
             self.renew_silent_subscription(now);
         }
-        if newest > streamed_to { Confirmed::Behind } else { Confirmed::CaughtUp }
+        if newest > streamed_to { ConfirmationResult::Behind } else { ConfirmationResult::CaughtUp }
     }
 
     pub fn confirmation_failed(&mut self, now: BootTime) {
         let Confirmation { due, not_before, requested, failures, .. } = &mut self.confirmation;
-        *due = now + doubled(CONFIRM_AFTER, *failures, RETRY_MAX);
+        *due = now + exponential_delay(CONFIRM_AFTER, *failures, RETRY_MAX);
         (*not_before, *requested, *failures) = (*due, None, failures.saturating_add(1));
     }
 
     /// Applies another region's confirmation, which saves this region a request.
-    pub(super) fn confirmed_elsewhere(&mut self, now: BootTime, latest: Latest) {
+    pub(super) fn on_region_confirmation(&mut self, now: BootTime, latest: Latest) {
         if latest.last_id == self.sequence.last().map(|last| last.id)
-            && latest.to_us > self.answered_to_us
+            && latest.to_us > self.confirmed_to_us
         {
-            (self.answered_to_us, self.confirmation.proven_at) = (latest.to_us, now);
+            (self.confirmed_to_us, self.confirmation.proven_at) = (latest.to_us, now);
         }
     }
 
     /// Extends the proof of a pair that the venue did not trade at `to_us`, once its last trades are known.
-    pub(super) fn prove_halted(&mut self, to_us: u64, out: &mut Vec<Action>) {
+    pub(super) fn prove_halted(&mut self, to_us: u64, out: &mut Vec<IntakeAction>) {
         let is_known = !(self.is_suspended() && self.lacks_final_proof());
-        if is_known && to_us >= self.answered_to_us.saturating_add(HALTED_STEP_US) {
+        if is_known && to_us >= self.confirmed_to_us.saturating_add(HALTED_STEP_US) {
             self.halted_after = self.sequence.last().map(|last| last.id);
             self.prove(to_us, out);
         }
     }
 
-    fn prove(&mut self, to_us: u64, out: &mut Vec<Action>) {
-        if to_us > self.answered_to_us {
-            self.answered_to_us = to_us;
+    fn prove(&mut self, to_us: u64, out: &mut Vec<IntakeAction>) {
+        if to_us > self.confirmed_to_us {
+            self.confirmed_to_us = to_us;
             let last_id = self.sequence.last().map(|last| last.id);
             let fact = Fact::Latest(Latest { last_id, to_us, is_halted: !self.is_traded() });
-            out.push(Action::Emit(FeedEvent::Evidence { source: self.source.clone(), fact }));
+            out.push(IntakeAction::Emit(FeedEvent::Evidence { source: self.source.clone(), fact }));
         }
     }
 
@@ -250,7 +263,7 @@ impl Stream {
         let Confirmation { renewals, next_renewal, .. } = &mut self.confirmation;
         if now >= *next_renewal {
             tracing::warn!(source = %self.source, "REST lists trades that the stream lacks; subscribing again");
-            *next_renewal = now + doubled(RENEW_FIRST, *renewals, RENEW_MAX);
+            *next_renewal = now + exponential_delay(RENEW_FIRST, *renewals, RENEW_MAX);
             *renewals = renewals.saturating_add(1);
             self.trade_subscription.iter_mut().for_each(|it| it.renew());
         }

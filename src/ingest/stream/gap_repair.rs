@@ -1,14 +1,14 @@
 //! Requests missing trades from the venue until they arrive, turn out not to exist, or are no longer listed.
 
 use super::Stream;
-use crate::feed::{Fact, FeedEvent, Gap, Via};
+use crate::feed::{Fact, FeedEvent, FeedGap, Via};
 use crate::ids::IdSet;
-use crate::intake::{Action, Fetch, FetchKind};
+use crate::intake::{Fetch, FetchKind, IntakeAction};
 use crate::model::IdRange;
-use crate::pace::doubled;
+use crate::pace::exponential_delay;
 use crate::rest::Priority;
-use crate::sequence::Placement;
-use crate::venue::{Cursor, TradePage, Venue};
+use crate::sequence::SeriesAssignment;
+use crate::venue::{TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ const GAP_HOLDS_WATERMARK: Duration = Duration::from_secs(60);
 
 /// Ids count as not issued once this many responses list their neighbours consecutively. One response is not enough,
 /// because the venue may fill in its list out of order.
-const SKIPPED_ANSWERS: u32 = 3;
+const RESPONSES_UNTIL_NOT_ISSUED: u32 = 3;
 /// Ids count as lost once this many responses reach beyond them without listing both neighbours.
-const ABSENT_ANSWERS: u32 = 5;
+const RESPONSES_UNTIL_LOST: u32 = 5;
 
 /// The wait between repair attempts; doubled each time, up to the maximum.
 pub(super) const REPAIR_WAIT: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ impl OpenGap {
     }
 
     fn failed(&mut self, now: BootTime) {
-        self.retry_at = now + doubled(REPAIR_WAIT, self.failures, REPAIR_WAIT_MAX);
+        self.retry_at = now + exponential_delay(REPAIR_WAIT, self.failures, REPAIR_WAIT_MAX);
         self.failures = self.failures.saturating_add(1);
     }
 }
@@ -58,7 +58,7 @@ pub(super) struct PageRequest {
     gap: IdRange,
     /// The missing ids of the gap that the requested page should contain.
     ids: IdRange,
-    from: Cursor,
+    from: TradeCursor,
 }
 
 impl Stream {
@@ -67,16 +67,16 @@ impl Stream {
         now: BootTime,
         ids: IdRange,
         since_us: u64,
-        out: &mut Vec<Action>,
+        out: &mut Vec<IntakeAction>,
     ) {
         self.gaps.push(OpenGap::new(ids, since_us, Some(now)));
         self.report.gaps += 1;
-        let (source, gap) = (self.source.clone(), Gap::Trades(ids));
-        out.push(Action::Emit(FeedEvent::GapOpened { source, gap }));
+        let (source, gap) = (self.source.clone(), FeedGap::Trades(ids));
+        out.push(IntakeAction::Emit(FeedEvent::GapOpened { source, gap }));
     }
 
     /// Requests the gap that has been due for longest, one request at a time.
-    pub fn repair(&mut self, now: BootTime, venue: &dyn Venue, out: &mut Vec<Action>) {
+    pub fn repair(&mut self, now: BootTime, venue: &dyn VenueAdapter, out: &mut Vec<IntakeAction>) {
         if self.page_request.is_some() || self.instrument.is_none() {
             return;
         }
@@ -98,13 +98,13 @@ impl Stream {
         &mut self,
         now: BootTime,
         request: PageRequest,
-        venue: &dyn Venue,
-        out: &mut Vec<Action>,
+        venue: &dyn VenueAdapter,
+        out: &mut Vec<IntakeAction>,
     ) {
         self.page_request = Some(request);
         let symbol = self.source.symbol.clone();
         match venue.trades_path(&symbol, request.from) {
-            Some(path) => out.push(Action::Fetch(Fetch {
+            Some(path) => out.push(IntakeAction::Fetch(Fetch {
                 symbol,
                 kind: FetchKind::Trades,
                 path,
@@ -116,17 +116,17 @@ impl Stream {
 
     /// Emits the missing trades in a page of the venue's history. The history may lag behind the stream, so ids count
     /// as absent only once the page reaches beyond them.
-    pub fn take_page(
+    pub fn on_gap_page(
         &mut self,
         now: BootTime,
         mut page: TradePage,
-        venue: &dyn Venue,
-        out: &mut Vec<Action>,
+        venue: &dyn VenueAdapter,
+        out: &mut Vec<IntakeAction>,
     ) {
         let Some(request) = self.page_request.take() else { return };
-        let known = |trade| match self.sequence.place(trade) {
-            Placement::Known(trade) => Some(trade),
-            Placement::Renumbered(_) => None,
+        let known = |trade| match self.sequence.assign_series(trade) {
+            SeriesAssignment::Known(trade) => Some(trade),
+            SeriesAssignment::Renumbered(_) => None,
         };
         page.trades = page.trades.into_iter().filter_map(known).collect();
         page.trades.sort_by_key(|trade| trade.id);
@@ -134,10 +134,10 @@ impl Stream {
             if self.sequence.missing().contains(trade.id) {
                 self.sequence.observe(trade);
                 self.report.backfilled += 1;
-                self.send(trade.clone(), Via::History, out);
+                self.emit_trade(trade.clone(), Via::History, out);
             }
         }
-        self.close_filled(out);
+        self.close_filled_gaps(out);
         let missing = self.missing_of(request.gap);
         let Some(gap) = self.gaps.iter_mut().find(|gap| gap.ids == request.gap) else { return };
         let before = page.trades.iter().rfind(|trade| Some(trade.id) < missing.first());
@@ -145,7 +145,7 @@ impl Stream {
         if !missing.contains_all(request.ids) {
             return self.repair(now, venue, out);
         }
-        if !page.passes_over(request.ids, venue.capabilities().paging) {
+        if !page.extends_beyond(request.ids, venue.capabilities().paging) {
             // Follow the page's own cursor, because a full page of trades with equal times does not advance `since_us`.
             match page.next.filter(|next| next.id.is_none() && *next > request.from) {
                 Some(from) => self.request_page(now, PageRequest { from, ..request }, venue, out),
@@ -155,23 +155,25 @@ impl Stream {
         }
         let skipped = missing.within(&page.skipped());
         let is_skipped = skipped.contains_all(request.ids);
-        if gap.absences + 1 < if is_skipped { SKIPPED_ANSWERS } else { ABSENT_ANSWERS } {
-            gap.retry_at = now + doubled(REPAIR_WAIT, gap.absences, REPAIR_WAIT_MAX);
+        if gap.absences + 1
+            < if is_skipped { RESPONSES_UNTIL_NOT_ISSUED } else { RESPONSES_UNTIL_LOST }
+        {
+            gap.retry_at = now + exponential_delay(REPAIR_WAIT, gap.absences, REPAIR_WAIT_MAX);
             (gap.absences, gap.failures) = (gap.absences + 1, 0);
             return;
         }
         let source = self.source.clone();
         for ids in skipped.ranges() {
             self.sequence.dismiss(ids);
-            out.push(Action::Emit(FeedEvent::Evidence {
+            out.push(IntakeAction::Emit(FeedEvent::Evidence {
                 source: source.clone(),
                 fact: Fact::NotIssued(ids),
             }));
         }
         for ids in self.sequence.give_up(request.ids) {
-            out.push(Action::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
+            out.push(IntakeAction::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
         }
-        self.close_filled(out);
+        self.close_filled_gaps(out);
     }
 
     /// Handles a failed page request. The gap is retried indefinitely, with backoff.
@@ -182,13 +184,13 @@ impl Stream {
         }
     }
 
-    pub(super) fn close_filled(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn close_filled_gaps(&mut self, out: &mut Vec<IntakeAction>) {
         let (missing, source) = (self.sequence.missing(), &self.source);
         self.gaps.retain(|gap| {
             let open = missing.missing_in(gap.ids) != [gap.ids];
             if !open {
-                let gap = Gap::Trades(gap.ids);
-                out.push(Action::Emit(FeedEvent::GapClosed { source: source.clone(), gap }));
+                let gap = FeedGap::Trades(gap.ids);
+                out.push(IntakeAction::Emit(FeedEvent::GapClosed { source: source.clone(), gap }));
             }
             open
         });

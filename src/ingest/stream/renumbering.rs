@@ -7,13 +7,13 @@
 use super::Stream;
 use super::gap_repair::{REPAIR_WAIT, REPAIR_WAIT_MAX};
 use crate::feed::{Fact, FeedEvent, Via};
-use crate::intake::{Action, Fetch, FetchKind};
+use crate::intake::{Fetch, FetchKind, IntakeAction};
 use crate::model::{IdRange, Trade};
-use crate::pace::doubled;
+use crate::pace::exponential_delay;
 use crate::rest::Priority;
-use crate::sequence::{Placement, TradeMark};
+use crate::sequence::{SeriesAssignment, TradeMark};
 use crate::series::{self, SERIES_SPAN};
-use crate::venue::{TradePage, Venue};
+use crate::venue::{TradePage, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
 
 /// A suspected restart is dismissed after this many REST responses that do not confirm it.
@@ -34,15 +34,17 @@ pub(super) struct Renumbering {
 
 impl Stream {
     /// Gives a trade from the venue its stored id. Returns `None` if its series is not known yet.
-    pub(super) fn place(
+    pub(super) fn assign_series(
         &mut self,
         now: BootTime,
         trade: Trade,
         is_streamed: bool,
     ) -> Option<Trade> {
-        match self.sequence.place(trade) {
-            Placement::Known(trade) => (!self.sequence.is_ahead(trade.id)).then_some(trade),
-            Placement::Renumbered(trade) => {
+        match self.sequence.assign_series(trade) {
+            SeriesAssignment::Known(trade) => {
+                (!self.sequence.is_in_later_series(trade.id)).then_some(trade)
+            }
+            SeriesAssignment::Renumbered(trade) => {
                 let is_adjacent =
                     is_streamed && self.last_streamed == self.sequence.last().map(|last| last.id);
                 self.renumbering.get_or_insert(Renumbering {
@@ -63,8 +65,8 @@ impl Stream {
     pub(super) fn seek_series_start(
         &mut self,
         now: BootTime,
-        venue: &dyn Venue,
-        out: &mut Vec<Action>,
+        venue: &dyn VenueAdapter,
+        out: &mut Vec<IntakeAction>,
     ) {
         let due = self.renumbering.as_mut().filter(|it| !it.is_requested && now >= it.retry_at);
         let Some((suspicion, last)) = due.zip(self.sequence.last()) else { return };
@@ -72,23 +74,29 @@ impl Stream {
         if let Some(path) = venue.trades_path(&self.source.symbol, from) {
             suspicion.is_requested = true;
             let (symbol, kind) = (self.source.symbol.clone(), FetchKind::SeriesStart);
-            out.push(Action::Fetch(Fetch { symbol, kind, path, priority: Priority::GapRepair }));
+            out.push(IntakeAction::Fetch(Fetch {
+                symbol,
+                kind,
+                path,
+                priority: Priority::GapRepair,
+            }));
         }
     }
 
     /// Handles the response to [`Stream::seek_series_start`]; `page` is `None` if the request failed.
-    pub fn take_series_start(
+    pub fn on_series_start_page(
         &mut self,
         now: BootTime,
         page: Option<TradePage>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<IntakeAction>,
     ) {
         let Some((mut suspicion, last)) = self.renumbering.take().zip(self.sequence.last()) else {
             return;
         };
         suspicion.is_requested = false;
         let Some(TradePage { trades, unreadable, .. }) = page else {
-            suspicion.retry_at = now + doubled(REPAIR_WAIT, suspicion.failures, REPAIR_WAIT_MAX);
+            suspicion.retry_at =
+                now + exponential_delay(REPAIR_WAIT, suspicion.failures, REPAIR_WAIT_MAX);
             suspicion.failures = suspicion.failures.saturating_add(1);
             self.renumbering = Some(suspicion);
             return;
@@ -121,7 +129,7 @@ impl Stream {
             // with the next trade.
             None if suspicion.absences + 1 < ATTEMPTS_MAX => {
                 suspicion.retry_at =
-                    now + doubled(REPAIR_WAIT, suspicion.absences, REPAIR_WAIT_MAX);
+                    now + exponential_delay(REPAIR_WAIT, suspicion.absences, REPAIR_WAIT_MAX);
                 suspicion.absences += 1;
                 self.renumbering = Some(suspicion);
             }
@@ -136,7 +144,7 @@ impl Stream {
         old_end: TradeMark,
         first: Trade,
         is_proven: bool,
-        out: &mut Vec<Action>,
+        out: &mut Vec<IntakeAction>,
     ) {
         let first = series::in_series_of(old_end.id.saturating_add(SERIES_SPAN), first);
         let (source, next) = (self.source.clone(), old_end.id.saturating_add(1));
@@ -144,20 +152,20 @@ impl Stream {
             IdRange { first: next.saturating_add(u64::from(!is_proven)), last: first.id - 1 };
         if !is_proven {
             let ids = IdRange { first: next, last: next };
-            out.push(Action::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
+            out.push(IntakeAction::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
         }
         let not_issued = (unused.first <= unused.last).then_some(Fact::NotIssued(unused));
         for fact in not_issued.into_iter().chain([Fact::SeriesBegan(first.mark())]) {
-            out.push(Action::Emit(FeedEvent::Evidence { source: source.clone(), fact }));
+            out.push(IntakeAction::Emit(FeedEvent::Evidence { source: source.clone(), fact }));
         }
         self.enter_series(first.mark(), out);
-        self.send(first, Via::History, out);
+        self.emit_trade(first, Via::History, out);
     }
 
     /// Continues after the first trade of a later series. The coverage repair takes over the old series' gaps.
-    pub(super) fn enter_series(&mut self, first: TradeMark, out: &mut Vec<Action>) {
+    pub(super) fn enter_series(&mut self, first: TradeMark, out: &mut Vec<IntakeAction>) {
         self.sequence.dismiss(IdRange { first: 0, last: first.id });
-        self.close_filled(out);
+        self.close_filled_gaps(out);
         self.sequence.begin_series(first);
         (self.renumbering, self.page_request) = (None, None);
     }

@@ -1,7 +1,7 @@
 //! A pair's subscription to one channel: requested, acknowledged, or set aside and retried.
 
 use super::Stream;
-use crate::pace::doubled;
+use crate::pace::exponential_delay;
 use crate::venue::Channel;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
@@ -16,18 +16,18 @@ pub(super) struct Subscription {
     /// How often the subscription was set aside since it last worked.
     pub(super) failures: u32,
     /// The reason why the subscription was set aside; cleared when it works again.
-    pub(super) trouble: Option<String>,
+    pub(super) set_aside_reason: Option<String>,
     /// The maximum number of pairs in its next request. Some venues reject a whole request for one bad pair, so a
     /// failed request is halved until that pair is alone.
     request_max: Option<usize>,
     /// The number of pairs in the last request for this subscription.
-    requested_with: usize,
+    last_request_size: usize,
     /// Whether the last request timed out, so that its acknowledgement may still arrive.
     is_unanswered: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
+pub enum SubscriptionFailure {
     /// The venue refused this pair.
     Pair,
     /// The venue rejected the whole request, which any of its pairs may have caused.
@@ -55,7 +55,7 @@ enum State {
 
 /// A request to send for one pair and channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Request {
+pub enum SubscriptionRequest {
     Subscribe,
     Resubscribe,
     Unsubscribe,
@@ -78,15 +78,15 @@ impl Subscription {
         };
     }
 
-    pub(super) fn works(&mut self) {
-        (self.failures, self.trouble, self.request_max) = (0, None, None);
+    pub(super) fn reset_failures(&mut self) {
+        (self.failures, self.set_aside_reason, self.request_max) = (0, None, None);
     }
 
     pub(super) fn set_aside(&mut self, now: BootTime, reason: String, subscribed: bool) {
-        let until = now + doubled(RETRY_FIRST, self.failures, RETRY_MAX);
+        let until = now + exponential_delay(RETRY_FIRST, self.failures, RETRY_MAX);
         self.state = State::SetAside { until, subscribed };
         self.failures = self.failures.saturating_add(1);
-        self.trouble = Some(reason);
+        self.set_aside_reason = Some(reason);
     }
 }
 
@@ -114,19 +114,21 @@ impl Stream {
     /// Schedules a resubscription of every channel, and resets their failures.
     pub fn resubscribe(&mut self) {
         for subscription in self.subscriptions() {
-            subscription.works();
+            subscription.reset_failures();
             subscription.renew();
         }
     }
 
     /// Returns the request that is due for a channel.
-    pub fn due_request(&self, now: BootTime, channel: Channel) -> Option<Request> {
+    pub fn due_request(&self, now: BootTime, channel: Channel) -> Option<SubscriptionRequest> {
         let subscription = self.subscription(channel).filter(|_| self.is_traded())?;
         match subscription.state {
-            State::Due => Some(Request::Subscribe),
-            State::Renewing => Some(Request::Resubscribe),
-            State::SetAside { subscribed: true, .. } => Some(Request::Unsubscribe),
-            State::SetAside { until, .. } => (now >= until).then_some(Request::Subscribe),
+            State::Due => Some(SubscriptionRequest::Subscribe),
+            State::Renewing => Some(SubscriptionRequest::Resubscribe),
+            State::SetAside { subscribed: true, .. } => Some(SubscriptionRequest::Unsubscribe),
+            State::SetAside { until, .. } => {
+                (now >= until).then_some(SubscriptionRequest::Subscribe)
+            }
             State::Requested { .. } | State::Active => None,
         }
     }
@@ -144,11 +146,11 @@ impl Stream {
             return;
         }
         subscription.state = State::Requested { since: now };
-        (subscription.requested_with, subscription.is_unanswered) = (pairs, false);
+        (subscription.last_request_size, subscription.is_unanswered) = (pairs, false);
         match channel {
             Channel::Book => self.book.subscribing(now),
             Channel::Trade | Channel::Instrument => {
-                (self.joined, self.last_streamed) = (false, None)
+                (self.is_synced, self.last_streamed) = (false, None)
             }
         }
     }
@@ -171,7 +173,7 @@ impl Stream {
         if self.requested_since(channel).is_none() && !is_late {
             return; // Coinbase repeats all subscriptions in each response.
         }
-        self.cut_since = None;
+        self.disconnected_since = None;
         let Some(subscription) = self.subscription_mut(channel) else { return };
         (subscription.state, subscription.is_unanswered) = (State::Active, false);
         match channel {
@@ -183,7 +185,7 @@ impl Stream {
                 self.book.subscribed(now);
             }
             Channel::Trade | Channel::Instrument => {
-                subscription.works();
+                subscription.reset_failures();
                 self.confirmation.subscribed(now);
             }
         }
@@ -194,7 +196,7 @@ impl Stream {
         &mut self,
         now: BootTime,
         channel: Channel,
-        failure: Failure,
+        failure: SubscriptionFailure,
         reason: &str,
     ) {
         let source = self.source.clone();
@@ -202,19 +204,23 @@ impl Stream {
         let Some(subscription) = self.subscription_mut(channel).filter(is_requested) else {
             return;
         };
-        let half = subscription.requested_with.div_ceil(2);
+        let half = subscription.last_request_size.div_ceil(2);
         subscription.request_max = match failure {
-            Failure::Pair => Some(1),
-            Failure::Request | Failure::Unanswered => Some(half),
-            Failure::RateLimit => subscription.request_max,
+            SubscriptionFailure::Pair => Some(1),
+            SubscriptionFailure::Request | SubscriptionFailure::Unanswered => Some(half),
+            SubscriptionFailure::RateLimit => subscription.request_max,
         };
-        subscription.is_unanswered = failure == Failure::Unanswered;
+        subscription.is_unanswered = failure == SubscriptionFailure::Unanswered;
         match failure {
-            Failure::RateLimit => subscription.state = State::Due,
-            Failure::Request | Failure::Unanswered if subscription.requested_with > 1 => {
+            SubscriptionFailure::RateLimit => subscription.state = State::Due,
+            SubscriptionFailure::Request | SubscriptionFailure::Unanswered
+                if subscription.last_request_size > 1 =>
+            {
                 subscription.state = State::Due;
             }
-            Failure::Pair | Failure::Request | Failure::Unanswered => {
+            SubscriptionFailure::Pair
+            | SubscriptionFailure::Request
+            | SubscriptionFailure::Unanswered => {
                 tracing::warn!(%source, %channel, reason, "subscription set aside");
                 subscription.set_aside(now, reason.to_owned(), false);
             }

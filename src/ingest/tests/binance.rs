@@ -1,20 +1,20 @@
 //! Tests of the Binance adapter, mostly with recorded frames of binance.com and Binance.US.
 
-use super::desk::{Desk, lines};
+use super::desk::{IntakeHarness, recorded_lines};
 use super::samples;
 use crate::binance::Binance;
 use crate::decimal::parse_fixed;
-use crate::feed::{BookGap, FeedEvent, Gap, Phase, SymbolState, Via};
+use crate::feed::{BookGap, ConnectionPhase, FeedEvent, FeedGap, SymbolState, Via};
 use crate::intake::{EndReason, FetchKind};
 use crate::model::{Side, Symbol};
 use crate::test_util::symbol;
-use crate::venue::{Cursor, Venue};
+use crate::venue::{TradeCursor, VenueAdapter};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The time of the recordings, in October 2021.
-const THEN_MS: u64 = 1_633_998_300_000;
+const RECORDED_AT_MS: u64 = 1_633_998_300_000;
 
 struct Recorded {
     pairs: String,
@@ -32,9 +32,11 @@ fn recorded(venue: &str, books: &str, symbols: [&str; 4]) -> Recorded {
         query.split('&').next().map(str::to_owned)
     };
     Recorded {
-        pairs: lines(&pairs).next().expect("a list").1.to_owned(),
-        books: lines(&books).filter_map(|(url, book)| Some((name(url)?, book.into()))).collect(),
-        frames: lines(&read("ws.1.0")).map(|(_, frame)| frame.to_owned()).collect(),
+        pairs: recorded_lines(&pairs).next().expect("a list").1.to_owned(),
+        books: recorded_lines(&books)
+            .filter_map(|(url, book)| Some((name(url)?, book.into())))
+            .collect(),
+        frames: recorded_lines(&read("ws.1.0")).map(|(_, frame)| frame.to_owned()).collect(),
         symbols: symbols.map(symbol).into(),
     }
 }
@@ -45,36 +47,38 @@ fn name(symbol: &Symbol) -> String {
 
 impl Recorded {
     /// Returns a subscribed harness that has requested all book snapshots.
-    fn desk(&self) -> Desk {
-        let mut desk = Desk::open(Box::<Binance>::default(), &self.symbols, 1_000, THEN_MS);
-        assert_eq!(desk.fetches.len(), 1, "one request lists all pairs");
-        desk.answer(FetchKind::Instrument, |_| self.pairs.clone());
-        for request in std::mem::take(&mut desk.sent) {
+    fn harness(&self) -> IntakeHarness {
+        let mut harness =
+            IntakeHarness::open(Box::<Binance>::default(), &self.symbols, 1_000, RECORDED_AT_MS);
+        assert_eq!(harness.fetches.len(), 1, "one request lists all pairs");
+        harness.respond(FetchKind::Instrument, |_| self.pairs.clone());
+        for request in std::mem::take(&mut harness.sent) {
             let request: Value = serde_json::from_str(&request).expect("json");
-            desk.frame(&json!({ "result": null, "id": request["id"] }).to_string());
+            harness.frame(&json!({ "result": null, "id": request["id"] }).to_string());
         }
-        assert_eq!((desk.report().phase, desk.fetches.len()), (Phase::Live, 4));
-        desk
+        assert_eq!((harness.report().phase, harness.fetches.len()), (ConnectionPhase::Live, 4));
+        harness
     }
 
-    fn begin_books(&self, desk: &mut Desk) {
-        desk.answer(FetchKind::Book, |fetch| self.books[&name(&fetch.symbol)].clone());
+    fn send_snapshots(&self, harness: &mut IntakeHarness) {
+        harness.respond(FetchKind::Book, |fetch| self.books[&name(&fetch.symbol)].clone());
     }
 
     /// Compares our quotes with the venue's `bookTicker` for the same update id. Returns (matching, compared).
-    fn agreeing(&self) -> (usize, usize) {
-        let told = |frame: &String| {
+    fn compare_with_ticker(&self) -> (usize, usize) {
+        let tickers = |frame: &String| {
             let frame: Value = serde_json::from_str(frame).ok()?;
             let data =
                 frame["stream"].as_str()?.ends_with("@bookTicker").then(|| &frame["data"])?;
             Some(((data["s"].as_str()?.to_owned(), data["u"].as_u64()?), data.clone()))
         };
-        let told: BTreeMap<(String, u64), Value> = self.frames.iter().filter_map(told).collect();
-        let mut desk = self.desk();
-        self.begin_books(&mut desk);
+        let tickers: BTreeMap<(String, u64), Value> =
+            self.frames.iter().filter_map(tickers).collect();
+        let mut harness = self.harness();
+        self.send_snapshots(&mut harness);
         let (mut agreed, mut compared) = (0, 0);
         for frame in &self.frames {
-            desk.frame(frame);
+            harness.frame(frame);
             let frame: Value = serde_json::from_str(frame).expect("json");
             let data = &frame["data"];
             let (Some("depthUpdate"), Some(last)) = (data["e"].as_str(), data["u"].as_u64()) else {
@@ -82,13 +86,13 @@ impl Recorded {
             };
             let name = data["s"].as_str().expect("a pair");
             let book: Value = serde_json::from_str(&self.books[name]).expect("json");
-            let Some(best) = told.get(&(name.to_owned(), last)) else { continue };
+            let Some(best) = tickers.get(&(name.to_owned(), last)) else { continue };
             if book["lastUpdateId"].as_u64() >= Some(last) {
                 continue; // The snapshot already includes this update.
             }
             let of = self.symbols.iter().find(|symbol| self::name(symbol) == name);
-            let report = desk.of(of.expect("one of ours"));
-            let quote = report.quote.unwrap_or_else(|| panic!("{report:?}, {:?}", desk.gaps()));
+            let report = harness.symbol_report(of.expect("one of ours"));
+            let quote = report.quote.unwrap_or_else(|| panic!("{report:?}, {:?}", harness.gaps()));
             let is = |text: &Value, scale, ours| {
                 parse_fixed(text.as_str().expect("a number"), scale) == Ok(ours)
             };
@@ -100,38 +104,41 @@ impl Recorded {
                     && is(&best["A"], quote.qty_scale, quote.ask.qty),
             );
         }
-        assert_eq!((desk.gaps(), desk.report().quarantined), (vec![], 0));
+        assert_eq!((harness.gaps(), harness.report().quarantined), (vec![], 0));
         (agreed, compared)
     }
 }
 
-fn us() -> Recorded {
+fn binance_us_recording() -> Recorded {
     recorded("BINANCE_US", "http.0.0", ["CRV/USDT", "COMP/USDT", "OMG/BUSD", "ZRX/USDT"])
 }
 
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
-fn books_are_what_the_venue_says_of_the_same_change() {
+fn books_match_the_venues_ticker() {
     let com = recorded("BINANCE", "http.0.0.gz", ["NKN/USDT", "BLZ/ETH", "LRC/BTC", "RUNE/EUR"]);
-    assert_eq!((com.agreeing(), us().agreeing()), ((26, 26), (56, 56)));
+    assert_eq!(
+        (com.compare_with_ticker(), binance_us_recording().compare_with_ticker()),
+        ((26, 26), (56, 56))
+    );
 }
 
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
-fn changes_that_came_before_their_snapshot_are_not_lost() {
-    let us = us();
-    let (mut late, mut early) = (us.desk(), us.desk());
-    us.begin_books(&mut early);
+fn updates_received_before_the_snapshot_are_applied() {
+    let us = binance_us_recording();
+    let (mut late, mut early) = (us.harness(), us.harness());
+    us.send_snapshots(&mut early);
     for (at, frame) in us.frames.iter().enumerate() {
         if at == 40 {
-            us.begin_books(&mut late);
+            us.send_snapshots(&mut late);
         }
         late.frame(frame);
         early.frame(frame);
     }
     for symbol in &us.symbols {
-        assert_eq!(late.of(symbol).quote, early.of(symbol).quote);
-        assert!(early.of(symbol).quote.is_some());
+        assert_eq!(late.symbol_report(symbol).quote, early.symbol_report(symbol).quote);
+        assert!(early.symbol_report(symbol).quote.is_some());
     }
     assert_eq!(late.gaps(), []);
 }
@@ -139,22 +146,22 @@ fn changes_that_came_before_their_snapshot_are_not_lost() {
 /// Of the 336 recorded updates, four predate their snapshots, and dropping a book's last update cannot be detected.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
-fn each_change_that_is_left_out_is_missed_at_the_next() {
-    let us = us();
+fn dropped_update_is_detected_at_the_next_update() {
+    let us = binance_us_recording();
     let is_change = |frame: &String| frame.contains("depthUpdate");
     let (mut missed, mut changes) = (0, 0);
     for (left_out, _) in us.frames.iter().enumerate().filter(|(_, frame)| is_change(frame)) {
         changes += 1;
-        let mut desk = us.desk();
-        us.begin_books(&mut desk);
+        let mut harness = us.harness();
+        us.send_snapshots(&mut harness);
         let rest = us.frames.iter().enumerate().filter(|(at, _)| *at != left_out);
         for (_, frame) in rest.filter(|(_, frame)| is_change(frame)) {
-            desk.frame(frame);
+            harness.frame(frame);
         }
-        desk.pass(Duration::from_millis(250));
-        let gaps = desk.gaps();
-        assert!(gaps.iter().all(|gap| *gap == Gap::Book(BookGap::Missing)) && gaps.len() < 2);
-        let snapshots = desk.fetches.iter().filter(|fetch| fetch.kind == FetchKind::Book);
+        harness.advance(Duration::from_millis(250));
+        let gaps = harness.gaps();
+        assert!(gaps.iter().all(|gap| *gap == FeedGap::Book(BookGap::Missing)) && gaps.len() < 2);
+        let snapshots = harness.fetches.iter().filter(|fetch| fetch.kind == FetchKind::Book);
         assert_eq!(snapshots.count(), gaps.len(), "the book is reloaded");
         missed += gaps.len();
     }
@@ -163,18 +170,18 @@ fn each_change_that_is_left_out_is_missed_at_the_next() {
 
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
-fn trades_are_listed_by_number_and_by_time() {
+fn trades_are_listed_by_id_and_by_time() {
     let text = samples::read("gocryptotrader/binance-rest-aggtrades-1000.json.gz");
-    let answers: Vec<Value> = serde_json::from_str(&text).expect("answers");
+    let responses: Vec<Value> = serde_json::from_str(&text).expect("answers");
     let mut venue = Binance::default();
     let btc = symbol("BTC/USDT");
-    venue.learn(crate::model::Instrument {
+    venue.set_instrument(crate::model::Instrument {
         symbol: btc.clone(),
         price_scale: 8,
         qty_scale: 8,
         status: crate::model::PairStatus::Trading,
     });
-    let page = venue.decode_trades(&btc, answers[0]["body"].to_string().as_bytes());
+    let page = venue.decode_trades(&btc, responses[0]["body"].to_string().as_bytes());
     let page = page.expect("a page");
     let ids: Vec<u64> = page.trades.iter().map(|trade| trade.id).collect();
     assert_eq!(ids, (202_790_190..=202_791_189).collect::<Vec<_>>());
@@ -182,74 +189,80 @@ fn trades_are_listed_by_number_and_by_time() {
     assert_eq!(next.id, Some(202_791_190));
     let path = venue.trades_path(&btc, next).expect("a path");
     assert_eq!(path, "/api/v3/aggTrades?symbol=BTCUSDT&fromId=202791190&limit=1000");
-    let by_time = venue.trades_path(&btc, Cursor { at_us: 1_577_923_200_000_000, id: None });
+    let by_time = venue.trades_path(&btc, TradeCursor { at_us: 1_577_923_200_000_000, id: None });
     assert!(by_time.expect("a path").contains("startTime=1577923200000&"));
 }
 
 const PAIRS: &str = r#"{"symbols":[{"symbol":"BTCUSD","status":"TRADING","baseAsset":"BTC",
     "quoteAsset":"USD","quotePrecision":8,"filters":[{"filterType":"LOT_SIZE","stepSize":"0.00001000"}]}]}"#;
 
-fn live() -> (Desk, Symbol) {
+fn live() -> (IntakeHarness, Symbol) {
     let btc = symbol("BTC/USD");
     let pairs = [btc.clone(), symbol("XYZ/USD")];
-    let mut desk = Desk::open(Box::<Binance>::default(), &pairs, 100, THEN_MS);
-    desk.answer(FetchKind::Instrument, |_| PAIRS.into());
-    let sent = std::mem::take(&mut desk.sent);
+    let mut harness = IntakeHarness::open(Box::<Binance>::default(), &pairs, 100, RECORDED_AT_MS);
+    harness.respond(FetchKind::Instrument, |_| PAIRS.into());
+    let sent = std::mem::take(&mut harness.sent);
     assert!(sent[0].contains("btcusd@aggTrade") && sent[1].contains("btcusd@depth@100ms"));
     for id in 1..=sent.len() {
-        desk.frame(&json!({ "result": null, "id": id }).to_string());
+        harness.frame(&json!({ "result": null, "id": id }).to_string());
     }
-    desk.answer(FetchKind::Book, |_| {
+    harness.respond(FetchKind::Book, |_| {
         r#"{"lastUpdateId":7,"bids":[["99.5","1.0"]],"asks":[["100.5","2.0"]]}"#.into()
     });
-    (desk, btc)
+    (harness, btc)
 }
 
 #[test]
-fn a_pair_that_the_venue_does_not_list_is_refused_and_the_others_go_on() {
-    let (mut desk, btc) = live();
+fn unlisted_pair_is_set_aside_and_others_continue() {
+    let (mut harness, btc) = live();
     let trade = |id| {
         format!(
             r#"{{"stream":"btcusd@aggTrade","data":{{"e":"aggTrade","E":1,"s":"BTCUSD","a":{id},"p":"100.0",
-            "q":"0.00500000","f":1,"l":9,"T":{THEN_MS},"m":true,"M":true}}}}"#
+            "q":"0.00500000","f":1,"l":9,"T":{RECORDED_AT_MS},"m":true,"M":true}}}}"#
         )
     };
-    desk.frame(&trade(4));
-    desk.frame(&trade(5));
-    assert_eq!(desk.of(&btc).state, SymbolState::Live);
+    harness.frame(&trade(4));
+    harness.frame(&trade(5));
+    assert_eq!(harness.symbol_report(&btc).state, SymbolState::Live);
     assert_eq!(
-        desk.of(&symbol("XYZ/USD")).set_aside.map(|aside| aside.reason).as_deref(),
+        harness.symbol_report(&symbol("XYZ/USD")).set_aside.map(|aside| aside.reason).as_deref(),
         Some("the venue lists no such pair")
     );
-    let FeedEvent::Trade(trade, Via::Feed) = &desk.events[0] else { panic!("{:?}", desk.events) };
-    assert_eq!((trade.taker, trade.qty, trade.at_us), (Side::Sell, 500_000, THEN_MS * 1_000));
+    let FeedEvent::Trade(trade, Via::Feed) = &harness.events[0] else {
+        panic!("{:?}", harness.events)
+    };
+    assert_eq!(
+        (trade.taker, trade.qty, trade.at_us),
+        (Side::Sell, 500_000, RECORDED_AT_MS * 1_000)
+    );
 }
 
 /// The stream responds to pings but delivers no updates. It is stalled only if the REST snapshot is ahead.
 #[test]
-fn a_stream_that_stalls_behind_its_answers_is_given_up_and_a_quiet_market_is_not() {
+fn stalled_stream_reconnects_but_quiet_market_does_not() {
     for (last, ends) in [(7, None), (9, Some(EndReason::Stalled))] {
-        let (mut desk, _) = live();
+        let (mut harness, _) = live();
         for _ in 0..100 {
-            desk.pass(Duration::from_millis(250));
-            desk.answer(FetchKind::Book, |_| {
+            harness.advance(Duration::from_millis(250));
+            harness.respond(FetchKind::Book, |_| {
                 format!(r#"{{"lastUpdateId":{last},"bids":[["99.5","1.0"]],"asks":[]}}"#)
             });
-            for ping in std::mem::take(&mut desk.sent) {
+            for ping in std::mem::take(&mut harness.sent) {
                 let ping: Value = serde_json::from_str(&ping).expect("json");
-                desk.frame(&json!({ "result": [], "id": ping["id"] }).to_string());
+                harness.frame(&json!({ "result": [], "id": ping["id"] }).to_string());
             }
         }
-        assert_eq!(desk.ended, ends, "{last}");
+        assert_eq!(harness.ended, ends, "{last}");
     }
 }
 
 #[test]
-fn a_connection_is_replaced_before_the_venue_ends_it_after_a_day() {
+fn connection_is_replaced_before_its_24_hour_limit() {
     let hours = |hours: u64| Duration::from_secs(hours * 3_600);
-    let mut desk = Desk::open(Box::<Binance>::default(), &[symbol("BTC/USD")], 100, THEN_MS);
-    desk.pass(hours(22));
-    assert_eq!(desk.replaced, 0);
-    desk.pass(hours(1));
-    assert_eq!(desk.replaced, 1);
+    let mut harness =
+        IntakeHarness::open(Box::<Binance>::default(), &[symbol("BTC/USD")], 100, RECORDED_AT_MS);
+    harness.advance(hours(22));
+    assert_eq!(harness.replaced, 0);
+    harness.advance(hours(1));
+    assert_eq!(harness.replaced, 1);
 }

@@ -1,6 +1,6 @@
 //! Tests of finding trades by id at a venue that pages by time.
 
-use crate::history::{History, VenueHistory};
+use crate::history::{TradeHistory, VenueHistory};
 use crate::kraken::Kraken;
 use crate::model::IdRange;
 use crate::rest::{RestClient, RestLimits};
@@ -61,14 +61,14 @@ async fn ids_anywhere_in_a_long_span_are_found_in_few_requests() {
         let listed = find(first).await.unwrap();
         let ids: Vec<_> = listed.trades.iter().map(|trade| trade.id).collect();
         assert!(
-            ids.iter().copied().eq(first..=listed.answered.last().unwrap()) && !ids.is_empty(),
+            ids.iter().copied().eq(first..=listed.covered.last().unwrap()) && !ids.is_empty(),
             "{ids:?}"
         );
         let requests = venue.requests.swap(0, Ordering::Relaxed);
         assert!(requests <= 16, "{requests} requests for trade {first}");
     }
     assert!(
-        find(NEWEST + 1).await.unwrap().answered.is_empty(),
+        find(NEWEST + 1).await.unwrap().covered.is_empty(),
         "an id that is not listed yet is not lost"
     );
 }

@@ -7,7 +7,7 @@ use super::samples;
 use crate::book::Book;
 use crate::model::Instrument;
 use crate::test_util::symbol;
-use crate::venue::{BookMessage, ChecksumResult, Venue, VenueEvent};
+use crate::venue::{BookMessage, ChecksumResult, VenueAdapter, VenueEvent};
 
 /// Drops each recorded update in turn, and checks whether the next frame's checksum detects it.
 ///
@@ -29,7 +29,7 @@ fn a_dropped_update_is_noticed_by_the_next_checksum() {
         .collect();
 
     let mut book = Book::new(10);
-    book.restart(&messages[0].bids, &messages[0].asks);
+    book.load_snapshot(&messages[0].bids, &messages[0].asks);
     let (mut noticed, mut wrong, mut trials) = (0, 0, 0);
     for pair in messages[1..].windows(2) {
         let [dropped, next] = pair else { continue };
@@ -41,7 +41,8 @@ fn a_dropped_update_is_noticed_by_the_next_checksum() {
 
         trials += 1;
         let claimed = next.checksum.expect("every frame carries one");
-        let failed = venue.check(&damaged, &symbol("BTC/USD"), claimed) != ChecksumResult::Passed;
+        let failed =
+            venue.verify_checksum(&damaged, &symbol("BTC/USD"), claimed) != ChecksumResult::Passed;
         assert!(!failed || damaged != whole, "a false alarm: the book is as it should be");
         noticed += usize::from(failed);
         wrong += usize::from(damaged != whole);
@@ -62,7 +63,7 @@ const FRAMES: [&str; 8] = [
 ];
 
 #[test]
-fn each_known_kind_is_recognised() {
+fn each_known_frame_kind_is_recognised() {
     let kinds: Vec<String> = FRAMES
         .iter()
         .flat_map(|frame| events(&mut kraken(), frame))
@@ -131,7 +132,7 @@ proptest! {
             }
         }
         let mut venue = kraken();
-        venue.learn(Instrument { symbol: symbol("ETH/USD"), price_scale: 2, qty_scale: 8, status: crate::model::PairStatus::Trading });
+        venue.set_instrument(Instrument { symbol: symbol("ETH/USD"), price_scale: 2, qty_scale: 8, status: crate::model::PairStatus::Trading });
         let mut out = Vec::new();
         if venue.decode(&frame, &mut out).is_err() {
             prop_assert!(out.is_empty());

@@ -3,14 +3,14 @@
 use crate::book::Book;
 use crate::feed::{Fact, FeedEvent, Latest, Via};
 use crate::ids::IdSet;
-use crate::intake::{Action, Fetch, FetchKind};
+use crate::intake::{Fetch, FetchKind, IntakeAction};
 use crate::model::{IdRange, Instrument, PairStatus, Trade, VenueId};
 use crate::sequence::TradeMark;
 use crate::series::SERIES_SPAN;
 use crate::settings::VenueSettings;
 use crate::stream::{SnapshotSource, Stream};
 use crate::test_util::{source, trade};
-use crate::venue::{Channel, Cursor, Paging, TradePage, Venue};
+use crate::venue::{Channel, Paging, TradeCursor, TradePage, VenueAdapter};
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const VENUES: [VenueId; 3] = [VenueId::Kraken, VenueId::Binance, VenueId::Okx];
 
 /// A simulated pair at a venue, with the stream under test.
 struct Market {
-    venue: Box<dyn Venue>,
+    venue: Box<dyn VenueAdapter>,
     stream: Stream,
     now: BootTime,
     /// All trades so far. REST lists those from the index `listed_from` on.
@@ -36,7 +36,7 @@ impl Market {
         let mut stream =
             Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
         let now = BootTime::default() + Duration::from_secs(600_000);
-        stream.listed(
+        stream.update_listing(
             now,
             Some(Instrument {
                 symbol: source().symbol,
@@ -81,10 +81,10 @@ impl Market {
                 self.next_id += 1;
                 self.trades.push(new.clone());
                 if self.is_streamed {
-                    self.stream.take_trade(now, new, &mut out);
+                    self.stream.on_trade(now, new, &mut out);
                 }
             }
-            self.stream.advance(now, now_us, 0, &mut out);
+            self.stream.advance_watermark(now, now_us, 0, &mut out);
             self.stream.repair(now, self.venue.as_ref(), &mut out);
             if let Some((priority, _)) = self.stream.confirmation_due(now, now_us) {
                 self.stream.confirm(priority, self.venue.as_ref(), &mut out);
@@ -92,8 +92,8 @@ impl Market {
             while !out.is_empty() {
                 for action in std::mem::take(&mut out) {
                     match action {
-                        Action::Emit(event) => self.events.push(event),
-                        Action::Fetch(fetch) => self.answer(&fetch, &mut out),
+                        IntakeAction::Emit(event) => self.events.push(event),
+                        IntakeAction::Fetch(fetch) => self.respond(&fetch, &mut out),
                         _ => {}
                     }
                 }
@@ -101,12 +101,12 @@ impl Market {
         }
     }
 
-    fn answer(&mut self, fetch: &Fetch, out: &mut Vec<Action>) {
+    fn respond(&mut self, fetch: &Fetch, out: &mut Vec<IntakeAction>) {
         let (now, page) = (self.now, self.page(fetch));
         match fetch.kind {
-            FetchKind::Trades => self.stream.take_page(now, page, self.venue.as_ref(), out),
-            FetchKind::SeriesStart => self.stream.take_series_start(now, Some(page), out),
-            _ => _ = self.stream.take_latest(now, page, self.now_us(), true, out),
+            FetchKind::Trades => self.stream.on_gap_page(now, page, self.venue.as_ref(), out),
+            FetchKind::SeriesStart => self.stream.on_series_start_page(now, Some(page), out),
+            _ => _ = self.stream.on_latest_trades(now, page, self.now_us(), true, out),
         }
         self.stream.repair(now, self.venue.as_ref(), out);
     }
@@ -133,7 +133,7 @@ impl Market {
         let next = trades
             .last()
             .filter(|_| trades.len() == full)
-            .map(|it| Cursor { at_us: it.at_us, id: None });
+            .map(|it| TradeCursor { at_us: it.at_us, id: None });
         trades.sort_by_key(|it| it.id);
         TradePage {
             trades,
@@ -186,7 +186,7 @@ impl Market {
         (not_issued, lost)
     }
 
-    fn answers(&self) -> Vec<Latest> {
+    fn confirmations(&self) -> Vec<Latest> {
         let latest = |event: &FeedEvent| {
             if let FeedEvent::Evidence { fact: Fact::Latest(it), .. } = event {
                 Some(*it)
@@ -199,28 +199,28 @@ impl Market {
 }
 
 #[test]
-fn a_silent_stream_is_read_by_rest_and_subscribed_again_ever_more_rarely() {
+fn silent_stream_is_backfilled_and_resubscribed_with_backoff() {
     for mut market in VENUES.map(Market::open) {
         market.is_streamed = false;
         market.run(200, 30);
         market.run(15, 0);
         market.assert_every_trade_once_and_in_order();
         assert!((3..=6).contains(&market.subscriptions), "{}", market.subscriptions);
-        for Latest { last_id, to_us, .. } in market.answers() {
+        for Latest { last_id, to_us, .. } in market.confirmations() {
             assert!(market.trades.iter().all(|it| it.at_us >= to_us || Some(it.id) <= last_id));
         }
     }
 }
 
 #[test]
-fn a_quiet_pair_is_proven_soon_after_its_minute_and_a_busy_one_needs_no_request() {
+fn quiet_pair_is_confirmed_promptly_and_busy_pair_never() {
     let mut market = Market::open(VenueId::Kraken);
     market.run(103, 1);
-    assert_eq!(market.answers(), []);
+    assert_eq!(market.confirmations(), []);
     market.run(11, 0);
-    assert!(market.answers().last().unwrap().to_us >= 600_120_000_000);
+    assert!(market.confirmations().last().unwrap().to_us >= 600_120_000_000);
     market.run(600, 0);
-    assert!((55..=65).contains(&market.answers().len()) && market.subscriptions == 1);
+    assert!((55..=65).contains(&market.confirmations().len()) && market.subscriptions == 1);
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn restarted_ids_begin_a_new_series_and_no_trade_is_dropped() {
 }
 
 #[test]
-fn a_restart_that_the_stream_missed_is_proven_only_where_the_venue_lists_both_series() {
+fn missed_id_restart_is_proven_only_if_both_series_are_listed() {
     for mut market in VENUES.map(Market::open) {
         market.is_streamed = false;
         market.run(1, 5);
@@ -294,26 +294,29 @@ fn one_wrongly_dated_frame_begins_no_series() {
     for mut market in VENUES.map(Market::open) {
         market.run(5, 0);
         let again = Trade { at_us: market.now_us(), ..market.trades[3].clone() };
-        market.stream.take_trade(market.now, again, &mut Vec::new());
+        market.stream.on_trade(market.now, again, &mut Vec::new());
         market.run(30, 1);
         market.run(30, 0);
         market.assert_every_trade_once_and_in_order();
         assert!(
             market.absent().0.is_empty()
-                && market.answers().last().unwrap().to_us + 15_000_000 > market.now_us()
+                && market.confirmations().last().unwrap().to_us + 15_000_000 > market.now_us()
         );
     }
 }
 
 #[test]
-fn a_worker_without_trades_continues_the_series_that_another_region_names() {
+fn new_worker_adopts_the_id_series_of_another_region() {
     let mut stream =
         Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
     let (now, mut out) = (BootTime::default(), Vec::new());
-    stream.take_fact(now, Fact::SeriesBegan(TradeMark { id: SERIES_SPAN + 1, at_us: 1 }), &mut out);
-    stream.take_trade(now, trade(700), &mut out);
+    stream.on_fact(now, Fact::SeriesBegan(TradeMark { id: SERIES_SPAN + 1, at_us: 1 }), &mut out);
+    stream.on_trade(now, trade(700), &mut out);
     assert_eq!(
         out,
-        [Action::Emit(FeedEvent::Trade(Trade { id: SERIES_SPAN + 700, ..trade(700) }, Via::Feed))]
+        [IntakeAction::Emit(FeedEvent::Trade(
+            Trade { id: SERIES_SPAN + 700, ..trade(700) },
+            Via::Feed
+        ))]
     );
 }

@@ -1,7 +1,7 @@
 //! Tests of updates from other regions to a disconnected feed.
 
-use crate::feed::{FeedEvent, Gap, Via};
-use crate::intake::{Action, Intake, Now};
+use crate::feed::{FeedEvent, FeedGap, Via};
+use crate::intake::{Intake, IntakeAction, Now};
 use crate::kraken::Kraken;
 use crate::model::IdRange;
 use crate::region_updates::{RegionUpdate, Update};
@@ -11,37 +11,40 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
 
 #[test]
-fn a_feed_that_is_down_goes_on_with_what_others_have() {
+fn disconnected_feed_continues_with_trades_from_other_regions() {
     let mut intake =
         Intake::new(Box::new(Kraken::new(10)), &[symbol("BTC/USD")], 10, &ResumePoints::new());
     let now = Now { boot: BootTime(1), wall: WallTime(100_000) };
-    let mut tell = |update| {
-        let mut acts = Vec::new();
+    let mut apply = |update| {
+        let mut actions = Vec::new();
         intake.on_region_update(
             now,
             RegionUpdate { region: "us-west-2".into(), update },
-            &mut acts,
+            &mut actions,
         );
-        let events = acts.into_iter().map(|act| match act {
-            Action::Emit(event) => event,
+        let events = actions.into_iter().map(|act| match act {
+            IntakeAction::Emit(event) => event,
             other => panic!("unexpected action while disconnected: {other:?}"),
         });
         events.collect::<Vec<_>>()
     };
-    let told = |id| FeedEvent::Trade(trade(id), Via::Region("us-west-2".into()));
-    assert_eq!(tell(Update::Trades(vec![trade(5), trade(6), trade(5)])), [told(5), told(6)]);
+    let from_region = |id| FeedEvent::Trade(trade(id), Via::Region("us-west-2".into()));
+    assert_eq!(
+        apply(Update::Trades(vec![trade(5), trade(6), trade(5)])),
+        [from_region(5), from_region(6)]
+    );
     let complete = |at_us| Update::Complete { source: source(), at_us };
     let watermark = FeedEvent::Watermark { source: source(), at_us: 6_500_000 };
-    assert_eq!(tell(complete(6_500_000)), [watermark]);
-    assert_eq!(tell(complete(200_000_000)), [], "a future time must not move the watermark");
+    assert_eq!(apply(complete(6_500_000)), [watermark]);
+    assert_eq!(apply(complete(200_000_000)), [], "a future time must not move the watermark");
     // The other region also lacks trade 7. The gap holds back the watermark until the trade arrives.
-    let gap = Gap::Trades(IdRange { first: 7, last: 7 });
+    let gap = FeedGap::Trades(IdRange { first: 7, last: 7 });
     let opened = FeedEvent::GapOpened { source: source(), gap };
-    assert_eq!(tell(Update::Trades(vec![trade(8)])), [opened, told(8)]);
-    assert_eq!(tell(complete(9_000_000)), []);
+    assert_eq!(apply(Update::Trades(vec![trade(8)])), [opened, from_region(8)]);
+    assert_eq!(apply(complete(9_000_000)), []);
     let closed = FeedEvent::GapClosed { source: source(), gap };
-    assert_eq!(tell(Update::Trades(vec![trade(7)])), [told(7), closed]);
+    assert_eq!(apply(Update::Trades(vec![trade(7)])), [from_region(7), closed]);
     // A trade that was already seen is emitted again only as a repair.
-    assert_eq!(tell(Update::Trades(vec![trade(6)])), []);
-    assert_eq!(tell(Update::Repaired(vec![trade(6)])), [told(6)]);
+    assert_eq!(apply(Update::Trades(vec![trade(6)])), []);
+    assert_eq!(apply(Update::Repaired(vec![trade(6)])), [from_region(6)]);
 }

@@ -14,7 +14,7 @@ use crate::kraken::checksum::{book_checksum, text_checksum};
 use crate::kraken::{Kraken, v1};
 use crate::model::{Instrument, Side};
 use crate::test_util::symbol;
-use crate::venue::{ChecksumResult, Venue, VenueEvent};
+use crate::venue::{ChecksumResult, VenueAdapter, VenueEvent};
 
 #[derive(Deserialize)]
 pub struct Recording<'a> {
@@ -27,7 +27,7 @@ pub struct Recording<'a> {
 /// Returns a Kraken adapter that knows the declared precision of BTC/USD.
 pub fn kraken() -> Kraken {
     let mut venue = Kraken::new(10);
-    venue.learn(Instrument {
+    venue.set_instrument(Instrument {
         symbol: symbol("BTC/USD"),
         price_scale: 1,
         qty_scale: 8,
@@ -54,14 +54,14 @@ fn every_v2_checksum_agrees_at_the_declared_precision() {
         for event in events(&mut venue, frame.get()) {
             let VenueEvent::Book(message) = event else { panic!("only book frames were recorded") };
             if message.snapshot {
-                book.restart(&message.bids, &message.asks);
+                book.load_snapshot(&message.bids, &message.asks);
             } else {
                 book.apply(&message.bids, &message.asks);
             }
             checked += 1;
             let claimed = message.checksum.expect("every frame carries one");
             passed += usize::from(
-                venue.check(&book, &symbol("BTC/USD"), claimed) == ChecksumResult::Passed,
+                venue.verify_checksum(&book, &symbol("BTC/USD"), claimed) == ChecksumResult::Passed,
             );
         }
     }
@@ -74,7 +74,7 @@ fn the_same_v2_frames_at_another_precision_do_not_agree() {
     let text = samples::read("python-kraken-sdk/orderbook-v2.json.gz");
     let recording: Recording<'_> = serde_json::from_str(&text).expect("a recording");
     let mut venue = kraken();
-    venue.learn(Instrument {
+    venue.set_instrument(Instrument {
         symbol: symbol("BTC/USD"),
         price_scale: 2,
         qty_scale: 8,
@@ -84,8 +84,9 @@ fn the_same_v2_frames_at_another_precision_do_not_agree() {
         panic!("a book frame");
     };
     let mut book = Book::new(10);
-    book.restart(&message.bids, &message.asks);
-    let check = venue.check(&book, &symbol("BTC/USD"), message.checksum.expect("a checksum"));
+    book.load_snapshot(&message.bids, &message.asks);
+    let check =
+        venue.verify_checksum(&book, &symbol("BTC/USD"), message.checksum.expect("a checksum"));
     assert!(matches!(check, ChecksumResult::Failed { .. }));
 }
 
@@ -101,7 +102,7 @@ fn replay_v1<'a>(
     let mut pairs: BTreeMap<String, Pair> = BTreeMap::new();
     let mut counts: BTreeMap<String, (usize, usize)> = BTreeMap::new();
     for frame in frames {
-        let Some(frame) = v1::BookFrame::read(frame.as_bytes()) else { continue };
+        let Some(frame) = v1::V1BookFrame::read(frame.as_bytes()) else { continue };
         if frame.snapshot {
             // v1 writes every number with all its decimals, so any level shows the pair's precision.
             let (price, qty) = frame.asks.first().expect("a level");
@@ -113,7 +114,7 @@ fn replay_v1<'a>(
         let bids = v1::levels(&frame.bids, price_scale, qty_scale).expect("exact text");
         let asks = v1::levels(&frame.asks, price_scale, qty_scale).expect("exact text");
         if frame.snapshot {
-            pair.book.restart(&bids, &asks);
+            pair.book.load_snapshot(&bids, &asks);
             continue;
         }
         pair.book.apply(&bids, &asks);
@@ -164,7 +165,7 @@ fn every_v1_checksum_of_the_hard_pairs_agrees() {
 
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
-fn the_venues_worked_examples_agree() {
+fn checksums_match_krakens_documented_examples() {
     let text = samples::read("kraken-docs/checksum-vectors.json");
 
     /// price, volume, time
@@ -187,7 +188,7 @@ fn the_venues_worked_examples_agree() {
             };
             assert_eq!(message.checksum, Some(vector.checksum));
             let mut book = Book::new(10);
-            book.restart(&message.bids, &message.asks);
+            book.load_snapshot(&message.bids, &message.asks);
             assert_eq!(book_checksum(&book), vector.checksum);
             agreed += 1;
         }
@@ -204,7 +205,7 @@ fn the_venues_worked_examples_agree() {
 /// difference is that we also emit the trades of a snapshot.
 #[test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
-fn frames_become_the_records_another_project_expects() {
+fn decoded_frames_match_tardis_node_records() {
     let text = samples::read("tardis-node/kraken-v2.json");
 
     #[derive(Deserialize)]
@@ -216,7 +217,7 @@ fn frames_become_the_records_another_project_expects() {
     let pairs: Vec<Pair<'_>> = serde_json::from_str(&text).expect("pairs");
     assert_eq!(pairs.len(), 6);
     let mut venue = kraken();
-    venue.learn(Instrument {
+    venue.set_instrument(Instrument {
         symbol: symbol("AAPLx/USD"),
         price_scale: 2,
         qty_scale: 8,

@@ -48,7 +48,7 @@ fn response(status: u16, retry_after: Option<u64>, body: &'static str) -> Respon
 }
 
 #[tokio::test(start_paused = true)]
-async fn pairs_are_requested_side_by_side_and_each_once_a_second() {
+async fn requests_respect_the_total_and_per_pair_rates() {
     let (rest, server) = client(VenueId::Kraken, Vec::new());
     let begun = Instant::now();
     let pairs: Vec<String> = (0..300).map(|pair| format!("P{pair}/USD")).collect();
@@ -108,7 +108,7 @@ async fn an_ordinary_error_pauses_nothing_and_connections_share_one_list_of_pair
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_and_gap_repair_pass_waiting_proofs_and_recurring_proofs_take_half_of_the_budget() {
+async fn confirmations_yield_to_urgent_requests_and_keep_their_budget_share() {
     for (priority, seconds) in [(Priority::Subscription, 75), (Priority::Refresh, 149)] {
         let (rest, _) = client(VenueId::Okx, Vec::new());
         let (pairs, begun): (Vec<String>, _) =

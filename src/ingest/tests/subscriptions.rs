@@ -1,6 +1,6 @@
 //! Tests of subscribing to many pairs at a venue that rate-limits, rejects or delays requests.
 
-use super::desk::Desk;
+use super::desk::IntakeHarness;
 use crate::binance::Binance;
 use crate::intake::FetchKind;
 use crate::kraken::Kraken;
@@ -16,117 +16,121 @@ fn pairs(count: usize) -> Vec<Symbol> {
     (0..count).map(|n| symbol(&format!("P{n:03}/USD"))).collect()
 }
 
-fn requests(desk: &mut Desk) -> Vec<Value> {
-    std::mem::take(&mut desk.sent).iter().map(|text| serde_json::from_str(text).unwrap()).collect()
+fn requests(harness: &mut IntakeHarness) -> Vec<Value> {
+    std::mem::take(&mut harness.sent)
+        .iter()
+        .map(|text| serde_json::from_str(text).unwrap())
+        .collect()
 }
 
-fn open_binance(pairs: &[Symbol]) -> Desk {
-    let mut desk = Desk::open(Box::<Binance>::default(), pairs, 100, 1_783_641_600_000);
+fn open_binance(pairs: &[Symbol]) -> IntakeHarness {
+    let mut harness = IntakeHarness::open(Box::<Binance>::default(), pairs, 100, 1_783_641_600_000);
     let pair = |it: &Symbol| {
         json!({ "status": "TRADING", "baseAsset": it.base(), "quoteAsset": "USD", "quotePrecision": 2,
             "filters": [{ "filterType": "LOT_SIZE", "stepSize": "1" }] })
     };
-    desk.answer(FetchKind::Instrument, |_| {
+    harness.respond(FetchKind::Instrument, |_| {
         json!({ "symbols": pairs.iter().map(pair).collect::<Vec<_>>() }).to_string()
     });
-    desk
+    harness
 }
 
 /// Subscribes to 600 pairs at a mock Kraken that accepts `limit` messages a second and responds after `delay` ticks,
 /// except the first time. Returns the seconds until all were acknowledged, and the most messages in one tick.
-fn kraken(limit: usize, delay: u64) -> (u64, usize) {
+fn subscribe_at_kraken(limit: usize, delay: u64) -> (u64, usize) {
     let pairs = pairs(600);
-    let mut desk = Desk::open(Box::new(Kraken::new(10)), &pairs, 10, 1_783_641_600_000);
+    let mut harness = IntakeHarness::open(Box::new(Kraken::new(10)), &pairs, 10, 1_783_641_600_000);
     let listed: Vec<_> = pairs
         .iter()
         .map(|it| json!({ "symbol": it, "price_precision": 1, "qty_precision": 1 }))
         .collect();
-    desk.frame(
+    harness.frame(
         &json!({ "channel": "instrument", "type": "snapshot", "data": { "pairs": listed } })
             .to_string(),
     );
-    let (mut answers, mut subscribed, mut taken, mut most) =
+    let (mut responses, mut subscribed, mut taken, mut most) =
         (VecDeque::new(), BTreeSet::new(), 0, 0);
     for tick in 0..400 {
         taken *= usize::from(tick % 4 > 0);
-        let sent = requests(&mut desk);
+        let sent = requests(&mut harness);
         most = most.max(sent.len());
         for request in sent.iter().filter(|it| it["params"]["symbol"].is_array()) {
             taken += 1;
             let (id, channel) = (&request["req_id"], &request["params"]["channel"]);
             if taken > limit {
-                desk.frame(&json!({ "method": "subscribe", "req_id": id, "success": false, "error": "Exceeded msg rate" }).to_string());
+                harness.frame(&json!({ "method": "subscribe", "req_id": id, "success": false, "error": "Exceeded msg rate" }).to_string());
                 continue;
             }
-            let due = if answers.is_empty() && subscribed.is_empty() { tick } else { tick + delay };
+            let due =
+                if responses.is_empty() && subscribed.is_empty() { tick } else { tick + delay };
             let results = request["params"]["symbol"].as_array().unwrap().iter();
-            answers.extend(results.map(|it| (due, json!({ "channel": channel, "symbol": it }))));
+            responses.extend(results.map(|it| (due, json!({ "channel": channel, "symbol": it }))));
         }
-        while let Some((_, result)) = answers.pop_front_if(|(due, _)| *due <= tick) {
-            desk.frame(
+        while let Some((_, result)) = responses.pop_front_if(|(due, _)| *due <= tick) {
+            harness.frame(
                 &json!({ "method": "subscribe", "success": true, "result": result }).to_string(),
             );
             if result["channel"] == "book" {
                 let book = json!({ "symbol": result["symbol"], "bids": [{ "price": 1, "qty": 1 }], "asks": [{ "price": 2, "qty": 1 }] });
-                desk.frame(
+                harness.frame(
                     &json!({ "channel": "book", "type": "snapshot", "data": [book] }).to_string(),
                 );
             }
             subscribed.insert(result.to_string());
         }
-        desk.frame(r#"{"channel":"trade","type":"update","data":[]}"#);
-        assert_eq!(desk.ended, None);
-        if subscribed.len() == 1_200 && desk.intake.is_fully_subscribed() {
-            assert!(desk.report().symbols.values().all(|it| it.set_aside.is_none()));
+        harness.frame(r#"{"channel":"trade","type":"update","data":[]}"#);
+        assert_eq!(harness.ended, None);
+        if subscribed.len() == 1_200 && harness.intake.is_fully_subscribed() {
+            assert!(harness.report().symbols.values().all(|it| it.set_aside.is_none()));
             return (tick / 4, most);
         }
-        desk.pass(TICK);
+        harness.advance(TICK);
     }
     panic!("{} of 1200 subscriptions", subscribed.len());
 }
 
 #[test]
 fn subscriptions_are_paced_repeated_after_a_rate_limit_and_accepted_late() {
-    let (seconds, most) = kraken(usize::MAX, 0);
+    let (seconds, most) = subscribe_at_kraken(usize::MAX, 0);
     assert!(seconds <= 8 && most <= 5, "{seconds} s, {most} messages at once");
-    assert!(kraken(2, 0).0 <= 60);
-    let (seconds, _) = kraken(usize::MAX, 48);
+    assert!(subscribe_at_kraken(2, 0).0 <= 60);
+    let (seconds, _) = subscribe_at_kraken(usize::MAX, 48);
     assert!(seconds <= 30, "{seconds} s, with acknowledgements after 12 s");
 }
 
 #[test]
-fn a_delayed_batch_does_not_reach_the_venue_in_the_same_second_as_the_next() {
+fn next_batch_waits_a_second_after_a_delayed_response() {
     let pairs = pairs(600);
-    let mut desk = open_binance(&pairs);
+    let mut harness = open_binance(&pairs);
     // The first batch takes 750 ms to arrive and the second none.
-    let first = requests(&mut desk);
+    let first = requests(&mut harness);
     assert_eq!(first.len(), 4);
-    (0..3).for_each(|_| desk.pass(TICK));
+    (0..3).for_each(|_| harness.advance(TICK));
     for request in first {
-        desk.frame(&json!({ "id": request["id"], "result": null }).to_string());
+        harness.frame(&json!({ "id": request["id"], "result": null }).to_string());
     }
-    (0..4).for_each(|_| desk.pass(TICK));
-    assert_eq!(requests(&mut desk).len(), 0);
-    desk.pass(TICK);
-    assert_eq!(requests(&mut desk).len(), 4);
+    (0..4).for_each(|_| harness.advance(TICK));
+    assert_eq!(requests(&mut harness).len(), 0);
+    harness.advance(TICK);
+    assert_eq!(requests(&mut harness).len(), 4);
 }
 
 #[test]
 fn a_refused_request_is_halved_until_the_pair_at_fault_is_alone() {
     let pairs = pairs(200);
-    let mut desk = open_binance(&pairs);
+    let mut harness = open_binance(&pairs);
     for _ in 0..56 {
-        for request in requests(&mut desk) {
+        for request in requests(&mut harness) {
             assert!(request.to_string().len() < 4_096);
             match request.to_string().contains("p077usd@aggTrade") {
-                true => desk
+                true => harness
                     .frame(&json!({ "id": request["id"], "msg": "Invalid request" }).to_string()),
-                false => desk.frame(&json!({ "id": request["id"], "result": null }).to_string()),
+                false => harness.frame(&json!({ "id": request["id"], "result": null }).to_string()),
             }
         }
-        desk.pass(TICK);
+        harness.advance(TICK);
     }
-    let report = desk.report();
+    let report = harness.report();
     let set_aside: Vec<_> = report
         .symbols
         .iter()

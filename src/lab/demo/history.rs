@@ -1,7 +1,7 @@
 //! Imports nine days of simulated trades into a demo started with `--hold`, so that every factor has a value.
 
 use super::DemoError;
-use super::layout::{Lab, PEOPLE};
+use super::layout::{Lab, USERS};
 use super::operator::Operator;
 use cryptorun_archive::responses::DataTrades;
 use std::collections::BTreeMap;
@@ -9,16 +9,16 @@ use std::fmt::Write;
 
 const MINUTE_MS: u64 = 60_000;
 const HISTORY_MS: u64 = 9 * 24 * 60 * MINUTE_MS;
-const STEP_MS: u64 = 15 * MINUTE_MS;
+const MEAN_TRADE_INTERVAL_MS: u64 = 15 * MINUTE_MS;
 
 /// Imports a random walk that ends at each source's first live trade. Skips pairs that have not traded.
 pub async fn import(lab: &Lab) -> Result<(), DemoError> {
-    let ana = Operator::new(lab, PEOPLE[0])?;
-    let failed = |why: String| {
-        DemoError::cannot("cannot import the demo's history", std::io::Error::other(why))
+    let ana = Operator::new(lab, USERS[0])?;
+    let failed = |reason: String| {
+        DemoError::cannot_start("cannot import the demo's history", std::io::Error::other(reason))
     };
     let live: DataTrades = ana
-        .of_worker(&lab.sites[0].worker_api.to_string(), "/v1/data/trades")
+        .get_from_worker(&lab.sites[0].worker_api.to_string(), "/v1/data/trades")
         .await
         .map_err(failed)?;
     let firsts: BTreeMap<_, _> =
@@ -42,11 +42,11 @@ pub async fn import(lab: &Lab) -> Result<(), DemoError> {
             let _ =
                 writeln!(csv, "{venue},{symbol},{},{price:.8},{quantity:.8}", first.time.0 - ago);
             price *= 1.0 + (uniform() - 0.5) * 0.012;
-            ago += STEP_MS / 2 + (uniform() * STEP_MS as f64) as u64;
+            ago += MEAN_TRADE_INTERVAL_MS / 2 + (uniform() * MEAN_TRADE_INTERVAL_MS as f64) as u64;
         }
     }
     let file = lab.folder.join("simulated-history.csv");
     std::fs::write(&file, csv).map_err(|error| failed(error.to_string()))?;
-    let done = ana.types(&["cold", "import", &file.display().to_string()]).await?;
-    if done.code == 0 { Ok(()) } else { Err(failed(done.err)) }
+    let done = ana.run_cli(&["cold", "import", &file.display().to_string()]).await?;
+    if done.code == 0 { Ok(()) } else { Err(failed(done.stderr)) }
 }

@@ -4,9 +4,9 @@
 //! and certificate; its schema is in `docs/demo.md`.
 
 use super::DemoError;
-use super::layout::{DemoOptions, Lab, PEOPLE, certificates};
+use super::layout::{DemoOptions, Lab, USERS, certificates};
 use super::operator::Operator;
-use crate::control::Control;
+use crate::control::ControlServer;
 use crate::protocol::{LinkStatus, ProcessStatus};
 use crate::supervisor::PARENT_VARIABLE;
 use cryptorun_platform::shutdown::Shutdown;
@@ -34,7 +34,7 @@ struct DemoFile {
 }
 
 /// Writes the connection files, then serves the console and `cryptorun lab` commands until shutdown.
-pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
+pub async fn serve_until_shutdown(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
     if options.history
         && let Err(error) = super::history::import(lab).await
     {
@@ -48,7 +48,7 @@ pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
         eprintln!("warning: a file of the held demo cannot be written: {error}");
     }
     let stop = CancellationToken::new();
-    let control = Control {
+    let control = ControlServer {
         supervisor: lab.supervisor.clone(),
         links: lab.links.clone(),
         venues: lab.venue_control.map(|addr| ("kraken".to_owned(), addr)).into_iter().collect(),
@@ -62,7 +62,7 @@ pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
     };
     if !options.json {
         if let Some(address) = address {
-            println!("\nconsole, as {}: {address}", PEOPLE[0]);
+            println!("\nconsole, as {}: {address}", USERS[0]);
         }
         println!("\nheld until Ctrl-C; in another terminal:");
         println!("  . {}", lab.folder.join("demo.env").display());
@@ -81,9 +81,9 @@ pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
 
 /// Starts the first user's console, and returns the address that it prints.
 async fn start_console(lab: &Lab) -> Result<(Child, String), DemoError> {
-    let failed = |error: std::io::Error| DemoError::cannot("cannot start the console", error);
+    let failed = |error: std::io::Error| DemoError::cannot_start("cannot start the console", error);
     let log = std::fs::File::create(lab.folder.join("logs/console.log")).map_err(failed)?;
-    let mut command = Operator::new(lab, PEOPLE[0])?.command(&["console"]);
+    let mut command = Operator::new(lab, USERS[0])?.command(&["console"]);
     command.env(PARENT_VARIABLE, std::process::id().to_string());
     let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().map_err(failed)?;
     let address = match child.stdout.take() {
@@ -96,13 +96,16 @@ async fn start_console(lab: &Lab) -> Result<(Child, String), DemoError> {
 
 fn write_files(lab: &Lab, options: &DemoOptions, console: Option<String>) -> std::io::Result<()> {
     let write = |file: &str, identity: &str, endpoints: &[String]| {
-        std::fs::write(lab.folder.join(format!("{file}.env")), env_of(lab, identity, endpoints))
+        std::fs::write(
+            lab.folder.join(format!("{file}.env")),
+            env_file_text(lab, identity, endpoints),
+        )
     };
     let endpoints: Vec<String> = lab.sites.iter().map(|site| site.node_api.to_string()).collect();
-    for person in PEOPLE {
+    for person in USERS {
         write(person, person, &endpoints)?;
     }
-    write("demo", PEOPLE[0], &endpoints)?;
+    write("demo", USERS[0], &endpoints)?;
     for site in lab.sites.iter().filter(|_| options.application) {
         write(&site.service(), &site.service(), &lab.endpoints_from(site))?;
     }
@@ -121,10 +124,10 @@ fn write_files(lab: &Lab, options: &DemoOptions, console: Option<String>) -> std
     file.open(lab.folder.join("demo.json"))?.write_all(text.as_bytes())
 }
 
-fn env_of(lab: &Lab, identity: &str, endpoints: &[String]) -> String {
+fn env_file_text(lab: &Lab, identity: &str, endpoints: &[String]) -> String {
     let workers: Vec<String> =
         lab.sites.iter().map(|site| format!("{}={}", site.name, site.worker_api)).collect();
-    let folder = lab.identity(identity);
+    let folder = lab.identity_folder(identity);
     let folder = folder.display();
     format!(
         "export CRYPTORUN_ENDPOINTS={}\nexport CRYPTORUN_WORKERS={}\n\

@@ -26,24 +26,24 @@ use tokio_util::sync::CancellationToken;
 
 /// The regions, in the order of their node ids.
 pub const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
-pub const PEOPLE: [&str; 3] = ["ana", "ben", "eve"];
+pub const USERS: [&str; 3] = ["ana", "ben", "eve"];
 /// The service that may hold the application scope of the same name.
 pub const SERVICE: &str = "scanner";
 /// The cluster name in every certificate.
 pub const CLUSTER: &str = "demo";
 pub const TRUST_DOMAIN: &str = "demo.cryptorun";
 /// The file to which the demo's pager appends notifications, one per line.
-const PAGES: &str = "pages.jsonl";
+const PAGER_LOG_FILE: &str = "pages.jsonl";
 /// The marker file that identifies a folder as created by a demo, and therefore safe to empty.
-const MARK: &str = "cryptorun-demo";
+const MARKER_FILE: &str = "cryptorun-demo";
 /// The default first port of the demo's port block.
 pub const BASE_PORT: u16 = 17_400;
 /// The default of `lab venue --pairs`, and the only number of pairs that the first release can simulate.
 pub const RELEASED_PAIRS: u16 = 2;
-const PORTS: u16 = 64;
-const LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
+const PORT_COUNT: u16 = 64;
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 const LOG_BYTES_MAX: u64 = 16 << 20;
-const GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 /// The addresses of one region's node and worker.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn node_process(&self) -> String {
+    pub fn node_process_name(&self) -> String {
         format!("node-{}", self.name)
     }
 
@@ -68,7 +68,7 @@ impl Site {
         format!("{SERVICE}-{}", self.name)
     }
 
-    pub fn worker_process(&self) -> String {
+    pub fn worker_process_name(&self) -> String {
         format!("worker-{}", self.name)
     }
 }
@@ -89,7 +89,7 @@ pub struct Lab {
     plan: Vec<ChildSettings>,
     stop: CancellationToken,
     /// The task that relays the links. Its ports are free once it has finished.
-    carried: Mutex<Option<JoinHandle<()>>>,
+    wan_task: Mutex<Option<JoinHandle<()>>>,
 }
 
 #[derive(Clone, Copy)]
@@ -105,14 +105,14 @@ impl Lab {
     pub async fn prepare(options: &DemoOptions) -> Result<Self, DemoError> {
         options.check()?;
         // Check the ports first: if another demo is still running, this fails before its folder is emptied.
-        let mut ports = PortBlock::take(options.base_port, PORTS)?;
+        let mut ports = PortBlock::take(options.base_port, PORT_COUNT)?;
         let folder = empty_folder(&options.data)?;
-        let spaces = options.namespaces.as_ref();
+        let namespaces = options.namespaces.as_ref();
         let mut next = |region: Option<&str>| -> Result<SocketAddr, DemoError> {
             let mut address = ports.next_address()?;
-            match (spaces, region) {
-                (Some(spaces), Some(region)) => address.set_ip(spaces.address(region)),
-                (Some(spaces), None) => address.set_ip(spaces.hub()),
+            match (namespaces, region) {
+                (Some(namespaces), Some(region)) => address.set_ip(namespaces.address(region)),
+                (Some(namespaces), None) => address.set_ip(namespaces.hub()),
                 (None, _) => {}
             }
             Ok(address)
@@ -134,7 +134,8 @@ impl Lab {
         }
         let mut routes = Vec::new();
         for from in &sites {
-            for to in sites.iter().filter(|to| to.name != from.name && !options.links().is_none()) {
+            for to in sites.iter().filter(|to| to.name != from.name && !options.links().is_direct())
+            {
                 for (purpose, target) in [
                     ("api", to.node_api),
                     ("raft", to.node_raft),
@@ -151,10 +152,11 @@ impl Lab {
                 }
             }
         }
-        let certificates = certify(&folder, &sites, options.application)?;
+        let certificates = issue_certificates(&folder, &sites, options.application)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let stop = CancellationToken::new();
-        let (links, carried) = carry(options, routes.clone(), clock.clone(), stop.clone()).await?;
+        let (links, carried) =
+            start_wan(options, routes.clone(), clock.clone(), stop.clone()).await?;
         let supervisor = Supervisor::new(SupervisorSettings {
             logs: folder.join("logs"),
             log_bytes_max: LOG_BYTES_MAX,
@@ -172,7 +174,7 @@ impl Lab {
             namespaces: options.namespaces.clone(),
             plan: Vec::new(),
             stop,
-            carried: Mutex::new(Some(carried)),
+            wan_task: Mutex::new(Some(carried)),
             folder,
         };
         lab.write_files(options, venue)?;
@@ -185,20 +187,20 @@ impl Lab {
     }
 
     /// Returns the folder with an identity's certificate, key and CA certificate.
-    pub fn identity(&self, who: &str) -> PathBuf {
-        self.folder.join("pki").join(who)
+    pub fn identity_folder(&self, name: &str) -> PathBuf {
+        self.folder.join("pki").join(name)
     }
 
     /// Returns the path of the pager's log, with one notification per line. The first notification creates the file.
-    pub fn pages(&self) -> PathBuf {
-        self.folder.join(PAGES)
+    pub fn pager_log(&self) -> PathBuf {
+        self.folder.join(PAGER_LOG_FILE)
     }
 
     /// Starts every process that has the given role.
     #[boxed]
     pub async fn start(&self, role: &str) -> Result<(), DemoError> {
         for child in self.plan.iter().filter(|child| child.role == role) {
-            self.supervisor.start(self.placed(child.clone())).await?;
+            self.supervisor.start(self.in_namespace(child.clone())).await?;
         }
         Ok(())
     }
@@ -215,9 +217,10 @@ impl Lab {
     }
 
     /// Wraps a process's command so that it runs in its region's network namespace, if namespaces are used.
-    fn placed(&self, mut child: ChildSettings) -> ChildSettings {
-        if let (Some(spaces), Some(region)) = (&self.namespaces, &child.region) {
-            (child.program, child.args) = spaces.enter(region, child.program, child.args);
+    fn in_namespace(&self, mut child: ChildSettings) -> ChildSettings {
+        if let (Some(namespaces), Some(region)) = (&self.namespaces, &child.region) {
+            (child.program, child.args) =
+                namespaces.wrap_command(region, child.program, child.args);
         }
         child
     }
@@ -227,7 +230,7 @@ impl Lab {
     pub async fn stop(&self) {
         self.supervisor.shutdown().await;
         self.stop.cancel();
-        if let Some(carried) = self.carried.lock().await.take() {
+        if let Some(carried) = self.wan_task.lock().await.take() {
             let _ = carried.await;
         }
     }
@@ -249,11 +252,11 @@ impl Lab {
                 addresses: Addresses::new(),
                 restart: true,
                 stop_order: 0,
-                grace: GRACE,
+                grace: SHUTDOWN_GRACE,
             };
         let mut plan = Vec::new();
         for site in &self.sites {
-            let node = site.node_process();
+            let node = site.node_process_name();
             plan.push(ChildSettings {
                 addresses: addresses(&[
                     ("api", site.node_api),
@@ -268,7 +271,7 @@ impl Lab {
                     vec!["node".into(), "--config".into(), file(node)],
                 )
             });
-            let worker = site.worker_process();
+            let worker = site.worker_process_name();
             plan.push(ChildSettings {
                 addresses: addresses(&[
                     ("api", site.worker_api),
@@ -287,8 +290,8 @@ impl Lab {
             let mut args: Vec<String> = ["lab", "venue", "--websocket"].map(str::to_owned).to_vec();
             args.extend([venue.websocket.to_string(), "--rest".into(), venue.rest.to_string()]);
             args.extend(["--control".into(), venue.control.to_string()]);
-            if options.busy != 1 {
-                args.extend(["--busy".into(), options.busy.to_string()]);
+            if options.trade_rate_factor != 1 {
+                args.extend(["--busy".into(), options.trade_rate_factor.to_string()]);
             }
             if options.pairs != RELEASED_PAIRS {
                 args.extend(["--pairs".into(), options.pairs.to_string()]);
@@ -312,10 +315,11 @@ impl Lab {
 
 /// Creates an empty folder and returns its canonical path. Deletes contents only if an earlier demo created them.
 fn empty_folder(path: &Path) -> Result<PathBuf, DemoError> {
-    let cannot = |what: &str, e| DemoError::cannot(format!("cannot {what} {}", path.display()), e);
+    let cannot =
+        |what: &str, e| DemoError::cannot_start(format!("cannot {what} {}", path.display()), e);
     match std::fs::read_dir(path) {
         Ok(mut entries) => {
-            let marked = path.join(MARK).exists();
+            let marked = path.join(MARKER_FILE).exists();
             if !marked && entries.next().is_some() {
                 return Err(DemoError::Options(format!(
                     "{} is not empty and no earlier demo made it; name another folder with --data",
@@ -328,46 +332,52 @@ fn empty_folder(path: &Path) -> Result<PathBuf, DemoError> {
         Err(e) => return Err(cannot("read", e)),
     }
     std::fs::create_dir_all(path).map_err(|e| cannot("make", e))?;
-    std::fs::write(path.join(MARK), "made by cryptorun demo; emptied by the next one\n")
+    std::fs::write(path.join(MARKER_FILE), "made by cryptorun demo; emptied by the next one\n")
         .map_err(|e| cannot("write in", e))?;
     path.canonicalize().map_err(|e| cannot("find", e))
 }
 
 /// Creates a temporary CA and a certificate for every node, worker, service and user. Returns their count.
-fn certify(folder: &Path, sites: &[Site], application: bool) -> Result<usize, DemoError> {
+fn issue_certificates(
+    folder: &Path,
+    sites: &[Site],
+    application: bool,
+) -> Result<usize, DemoError> {
     let pki = folder.join("pki");
-    let broken = |e| DemoError::cannot("cannot create the demo's certificates", e);
+    let broken = |e| DemoError::cannot_start("cannot create the demo's certificates", e);
     let authority = Authority::new(TRUST_DOMAIN, CLUSTER).map_err(broken)?;
     authority.write(&pki.join("authority")).map_err(broken)?;
     let mut issued = 0;
     let mut issue = |class, region: &str, id: &str, name: &str| -> Result<(), DemoError> {
         let id = SpiffeId::new(TRUST_DOMAIN, CLUSTER, class, region, id)
-            .map_err(|e| DemoError::cannot("a name in the demo is not allowed", e))?;
+            .map_err(|e| DemoError::cannot_start("a name in the demo is not allowed", e))?;
         // Servers need host names because curl and Python verify them.
         let is_server = matches!(class, Class::Node | Class::Worker);
         let hosts: &[&str] = if is_server { &["127.0.0.1", "localhost"] } else { &[] };
-        let leaf = authority.issue_for(&id, hosts, Validity::lasting(LIFE)).map_err(broken)?;
+        let leaf = authority
+            .issue_with_hosts(&id, hosts, Validity::from_now(CERTIFICATE_LIFETIME))
+            .map_err(broken)?;
         issued += 1;
         leaf.write(&authority, &pki.join(name)).map_err(broken)?;
         let list = pki.join(name).join("crl.pem");
         std::fs::copy(pki.join("authority").join("crl.pem"), &list)
-            .map_err(|e| DemoError::cannot(format!("cannot write {}", list.display()), e))?;
+            .map_err(|e| DemoError::cannot_start(format!("cannot write {}", list.display()), e))?;
         Ok(())
     };
     for site in sites {
-        issue(Class::Node, site.name, &site.node.to_string(), &site.node_process())?;
-        issue(Class::Worker, site.name, &format!("w-{}", site.name), &site.worker_process())?;
+        issue(Class::Node, site.name, &site.node.to_string(), &site.node_process_name())?;
+        issue(Class::Worker, site.name, &format!("w-{}", site.name), &site.worker_process_name())?;
         if application {
             issue(Class::Service, site.name, SERVICE, &site.service())?;
         }
     }
-    for person in PEOPLE {
-        issue(Class::Person, "us-east-1", person, person)?;
+    for user in USERS {
+        issue(Class::Person, "us-east-1", user, user)?;
     }
     Ok(issued)
 }
 
-async fn carry(
+async fn start_wan(
     options: &DemoOptions,
     routes: Vec<RouteSettings>,
     clock: Arc<dyn Clock>,
@@ -379,7 +389,8 @@ async fn carry(
         (REGIONS[0], REGIONS[2], east_eu),
         (REGIONS[1], REGIONS[2], west_eu),
     ];
-    let paths = pairs.into_iter().flat_map(|(a, b, rtt)| PathSettings::both(a, b, rtt, None));
+    let paths =
+        pairs.into_iter().flat_map(|(a, b, rtt)| PathSettings::both_directions(a, b, rtt, None));
     let wan = Wan::bind(WanSettings {
         paths: paths.collect(),
         routes,
@@ -399,7 +410,8 @@ async fn carry(
 
 /// Returns the certificate folder of each node, worker and user by name, for `demo.json`.
 pub fn certificates(lab: &Lab) -> BTreeMap<String, PathBuf> {
-    let sites = lab.sites.iter().flat_map(|site| [site.node_process(), site.worker_process()]);
-    let people = PEOPLE.iter().map(|person| (*person).to_owned());
-    sites.chain(people).map(|name| (name.clone(), lab.identity(&name))).collect()
+    let sites =
+        lab.sites.iter().flat_map(|site| [site.node_process_name(), site.worker_process_name()]);
+    let users = USERS.iter().map(|user| (*user).to_owned());
+    sites.chain(users).map(|name| (name.clone(), lab.identity_folder(&name))).collect()
 }

@@ -47,10 +47,10 @@ pub enum DemoError {
     Stage { stage: &'static str, what: String },
     /// A stage timed out waiting for a condition.
     #[error("stage {stage}: {what} did not happen within {within}; last seen: {seen}")]
-    TooLate { stage: &'static str, what: String, within: Millis, seen: String },
+    TimedOut { stage: &'static str, what: String, within: Millis, seen: String },
     /// The final checks found violated invariants.
     #[error("{broken} of {checked} invariants do not hold")]
-    Broken { broken: usize, checked: usize },
+    InvariantsViolated { broken: usize, checked: usize },
     /// A shutdown signal interrupted the demo.
     #[error("stopped")]
     Stopped,
@@ -62,12 +62,12 @@ impl DemoError {
         match self {
             Self::Options(_) => 2,
             Self::CannotStart { .. } => 8,
-            Self::Stage { .. } | Self::TooLate { .. } | Self::Broken { .. } => 1,
+            Self::Stage { .. } | Self::TimedOut { .. } | Self::InvariantsViolated { .. } => 1,
             Self::Stopped => 130,
         }
     }
 
-    fn cannot(
+    fn cannot_start(
         what: impl Into<String>,
         source: impl std::error::Error + Send + Sync + 'static,
     ) -> Self {
@@ -77,19 +77,19 @@ impl DemoError {
 
 impl From<SupervisorError> for DemoError {
     fn from(error: SupervisorError) -> Self {
-        Self::cannot("cannot run a process of the demo", error)
+        Self::cannot_start("cannot run a process of the demo", error)
     }
 }
 
 impl From<WanError> for DemoError {
     fn from(error: WanError) -> Self {
-        Self::cannot("cannot create the links between regions", error)
+        Self::cannot_start("cannot create the links between regions", error)
     }
 }
 
 impl From<PortError> for DemoError {
     fn from(error: PortError) -> Self {
-        Self::cannot(format!("{error}"), error)
+        Self::cannot_start(format!("{error}"), error)
     }
 }
 
@@ -98,14 +98,14 @@ impl From<PortError> for DemoError {
 #[boxed(?Send)]
 pub async fn run(options: DemoOptions, shutdown: Shutdown) -> Result<PathBuf, DemoError> {
     let lab = layout::Lab::prepare(&options).await?;
-    let told = tokio::select! {
-        told = stages::run(&lab, &options) => told,
+    let result = tokio::select! {
+        result = stages::run(&lab, &options) => result,
         () = shutdown.draining() => Err(DemoError::Stopped),
     };
     let report = lab.folder.join("report.json");
-    let told = match told {
+    let result = match result {
         Ok(()) if options.hold => {
-            hold::until(&lab, &options, &shutdown).await;
+            hold::serve_until_shutdown(&lab, &options, &shutdown).await;
             Ok(report)
         }
         Ok(()) => Ok(report),
@@ -116,5 +116,5 @@ pub async fn run(options: DemoOptions, shutdown: Shutdown) -> Result<PathBuf, De
         }
     };
     lab.stop().await;
-    told
+    result
 }

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The timeout of one API request. A request may time out during an election; the caller then retries.
-const WITHIN: Duration = Duration::from_secs(4);
-const VERB_WITHIN: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client that acts as one user, with that user's certificate.
 pub struct Operator {
@@ -36,17 +36,17 @@ pub struct Operator {
 pub struct CommandOutput {
     /// The exit code, as documented in `docs/cli.md`.
     pub code: i32,
-    pub out: String,
-    pub err: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
 impl Operator {
     /// Returns a `cryptorun` command that runs with this user's certificate, and is killed when dropped.
-    pub fn command(&self, words: &[&str]) -> tokio::process::Command {
+    pub fn command(&self, args: &[&str]) -> tokio::process::Command {
         let file = |name: &str| self.identity.join(name);
         let mut command = tokio::process::Command::new(&self.program);
         command
-            .args(words)
+            .args(args)
             .env("CRYPTORUN_ENDPOINTS", self.endpoints.join(","))
             .env("CRYPTORUN_CERT", file("cert.pem"))
             .env("CRYPTORUN_KEY", file("key.pem"))
@@ -59,9 +59,10 @@ impl Operator {
 
     /// Loads the certificate of the user `name`.
     pub fn new(lab: &Lab, name: &'static str) -> Result<Self, DemoError> {
-        let identity = lab.identity(name);
-        let tls = TlsStore::load(TlsFiles::in_folder(&identity))
-            .map_err(|e| DemoError::cannot(format!("{name}'s certificate cannot be used"), e))?;
+        let identity = lab.identity_folder(name);
+        let tls = TlsStore::load(TlsFiles::in_folder(&identity)).map_err(|e| {
+            DemoError::cannot_start(format!("{name}'s certificate cannot be used"), e)
+        })?;
         Ok(Self {
             name,
             tls: Arc::clone(&tls),
@@ -79,9 +80,11 @@ impl Operator {
         endpoint: &str,
         path: &str,
     ) -> Result<A, String> {
-        self.look_at_files();
-        let response =
-            client.send(endpoint, Request::get(path), WITHIN).await.map_err(|e| e.to_string())?;
+        self.reload_credentials();
+        let response = client
+            .send(endpoint, Request::get(path), REQUEST_TIMEOUT)
+            .await
+            .map_err(|e| e.to_string())?;
         if !response.status.is_success() {
             let body = String::from_utf8_lossy(&response.body);
             return Err(format!("{path} at {endpoint}: {} {body}", response.status));
@@ -91,11 +94,11 @@ impl Operator {
 
     /// Reloads changed certificate files, as the CLI does on each run. If they are invalid, the old credentials stay in
     /// use, and the next response shows whether those are still accepted.
-    fn look_at_files(&self) {
+    fn reload_credentials(&self) {
         let _ = self.tls.reload_if_changed();
     }
 
-    pub async fn of_worker<A: DeserializeOwned>(
+    pub async fn get_from_worker<A: DeserializeOwned>(
         &self,
         worker: &str,
         path: &str,
@@ -104,11 +107,11 @@ impl Operator {
     }
 
     /// Sends a GET request to each node in turn until one succeeds.
-    async fn ask<A: DeserializeOwned>(&self, path: &str) -> Result<A, String> {
+    async fn get_from_any_node<A: DeserializeOwned>(&self, path: &str) -> Result<A, String> {
         let mut last = String::new();
         for endpoint in &self.endpoints {
             match self.get(&self.nodes, endpoint, path).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => last = error,
             }
         }
@@ -116,7 +119,7 @@ impl Operator {
     }
 
     /// Sends a GET request to the node with index `endpoint`.
-    pub async fn get_at<A: DeserializeOwned>(
+    pub async fn get_from_node<A: DeserializeOwned>(
         &self,
         endpoint: usize,
         path: &str,
@@ -136,38 +139,40 @@ impl Operator {
     ) -> Result<(u16, Bytes), String> {
         let endpoint = self.endpoints.get(endpoint).ok_or("there is no such node")?;
         let request = Request::json(Method::POST, path, body).header("idempotency-key", key);
-        self.look_at_files();
-        let answer = self.nodes.send(endpoint, request, WITHIN).await.map_err(|e| e.to_string())?;
-        Ok((answer.status.as_u16(), answer.body))
+        self.reload_credentials();
+        let response =
+            self.nodes.send(endpoint, request, REQUEST_TIMEOUT).await.map_err(|e| e.to_string())?;
+        Ok((response.status.as_u16(), response.body))
     }
 
     #[boxed]
     pub async fn status(&self) -> Result<Status, String> {
-        self.ask("/v1/status").await
+        self.get_from_any_node("/v1/status").await
     }
 
     #[boxed]
     pub async fn regions(&self) -> Result<Vec<RegionStatus>, String> {
-        self.ask("/v1/regions").await
+        self.get_from_any_node("/v1/regions").await
     }
 
     #[boxed]
     pub async fn promotions(&self) -> Result<Vec<PromotionStatus>, String> {
-        self.ask("/v1/promotions").await
+        self.get_from_any_node("/v1/promotions").await
     }
 
     #[boxed]
     pub async fn explain(&self, tier: &str, target: &str) -> Result<Explanation, String> {
-        self.ask(&format!("/v1/explain?tier={tier}&target={target}")).await
+        self.get_from_any_node(&format!("/v1/explain?tier={tier}&target={target}")).await
     }
 
     /// Fetches the whole audit log, page by page.
     #[boxed]
     pub async fn audit(&self) -> Result<AuditPage, String> {
-        let mut all: AuditPage = self.ask("/v1/audit?from=1&limit=1000").await?;
+        let mut all: AuditPage = self.get_from_any_node("/v1/audit?from=1&limit=1000").await?;
         while all.entries.last().is_some_and(|last| last.seq < all.end.seq) {
             let from = all.entries.last().map_or(1, |last| last.seq + 1);
-            let page: AuditPage = self.ask(&format!("/v1/audit?from={from}&limit=1000")).await?;
+            let page: AuditPage =
+                self.get_from_any_node(&format!("/v1/audit?from={from}&limit=1000")).await?;
             if page.entries.is_empty() {
                 break;
             }
@@ -195,22 +200,22 @@ impl Operator {
     /// Returns the journal of the writes that a worker's sink accepted and rejected.
     #[boxed]
     pub async fn journal(&self, worker: &str, scope: &ScopeId) -> Result<Journal, String> {
-        self.of_worker(worker, &format!("/v1/journal?scope={scope}")).await
+        self.get_from_worker(worker, &format!("/v1/journal?scope={scope}")).await
     }
 
     /// Runs a `cryptorun` command as this user.
     #[boxed]
-    pub async fn types(&self, words: &[&str]) -> Result<CommandOutput, DemoError> {
-        let child = self.command(words).output();
-        let what = || format!("{} cannot run cryptorun {}", self.name, words.join(" "));
-        let output = match tokio::time::timeout(VERB_WITHIN, child).await {
-            Ok(output) => output.map_err(|e| DemoError::cannot(what(), e))?,
-            Err(late) => return Err(DemoError::cannot(what(), late)),
+    pub async fn run_cli(&self, args: &[&str]) -> Result<CommandOutput, DemoError> {
+        let child = self.command(args).output();
+        let what = || format!("{} cannot run cryptorun {}", self.name, args.join(" "));
+        let output = match tokio::time::timeout(COMMAND_TIMEOUT, child).await {
+            Ok(output) => output.map_err(|e| DemoError::cannot_start(what(), e))?,
+            Err(late) => return Err(DemoError::cannot_start(what(), late)),
         };
         Ok(CommandOutput {
             code: output.status.code().unwrap_or(-1),
-            out: String::from_utf8_lossy(&output.stdout).into_owned(),
-            err: String::from_utf8_lossy(&output.stderr).into_owned(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         })
     }
 }

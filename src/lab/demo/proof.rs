@@ -20,36 +20,40 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How many times to poll the nodes' state hashes. All three nodes are at the same log index only briefly.
-const HASH_TRIES: u32 = 200;
-const HASH_PAUSE: Duration = Duration::from_millis(25);
-const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
+const HASH_POLL_ATTEMPTS: u32 = 200;
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const AUDIT_READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The fencing token of every scope before and after the link cut.
-pub type Cuts = (Vec<(ScopeId, Token)>, Vec<(ScopeId, Token)>);
+pub type TokensAroundCut = (Vec<(ScopeId, Token)>, Vec<(ScopeId, Token)>);
 
 /// The data from which the invariants are checked.
-pub struct Evidence {
+pub struct ProofEvidence {
     pub status: Status,
     pub promotions: Vec<PromotionStatus>,
     /// Each region's journal of `warm/global`.
     pub journals: BTreeMap<String, Journal>,
     /// The processes that were restarted although the scenario never killed them.
     pub crashes: Vec<String>,
-    pub cut: Cuts,
+    pub tokens_around_cut: TokensAroundCut,
 }
 
-fn warm() -> ScopeId {
+fn warm_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
 /// Collects the cluster status, promotions, journals and process restarts.
 #[boxed]
-pub async fn gather(lab: &Lab, ana: &Operator, cut: Cuts) -> Result<Evidence, DemoError> {
+pub async fn gather(
+    lab: &Lab,
+    ana: &Operator,
+    tokens_around_cut: TokensAroundCut,
+) -> Result<ProofEvidence, DemoError> {
     let stage = |what: String| DemoError::Stage { stage: "proof", what };
     let mut journals = BTreeMap::new();
     for site in &lab.sites {
         let journal = ana
-            .journal(&site.worker_api.to_string(), &warm())
+            .journal(&site.worker_api.to_string(), &warm_scope())
             .await
             .map_err(|e| stage(format!("no journal of {}: {e}", site.name)))?;
         journals.insert(site.name.to_owned(), journal);
@@ -61,32 +65,36 @@ pub async fn gather(lab: &Lab, ana: &Operator, cut: Cuts) -> Result<Evidence, De
         .filter(|process| process.starts > 1)
         .map(|process| format!("{} started {} times", process.name, process.starts))
         .collect();
-    Ok(Evidence {
+    Ok(ProofEvidence {
         status: ana.status().await.map_err(stage)?,
         promotions: ana.promotions().await.map_err(stage)?,
         journals,
         crashes,
-        cut,
+        tokens_around_cut,
     })
 }
 
 #[boxed]
-pub async fn check(lab: &Lab, ana: &Operator, evidence: &Evidence) -> Vec<Invariant> {
-    let visible = accepted(&evidence.journals);
+pub async fn check_invariants(
+    lab: &Lab,
+    ana: &Operator,
+    evidence: &ProofEvidence,
+) -> Vec<Invariant> {
+    let visible = accepted_ranges(&evidence.journals);
     vec![
         one_accepted_writer(&visible),
         nothing_visible_after_a_higher_token(&visible),
         tokens_only_grow(evidence),
-        nothing_moved_without_people(evidence),
+        promotions_had_two_approvals(evidence),
         promotions_end(evidence),
-        a_cut_moves_nothing(evidence),
+        link_cut_moves_no_lease(evidence),
         forks_are_kept(evidence),
-        nothing_lost_in_silence(evidence),
-        eu_stays(evidence),
+        promotion_loss_was_known(evidence),
+        eu_data_stays_resident(evidence),
         audit_verifies(ana).await,
         nodes_agree(lab, ana).await,
         tiers::tables_agree(lab, ana).await,
-        tiers::trades_are_there_once(lab, ana).await,
+        tiers::trades_stored_exactly_once(lab, ana).await,
         no_process_died(evidence),
     ]
 }
@@ -99,7 +107,7 @@ fn invariant(name: &'static str, holds: bool, evidence: String) -> Invariant {
 ///
 /// Writes that were moved to a fork are excluded: they lay beyond the start of the next epoch, so they were never
 /// accepted.
-pub fn accepted<'a>(
+pub fn accepted_ranges<'a>(
     journals: impl IntoIterator<Item = (&'a String, &'a Journal)>,
 ) -> Vec<(String, JournalRange)> {
     let mut found = Vec::new();
@@ -166,7 +174,7 @@ pub fn nothing_visible_after_a_higher_token(visible: &[(String, JournalRange)]) 
     )
 }
 
-fn tokens_only_grow(evidence: &Evidence) -> Invariant {
+fn tokens_only_grow(evidence: &ProofEvidence) -> Invariant {
     let shrunk: Vec<String> = evidence
         .journals
         .iter()
@@ -184,29 +192,29 @@ fn tokens_only_grow(evidence: &Evidence) -> Invariant {
     invariant("tokens only grow", shrunk.is_empty(), text)
 }
 
-fn nothing_moved_without_people(evidence: &Evidence) -> Invariant {
-    let needs_people = |id: &ScopeId| {
+fn promotions_had_two_approvals(evidence: &ProofEvidence) -> Invariant {
+    let is_manual_scope = |id: &ScopeId| {
         evidence.status.scopes.iter().any(|scope| scope.scope == *id && scope.mode != Mode::Auto)
     };
     // Only the controller moves a scope in mode `auto` without approvals.
-    let asked = |p: &&PromotionStatus| {
-        needs_people(&p.promotion.scope) || p.promotion.requester != Actor::Controller
+    let needs_approval = |p: &&PromotionStatus| {
+        is_manual_scope(&p.promotion.scope) || p.promotion.requester != Actor::Controller
     };
-    let moved = evidence.promotions.iter().filter(asked);
+    let moved = evidence.promotions.iter().filter(needs_approval);
     let moved: Vec<_> = moved.filter(|p| p.promotion.is_past_grant()).collect();
-    let alone: Vec<String> = moved
+    let under_approved: Vec<String> = moved
         .iter()
         .filter(|p| p.promotion.approvals.len() < 2)
         .map(|p| p.promotion.id.to_string())
         .collect();
-    let text = match alone.is_empty() {
+    let text = match under_approved.is_empty() {
         true => format!("{} moves that needed approval, each with two people", moved.len()),
-        false => format!("without two people: {}", alone.join(", ")),
+        false => format!("without two people: {}", under_approved.join(", ")),
     };
-    invariant("nothing moved without people", alone.is_empty() && !moved.is_empty(), text)
+    invariant("nothing moved without people", under_approved.is_empty() && !moved.is_empty(), text)
 }
 
-fn promotions_end(evidence: &Evidence) -> Invariant {
+fn promotions_end(evidence: &ProofEvidence) -> Invariant {
     let open: Vec<String> = evidence
         .promotions
         .iter()
@@ -220,8 +228,8 @@ fn promotions_end(evidence: &Evidence) -> Invariant {
     invariant("every promotion ends", open.is_empty(), text)
 }
 
-fn a_cut_moves_nothing(evidence: &Evidence) -> Invariant {
-    let (before, after) = &evidence.cut;
+fn link_cut_moves_no_lease(evidence: &ProofEvidence) -> Invariant {
+    let (before, after) = &evidence.tokens_around_cut;
     invariant(
         "a cut link moves nothing",
         before == after && !before.is_empty(),
@@ -230,7 +238,7 @@ fn a_cut_moves_nothing(evidence: &Evidence) -> Invariant {
 }
 
 /// Checks that every forked range in a journal is kept in a named fork.
-fn forks_are_kept(evidence: &Evidence) -> Invariant {
+fn forks_are_kept(evidence: &ProofEvidence) -> Invariant {
     let mut missing = Vec::new();
     let mut kept = 0;
     for (region, journal) in &evidence.journals {
@@ -254,7 +262,7 @@ fn forks_are_kept(evidence: &Evidence) -> Invariant {
 }
 
 /// Checks that the possible loss was known for every promotion that granted a lease.
-fn nothing_lost_in_silence(evidence: &Evidence) -> Invariant {
+fn promotion_loss_was_known(evidence: &ProofEvidence) -> Invariant {
     let unknown: Vec<String> = evidence
         .promotions
         .iter()
@@ -271,7 +279,7 @@ fn nothing_lost_in_silence(evidence: &Evidence) -> Invariant {
     )
 }
 
-fn eu_stays(evidence: &Evidence) -> Invariant {
+fn eu_data_stays_resident(evidence: &ProofEvidence) -> Invariant {
     let eu = ScopeId::new(Tier::Warm, "eu");
     let scope = evidence.status.scopes.iter().find(|scope| scope.scope == eu);
     let outside: Vec<String> = scope
@@ -294,11 +302,11 @@ fn eu_stays(evidence: &Evidence) -> Invariant {
 #[boxed]
 pub async fn audit_verifies(ana: &Operator) -> Invariant {
     let name = "the audit chain verifies";
-    let begun = SystemClock.boot();
+    let started = SystemClock.boot();
     let mut page = ana.audit().await;
     // Reads fail during a leader election, so retry until the first success.
-    while page.is_err() && SystemClock.boot() - begun < ANSWERED_WITHIN {
-        tokio::time::sleep(HASH_PAUSE).await;
+    while page.is_err() && SystemClock.boot() - started < AUDIT_READ_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
         page = ana.audit().await;
     }
     match page {
@@ -318,7 +326,7 @@ pub async fn audit_verifies(ana: &Operator) -> Invariant {
 pub async fn nodes_agree(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "three nodes, one state";
     let mut seen: BTreeMap<u64, BTreeMap<&str, String>> = BTreeMap::new();
-    for _ in 0..HASH_TRIES {
+    for _ in 0..HASH_POLL_ATTEMPTS {
         for site in &lab.sites {
             let endpoint = site.node_api.to_string();
             if let Ok(status) = ana.cluster_at(&endpoint, Consistency::Stale).await {
@@ -339,12 +347,12 @@ pub async fn nodes_agree(lab: &Lab, ana: &Operator) -> Invariant {
                 ),
             );
         }
-        tokio::time::sleep(HASH_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     invariant(name, false, "the three were never seen at one index".to_owned())
 }
 
-fn no_process_died(evidence: &Evidence) -> Invariant {
+fn no_process_died(evidence: &ProofEvidence) -> Invariant {
     invariant(
         "no process died by itself",
         evidence.crashes.is_empty(),

@@ -1,7 +1,7 @@
 //! The demo's results: progress lines during the run, and `report.json` at the end.
 
 use super::DemoError;
-use cryptorun_view::render::text::visible;
+use cryptorun_view::render::text::escape_hidden;
 use serde::Serialize;
 use std::path::Path;
 
@@ -26,7 +26,7 @@ pub struct Invariant {
 
 /// The content of `report.json`.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Report {
+pub struct DemoReport {
     pub profile: String,
     pub rtt_ms: Vec<u128>,
     pub stages: Vec<StageReport>,
@@ -39,17 +39,17 @@ pub struct Report {
 pub struct StagePrinter {
     json: bool,
     number: u32,
-    pub report: Report,
+    pub report: DemoReport,
 }
 
 impl StagePrinter {
     pub fn new(json: bool, profile: String, rtt_ms: Vec<u128>) -> Self {
-        Self { json, number: 0, report: Report { profile, rtt_ms, ..Report::default() } }
+        Self { json, number: 0, report: DemoReport { profile, rtt_ms, ..DemoReport::default() } }
     }
 
     pub fn headline(&self, text: &str) {
         if !self.json {
-            println!("{}", visible(text));
+            println!("{}", escape_hidden(text));
         }
     }
 
@@ -64,8 +64,8 @@ impl StagePrinter {
         if !self.json {
             let mut lines = lines.iter();
             let first = lines.next().map_or("", String::as_str);
-            println!("{:>2} {name:<17} {}", self.number, visible(first));
-            lines.for_each(|line| println!("{:20} {}", "", visible(line)));
+            println!("{:>2} {name:<17} {}", self.number, escape_hidden(first));
+            lines.for_each(|line| println!("{:20} {}", "", escape_hidden(line)));
         }
         self.report.stages.push(StageReport {
             number: self.number,
@@ -76,9 +76,9 @@ impl StagePrinter {
     }
 
     /// Prints a progress message about the condition that the demo is waiting for.
-    pub fn waiting(&self, what: &str) {
+    pub fn print_waiting(&self, what: &str) {
         if !self.json {
-            eprintln!("   … {}", visible(what));
+            eprintln!("   … {}", escape_hidden(what));
         }
     }
 
@@ -86,9 +86,9 @@ impl StagePrinter {
     pub fn finish(&self, folder: &Path) -> Result<(), DemoError> {
         let path = folder.join("report.json");
         let text = serde_json::to_string_pretty(&self.report)
-            .map_err(|e| DemoError::cannot("the report cannot be written as JSON", e))?;
+            .map_err(|e| DemoError::cannot_start("the report cannot be written as JSON", e))?;
         std::fs::write(&path, &text)
-            .map_err(|e| DemoError::cannot(format!("cannot write {}", path.display()), e))?;
+            .map_err(|e| DemoError::cannot_start(format!("cannot write {}", path.display()), e))?;
         match self.json {
             true => println!("{text}"),
             false => println!("\nreport: {}", path.display()),

@@ -3,11 +3,11 @@
 use super::DemoError;
 use super::layout::{DemoOptions, Lab, REGIONS};
 use super::operator::{CommandOutput, Operator};
-use super::proof::{self, Cuts};
+use super::proof::{self, TokensAroundCut};
 use super::report::Invariant;
 use super::report::StagePrinter;
 use super::tiers;
-use crate::protocol::{Direction, LinkAct};
+use crate::protocol::{Direction, LinkCommand};
 use cryptorun_core::machine::diagnose::Class;
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, PromotionId, State};
@@ -25,11 +25,11 @@ use std::fmt;
 use std::time::Duration;
 
 /// The CLI's exit code when no node responded. The command is safe to retry (see `docs/cli.md`).
-const UNREACHABLE: i32 = 4;
-const LOOK: Duration = Duration::from_millis(100);
+const EXIT_UNREACHABLE: i32 = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the demo waits for latencies to meet their targets.
-const LATENCY_PATIENCE: Duration = Duration::from_secs(20);
+const LATENCY_TARGET_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time within which the busy pairs trade once the feeds are live.
 const FIRST_TRADES_WITHIN: Duration = Duration::from_secs(1);
 
@@ -62,10 +62,10 @@ impl fmt::Display for ServiceLevel {
 /// Runs the scenario and writes the report.
 pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
     let rtt: Vec<u128> = options.links().0.iter().map(Duration::as_millis).collect();
-    let profile = options.profile_word().to_owned();
-    let mut teller = StagePrinter::new(options.json, profile.clone(), rtt.clone());
+    let profile = options.profile_name().to_owned();
+    let mut printer = StagePrinter::new(options.json, profile.clone(), rtt.clone());
     let rtt: Vec<String> = rtt.iter().map(ToString::to_string).collect();
-    teller.headline(&format!(
+    printer.headline(&format!(
         "cryptorun demo · 3 regions, 3 control nodes, 3 workers, {} · RTT {} ms · profile {profile}{} · \
          data in {}",
         match options.live {
@@ -76,27 +76,29 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
         if options.fast { " (short detection times)" } else { "" },
         lab.folder.display()
     ));
-    let begun = SystemClock.boot();
-    let mut story = Story { lab, options, people: People::of(lab)?, teller: &mut teller };
-    story.up().await?;
+    let started = SystemClock.boot();
+    let mut scenario = Scenario { lab, options, users: DemoUsers::of(lab)?, printer: &mut printer };
+    scenario.set_up().await?;
     if !options.setup_only {
-        story.feed_cut().await?;
-        story.files_lost().await?;
-        story.switchover().await?;
+        scenario.feed_cut().await?;
+        scenario.files_lost().await?;
+        scenario.switchover().await?;
         let lost_at = SystemClock.wall();
-        story.region_lost().await?;
-        story.automatic_failover(lost_at).await?;
-        story.old_primary_back().await?;
-        let cut = story.link_cut().await?;
-        let invariants = story.proof(cut).await?;
-        conclude(&mut teller, invariants)?;
+        scenario.region_lost().await?;
+        scenario.automatic_failover(lost_at).await?;
+        scenario.old_primary_back().await?;
+        let cut = scenario.link_cut().await?;
+        let invariants = scenario.proof(cut).await?;
+        report_invariants(&mut printer, invariants)?;
     }
-    teller.report.took_ms = (SystemClock.boot() - begun).as_millis();
-    teller.finish(&lab.folder)?;
-    let broken = teller.report.invariants.len() - teller.report.invariants_held;
+    printer.report.took_ms = (SystemClock.boot() - started).as_millis();
+    printer.finish(&lab.folder)?;
+    let broken = printer.report.invariants.len() - printer.report.invariants_held;
     match broken {
         0 => Ok(()),
-        broken => Err(DemoError::Broken { broken, checked: teller.report.invariants.len() }),
+        broken => {
+            Err(DemoError::InvariantsViolated { broken, checked: printer.report.invariants.len() })
+        }
     }
 }
 
@@ -105,32 +107,35 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
 pub async fn bring_up(
     lab: &Lab,
     options: &DemoOptions,
-    teller: &mut StagePrinter,
-) -> Result<People, DemoError> {
-    let mut story = Story { lab, options, people: People::of(lab)?, teller };
-    story.up().await?;
-    Ok(story.people)
+    printer: &mut StagePrinter,
+) -> Result<DemoUsers, DemoError> {
+    let mut scenario = Scenario { lab, options, users: DemoUsers::of(lab)?, printer };
+    scenario.set_up().await?;
+    Ok(scenario.users)
 }
 
-fn conclude(teller: &mut StagePrinter, invariants: Vec<Invariant>) -> Result<(), DemoError> {
+fn report_invariants(
+    printer: &mut StagePrinter,
+    invariants: Vec<Invariant>,
+) -> Result<(), DemoError> {
     let held = invariants.iter().filter(|i| i.holds).count();
-    teller.headline("");
+    printer.headline("");
     for invariant in &invariants {
         let mark = if invariant.holds { "holds" } else { "BROKEN" };
-        teller.headline(&format!("   {mark:<6} {:<38} {}", invariant.name, invariant.evidence));
+        printer.headline(&format!("   {mark:<6} {:<38} {}", invariant.name, invariant.evidence));
     }
-    teller.report.invariants_held = held;
-    teller.report.invariants = invariants;
+    printer.report.invariants_held = held;
+    printer.report.invariants = invariants;
     Ok(())
 }
 
-pub struct People {
+pub struct DemoUsers {
     pub ana: Operator,
     pub ben: Operator,
     pub eve: Operator,
 }
 
-impl People {
+impl DemoUsers {
     fn of(lab: &Lab) -> Result<Self, DemoError> {
         Ok(Self {
             ana: Operator::new(lab, "ana")?,
@@ -140,15 +145,15 @@ impl People {
     }
 }
 
-pub(super) struct Story<'a> {
+pub(super) struct Scenario<'a> {
     pub(super) lab: &'a Lab,
     pub(super) options: &'a DemoOptions,
-    pub(super) people: People,
-    pub(super) teller: &'a mut StagePrinter,
+    pub(super) users: DemoUsers,
+    pub(super) printer: &'a mut StagePrinter,
 }
 
 /// Returns `warm/global`, the scope that the scenario moves between regions.
-pub fn warm() -> ScopeId {
+pub fn warm_scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
@@ -169,11 +174,12 @@ pub fn is_in_sync(status: &Status) -> bool {
                 })
                 && scope.unsealed.is_empty()
         });
-    level && scope_of(status, &warm()).is_some_and(|scope| scope.regions.len() == REGIONS.len())
+    level
+        && scope_of(status, &warm_scope()).is_some_and(|scope| scope.regions.len() == REGIONS.len())
 }
 
-impl Story<'_> {
-    async fn up(&mut self) -> Result<(), DemoError> {
+impl Scenario<'_> {
+    async fn set_up(&mut self) -> Result<(), DemoError> {
         self.certificates();
         self.control_plane().await?;
         self.feeds().await?;
@@ -181,58 +187,58 @@ impl Story<'_> {
     }
 
     /// Polls until `check` returns a value. On timeout, the error includes the last error that `check` returned.
-    pub(super) async fn until<T>(
+    pub(super) async fn poll_until<T>(
         &self,
         stage: &'static str,
         what: &str,
-        within: Millis,
-        mut see: impl AsyncFnMut(&Operator) -> Result<Option<T>, String>,
+        timeout: Millis,
+        mut check: impl AsyncFnMut(&Operator) -> Result<Option<T>, String>,
     ) -> Result<T, DemoError> {
-        let begun = SystemClock.boot();
-        let mut seen = String::from("nothing");
+        let started = SystemClock.boot();
+        let mut last_error = String::from("nothing");
         loop {
-            match see(&self.people.ana).await {
+            match check(&self.users.ana).await {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) => {}
-                Err(error) => seen = error,
+                Err(error) => last_error = error,
             }
-            if SystemClock.boot() - begun > within.to_duration() {
+            if SystemClock.boot() - started > timeout.to_duration() {
                 let what = what.to_owned();
-                return Err(DemoError::TooLate { stage, what, within, seen });
+                return Err(DemoError::TimedOut { stage, what, within: timeout, seen: last_error });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     fn certificates(&mut self) {
         let count = self.lab.certificates;
         let line = format!("demo CA and {count} leaf certificates");
-        self.teller.stage("certificates", vec![line], &[("leaves", json!(count))]);
+        self.printer.stage("certificates", vec![line], &[("leaves", json!(count))]);
     }
 
     async fn control_plane(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "control plane";
         self.lab.start("node").await?;
         self.lab.start("venue").await?;
-        if !self.options.is_released {
+        if !self.options.is_old_release {
             self.lab.start("worker").await?; // Workers start before `cluster init`, as in the manual.
         }
-        let begun = SystemClock.boot();
+        let started = SystemClock.boot();
         let config = self.lab.folder.join("cluster.yaml").display().to_string();
         let init = ["cluster", "init", "--expect", "3", "--config", &config];
-        let answered = self
-            .until(STAGE, "a node that answers", Millis::secs(30), async |ana| {
-                let said = ana.types(&init).await.map_err(|error| error.to_string())?;
-                match said.code {
-                    UNREACHABLE => Err(said.err),
-                    _ => Ok(Some(said)),
+        let init_output = self
+            .poll_until(STAGE, "a node that answers", Millis::secs(30), async |ana| {
+                let output = ana.run_cli(&init).await.map_err(|error| error.to_string())?;
+                match output.code {
+                    EXIT_UNREACHABLE => Err(output.stderr),
+                    _ => Ok(Some(output)),
                 }
             })
             .await?;
-        expect_code(STAGE, &answered, 0)?;
-        let founded = SystemClock.boot() - begun;
+        expect_code(STAGE, &init_output, 0)?;
+        let init_duration = SystemClock.boot() - started;
         let status = self
-            .until(STAGE, "a leader with three voters", Millis::secs(30), async |ana| {
+            .poll_until(STAGE, "a leader with three voters", Millis::secs(30), async |ana| {
                 let status = ana.status().await?;
                 Ok((status.at.leader.is_some() && status.at.voters_up == 3).then_some(status))
             })
@@ -242,16 +248,17 @@ impl Story<'_> {
             "{leader} leads, {} of {} voters, initialized in {} ms",
             status.at.voters_up,
             status.at.voters,
-            founded.as_millis()
+            init_duration.as_millis()
         );
-        let measured = [("founded_ms", json!(founded.as_millis())), ("leader", json!(leader))];
-        self.teller.stage(STAGE, vec![line], &measured);
+        let measured =
+            [("founded_ms", json!(init_duration.as_millis())), ("leader", json!(leader))];
+        self.printer.stage(STAGE, vec![line], &measured);
         Ok(())
     }
 
     async fn feeds(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "feeds";
-        if self.options.is_released {
+        if self.options.is_old_release {
             self.lab.start("worker").await?;
         }
         let feeds = async |ana: &Operator| -> Result<Option<(Vec<String>, FeedState)>, String> {
@@ -276,17 +283,18 @@ impl Story<'_> {
                 live => Err(format!("{live} of 3 regions report live feeds")),
             }
         };
-        self.until(STAGE, "three live feeds", Millis::secs(60), feeds).await?;
-        let told = self.until(STAGE, "trades in every region", Millis::secs(60), async |ana| {
-            Ok(feeds(ana).await?.filter(|(_, total)| total.live))
-        });
-        let (venues, FeedState { frames, trades, bad_checksums: bad, .. }) = told.await?;
+        self.poll_until(STAGE, "three live feeds", Millis::secs(60), feeds).await?;
+        let totals =
+            self.poll_until(STAGE, "trades in every region", Millis::secs(60), async |ana| {
+                Ok(feeds(ana).await?.filter(|(_, total)| total.live))
+            });
+        let (venues, FeedState { frames, trades, bad_checksums: bad, .. }) = totals.await?;
         let line = format!(
             "{} in 3 regions: {frames} frames and {trades} trades so far, {bad} bad checksums",
             venues.join(", ")
         );
         let measured = [("frames", json!(frames)), ("trades", json!(trades)), ("bad", json!(bad))];
-        self.teller.stage(STAGE, vec![line], &measured);
+        self.printer.stage(STAGE, vec![line], &measured);
         Ok(())
     }
 
@@ -294,16 +302,16 @@ impl Story<'_> {
         const STAGE: &str = "replication";
         // The holder's first batch is written at once, and may be older than most pairs' first trades.
         let live_since = SystemClock.boot() + FIRST_TRADES_WITHIN;
-        self.until(STAGE, "candles of the live feeds", Millis::secs(90), async |ana| {
+        self.poll_until(STAGE, "candles of the live feeds", Millis::secs(90), async |ana| {
             let (asked, status) = (SystemClock.boot(), ana.status().await?);
             let is_newer = |age: Millis| live_since + age.to_duration() < asked;
-            let has_candles = scope_of(&status, &warm())
+            let has_candles = scope_of(&status, &warm_scope())
                 .is_some_and(|scope| scope.regions.values().all(|it| it.age.is_some_and(is_newer)));
             if has_candles { Ok(Some(())) } else { Err(diagnostics(&status)) }
         })
         .await?;
-        let status = self.all_level(STAGE, Millis::secs(90)).await?;
-        let ages: Vec<String> = scope_of(&status, &warm())
+        let status = self.wait_until_in_sync(STAGE, Millis::secs(90)).await?;
+        let ages: Vec<String> = scope_of(&status, &warm_scope())
             .map(|scope| {
                 scope
                     .regions
@@ -327,19 +335,19 @@ impl Story<'_> {
                 missed.iter().map(|it| format!("latency target missed on this machine: {it}")),
             );
         }
-        self.teller.stage(STAGE, lines, &[("missed_targets", json!(missed))]);
+        self.printer.stage(STAGE, lines, &[("missed_targets", json!(missed))]);
         Ok(())
     }
 
     /// Waits until every service level is met. A latency that stays above its target is eventually returned as it is,
     /// because the cause may be an overloaded machine.
     async fn service_levels(&self, stage: &'static str) -> Result<Vec<ServiceLevel>, DemoError> {
-        let begun = SystemClock.boot();
-        self.until(stage, "every service level", Millis::mins(2), async |ana| {
-            let said = ana.types(&["slo", "-o", "json"]).await.map_err(|e| e.to_string())?;
+        let started = SystemClock.boot();
+        self.poll_until(stage, "every service level", Millis::mins(2), async |ana| {
+            let output = ana.run_cli(&["slo", "-o", "json"]).await.map_err(|e| e.to_string())?;
             let levels: Vec<ServiceLevel> =
-                serde_json::from_str(&said.out).map_err(|_| said.err.clone())?;
-            let accepts_latency = SystemClock.boot() - begun > LATENCY_PATIENCE;
+                serde_json::from_str(&output.stdout).map_err(|_| output.stderr.clone())?;
+            let accepts_latency = SystemClock.boot() - started > LATENCY_TARGET_TIMEOUT;
             let blocks =
                 |it: &&ServiceLevel| !(it.is_met() || accepts_latency && it.now_ms.is_some());
             match levels.iter().find(blocks) {
@@ -350,8 +358,12 @@ impl Story<'_> {
         .await
     }
 
-    async fn all_level(&self, stage: &'static str, within: Millis) -> Result<Status, DemoError> {
-        self.until(stage, "every sink to catch up", within, async |ana| {
+    async fn wait_until_in_sync(
+        &self,
+        stage: &'static str,
+        timeout: Millis,
+    ) -> Result<Status, DemoError> {
+        self.poll_until(stage, "every sink to catch up", timeout, async |ana| {
             let status = ana.status().await?;
             if is_in_sync(&status) { Ok(Some(status)) } else { Err(diagnostics(&status)) }
         })
@@ -364,8 +376,8 @@ impl Story<'_> {
         let (cold, _) = self.switch_to_west(STAGE, "cold").await?;
         let name = done.promotion.id;
         let pause = done.promotion.measured.write_pause_ms;
-        let epochs = self.epochs().await?;
-        self.teller.stage(
+        let epochs = self.epoch_transition().await?;
+        self.printer.stage(
             STAGE,
             vec![
                 format!("{name} warm us-east-1 → us-west-2, asked by ana, approved by ben"),
@@ -383,7 +395,7 @@ impl Story<'_> {
                 ("lost_rows", json!(done.promotion.measured.lost_rows)),
             ],
         );
-        self.all_level(STAGE, Millis::secs(60)).await?;
+        self.wait_until_in_sync(STAGE, Millis::secs(60)).await?;
         Ok(())
     }
 
@@ -394,21 +406,21 @@ impl Story<'_> {
         stage: &'static str,
         tier: &str,
     ) -> Result<(PromotionStatus, Duration), DemoError> {
-        let (ana, ben) = (&self.people.ana, &self.people.ben);
+        let (ana, ben) = (&self.users.ana, &self.users.ben);
         let verb = ["replication", "switchover", "--tier", tier, "--to", "us-west-2"];
-        expect_code(stage, &ana.types(&verb).await?, 0)?;
+        expect_code(stage, &ana.run_cli(&verb).await?, 0)?;
         let execute = [&verb[..], &["--execute", "--reason", "kernel update"]].concat();
-        expect_code(stage, &ana.types(&execute).await?, 6)?;
-        let id = self.waiting(stage).await?.promotion.id;
-        let (name, agreed) = (id.to_string(), SystemClock.boot());
+        expect_code(stage, &ana.run_cli(&execute).await?, 6)?;
+        let id = self.wait_for_request(stage).await?.promotion.id;
+        let (name, approved_at) = (id.to_string(), SystemClock.boot());
         let approve = ["replication", "approve", &name, "--yes", "--reason", "looked at the plan"];
-        let said = ben.types(&approve).await?;
-        if !matches!(said.code, 0 | 6) {
-            expect_code(stage, &said, 0)?;
+        let output = ben.run_cli(&approve).await?;
+        if !matches!(output.code, 0 | 6) {
+            expect_code(stage, &output, 0)?;
         }
-        let done = self.ended(stage, id, Millis::secs(60)).await?;
+        let done = self.wait_until_ended(stage, id, Millis::secs(60)).await?;
         expect_done(stage, &done)?;
-        Ok((done, SystemClock.boot() - agreed))
+        Ok((done, SystemClock.boot() - approved_at))
     }
 
     /// Checks that the cold scope, which is in mode `auto`, fails over from the lost region without an operator.
@@ -418,11 +430,11 @@ impl Story<'_> {
             it.promotion.scope.tier == Tier::Cold && it.promotion.kind == Kind::Failover
         };
         let opened = self
-            .until(STAGE, "a failover of cold/global", Millis::secs(60), async |ana| {
+            .poll_until(STAGE, "a failover of cold/global", Millis::secs(60), async |ana| {
                 Ok(ana.promotions().await?.into_iter().find(is_wanted))
             })
             .await?;
-        let done = self.ended(STAGE, opened.promotion.id, Millis::mins(3)).await?;
+        let done = self.wait_until_ended(STAGE, opened.promotion.id, Millis::mins(3)).await?;
         expect_done(STAGE, &done)?;
         let Promotion { id, to, approvals, steps, loss, .. } = &done.promotion;
         let activated = steps.iter().find(|it| it.step == Step::Activate).and_then(|it| it.ended);
@@ -431,7 +443,7 @@ impl Story<'_> {
             "{id} cold (mode auto) → {to}, writing {took} after the loss · {} approvals · loss {loss}",
             approvals.len()
         );
-        self.teller.stage(STAGE, vec![line], &[("loss_to_writing_ms", json!(took.0))]);
+        self.printer.stage(STAGE, vec![line], &[("loss_to_writing_ms", json!(took.0))]);
         Ok(())
     }
 
@@ -439,14 +451,13 @@ impl Story<'_> {
         const STAGE: &str = "region lost";
         let lost = SystemClock.boot();
         self.lab.supervisor.freeze("us-west-2")?;
-        self.teller.waiting("us-west-2 frozen; waiting for the detection time");
+        self.printer.print_waiting("us-west-2 frozen; waiting for the detection time");
         let detection = Millis(self.options.detection().0 + 60_000);
         let asked = self
-            .until(STAGE, "a request of the controller", detection, async |ana| {
-                let found =
-                    ana.promotions().await?.into_iter().find(|p| {
-                        p.promotion.state == State::Waiting && p.promotion.scope == warm()
-                    });
+            .poll_until(STAGE, "a request of the controller", detection, async |ana| {
+                let found = ana.promotions().await?.into_iter().find(|p| {
+                    p.promotion.state == State::Waiting && p.promotion.scope == warm_scope()
+                });
                 if found.is_none() {
                     return Err(diagnostics(&ana.status().await?));
                 }
@@ -457,7 +468,7 @@ impl Story<'_> {
         let promotion = asked.promotion;
         let (id, to) = (promotion.id.to_string(), promotion.to.to_string());
         let notified = self
-            .until(STAGE, "a call to the pager", Millis::secs(15), async |ana| {
+            .poll_until(STAGE, "a call to the pager", Millis::secs(15), async |ana| {
                 let all = ana.promotions().await?;
                 let asked = all.into_iter().find(|p| p.promotion.id == promotion.id);
                 let taken = asked.and_then(|p| p.rung.into_iter().find(|r| r.failed.is_none()));
@@ -466,31 +477,31 @@ impl Story<'_> {
             .await?;
         let notified = notified.at.wall.since(promotion.opened.wall);
         let explained =
-            self.people.ana.explain("warm", &to).await.map_err(|what| stage_error(STAGE, what))?;
+            self.users.ana.explain("warm", &to).await.map_err(|what| stage_error(STAGE, what))?;
         if explained.command.is_none() {
             return Err(stage_error(STAGE, "explain names no allowed verb".to_owned()));
         }
         let approve = ["replication", "approve", &id, "--yes", "--reason", "us-west-2 is gone"];
-        let said = self.people.ben.types(&approve).await?;
-        expect_code(STAGE, &said, 6)?;
+        let output = self.users.ben.run_cli(&approve).await?;
+        expect_code(STAGE, &output, 6)?;
         let second = SystemClock.boot();
-        let said = self.people.eve.types(&approve).await?;
-        if !matches!(said.code, 0 | 6) {
-            expect_code(STAGE, &said, 0)?;
+        let output = self.users.eve.run_cli(&approve).await?;
+        if !matches!(output.code, 0 | 6) {
+            expect_code(STAGE, &output, 0)?;
         }
         let active = self
-            .until(STAGE, "a new holder", Millis::secs(60), async |ana| {
+            .poll_until(STAGE, "a new holder", Millis::secs(60), async |ana| {
                 let status = ana.status().await?;
-                let moved = scope_of(&status, &warm())
+                let moved = scope_of(&status, &warm_scope())
                     .is_some_and(|s| s.holder.as_ref().is_some_and(|h| h.as_str() == to));
                 if moved { Ok(Some(SystemClock.boot())) } else { Err(diagnostics(&status)) }
             })
             .await?;
         let moved = active - second;
-        let done = self.ended(STAGE, promotion.id, Millis::mins(3)).await?;
+        let done = self.wait_until_ended(STAGE, promotion.id, Millis::mins(3)).await?;
         expect_done(STAGE, &done)?;
-        let epochs = self.epochs().await?;
-        self.teller.stage(
+        let epochs = self.epoch_transition().await?;
+        self.printer.stage(
             STAGE,
             vec![
                 format!(
@@ -518,7 +529,7 @@ impl Story<'_> {
         const STAGE: &str = "old primary back";
         self.lab.supervisor.thaw("us-west-2")?;
         let feed = ScopeId::new(Tier::Hot, "us-west-2");
-        self.until(STAGE, "the return of hot/us-west-2", Millis::mins(3), async |ana| {
+        self.poll_until(STAGE, "the return of hot/us-west-2", Millis::mins(3), async |ana| {
             let status = ana.status().await?;
             let holder = scope_of(&status, &feed).and_then(|scope| scope.holder.as_ref());
             let is_home = holder.is_some_and(|holder| holder.as_str() == "us-west-2");
@@ -529,11 +540,11 @@ impl Story<'_> {
             }
         })
         .await?;
-        self.all_level(STAGE, Millis::secs(90)).await?;
+        self.wait_until_in_sync(STAGE, Millis::secs(90)).await?;
         let worker = self.lab.site("us-west-2").map(|site| site.worker_api.to_string());
         let journal = self
-            .until(STAGE, "its journal", Millis::secs(20), async |ana| {
-                ana.journal(worker.as_deref().unwrap_or_default(), &warm()).await.map(Some)
+            .poll_until(STAGE, "its journal", Millis::secs(20), async |ana| {
+                ana.journal(worker.as_deref().unwrap_or_default(), &warm_scope()).await.map(Some)
             })
             .await?;
         let rows = |fate: Fate| -> u64 {
@@ -545,7 +556,7 @@ impl Story<'_> {
             .map(|fork| format!("{} ({} rows)", fork.name, fork.rows))
             .collect();
         let (fenced, forked) = (rows(Fate::Fenced), rows(Fate::Forked));
-        self.teller.stage(
+        self.printer.stage(
             STAGE,
             vec![format!(
                 "thawed: follows again and serves its feed · {fenced} late writes fenced · {forked} rows forked · {}",
@@ -563,16 +574,16 @@ impl Story<'_> {
         Ok(())
     }
 
-    async fn link_cut(&mut self) -> Result<Cuts, DemoError> {
+    async fn link_cut(&mut self) -> Result<TokensAroundCut, DemoError> {
         const STAGE: &str = "link cut";
         let span = if self.options.fast { Millis::secs(8) } else { Millis::secs(40) };
         let (a, b) = (REGIONS[2], REGIONS[0]);
         let before = self.tokens().await?;
-        let cut = LinkAct::Cut { a: a.into(), b: Some(b.into()), direction: Direction::Both };
-        self.lab.links.act(&cut)?;
-        let begun = SystemClock.boot();
+        let cut = LinkCommand::Cut { a: a.into(), b: Some(b.into()), direction: Direction::Both };
+        self.lab.links.apply(&cut)?;
+        let started = SystemClock.boot();
         let diagnosis = self
-            .until(STAGE, "the diagnosis link_cut", Millis::secs(30), async |ana| {
+            .poll_until(STAGE, "the diagnosis link_cut", Millis::secs(30), async |ana| {
                 let status = ana.status().await?;
                 // The two regions report at different times, and the cut appears one-way until both have reported.
                 let found = status.diagnoses.iter().find(|diagnosis| match &diagnosis.class {
@@ -588,16 +599,16 @@ impl Story<'_> {
                 }
             })
             .await?;
-        self.rest_of(begun, span).await;
+        self.sleep_remaining(started, span).await;
         let after = self.tokens().await?;
         let heal =
-            LinkAct::Heal { a: Some(a.into()), b: Some(b.into()), direction: Direction::Both };
-        self.lab.links.act(&heal)?;
+            LinkCommand::Heal { a: Some(a.into()), b: Some(b.into()), direction: Direction::Both };
+        self.lab.links.apply(&heal)?;
         let healed = SystemClock.boot();
-        self.all_level(STAGE, Millis::secs(60)).await?;
+        self.wait_until_in_sync(STAGE, Millis::secs(60)).await?;
         let level = SystemClock.boot() - healed;
         let still = if before == after { "no lease moved" } else { "A LEASE MOVED" };
-        self.teller.stage(
+        self.printer.stage(
             STAGE,
             vec![format!("{a} ⇹ {b} for {span}: {still} ({diagnosis})")],
             &[("level_after_heal_ms", json!(level.as_millis())), ("moved", json!(before != after))],
@@ -605,24 +616,24 @@ impl Story<'_> {
         Ok((before, after))
     }
 
-    async fn rest_of(&self, begun: BootTime, span: Millis) {
-        let gone = SystemClock.boot() - begun;
+    async fn sleep_remaining(&self, started: BootTime, span: Millis) {
+        let gone = SystemClock.boot() - started;
         tokio::time::sleep(span.to_duration().saturating_sub(gone)).await;
     }
 
-    async fn proof(&mut self, cut: Cuts) -> Result<Vec<Invariant>, DemoError> {
+    async fn proof(&mut self, cut: TokensAroundCut) -> Result<Vec<Invariant>, DemoError> {
         const STAGE: &str = "proof";
-        let status = self.all_level(STAGE, Millis::secs(60)).await?;
-        let evidence = proof::gather(self.lab, &self.people.ana, cut).await?;
-        let invariants = proof::check(self.lab, &self.people.ana, &evidence).await;
+        let status = self.wait_until_in_sync(STAGE, Millis::secs(60)).await?;
+        let evidence = proof::gather(self.lab, &self.users.ana, cut).await?;
+        let invariants = proof::check_invariants(self.lab, &self.users.ana, &evidence).await;
         let held = invariants.iter().filter(|i| i.holds).count();
-        let end = scope_of(&status, &warm()).map_or(String::new(), |scope| {
+        let end = scope_of(&status, &warm_scope()).map_or(String::new(), |scope| {
             let ends: Vec<u64> = scope.regions.values().map(|sink| sink.end.seq).collect();
             let newest = ends.iter().copied().max().unwrap_or(0);
             format!("e{}/{newest}", scope.token.epoch)
         });
         let line = format!("at {end} · invariants {held} of {} checked", invariants.len());
-        let (stored, sent) = tiers::traffic(self.lab, &self.people.ana).await;
+        let (stored, sent) = tiers::traffic(self.lab, &self.users.ana).await;
         let shared = format!(
             "trades shared between regions: {} kB sent beside {} kB of events",
             sent / 1000,
@@ -630,28 +641,28 @@ impl Story<'_> {
         );
         let measured =
             [("held", json!(held)), ("event_bytes", json!(stored)), ("sent_bytes", json!(sent))];
-        self.teller.stage(STAGE, vec![line, shared], &measured);
+        self.printer.stage(STAGE, vec![line, shared], &measured);
         Ok(invariants)
     }
 
-    async fn waiting(&self, stage: &'static str) -> Result<PromotionStatus, DemoError> {
-        self.until(stage, "the request", Millis::secs(10), async |ana| {
+    async fn wait_for_request(&self, stage: &'static str) -> Result<PromotionStatus, DemoError> {
+        self.poll_until(stage, "the request", Millis::secs(10), async |ana| {
             Ok(ana.promotions().await?.into_iter().find(|p| p.promotion.state == State::Waiting))
         })
         .await
     }
 
-    async fn ended(
+    async fn wait_until_ended(
         &self,
         stage: &'static str,
         id: PromotionId,
-        within: Millis,
+        timeout: Millis,
     ) -> Result<PromotionStatus, DemoError> {
-        self.until(stage, &format!("{id} ending"), within, async |ana| {
+        self.poll_until(stage, &format!("{id} ending"), timeout, async |ana| {
             let found = ana.promotions().await?.into_iter().find(|p| p.promotion.id == id);
             match found {
                 Some(p) if !p.promotion.is_open() => Ok(Some(p)),
-                Some(p) => Err(format!("{id} at {:?}", p.promotion.current())),
+                Some(p) => Err(format!("{id} at {:?}", p.promotion.current_step())),
                 None => Err(format!("{id} is not there")),
             }
         })
@@ -660,16 +671,16 @@ impl Story<'_> {
 
     async fn tokens(&self) -> Result<Vec<(ScopeId, Token)>, DemoError> {
         let status = self
-            .until("status", "an answer", Millis::secs(20), async |ana| {
+            .poll_until("status", "an answer", Millis::secs(20), async |ana| {
                 ana.status().await.map(Some)
             })
             .await?;
         Ok(status.scopes.iter().map(|scope| (scope.scope.clone(), scope.token)).collect())
     }
 
-    async fn epochs(&self) -> Result<String, DemoError> {
+    async fn epoch_transition(&self) -> Result<String, DemoError> {
         let tokens = self.tokens().await?;
-        let epoch = tokens.iter().find(|(id, _)| *id == warm()).map_or(0, |(_, t)| t.epoch);
+        let epoch = tokens.iter().find(|(id, _)| *id == warm_scope()).map_or(0, |(_, t)| t.epoch);
         Ok(format!("{} → {epoch}", epoch.saturating_sub(1)))
     }
 }
@@ -700,11 +711,12 @@ fn stage_error(stage: &'static str, what: String) -> DemoError {
     DemoError::Stage { stage, what }
 }
 
-fn expect_code(stage: &'static str, said: &CommandOutput, code: i32) -> Result<(), DemoError> {
-    if said.code == code {
+fn expect_code(stage: &'static str, output: &CommandOutput, code: i32) -> Result<(), DemoError> {
+    if output.code == code {
         return Ok(());
     }
-    let what = format!("exit {} instead of {code}\n{}{}", said.code, said.out, said.err);
+    let what =
+        format!("exit {} instead of {code}\n{}{}", output.code, output.stdout, output.stderr);
     Err(stage_error(stage, what))
 }
 

@@ -4,9 +4,9 @@ use super::DemoError;
 use super::layout::Lab;
 use super::operator::Operator;
 use super::report::Invariant;
-use super::stages::Story;
+use super::stages::Scenario;
 use crate::http;
-use crate::protocol::{VenueFault, VenueFaultAnswer};
+use crate::protocol::{VenueFault, VenueFaultResponse};
 use cryptorun_archive::checkpoint;
 use cryptorun_archive::trades::{self, TABLE as TRADES};
 use cryptorun_archive::version::Version;
@@ -21,11 +21,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for all regions to be at the same table version.
-const LEVEL_WITHIN: Duration = Duration::from_secs(60);
+const SAME_VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Story<'_> {
+impl Scenario<'_> {
     /// Stalls one region's venue connection, and checks that trades still arrive through the other regions.
     pub(super) async fn feed_cut(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "feed cut";
@@ -33,49 +33,50 @@ impl Story<'_> {
         let Some(venue) = self.lab.venue_control else { return Ok(()) }; // Faults cannot be injected into the live venue.
         let span = if self.options.fast { Millis::secs(5) } else { Millis::secs(20) };
         let failed = |what: String| DemoError::Stage { stage: STAGE, what };
-        let (begun, since) = (SystemClock.boot(), SystemClock.wall());
+        let (started, since) = (SystemClock.boot(), SystemClock.wall());
         let fault = VenueFault::Stall { ms: span.0, client: Some(REGION.to_owned()) };
-        let given: Result<VenueFaultAnswer, _> =
+        let response: Result<VenueFaultResponse, _> =
             http::post(venue, "/fault", &fault, Duration::from_secs(5)).await;
-        given.map_err(|error| failed(error.to_string()))?;
+        response.map_err(|error| failed(error.to_string()))?;
         let worker = self.lab.site(REGION).map(|site| site.worker_api.to_string());
         let worker = worker.unwrap_or_default();
-        let mut came: BTreeMap<String, BTreeSet<(String, u64)>> = BTreeMap::new();
-        while SystemClock.boot() - begun < span.to_duration() {
+        let mut received: BTreeMap<String, BTreeSet<(String, u64)>> = BTreeMap::new();
+        while SystemClock.boot() - started < span.to_duration() {
             for symbol in ["BTC/USD", "ETH/USD"] {
                 let path = format!("/v1/hot/trades?symbol={symbol}&limit=500");
-                let Ok(stream) = self.people.ana.of_worker::<HotStream>(&worker, &path).await
+                let Ok(stream) = self.users.ana.get_from_worker::<HotStream>(&worker, &path).await
                 else {
                     continue;
                 };
                 for trade in stream.rows.into_iter().filter(|trade| trade.at >= since) {
-                    came.entry(trade.via).or_default().insert((symbol.to_owned(), trade.id));
+                    received.entry(trade.via).or_default().insert((symbol.to_owned(), trade.id));
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let path = "/v1/hot/streams";
-        let whole = self.until(STAGE, "every trade in us-west-2", Millis::secs(30), async |ana| {
-            let streams: Vec<HotStream> = ana.of_worker(&worker, path).await?;
-            let missing: usize = streams.iter().map(|stream| stream.missing.len()).sum();
-            if missing == 0 { Ok(Some(())) } else { Err(format!("{missing} gaps")) }
-        });
+        let whole =
+            self.poll_until(STAGE, "every trade in us-west-2", Millis::secs(30), async |ana| {
+                let streams: Vec<HotStream> = ana.get_from_worker(&worker, path).await?;
+                let missing: usize = streams.iter().map(|stream| stream.missing.len()).sum();
+                if missing == 0 { Ok(Some(())) } else { Err(format!("{missing} gaps")) }
+            });
         whole.await?;
-        let regions: Vec<String> = came
+        let regions: Vec<String> = received
             .iter()
             .filter(|(via, _)| self.lab.site(via).is_some())
             .map(|(via, trades)| format!("{} from {via}", trades.len()))
             .collect();
         if regions.is_empty() {
-            return Err(failed(format!("nothing came from other regions: {came:?}")));
+            return Err(failed(format!("nothing came from other regions: {received:?}")));
         }
         let line = format!(
             "{REGION} gets no venue data for {span}: trades {} · none missing",
             regions.join(", ")
         );
         let counts: BTreeMap<&String, usize> =
-            came.iter().map(|(via, all)| (via, all.len())).collect();
-        self.teller.stage(STAGE, vec![line], &[("trades", json!(counts))]);
+            received.iter().map(|(via, all)| (via, all.len())).collect();
+        self.printer.stage(STAGE, vec![line], &[("trades", json!(counts))]);
         Ok(())
     }
 
@@ -85,27 +86,29 @@ impl Story<'_> {
         const REGION: &str = "eu-west-1";
         let failed = |what: String| DemoError::Stage { stage: STAGE, what };
         let lab = self.lab;
-        let level = self.until(STAGE, "a table in every region", Millis::secs(90), async |ana| {
-            let tables = tables_of_trades(lab, ana).await?;
-            let there = tables.iter().filter(|table| table.files > 0).count();
-            let here = tables.into_iter().find(|table| table.region.as_str() == REGION);
-            match here.filter(|_| there == lab.sites.len()) {
-                Some(table) => Ok(Some(table)),
-                None => Err(format!("{there} of {} regions have one", lab.sites.len())),
-            }
-        });
+        let level =
+            self.poll_until(STAGE, "a table in every region", Millis::secs(90), async |ana| {
+                let tables = trades_tables(lab, ana).await?;
+                let there = tables.iter().filter(|table| table.files > 0).count();
+                let here = tables.into_iter().find(|table| table.region.as_str() == REGION);
+                match here.filter(|_| there == lab.sites.len()) {
+                    Some(table) => Ok(Some(table)),
+                    None => Err(format!("{there} of {} regions have one", lab.sites.len())),
+                }
+            });
         let table = level.await?;
-        let files = files(Path::new(&table.folder)).map_err(|error| failed(error.to_string()))?;
+        let files =
+            table_files(Path::new(&table.folder)).map_err(|error| failed(error.to_string()))?;
         for (file, _) in &files {
             std::fs::remove_file(file).map_err(|error| failed(error.to_string()))?;
         }
-        let begun = SystemClock.boot();
-        let back = self.until(STAGE, "its files again", Millis::secs(60), async |_| {
+        let started = SystemClock.boot();
+        let back = self.poll_until(STAGE, "its files again", Millis::secs(60), async |_| {
             let missing = files.iter().filter(|(file, _)| !file.exists()).count();
             if missing == 0 { Ok(Some(())) } else { Err(format!("{missing} are missing")) }
         });
         back.await?;
-        let took = SystemClock.boot() - begun;
+        let took = SystemClock.boot() - started;
         let line = format!(
             "{} of {REGION} deleted: {} files back from other regions after {:.1} s",
             table.table,
@@ -113,7 +116,7 @@ impl Story<'_> {
             took.as_secs_f64()
         );
         let measured = [("files", json!(files.len())), ("back_after_ms", json!(took.as_millis()))];
-        self.teller.stage(STAGE, vec![line], &measured);
+        self.printer.stage(STAGE, vec![line], &measured);
         Ok(())
     }
 }
@@ -123,7 +126,7 @@ pub async fn traffic(lab: &Lab, ana: &Operator) -> (u64, u64) {
     let (mut stored, mut sent) = (0, 0);
     for site in &lab.sites {
         let worker = site.worker_api.to_string();
-        if let Ok(of) = ana.of_worker::<HotTraffic>(&worker, "/v1/hot/traffic").await {
+        if let Ok(of) = ana.get_from_worker::<HotTraffic>(&worker, "/v1/hot/traffic").await {
             stored += of.stored;
             sent += of.sent.values().sum::<u64>();
         }
@@ -136,21 +139,21 @@ pub async fn tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String>
     let mut all = Vec::new();
     for site in &lab.sites {
         let of: Vec<ColdTable> =
-            ana.of_worker(&site.worker_api.to_string(), "/v1/cold/tables").await?;
+            ana.get_from_worker(&site.worker_api.to_string(), "/v1/cold/tables").await?;
         all.extend(of);
     }
     Ok(all)
 }
 
 /// Returns the trades table of every region.
-pub async fn tables_of_trades(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String> {
+pub async fn trades_tables(lab: &Lab, ana: &Operator) -> Result<Vec<ColdTable>, String> {
     let mut tables = tables(lab, ana).await?;
     tables.retain(|table| table.table == TRADES);
     Ok(tables)
 }
 
 /// Returns a table's current data files with their hashes, by replaying its log from the last checkpoint.
-pub fn files(table: &Path) -> std::io::Result<Vec<(PathBuf, Hash)>> {
+pub fn table_files(table: &Path) -> std::io::Result<Vec<(PathBuf, Hash)>> {
     let other = std::io::Error::other::<Box<dyn std::error::Error + Send + Sync>>;
     let log = std::fs::read_dir(table.join("_delta_log"))?;
     let mut log: Vec<PathBuf> =
@@ -184,8 +187,8 @@ type Heads = BTreeMap<RegionName, (Hash, u64)>;
 pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "history is the same everywhere";
     let mut seen: BTreeMap<String, BTreeMap<u64, Heads>> = BTreeMap::new();
-    let begun = SystemClock.boot();
-    while SystemClock.boot() - begun < LEVEL_WITHIN {
+    let started = SystemClock.boot();
+    while SystemClock.boot() - started < SAME_VERSION_TIMEOUT {
         for table in tables(lab, ana).await.unwrap_or_default() {
             let at = seen.entry(table.table).or_default().entry(table.versions).or_default();
             at.insert(table.region, (table.head, table.missing));
@@ -206,7 +209,7 @@ pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
             let texts: Vec<String> = level.into_iter().map(|(_, text)| text).collect();
             return Invariant { name, holds, evidence: texts.join(" · ") };
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let evidence = "the regions were never seen at one version".to_owned();
     Invariant { name, holds: false, evidence }
@@ -215,14 +218,14 @@ pub async fn tables_agree(lab: &Lab, ana: &Operator) -> Invariant {
 /// Checks that the table files contain each trade exactly once. The venue's trade ids have no gaps, so the stored ids
 /// must be consecutive.
 #[boxed]
-pub async fn trades_are_there_once(lab: &Lab, ana: &Operator) -> Invariant {
+pub async fn trades_stored_exactly_once(lab: &Lab, ana: &Operator) -> Invariant {
     let name = "no trade lost or counted twice";
     let counted = async {
-        let mut said = Vec::new();
-        for table in tables_of_trades(lab, ana).await? {
+        let mut summaries = Vec::new();
+        for table in trades_tables(lab, ana).await? {
             let mut ids: BTreeMap<String, Vec<u64>> = BTreeMap::new();
             for (file, hash) in
-                files(Path::new(&table.folder)).map_err(|error| error.to_string())?
+                table_files(Path::new(&table.folder)).map_err(|error| error.to_string())?
             {
                 let bytes = std::fs::read(&file).map_err(|error| error.to_string())?;
                 for trade in trades::read(bytes.into(), hash).map_err(|error| error.to_string())? {
@@ -242,9 +245,9 @@ pub async fn trades_are_there_once(lab: &Lab, ana: &Operator) -> Invariant {
                     ));
                 }
             }
-            said.push(format!("{} {rows}", table.region));
+            summaries.push(format!("{} {rows}", table.region));
         }
-        Ok(said.join(", "))
+        Ok(summaries.join(", "))
     };
     match counted.await {
         Ok(rows) => Invariant { name, holds: !rows.is_empty(), evidence: format!("rows: {rows}") },

@@ -17,10 +17,10 @@ use tokio::process::{Child as Process, Command};
 use tokio::sync::watch;
 
 /// The delay before the first restart. It doubles up to [`RESTART_DELAY_MAX`] while the process keeps failing.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const RESTART_DELAY_MIN: Duration = Duration::from_millis(100);
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
 /// A process that ran at least this long started successfully, so its restart delay is reset.
-const SETTLED: Duration = Duration::from_secs(10);
+const STABLE_RUN_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DesiredState {
@@ -35,12 +35,12 @@ pub struct Child {
     log: PathBuf,
     writer: Arc<Mutex<LogFile>>,
     clock: Arc<dyn Clock>,
-    wanted: watch::Sender<DesiredState>,
-    life: watch::Sender<Life>,
+    desired: watch::Sender<DesiredState>,
+    run_state: watch::Sender<RunState>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Life {
+struct RunState {
     /// The pid, from when the process starts until it is reaped.
     pid: Option<Pid>,
     frozen: bool,
@@ -61,17 +61,17 @@ impl Child {
             writer: Arc::new(Mutex::new(LogFile::new(log.clone(), log_bytes_max))),
             log,
             clock,
-            wanted: watch::Sender::new(DesiredState::Up),
-            life: watch::Sender::new(Life::default()),
+            desired: watch::Sender::new(DesiredState::Up),
+            run_state: watch::Sender::new(RunState::default()),
         }
     }
 
     /// Sets the desired state, unless it is already `Gone`.
-    pub fn want(&self, wanted: DesiredState) {
-        self.wanted.send_if_modified(|now| {
-            let changes = *now != wanted && *now != DesiredState::Gone;
+    pub fn set_desired(&self, desired: DesiredState) {
+        self.desired.send_if_modified(|now| {
+            let changes = *now != desired && *now != DesiredState::Gone;
             if changes {
-                *now = wanted;
+                *now = desired;
             }
             changes
         });
@@ -90,18 +90,21 @@ impl Child {
         let mut process = launcher.launch(command).await?;
         let pid = process.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
         let started = self.clock.boot();
-        self.life.send_modify(|life| {
-            life.pid = pid;
-            life.frozen = false;
-            life.started = started;
-            life.starts += 1;
+        self.run_state.send_modify(|run_state| {
+            run_state.pid = pid;
+            run_state.frozen = false;
+            run_state.started = started;
+            run_state.starts += 1;
         });
-        self.note(&format!("started, pid {}", pid.map_or(0, |pid| pid.as_raw_nonzero().get())));
+        self.log_message(&format!(
+            "started, pid {}",
+            pid.map_or(0, |pid| pid.as_raw_nonzero().get())
+        ));
         if let Some(output) = process.stdout.take() {
-            tokio::spawn(copy(output, self.writer.clone()));
+            tokio::spawn(copy_to_log(output, self.writer.clone()));
         }
         if let Some(output) = process.stderr.take() {
-            tokio::spawn(copy(output, self.writer.clone()));
+            tokio::spawn(copy_to_log(output, self.writer.clone()));
         }
         Ok(process)
     }
@@ -109,26 +112,27 @@ impl Child {
     /// Restarts the process whenever it exits, until the desired state is `Gone`.
     pub async fn supervise(self: Arc<Self>, process: Process, launcher: Launcher) {
         let mut process = Some(process);
-        let mut pause = PAUSE_MIN;
+        let mut pause = RESTART_DELAY_MIN;
         loop {
             if let Some(running) = process.take() {
                 let ran = self.wait(running).await;
-                pause = if ran >= SETTLED { PAUSE_MIN } else { pause };
+                pause = if ran >= STABLE_RUN_TIME { RESTART_DELAY_MIN } else { pause };
                 if !self.settings.restart {
-                    self.want(DesiredState::Down);
+                    self.set_desired(DesiredState::Down);
                 }
             }
-            let mut wanted = self.wanted.subscribe();
-            let asked = tokio::select! {
+            let mut desired = self.desired.subscribe();
+            let was_stopped = tokio::select! {
                 biased;
-                _ = wanted.wait_for(|wanted| *wanted != DesiredState::Up) => true,
+                _ = desired.wait_for(|desired| *desired != DesiredState::Up) => true,
                 () = tokio::time::sleep(pause) => false,
             };
-            pause = if asked { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
-            match wanted
-                .wait_for(|wanted| *wanted != DesiredState::Down)
+            pause =
+                if was_stopped { RESTART_DELAY_MIN } else { (pause * 2).min(RESTART_DELAY_MAX) };
+            match desired
+                .wait_for(|desired| *desired != DesiredState::Down)
                 .await
-                .map(|wanted| *wanted)
+                .map(|desired| *desired)
             {
                 Ok(DesiredState::Up) => {}
                 _ => return,
@@ -138,10 +142,10 @@ impl Child {
                 Err(error) => {
                     tracing::warn!(child = self.settings.name, %error, "cannot start");
                     let end = format!("cannot start: {error}");
-                    self.life.send_modify(|life| life.last_end = Some(end));
+                    self.run_state.send_modify(|run_state| run_state.last_end = Some(end));
                 }
             }
-            if process.is_some() && *wanted.borrow() == DesiredState::Gone {
+            if process.is_some() && *desired.borrow() == DesiredState::Gone {
                 let _ = self.signal(Signal::KILL); // Shutdown began while the process was starting.
             }
         }
@@ -151,10 +155,10 @@ impl Child {
     async fn wait(&self, mut process: Process) -> Duration {
         let ended = process.wait().await;
         let mut left = None;
-        self.life.send_modify(|life| {
-            left = life.pid.take();
-            life.frozen = false;
-            life.last_end = Some(match &ended {
+        self.run_state.send_modify(|run_state| {
+            left = run_state.pid.take();
+            run_state.frozen = false;
+            run_state.last_end = Some(match &ended {
                 Ok(status) => describe(*status),
                 Err(error) => format!("cannot be waited for: {error}"),
             });
@@ -162,20 +166,20 @@ impl Child {
         if let Some(group) = left {
             let _ = kill_process_group(group, Signal::KILL); // Also kill the process's descendants.
         }
-        let life = self.life.borrow();
-        let end = life.last_end.as_deref().unwrap_or_default();
-        self.note(end);
-        if *self.wanted.borrow() == DesiredState::Up {
+        let run_state = self.run_state.borrow();
+        let end = run_state.last_end.as_deref().unwrap_or_default();
+        self.log_message(end);
+        if *self.desired.borrow() == DesiredState::Up {
             tracing::warn!(child = self.settings.name, end, "ended");
         }
-        self.clock.boot() - life.started
+        self.clock.boot() - run_state.started
     }
 
     pub fn signal(&self, signal: Signal) -> Result<(), SupervisorError> {
         let name = || self.settings.name.clone();
         // Hold the borrow while signalling, so that the pid cannot be cleared concurrently.
-        let life = self.life.borrow();
-        let Some(group) = life.pid else {
+        let run_state = self.run_state.borrow();
+        let Some(group) = run_state.pid else {
             return Err(SupervisorError::NotRunning { name: name() });
         };
         kill_process_group(group, signal)
@@ -190,45 +194,46 @@ impl Child {
 
     pub fn freeze(&self, frozen: bool) -> Result<(), SupervisorError> {
         self.signal(if frozen { Signal::STOP } else { Signal::CONT })?;
-        self.life.send_modify(|life| life.frozen = frozen && life.pid.is_some());
+        self.run_state
+            .send_modify(|run_state| run_state.frozen = frozen && run_state.pid.is_some());
         Ok(())
     }
 
     /// Sends SIGTERM, then SIGKILL after the grace period, and waits for the exit. Requires the state `Gone`.
     pub async fn stop(&self) {
         if self.terminate().is_ok() {
-            let ended = tokio::time::timeout(self.settings.grace, self.ended()).await;
+            let ended = tokio::time::timeout(self.settings.grace, self.wait_for_exit()).await;
             if ended.is_err() {
                 tracing::warn!(child = self.settings.name, "did not stop in time; killed");
                 let _ = self.signal(Signal::KILL);
             }
         }
-        self.ended().await;
+        self.wait_for_exit().await;
     }
 
-    async fn ended(&self) {
-        let mut life = self.life.subscribe();
-        let _ = life.wait_for(|life| life.pid.is_none()).await;
+    async fn wait_for_exit(&self) {
+        let mut run_state = self.run_state.subscribe();
+        let _ = run_state.wait_for(|run_state| run_state.pid.is_none()).await;
     }
 
-    pub async fn until(&self, holds: impl Fn(&ProcessStatus) -> bool) -> ProcessStatus {
-        let (mut life, mut wanted) = (self.life.subscribe(), self.wanted.subscribe());
+    pub async fn wait_until(&self, condition: impl Fn(&ProcessStatus) -> bool) -> ProcessStatus {
+        let (mut run_state, mut desired) = (self.run_state.subscribe(), self.desired.subscribe());
         loop {
             let status = self.status();
-            if holds(&status) {
+            if condition(&status) {
                 return status;
             }
             // `self` owns both senders, so neither channel can close.
             tokio::select! {
-                _ = life.changed() => {}
-                _ = wanted.changed() => {}
+                _ = run_state.changed() => {}
+                _ = desired.changed() => {}
             }
         }
     }
 
     pub fn status(&self) -> ProcessStatus {
-        let life = self.life.borrow().clone();
-        let state = match (life.pid, life.frozen, *self.wanted.borrow()) {
+        let run_state = self.run_state.borrow().clone();
+        let state = match (run_state.pid, run_state.frozen, *self.desired.borrow()) {
             (Some(_), false, _) => ProcessState::Running,
             (Some(_), true, _) => ProcessState::Frozen,
             (None, _, DesiredState::Up) => ProcessState::Restarting,
@@ -240,17 +245,17 @@ impl Child {
             role: self.settings.role.clone(),
             region: self.settings.region.clone(),
             state,
-            pid: life.pid.map(|pid| pid.as_raw_nonzero().get()),
-            up_ms: life.pid.map(|_| (now - life.started).as_millis() as u64),
-            starts: life.starts,
-            last_end: life.last_end,
+            pid: run_state.pid.map(|pid| pid.as_raw_nonzero().get()),
+            up_ms: run_state.pid.map(|_| (now - run_state.started).as_millis() as u64),
+            starts: run_state.starts,
+            last_end: run_state.last_end,
             addresses: self.settings.addresses.clone(),
             log: self.log.clone(),
         }
     }
 
     /// Appends a message from the supervisor to the child's log.
-    fn note(&self, text: &str) {
+    fn log_message(&self, text: &str) {
         lock(&self.writer).write(format!("--- supervisor: {text}\n").as_bytes());
     }
 }
@@ -263,7 +268,7 @@ fn describe(status: ExitStatus) -> String {
     }
 }
 
-async fn copy(mut from: impl AsyncRead + Unpin, to: Arc<Mutex<LogFile>>) {
+async fn copy_to_log(mut from: impl AsyncRead + Unpin, to: Arc<Mutex<LogFile>>) {
     let mut buffer = vec![0; 16 * 1024];
     while let Ok(read) = from.read(&mut buffer).await {
         if read == 0 {

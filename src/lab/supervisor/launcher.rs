@@ -23,7 +23,7 @@ pub struct Launcher(mpsc::SyncSender<Launch>);
 
 struct Launch {
     command: Command,
-    answer: oneshot::Sender<io::Result<Child>>,
+    reply: oneshot::Sender<io::Result<Child>>,
 }
 
 impl Launcher {
@@ -33,9 +33,9 @@ impl Launcher {
         let runtime = tokio::runtime::Handle::current();
         std::thread::Builder::new().name("launcher".into()).spawn(move || {
             let _entered = runtime.enter();
-            while let Ok(Launch { mut command, answer }) = receive.recv() {
+            while let Ok(Launch { mut command, reply }) = receive.recv() {
                 // If the receiver is gone, the child is dropped, which kills it.
-                let _ = answer.send(command.spawn());
+                let _ = reply.send(command.spawn());
             }
         })?;
         Ok(Self(send))
@@ -43,10 +43,10 @@ impl Launcher {
 
     pub async fn launch(&self, mut command: Command) -> io::Result<Child> {
         command.env(PARENT_VARIABLE, getpid().as_raw_nonzero().to_string());
-        let (answer, answered) = oneshot::channel();
+        let (reply, result) = oneshot::channel();
         let gone = || io::Error::other("the launcher thread is gone");
-        self.0.try_send(Launch { command, answer }).map_err(|_| gone())?;
-        answered.await.map_err(|_| gone())?
+        self.0.try_send(Launch { command, reply }).map_err(|_| gone())?;
+        result.await.map_err(|_| gone())?
     }
 }
 

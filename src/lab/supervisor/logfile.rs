@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_never_outgrows_its_bound_and_keeps_the_newest() {
+    fn log_stays_bounded_and_keeps_the_newest_output() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("child.log");
         let mut log = LogFile::new(path.clone(), 1_000);

@@ -143,13 +143,13 @@ impl Supervisor {
     }
 
     /// Waits until the status of the named process satisfies `condition`.
-    pub async fn until(
+    pub async fn wait_until(
         &self,
         name: &str,
-        holds: impl Fn(&ProcessStatus) -> bool,
+        condition: impl Fn(&ProcessStatus) -> bool,
     ) -> Result<ProcessStatus, SupervisorError> {
-        let child = self.chosen(name)?.remove(0);
-        Ok(child.until(holds).await)
+        let child = self.resolve_target(name)?.remove(0);
+        Ok(child.wait_until(condition).await)
     }
 
     /// Kills a process, or all processes of a region. They are restarted after a delay unless `keep_down` is set.
@@ -159,9 +159,9 @@ impl Supervisor {
         signal: KillSignal,
         keep_down: bool,
     ) -> Result<Vec<ProcessStatus>, SupervisorError> {
-        self.each(target, |child| {
+        self.apply_to_target(target, |child| {
             if keep_down {
-                child.want(DesiredState::Down);
+                child.set_desired(DesiredState::Down);
             }
             match signal {
                 KillSignal::Kill => child.signal(Signal::KILL),
@@ -172,17 +172,17 @@ impl Supervisor {
 
     /// Suspends a process, or all processes of a region, with SIGSTOP. They keep their sockets and locks.
     pub fn freeze(&self, target: &str) -> Result<Vec<ProcessStatus>, SupervisorError> {
-        self.each(target, |child| child.freeze(true))
+        self.apply_to_target(target, |child| child.freeze(true))
     }
 
     pub fn thaw(&self, target: &str) -> Result<Vec<ProcessStatus>, SupervisorError> {
-        self.each(target, |child| child.freeze(false))
+        self.apply_to_target(target, |child| child.freeze(false))
     }
 
     /// Immediately restarts processes that were kept down.
     pub fn start_again(&self, target: &str) -> Result<Vec<ProcessStatus>, SupervisorError> {
-        self.each(target, |child| {
-            child.want(DesiredState::Up);
+        self.apply_to_target(target, |child| {
+            child.set_desired(DesiredState::Up);
             Ok(())
         })
     }
@@ -195,7 +195,7 @@ impl Supervisor {
             children.closed = true;
             children.by_name.values().cloned().collect()
         };
-        children.iter().for_each(|child| child.want(DesiredState::Gone));
+        children.iter().for_each(|child| child.set_desired(DesiredState::Gone));
         let orders: BTreeSet<u32> =
             children.iter().map(|child| child.settings.stop_order).collect();
         for order in orders {
@@ -209,12 +209,12 @@ impl Supervisor {
     }
 
     /// Applies `act` to every process that `target` names. If there are several, skips those that are not running.
-    fn each(
+    fn apply_to_target(
         &self,
         target: &str,
         act: impl Fn(&Child) -> Result<(), SupervisorError>,
     ) -> Result<Vec<ProcessStatus>, SupervisorError> {
-        let chosen = self.chosen(target)?;
+        let chosen = self.resolve_target(target)?;
         let several = chosen.len() > 1;
         for child in &chosen {
             match act(child) {
@@ -225,7 +225,7 @@ impl Supervisor {
         Ok(chosen.iter().map(|child| child.status()).collect())
     }
 
-    fn chosen(&self, target: &str) -> Result<Vec<Arc<Child>>, SupervisorError> {
+    fn resolve_target(&self, target: &str) -> Result<Vec<Arc<Child>>, SupervisorError> {
         let children = self.children();
         if let Some(child) = children.by_name.get(target) {
             return Ok(vec![child.clone()]);
@@ -252,7 +252,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         let children = self.children.get_mut().unwrap_or_else(PoisonError::into_inner);
         for child in children.by_name.values() {
-            child.want(DesiredState::Gone);
+            child.set_desired(DesiredState::Gone);
             let _ = child.signal(Signal::KILL);
         }
     }

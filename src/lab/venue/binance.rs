@@ -1,14 +1,14 @@
 //! Simulates Binance.US: its combined WebSocket streams and the REST routes that a client needs.
 
-use super::book::{Level, Window};
+use super::book::{BookLevels, PriceAndQuantity};
 use super::limits::Limit;
-use super::market::{ALL_LEVELS, Row, Snapshot};
-use super::pair::{PAIRS, Pair, fixed};
-use super::profile::Standing;
-use super::rest::{BAD_QTY, Cost, Params, number};
-use super::schedule::Trade;
-use super::session::{End, Session};
-use super::shared::Shared;
+use super::market::{ALL_LEVELS, SimulatedBookSnapshot, TradeListRow};
+use super::pair::{PAIRS, Pair, format_fixed};
+use super::profile::PairListingStatus;
+use super::rest::{BAD_QTY, Cost, Params, number_param};
+use super::schedule::SimulatedTrade;
+use super::session::{SessionCloseReason, SimulatorSession};
+use super::shared::SimulatorState;
 use crate::protocol::Exchange::Binance;
 use axum::Router;
 use axum::extract::{Query, State};
@@ -19,9 +19,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-pub const CONNECTIONS: Limit = Limit::new("binance connections", 300, 300);
-const MESSAGES: Limit = Limit::new("binance messages", 5, 1);
-const WEIGHT: Limit = Limit::new("binance request weight", 1_200, 60);
+pub const CONNECTION_LIMIT: Limit = Limit::new("binance connections", 300, 300);
+const MESSAGE_LIMIT: Limit = Limit::new("binance messages", 5, 1);
+const REQUEST_WEIGHT_LIMIT: Limit = Limit::new("binance request weight", 1_200, 60);
 /// Binance ignores messages that are longer than this.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 const TRADES_MAX: u64 = 1_000;
@@ -35,22 +35,22 @@ struct Request {
     id: u64,
 }
 
-impl Session {
-    pub(super) async fn binance_request(&mut self, text: &str) -> Result<(), End> {
-        self.count_for_connection(MESSAGES)?;
+impl SimulatorSession {
+    pub(super) async fn binance_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
+        self.count_for_connection(MESSAGE_LIMIT)?;
         if text.len() > MESSAGE_BYTES_MAX {
             self.shared.limits.count_exceeded("binance message size");
             return Ok(());
         }
         let Ok(request) = serde_json::from_str::<Request>(text) else {
             let refusal = json!({ "code": 3, "msg": "Invalid JSON: expected value" });
-            return self.answer(refusal.to_string()).await;
+            return self.send_response(refusal.to_string()).await;
         };
         let answer = |result: Value| json!({ "result": result, "id": request.id }).to_string();
         let subscribe = match request.method.as_str() {
             "SUBSCRIBE" => true,
             "UNSUBSCRIBE" => false,
-            _ => return self.answer(answer(json!([]))).await,
+            _ => return self.send_response(answer(json!([]))).await,
         };
         for (name, kind) in request.params.iter().filter_map(|stream| stream.split_once('@')) {
             let Some(index) = by_name(&name.to_uppercase()) else { continue };
@@ -65,26 +65,26 @@ impl Session {
                 _ => {}
             }
         }
-        self.answer(answer(Value::Null)).await
+        self.send_response(answer(Value::Null)).await
     }
 }
 
-pub fn trade(pair: &Pair, trade: &Trade) -> String {
-    let mut data = listed(pair, trade);
+pub fn trade(pair: &Pair, trade: &SimulatedTrade) -> String {
+    let mut data = trade_json(pair, trade);
     data["e"] = "aggTrade".into();
     data["E"] = (trade.at_us / 1_000).into();
     data["s"] = name(pair).into();
-    combined(pair, "aggTrade", data)
+    combined_stream_frame(pair, "aggTrade", data)
 }
 
 /// Returns a depth update that covers the update ids `before + 1..=last`.
-pub fn book(pair: &Pair, changes: &Window, before: u64, last: u64, at_us: u64) -> String {
+pub fn book(pair: &Pair, changes: &BookLevels, before: u64, last: u64, at_us: u64) -> String {
     let data = json!({ "e": "depthUpdate", "E": at_us / 1_000, "s": name(pair), "U": before + 1,
         "u": last, "b": levels(pair, &changes.bids), "a": levels(pair, &changes.asks) });
-    combined(pair, "depth@100ms", data)
+    combined_stream_frame(pair, "depth@100ms", data)
 }
 
-pub fn routes() -> Router<Arc<Shared>> {
+pub fn routes() -> Router<Arc<SimulatorState>> {
     Router::new()
         .route("/api/v3/exchangeInfo", get(pairs))
         .route("/api/v3/depth", get(depth))
@@ -92,22 +92,22 @@ pub fn routes() -> Router<Arc<Shared>> {
 }
 
 pub fn cost(path: &str, params: &Params) -> Cost<'static> {
-    let weight = match (path, number(params, "limit").unwrap_or(100)) {
+    let weight = match (path, number_param(params, "limit").unwrap_or(100)) {
         ("/api/v3/exchangeInfo", _) | ("/api/v3/depth", 501..=1_000) => 10,
         ("/api/v3/depth", 101..=500) => 5,
         ("/api/v3/depth", 1_001..) => 50,
         _ => 1,
     };
-    (WEIGHT, "", weight)
+    (REQUEST_WEIGHT_LIMIT, "", weight)
 }
 
-async fn pairs(State(shared): State<Arc<Shared>>) -> Response {
-    let pair = |(pair, standing): (Pair, Standing)| {
+async fn pairs(State(shared): State<Arc<SimulatorState>>) -> Response {
+    let pair = |(pair, listing_status): (Pair, PairListingStatus)| {
         // A delisted pair stays in the list as `BREAK`.
-        let status = match standing {
-            Standing::Trading => "TRADING",
-            Standing::Suspended => "HALT",
-            Standing::Delisted | Standing::Absent => "BREAK",
+        let status = match listing_status {
+            PairListingStatus::Trading => "TRADING",
+            PairListingStatus::Suspended => "HALT",
+            PairListingStatus::Delisted | PairListingStatus::Absent => "BREAK",
         };
         json!({ "symbol": name(&pair), "status": status, "baseAsset": pair.base,
             "baseAssetPrecision": 8, "quoteAsset": pair.quote, "quotePrecision": 8, "filters": [
@@ -118,28 +118,35 @@ async fn pairs(State(shared): State<Arc<Shared>>) -> Response {
     axum::Json(json!({ "timezone": "UTC", "symbols": pairs })).into_response()
 }
 
-async fn depth(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
-    let Some(index) = named_pair(&shared, &params) else { return invalid() };
-    let limit = number(&params, "limit").unwrap_or(100).clamp(1, DEPTH_MAX) as usize;
-    let Snapshot { pair, window, step, .. } = shared.market(Binance).snapshot(index, limit);
+async fn depth(
+    State(shared): State<Arc<SimulatorState>>,
+    Query(params): Query<Params>,
+) -> Response {
+    let Some(index) = named_pair(&shared, &params) else { return invalid_symbol_response() };
+    let limit = number_param(&params, "limit").unwrap_or(100).clamp(1, DEPTH_MAX) as usize;
+    let SimulatedBookSnapshot { pair, window, step, .. } =
+        shared.market(Binance).snapshot(index, limit);
     axum::Json(json!({ "lastUpdateId": step, "bids": levels(&pair, &window.bids),
         "asks": levels(&pair, &window.asks) }))
     .into_response()
 }
 
-async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
-    let Some(index) = named_pair(&shared, &params) else { return invalid() };
+async fn trades(
+    State(shared): State<Arc<SimulatorState>>,
+    Query(params): Query<Params>,
+) -> Response {
+    let Some(index) = named_pair(&shared, &params) else { return invalid_symbol_response() };
     let market = shared.market(Binance);
-    let limit = number(&params, "limit").unwrap_or(500).clamp(1, TRADES_MAX);
+    let limit = number_param(&params, "limit").unwrap_or(500).clamp(1, TRADES_MAX);
     let at = |ms: u64| market.first_at(index, ms.saturating_mul(1_000));
-    let from_id = number(&params, "fromId").map(|id| market.first_from_id(index, id));
-    let end = number(&params, "endTime").map_or(u64::MAX, |ms| at(ms.saturating_add(1)));
-    let rows = match from_id.or_else(|| number(&params, "startTime").map(at)) {
+    let from_id = number_param(&params, "fromId").map(|id| market.first_from_id(index, id));
+    let end = number_param(&params, "endTime").map_or(u64::MAX, |ms| at(ms.saturating_add(1)));
+    let rows = match from_id.or_else(|| number_param(&params, "startTime").map(at)) {
         Some(first) => market.oldest_rows(index, first..end, limit),
         None => market.newest_rows(index, 1..end, limit),
     };
-    let row = |Row { trade, is_bad }: Row| {
-        let mut row = listed(&PAIRS[index], &trade);
+    let row = |TradeListRow { trade, is_bad }: TradeListRow| {
+        let mut row = trade_json(&PAIRS[index], &trade);
         if is_bad {
             row["q"] = BAD_QTY.into();
         }
@@ -148,16 +155,16 @@ async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>)
     axum::Json(rows.into_iter().map(row).collect::<Vec<_>>()).into_response()
 }
 
-fn named_pair(shared: &Shared, params: &Params) -> Option<usize> {
+fn named_pair(shared: &SimulatorState, params: &Params) -> Option<usize> {
     shared.market(Binance).listed(by_name(params.get("symbol")?))
 }
 
-fn invalid() -> Response {
+fn invalid_symbol_response() -> Response {
     let body = json!({ "code": -1121, "msg": "Invalid symbol." });
     (StatusCode::BAD_REQUEST, axum::Json(body)).into_response()
 }
 
-fn combined(pair: &Pair, kind: &str, data: Value) -> String {
+fn combined_stream_frame(pair: &Pair, kind: &str, data: Value) -> String {
     let stream = format!("{}@{kind}", name(pair).to_lowercase());
     json!({ "stream": stream, "data": data }).to_string()
 }
@@ -172,17 +179,17 @@ fn by_name(text: &str) -> Option<usize> {
 
 /// Formats a number with eight decimals, as Binance does regardless of the pair's precision.
 fn padded(value: i64, decimals: u8) -> String {
-    fixed(value * 10i64.pow(u32::from(8 - decimals)), 8)
+    format_fixed(value * 10i64.pow(u32::from(8 - decimals)), 8)
 }
 
-fn levels(pair: &Pair, levels: &[Level]) -> Vec<[String; 2]> {
-    let level = |(price, qty): &Level| {
+fn levels(pair: &Pair, levels: &[PriceAndQuantity]) -> Vec<[String; 2]> {
+    let level = |(price, qty): &PriceAndQuantity| {
         [padded(*price, pair.price_decimals), padded(*qty, pair.qty_decimals)]
     };
     levels.iter().map(level).collect()
 }
 
-fn listed(pair: &Pair, trade: &Trade) -> Value {
+fn trade_json(pair: &Pair, trade: &SimulatedTrade) -> Value {
     json!({ "a": trade.id, "p": padded(trade.price, trade.price_decimals),
         "q": padded(trade.qty, pair.qty_decimals), "f": trade.id, "l": trade.id,
         "T": trade.at_us / 1_000, "m": !trade.buy, "M": true })

@@ -8,42 +8,42 @@ use super::pair::Pair;
 use std::collections::BTreeMap;
 
 /// A price and a quantity, both as integers in the pair's smallest units.
-pub type Level = (i64, i64);
+pub type PriceAndQuantity = (i64, i64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum SimulatedBookSide {
     Bid,
     Ask,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Book {
+pub struct SimulatedBook {
     bids: BTreeMap<i64, i64>,
     asks: BTreeMap<i64, i64>,
     /// Every level that was set since the last call to [`Self::take_changes`], in order.
-    journal: Window,
+    journal: BookLevels,
 }
 
 /// The top levels of both sides, best first. Also used for a list of changes, in which quantity 0 deletes a level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Window {
-    pub bids: Vec<Level>,
-    pub asks: Vec<Level>,
+pub struct BookLevels {
+    pub bids: Vec<PriceAndQuantity>,
+    pub asks: Vec<PriceAndQuantity>,
 }
 
-impl Book {
-    pub fn window(&self, depth: usize) -> Window {
-        Window {
+impl SimulatedBook {
+    pub fn top_levels(&self, depth: usize) -> BookLevels {
+        BookLevels {
             bids: self.bids.iter().rev().take(depth).map(|(p, q)| (*p, *q)).collect(),
             asks: self.asks.iter().take(depth).map(|(p, q)| (*p, *q)).collect(),
         }
     }
 
     /// Sets the quantity at a price. Quantity 0 deletes the level.
-    pub fn set(&mut self, side: Side, (price, qty): Level) {
+    pub fn set(&mut self, side: SimulatedBookSide, (price, qty): PriceAndQuantity) {
         let (levels, journal) = match side {
-            Side::Bid => (&mut self.bids, &mut self.journal.bids),
-            Side::Ask => (&mut self.asks, &mut self.journal.asks),
+            SimulatedBookSide::Bid => (&mut self.bids, &mut self.journal.bids),
+            SimulatedBookSide::Ask => (&mut self.asks, &mut self.journal.asks),
         };
         journal.push((price, qty));
         if qty == 0 {
@@ -54,80 +54,85 @@ impl Book {
     }
 
     /// Returns the changes since the last call, with only the latest change for each price.
-    pub fn take_changes(&mut self) -> Window {
-        let last = |levels: Vec<Level>| BTreeMap::from_iter(levels).into_iter().collect();
-        let Window { bids, asks } = std::mem::take(&mut self.journal);
-        Window { bids: last(bids), asks: last(asks) }
+    pub fn take_changes(&mut self) -> BookLevels {
+        let last =
+            |levels: Vec<PriceAndQuantity>| BTreeMap::from_iter(levels).into_iter().collect();
+        let BookLevels { bids, asks } = std::mem::take(&mut self.journal);
+        BookLevels { bids: last(bids), asks: last(asks) }
     }
 
-    pub fn apply(&mut self, changes: &Window) {
-        changes.bids.iter().for_each(|level| self.set(Side::Bid, *level));
-        changes.asks.iter().for_each(|level| self.set(Side::Ask, *level));
+    pub fn apply(&mut self, changes: &BookLevels) {
+        changes.bids.iter().for_each(|level| self.set(SimulatedBookSide::Bid, *level));
+        changes.asks.iter().for_each(|level| self.set(SimulatedBookSide::Ask, *level));
     }
 
     /// Deletes all but the best `depth` levels of each side.
-    pub fn cut(&mut self, depth: usize) {
-        for side in [Side::Bid, Side::Ask] {
+    pub fn truncate(&mut self, depth: usize) {
+        for side in [SimulatedBookSide::Bid, SimulatedBookSide::Ask] {
             while let Some(price) = self.worst(side).filter(|_| self.len(side) > depth) {
                 self.set(side, (price, 0));
             }
         }
     }
 
-    pub fn get(&self, side: Side, price: i64) -> Option<i64> {
+    pub fn get(&self, side: SimulatedBookSide, price: i64) -> Option<i64> {
         self.levels(side).get(&price).copied()
     }
 
-    pub fn len(&self, side: Side) -> usize {
+    pub fn len(&self, side: SimulatedBookSide) -> usize {
         self.levels(side).len()
     }
 
-    pub fn best(&self, side: Side) -> Option<i64> {
+    pub fn best(&self, side: SimulatedBookSide) -> Option<i64> {
         match side {
-            Side::Bid => self.bids.last_key_value(),
-            Side::Ask => self.asks.first_key_value(),
+            SimulatedBookSide::Bid => self.bids.last_key_value(),
+            SimulatedBookSide::Ask => self.asks.first_key_value(),
         }
         .map(|(price, _)| *price)
     }
 
-    pub fn worst(&self, side: Side) -> Option<i64> {
+    pub fn worst(&self, side: SimulatedBookSide) -> Option<i64> {
         match side {
-            Side::Bid => self.bids.first_key_value(),
-            Side::Ask => self.asks.last_key_value(),
+            SimulatedBookSide::Bid => self.bids.first_key_value(),
+            SimulatedBookSide::Ask => self.asks.last_key_value(),
         }
         .map(|(price, _)| *price)
     }
 
     /// Returns the level at position `index`, counting from the best.
-    pub fn nth(&self, side: Side, index: usize) -> Option<Level> {
+    pub fn nth(&self, side: SimulatedBookSide, index: usize) -> Option<PriceAndQuantity> {
         match side {
-            Side::Bid => self.bids.iter().nth_back(index),
-            Side::Ask => self.asks.iter().nth(index),
+            SimulatedBookSide::Bid => self.bids.iter().nth_back(index),
+            SimulatedBookSide::Ask => self.asks.iter().nth(index),
         }
         .map(|(price, qty)| (*price, *qty))
     }
 
-    fn levels(&self, side: Side) -> &BTreeMap<i64, i64> {
+    fn levels(&self, side: SimulatedBookSide) -> &BTreeMap<i64, i64> {
         match side {
-            Side::Bid => &self.bids,
-            Side::Ask => &self.asks,
+            SimulatedBookSide::Bid => &self.bids,
+            SimulatedBookSide::Ask => &self.asks,
         }
     }
 }
 
 /// Returns the changes that take a subscriber from `before` to `after`, the current top levels of `book`.
-pub fn difference(before: &Window, after: &Window, book: &Book) -> Window {
-    Window {
-        bids: side_difference(&before.bids, &after.bids, |price| book.get(Side::Bid, price)),
-        asks: side_difference(&before.asks, &after.asks, |price| book.get(Side::Ask, price)),
+pub fn difference(before: &BookLevels, after: &BookLevels, book: &SimulatedBook) -> BookLevels {
+    BookLevels {
+        bids: side_difference(&before.bids, &after.bids, |price| {
+            book.get(SimulatedBookSide::Bid, price)
+        }),
+        asks: side_difference(&before.asks, &after.asks, |price| {
+            book.get(SimulatedBookSide::Ask, price)
+        }),
     }
 }
 
 fn side_difference(
-    before: &[Level],
-    after: &[Level],
+    before: &[PriceAndQuantity],
+    after: &[PriceAndQuantity],
     in_book: impl Fn(i64) -> Option<i64>,
-) -> Vec<Level> {
+) -> Vec<PriceAndQuantity> {
     let gone = before.iter().filter(|(price, _)| in_book(*price).is_none()).map(|(p, _)| (*p, 0));
     let old: BTreeMap<i64, i64> = before.iter().copied().collect();
     let set = after.iter().filter(|(price, qty)| old.get(price) != Some(qty)).copied();
@@ -138,7 +143,7 @@ fn side_difference(
 ///
 /// Each level contributes its price and quantity without the decimal point or leading zeros, which equals their integer
 /// form.
-pub fn checksum(window: &Window) -> u32 {
+pub fn checksum(window: &BookLevels) -> u32 {
     use std::fmt::Write;
     let mut text = String::with_capacity(400);
     for (price, qty) in window.asks.iter().take(10).chain(window.bids.iter().take(10)) {
@@ -148,7 +153,7 @@ pub fn checksum(window: &Window) -> u32 {
 }
 
 /// Writes `[{"price":…,"qty":…},…]` at the pair's precision.
-pub fn push_levels(out: &mut String, pair: &Pair, levels: &[Level]) {
+pub fn push_levels(out: &mut String, pair: &Pair, levels: &[PriceAndQuantity]) {
     out.push('[');
     for (index, (price, qty)) in levels.iter().enumerate() {
         if index > 0 {
@@ -168,14 +173,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_pushed_out_is_not_deleted_and_one_that_returns_is_sent_again() {
-        let mut book = Book::default();
-        (1..=4).for_each(|price| book.set(Side::Ask, (price * 10, 5)));
-        let start = book.window(3);
-        book.set(Side::Ask, (5, 7));
-        let pushed = book.window(3);
+    fn displaced_level_is_not_deleted_and_is_resent_on_return() {
+        let mut book = SimulatedBook::default();
+        (1..=4).for_each(|price| book.set(SimulatedBookSide::Ask, (price * 10, 5)));
+        let start = book.top_levels(3);
+        book.set(SimulatedBookSide::Ask, (5, 7));
+        let pushed = book.top_levels(3);
         assert_eq!(difference(&start, &pushed, &book).asks, [(5, 7)]);
-        book.set(Side::Ask, (5, 0));
-        assert_eq!(difference(&pushed, &book.window(3), &book).asks, [(5, 0), (30, 5)]);
+        book.set(SimulatedBookSide::Ask, (5, 0));
+        assert_eq!(difference(&pushed, &book.top_levels(3), &book).asks, [(5, 0), (30, 5)]);
     }
 }

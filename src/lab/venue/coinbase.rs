@@ -1,14 +1,14 @@
 //! Simulates Coinbase: the sequenced WebSocket frames of Advanced Trade, and the REST routes of Coinbase Exchange.
 
-use super::book::{Level, Window};
+use super::book::{BookLevels, PriceAndQuantity};
 use super::limits::Limit;
-use super::market::{ALL_LEVELS, Row, Snapshot};
-use super::pair::{PAIRS, Pair, by_dashed, fixed};
-use super::profile::Standing;
-use super::rest::{BAD_QTY, Cost, Params, between_ids, number};
-use super::schedule::Trade;
-use super::session::{End, Session};
-use super::shared::Shared;
+use super::market::{ALL_LEVELS, SimulatedBookSnapshot, TradeListRow};
+use super::pair::{PAIRS, Pair, format_fixed, index_by_dashed_name};
+use super::profile::PairListingStatus;
+use super::rest::{BAD_QTY, Cost, Params, between_ids, number_param};
+use super::schedule::SimulatedTrade;
+use super::session::{SessionCloseReason, SimulatorSession};
+use super::shared::SimulatorState;
 use super::stamp::rfc3339;
 use crate::protocol::Exchange::Coinbase;
 use crate::protocol::VenueChannel;
@@ -21,10 +21,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-pub const CONNECTIONS: Limit = Limit::new("coinbase connections", 8, 1);
+pub const CONNECTION_LIMIT: Limit = Limit::new("coinbase connections", 8, 1);
 /// The REST rate limit: ten requests a second, in bursts of up to fifteen.
-pub const COST: Cost<'static> = (Limit::new("coinbase requests", 25, 2), "", 1);
-const MESSAGES: Limit = Limit::new("coinbase messages", 8, 1);
+pub const REQUEST_COST: Cost<'static> = (Limit::new("coinbase requests", 25, 2), "", 1);
+const MESSAGE_LIMIT: Limit = Limit::new("coinbase messages", 8, 1);
 const BOOKS_MAX: usize = 30;
 const TRADES_MAX: u64 = 1_000;
 
@@ -37,19 +37,22 @@ struct Request {
     product_ids: Vec<String>,
 }
 
-impl Session {
-    pub(super) async fn coinbase_request(&mut self, text: &str) -> Result<(), End> {
-        self.count_for_client(MESSAGES)?;
+impl SimulatorSession {
+    pub(super) async fn coinbase_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
+        self.count_for_client(MESSAGE_LIMIT)?;
         let refusal = |message: &str| json!({ "type": "error", "message": message }).to_string();
         let Ok(request) = serde_json::from_str::<Request>(text) else {
-            return self.answer(refusal("Malformed JSON")).await;
+            return self.send_response(refusal("Malformed JSON")).await;
         };
         let (subscribe, at_us) = (request.kind == "subscribe", self.catch_up().await?);
-        let named: Vec<usize> = request.product_ids.iter().filter_map(|it| by_dashed(it)).collect();
+        let named: Vec<usize> =
+            request.product_ids.iter().filter_map(|it| index_by_dashed_name(it)).collect();
         let added = named.iter().filter(|index| !self.books.contains_key(index)).count();
         if subscribe && request.channel == "level2" && self.books.len() + added > BOOKS_MAX {
             self.shared.limits.count_exceeded("coinbase books");
-            return self.answer(refusal("too many L2 streams requested in a single session")).await;
+            return self
+                .send_response(refusal("too many L2 streams requested in a single session"))
+                .await;
         }
         let mut snapshots = Vec::new();
         for index in named {
@@ -57,7 +60,8 @@ impl Session {
             let is_served = subscribe && self.market.subscribable(Some(index)).is_some();
             match (request.channel.as_str(), is_served) {
                 ("level2", true) => {
-                    let Snapshot { pair, window, .. } = self.watch_book(index, ALL_LEVELS);
+                    let SimulatedBookSnapshot { pair, window, .. } =
+                        self.watch_book(index, ALL_LEVELS);
                     let event = book(&pair, "snapshot", &window, at_us);
                     snapshots.push((VenueChannel::Book, "l2_data", event));
                 }
@@ -73,20 +77,21 @@ impl Session {
             }
         }
         self.has_side_channel |= request.channel == "heartbeats" && subscribe;
-        let dashed = |index: &usize| PAIRS[*index].dashed();
+        let dashed = |index: &usize| PAIRS[*index].dashed_name();
         let all = json!({ "level2": Vec::from_iter(self.books.keys().map(dashed)),
             "market_trades": Vec::from_iter(self.trades.keys().map(dashed)) });
-        let answer = self.numbered("subscriptions", json!({ "subscriptions": all }), at_us);
-        self.answer(answer).await?;
+        let response =
+            self.sequenced_frame("subscriptions", json!({ "subscriptions": all }), at_us);
+        self.send_response(response).await?;
         for (channel, name, event) in snapshots {
-            let text = self.numbered(name, event, at_us);
-            self.data(channel, 0, text).await?;
+            let text = self.sequenced_frame(name, event, at_us);
+            self.send_market_data(channel, 0, text).await?;
         }
         Ok(())
     }
 
     /// Wraps an event in a frame with the next sequence number. A frame that a fault drops still uses its number.
-    pub(super) fn numbered(&mut self, channel: &str, event: Value, at_us: u64) -> String {
+    pub(super) fn sequenced_frame(&mut self, channel: &str, event: Value, at_us: u64) -> String {
         self.sequence += 1;
         json!({ "channel": channel, "client_id": "", "timestamp": rfc3339(at_us),
             "sequence_num": self.sequence - 1, "events": [event] })
@@ -94,25 +99,25 @@ impl Session {
     }
 }
 
-pub fn book(pair: &Pair, kind: &str, changes: &Window, at_us: u64) -> Value {
+pub fn book(pair: &Pair, kind: &str, changes: &BookLevels, at_us: u64) -> Value {
     let time = rfc3339(at_us);
-    let level = |side: &str, (price, qty): &Level| {
+    let level = |side: &str, (price, qty): &PriceAndQuantity| {
         json!({ "side": side, "event_time": time,
-            "price_level": fixed(*price, pair.price_decimals),
-            "new_quantity": fixed(*qty, pair.qty_decimals) })
+            "price_level": format_fixed(*price, pair.price_decimals),
+            "new_quantity": format_fixed(*qty, pair.qty_decimals) })
     };
     let bids = changes.bids.iter().map(|it| level("bid", it));
     let updates: Vec<Value> =
         bids.chain(changes.asks.iter().map(|it| level("offer", it))).collect();
-    json!({ "type": kind, "product_id": pair.dashed(), "updates": updates })
+    json!({ "type": kind, "product_id": pair.dashed_name(), "updates": updates })
 }
 
 /// Returns a `market_trades` event with the newest trade first, as Coinbase sends it.
-pub fn trades(pair: &Pair, kind: &str, trades: &[Trade]) -> Value {
-    let trade = |trade: &Trade| {
-        let mut row = listed(pair, trade);
+pub fn trades(pair: &Pair, kind: &str, trades: &[SimulatedTrade]) -> Value {
+    let trade = |trade: &SimulatedTrade| {
+        let mut row = trade_json(pair, trade);
         row["trade_id"] = trade.id.to_string().into();
-        row["product_id"] = pair.dashed().into();
+        row["product_id"] = pair.dashed_name().into();
         row["side"] = if trade.buy { "SELL" } else { "BUY" }.into();
         row
     };
@@ -120,19 +125,20 @@ pub fn trades(pair: &Pair, kind: &str, trades: &[Trade]) -> Value {
     json!({ "type": kind, "trades": trades })
 }
 
-pub fn routes() -> Router<Arc<Shared>> {
+pub fn routes() -> Router<Arc<SimulatorState>> {
     Router::new()
         .route("/products", get(products))
         .route("/products/{product}/trades", get(trade_page))
 }
 
-async fn products(State(shared): State<Arc<Shared>>) -> Response {
-    let product = |(pair, standing): (Pair, Standing)| {
-        let status = if standing == Standing::Delisted { "delisted" } else { "online" };
-        json!({ "id": pair.dashed(), "base_currency": pair.base, "quote_currency": pair.quote,
-            "quote_increment": fixed(1, pair.price_decimals),
-            "base_increment": fixed(1, pair.qty_decimals), "status": status,
-            "trading_disabled": standing != Standing::Trading })
+async fn products(State(shared): State<Arc<SimulatorState>>) -> Response {
+    let product = |(pair, listing_status): (Pair, PairListingStatus)| {
+        let status =
+            if listing_status == PairListingStatus::Delisted { "delisted" } else { "online" };
+        json!({ "id": pair.dashed_name(), "base_currency": pair.base, "quote_currency": pair.quote,
+            "quote_increment": format_fixed(1, pair.price_decimals),
+            "base_increment": format_fixed(1, pair.qty_decimals), "status": status,
+            "trading_disabled": listing_status != PairListingStatus::Trading })
     };
     let listing = shared.market(Coinbase).listing();
     axum::Json(listing.into_iter().map(product).collect::<Vec<_>>()).into_response()
@@ -140,22 +146,22 @@ async fn products(State(shared): State<Arc<Shared>>) -> Response {
 
 /// Lists the trades with ids between `before` and `after`, newest first.
 async fn trade_page(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<SimulatorState>>,
     Path(product): Path<String>,
     Query(params): Query<Params>,
 ) -> Response {
     let market = shared.market(Coinbase);
-    let Some(index) = market.listed(by_dashed(&product)) else {
+    let Some(index) = market.listed(index_by_dashed_name(&product)) else {
         return (StatusCode::NOT_FOUND, axum::Json(json!({ "message": "NotFound" })))
             .into_response();
     };
-    let limit = number(&params, "limit").unwrap_or(TRADES_MAX).clamp(1, TRADES_MAX);
+    let limit = number_param(&params, "limit").unwrap_or(TRADES_MAX).clamp(1, TRADES_MAX);
     let rows = market.newest_rows(index, between_ids(market, index, &params), limit);
     let cursors = rows.first().zip(rows.last()).map(|(oldest, newest)| {
         [("cb-after", oldest.trade.id.to_string()), ("cb-before", newest.trade.id.to_string())]
     });
-    let row = |Row { trade, is_bad }: Row| {
-        let mut row = listed(&PAIRS[index], &trade);
+    let row = |TradeListRow { trade, is_bad }: TradeListRow| {
+        let mut row = trade_json(&PAIRS[index], &trade);
         if is_bad {
             row["size"] = BAD_QTY.into();
         }
@@ -165,8 +171,8 @@ async fn trade_page(
 }
 
 /// Returns a trade as JSON. Coinbase reports the maker's side.
-fn listed(pair: &Pair, trade: &Trade) -> Value {
+fn trade_json(pair: &Pair, trade: &SimulatedTrade) -> Value {
     json!({ "time": rfc3339(trade.at_us), "trade_id": trade.id,
-        "price": fixed(trade.price, trade.price_decimals),
-        "size": fixed(trade.qty, pair.qty_decimals), "side": if trade.buy { "sell" } else { "buy" } })
+        "price": format_fixed(trade.price, trade.price_decimals),
+        "size": format_fixed(trade.qty, pair.qty_decimals), "side": if trade.buy { "sell" } else { "buy" } })
 }

@@ -1,8 +1,8 @@
 //! The simulator's own control API, which reports counters, injects faults and lists all trades.
 
-use super::Shared;
-use super::pair::{PAIRS, by_symbol, fixed};
-use crate::protocol::{Exchange, ListedTrade, VenueFault, VenueFaultAnswer, VenueStatus};
+use super::SimulatorState;
+use super::pair::{PAIRS, format_fixed, index_by_symbol};
+use crate::protocol::{Exchange, ListedTrade, VenueFault, VenueFaultResponse, VenueStatus};
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
@@ -15,7 +15,7 @@ const TRADES_MAX: u64 = 50_000;
 type Refusal = (StatusCode, String);
 
 /// Returns the routes `GET /status`, `POST /fault` (with a [`VenueFault`]) and `GET /trades`.
-pub fn router(shared: Arc<Shared>) -> Router {
+pub fn router(shared: Arc<SimulatorState>) -> Router {
     Router::new()
         .route("/status", get(status))
         .route("/fault", post(fault))
@@ -23,15 +23,15 @@ pub fn router(shared: Arc<Shared>) -> Router {
         .with_state(shared)
 }
 
-async fn status(State(shared): State<Arc<Shared>>) -> Json<VenueStatus> {
+async fn status(State(shared): State<Arc<SimulatorState>>) -> Json<VenueStatus> {
     Json(shared.status())
 }
 
 async fn fault(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<SimulatorState>>,
     Json(fault): Json<VenueFault>,
-) -> Result<Json<VenueFaultAnswer>, Refusal> {
-    shared.fault(fault).map(Json).map_err(|reason| (StatusCode::BAD_REQUEST, reason))
+) -> Result<Json<VenueFaultResponse>, Refusal> {
+    shared.inject_fault(fault).map(Json).map_err(|reason| (StatusCode::BAD_REQUEST, reason))
 }
 
 #[derive(Deserialize)]
@@ -44,11 +44,13 @@ struct TradeQuery {
 
 /// Lists a pair's published trades in `from_us..to_us`, including those that faults hide from clients.
 async fn trades(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<SimulatorState>>,
     Query(query): Query<TradeQuery>,
 ) -> Result<Json<Vec<ListedTrade>>, Refusal> {
     let market = shared.market(query.venue);
-    let Some(index) = market.listed(by_symbol(&query.symbol)) else { return Ok(Json(Vec::new())) };
+    let Some(index) = market.listed(index_by_symbol(&query.symbol)) else {
+        return Ok(Json(Vec::new()));
+    };
     let numbers = market.first_at(index, query.from_us)..market.first_at(index, query.to_us);
     if numbers.end.saturating_sub(numbers.start) > TRADES_MAX {
         return Err((StatusCode::BAD_REQUEST, format!("more than {TRADES_MAX} trades")));
@@ -58,8 +60,8 @@ async fn trades(
         id: row.trade.id,
         at_us: row.trade.at_us,
         buy: row.trade.buy,
-        price: fixed(row.trade.price, row.trade.price_decimals),
-        quantity: fixed(row.trade.qty, PAIRS[index].qty_decimals),
+        price: format_fixed(row.trade.price, row.trade.price_decimals),
+        quantity: format_fixed(row.trade.qty, PAIRS[index].qty_decimals),
         unreadable: row.is_bad,
     });
     Ok(Json(rows.collect()))

@@ -3,13 +3,13 @@
 //! It uses only integers, so the same seed and times give the same book. Every step changes at least one of the ten
 //! best levels, so that it produces a frame at every depth.
 
-use super::book::{Book, Side};
-use super::schedule::mix;
+use super::book::{SimulatedBook, SimulatedBookSide};
+use super::schedule::seeded_hash;
 
 #[derive(Debug)]
 pub struct Generator {
     seed: u64,
-    drawn: u64,
+    random_count: u64,
     /// The number of levels to keep on each side.
     levels: usize,
 }
@@ -17,22 +17,22 @@ pub struct Generator {
 impl Generator {
     /// Creates a generator. Its random sequence restarts with the simulator, because a book has no history to preserve.
     pub fn new(seed: u64, levels: usize) -> Self {
-        Self { seed, drawn: 0, levels }
+        Self { seed, random_count: 0, levels }
     }
 
     /// Advances `book` by one step around the price `mid`. Fills an empty book.
-    pub fn step(&mut self, book: &mut Book, mid: i64) {
-        while let Some(price) = book.best(Side::Ask).filter(|price| *price <= mid) {
-            book.set(Side::Ask, (price, 0));
+    pub fn step(&mut self, book: &mut SimulatedBook, mid: i64) {
+        while let Some(price) = book.best(SimulatedBookSide::Ask).filter(|price| *price <= mid) {
+            book.set(SimulatedBookSide::Ask, (price, 0));
         }
-        while let Some(price) = book.best(Side::Bid).filter(|price| *price > mid) {
-            book.set(Side::Bid, (price, 0));
+        while let Some(price) = book.best(SimulatedBookSide::Bid).filter(|price| *price > mid) {
+            book.set(SimulatedBookSide::Bid, (price, 0));
         }
-        for side in [Side::Bid, Side::Ask] {
+        for side in [SimulatedBookSide::Bid, SimulatedBookSide::Ask] {
             self.close_spread(book, side, mid);
             self.fill(book, side, mid);
         }
-        let changes = 1 + self.draw() % 3;
+        let changes = 1 + self.next_random() % 3;
         for _ in 0..changes {
             self.change(book);
         }
@@ -40,116 +40,116 @@ impl Generator {
     }
 
     /// Adds a level next to the mid price if the best level is too far from it.
-    fn close_spread(&mut self, book: &mut Book, side: Side, mid: i64) {
-        let near = self.draw() as i64 & 3;
+    fn close_spread(&mut self, book: &mut SimulatedBook, side: SimulatedBookSide, mid: i64) {
+        let near = self.next_random() as i64 & 3;
         let price = match side {
-            Side::Bid => mid - near,
-            Side::Ask => mid + 1 + near,
+            SimulatedBookSide::Bid => mid - near,
+            SimulatedBookSide::Ask => mid + 1 + near,
         };
         let far = book.best(side).is_none_or(|best| (best - mid).abs() > 6);
         if far {
-            let qty = self.qty();
+            let qty = self.random_qty();
             book.set(side, (price, qty));
         }
     }
 
-    fn fill(&mut self, book: &mut Book, side: Side, mid: i64) {
+    fn fill(&mut self, book: &mut SimulatedBook, side: SimulatedBookSide, mid: i64) {
         while book.len(side) < self.levels {
-            let gap = 1 + (self.draw() % 2) as i64;
+            let gap = 1 + (self.next_random() % 2) as i64;
             let edge = book.worst(side).unwrap_or(mid);
             let price = match side {
-                Side::Bid => edge - gap,
-                Side::Ask => edge + gap,
+                SimulatedBookSide::Bid => edge - gap,
+                SimulatedBookSide::Ask => edge + gap,
             };
-            let qty = self.qty();
+            let qty = self.random_qty();
             book.set(side, (price, qty));
         }
         // Allow 10 % of extra levels before truncating, to avoid a refill at each step.
         if book.len(side) > self.levels + self.levels / 10 {
-            book.cut(self.levels);
+            book.truncate(self.levels);
         }
     }
 
     /// Changes the quantity at a random depth, as market makers constantly do.
-    fn change_deep_level(&mut self, book: &mut Book) {
-        let draw = self.draw();
-        let side = if draw & 1 == 0 { Side::Bid } else { Side::Ask };
+    fn change_deep_level(&mut self, book: &mut SimulatedBook) {
+        let draw = self.next_random();
+        let side = if draw & 1 == 0 { SimulatedBookSide::Bid } else { SimulatedBookSide::Ask };
         let (Some(best), Some(worst)) = (book.best(side), book.worst(side)) else { return };
         let price = best.min(worst) + ((draw >> 8) % (best.abs_diff(worst) + 1)) as i64;
         if book.get(side, price).is_some() {
-            let qty = self.qty();
+            let qty = self.random_qty();
             book.set(side, (price, qty));
         }
     }
 
     /// Changes, removes or adds one of the ten best levels of a side.
-    fn change(&mut self, book: &mut Book) {
-        let draw = self.draw();
-        let side = if draw & 1 == 0 { Side::Bid } else { Side::Ask };
+    fn change(&mut self, book: &mut SimulatedBook) {
+        let draw = self.next_random();
+        let side = if draw & 1 == 0 { SimulatedBookSide::Bid } else { SimulatedBookSide::Ask };
         // Take the smaller of two random indexes, so that levels near the top change more often.
         let index = ((draw >> 8) % 10).min((draw >> 16) % 10) as usize;
         let Some((price, qty)) = book.nth(side, index) else { return };
         let behind = match side {
-            Side::Bid => price - 1,
-            Side::Ask => price + 1,
+            SimulatedBookSide::Bid => price - 1,
+            SimulatedBookSide::Ask => price + 1,
         };
         match (draw >> 32) % 10 {
             0 | 1 => book.set(side, (price, 0)),
             2..=4 if index < 9 && book.get(side, behind).is_none() => {
-                let qty = self.qty();
+                let qty = self.random_qty();
                 book.set(side, (behind, qty));
             }
             _ => {
-                let fresh = self.qty();
+                let fresh = self.random_qty();
                 book.set(side, (price, if fresh == qty { qty + 1 } else { fresh }));
             }
         }
     }
 
     /// Returns a random quantity between 0.00001 and about 10 units, with small quantities more likely.
-    fn qty(&mut self) -> i64 {
-        let draw = self.draw();
+    fn random_qty(&mut self) -> i64 {
+        let draw = self.next_random();
         let size = 1i64 << (10 + draw % 20);
         size + ((draw >> 8) as i64 & (size - 1))
     }
 
-    pub fn draw(&mut self) -> u64 {
-        self.drawn += 1;
-        mix(self.seed, 9, self.drawn)
+    pub fn next_random(&mut self) -> u64 {
+        self.random_count += 1;
+        seeded_hash(self.seed, 9, self.random_count)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::book::{checksum, difference};
-    use super::super::schedule::Walk;
+    use super::super::schedule::PriceWalk;
     use super::*;
 
     #[test]
-    fn a_follower_at_any_depth_stays_level_and_the_book_never_crosses() {
-        let (mut generator, walk) = (Generator::new(11, 1_100), Walk::new(11, 600_000));
-        let (mut book, mut whole) = (Book::default(), Book::default());
+    fn subscribers_stay_in_sync_and_the_book_never_crosses() {
+        let (mut generator, walk) = (Generator::new(11, 1_100), PriceWalk::new(11, 600_000));
+        let (mut book, mut whole) = (SimulatedBook::default(), SimulatedBook::default());
         generator.step(&mut book, walk.mid(1_800_000_000_000));
         for depth in [10, 25, 100, 1_000] {
-            let mut follower = Book::default();
-            follower.apply(&book.window(depth));
+            let mut follower = SimulatedBook::default();
+            follower.apply(&book.top_levels(depth));
             let mut quiet = 0;
             for step in 0..3_000 {
-                let before = book.window(depth);
+                let before = book.top_levels(depth);
                 let ms = 1_800_000_000_000 + depth as u64 * 100_000 + step * 20;
                 generator.step(&mut book, walk.mid(ms));
                 whole.apply(&book.take_changes());
-                let after = book.window(depth);
-                let told = difference(&before, &after, &book);
-                quiet += usize::from(told == Default::default());
-                follower.apply(&told);
-                follower.cut(depth);
-                assert_eq!(follower.window(depth), after);
-                assert_eq!(checksum(&follower.window(10)), checksum(&after));
-                assert!(book.best(Side::Bid) < book.best(Side::Ask));
+                let after = book.top_levels(depth);
+                let changes = difference(&before, &after, &book);
+                quiet += usize::from(changes == Default::default());
+                follower.apply(&changes);
+                follower.truncate(depth);
+                assert_eq!(follower.top_levels(depth), after);
+                assert_eq!(checksum(&follower.top_levels(10)), checksum(&after));
+                assert!(book.best(SimulatedBookSide::Bid) < book.best(SimulatedBookSide::Ask));
                 assert_eq!(after.bids.len(), depth);
             }
-            assert_eq!(whole.window(usize::MAX), book.window(usize::MAX));
+            assert_eq!(whole.top_levels(usize::MAX), book.top_levels(usize::MAX));
             // Changes may cancel out within a step; nearly all are visible.
             assert!(quiet < 30, "{quiet} of 3000 steps changed nothing at depth {depth}");
         }

@@ -5,17 +5,17 @@ pub mod rest;
 
 use super::book::checksum;
 use super::limits::Limit;
-use super::market::Snapshot;
-use super::pair::{PAIRS, by_symbol};
-use super::session::{End, Session};
+use super::market::SimulatedBookSnapshot;
+use super::pair::{PAIRS, index_by_symbol};
+use super::session::{SessionCloseReason, SimulatorSession};
 use crate::protocol::VenueChannel;
 use frames::Envelope;
 use serde::Deserialize;
 use serde_json::json;
 
-pub const CONNECTIONS: Limit = Limit::new("kraken connections", 150, 600);
+pub const CONNECTION_LIMIT: Limit = Limit::new("kraken connections", 150, 600);
 /// Kraken does not publish this limit; its users hit it at 15 to 20 messages a second.
-const MESSAGES: Limit = Limit::new("kraken messages", 15, 1);
+const MESSAGE_LIMIT: Limit = Limit::new("kraken messages", 15, 1);
 const SYMBOLS_MAX: usize = 64;
 
 #[derive(Deserialize)]
@@ -35,24 +35,26 @@ struct Params {
     snapshot: Option<bool>,
 }
 
-impl Session {
-    pub(super) async fn kraken_request(&mut self, text: &str) -> Result<(), End> {
+impl SimulatorSession {
+    pub(super) async fn kraken_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
         let in_us = self.market.now_us();
         let out_us = self.catch_up().await?;
         let Ok(request) = serde_json::from_str::<Request>(text) else {
             return self.malformed(out_us).await;
         };
         let envelope = Envelope { req_id: request.req_id, in_us, out_us };
-        if self.count_for_connection(MESSAGES).is_err() {
-            return self.answer(envelope.refused(&request.method, None, "Exceeded msg rate")).await;
+        if self.count_for_connection(MESSAGE_LIMIT).is_err() {
+            return self
+                .send_response(envelope.refused(&request.method, None, "Exceeded msg rate"))
+                .await;
         }
         let subscribe = match request.method.as_str() {
-            "ping" => return self.answer(envelope.pong()).await,
+            "ping" => return self.send_response(envelope.pong()).await,
             "subscribe" => true,
             "unsubscribe" => false,
             other => {
                 let refusal = envelope.refused(other, None, "Event(s) not found");
-                return self.answer(refusal).await;
+                return self.send_response(refusal).await;
             }
         };
         let params = request.params;
@@ -68,18 +70,18 @@ impl Session {
                         "Too many symbols"
                     };
                     let refusal = envelope.refused(&request.method, None, error);
-                    return self.answer(refusal).await;
+                    return self.send_response(refusal).await;
                 }
                 for symbol in &params.symbol {
                     let pair = match subscribe {
-                        true => self.market.subscribable(by_symbol(symbol)),
-                        false => self.market.listed(by_symbol(symbol)),
+                        true => self.market.subscribable(index_by_symbol(symbol)),
+                        false => self.market.listed(index_by_symbol(symbol)),
                     };
                     match (pair, subscribe) {
                         (None, _) => {
                             let error = format!("Currency pair not supported {symbol}");
                             let refusal = envelope.refused(&request.method, Some(symbol), &error);
-                            self.answer(refusal).await?;
+                            self.send_response(refusal).await?;
                         }
                         (Some(pair), true) => {
                             self.subscribe(channel, pair, &params, &envelope).await?;
@@ -92,14 +94,14 @@ impl Session {
             other => {
                 let error = format!("Channel not supported {}", other.unwrap_or_default());
                 let refusal = envelope.refused(&request.method, None, error.trim_end());
-                self.answer(refusal).await
+                self.send_response(refusal).await
             }
         }
     }
 
-    async fn malformed(&mut self, at_us: u64) -> Result<(), End> {
+    async fn malformed(&mut self, at_us: u64) -> Result<(), SessionCloseReason> {
         let envelope = Envelope { req_id: None, in_us: at_us, out_us: at_us };
-        self.answer(envelope.refused("error", None, "Malformed request")).await
+        self.send_response(envelope.refused("error", None, "Malformed request")).await
     }
 
     async fn subscribe(
@@ -108,7 +110,7 @@ impl Session {
         pair: usize,
         params: &Params,
         envelope: &Envelope,
-    ) -> Result<(), End> {
+    ) -> Result<(), SessionCloseReason> {
         let symbol = PAIRS[pair].symbol;
         let book = channel == "book";
         let taken =
@@ -120,28 +122,29 @@ impl Session {
             (false, false) => None,
         };
         if let Some(error) = error {
-            return self.answer(envelope.refused("subscribe", Some(symbol), error)).await;
+            return self.send_response(envelope.refused("subscribe", Some(symbol), error)).await;
         }
         if book {
             let wanted = params.snapshot != Some(false);
             let result =
                 json!({"channel": "book", "depth": depth, "snapshot": wanted, "symbol": symbol});
-            self.answer(envelope.accepted("subscribe", result)).await?;
-            let Snapshot { pair: listed, window, at_us, .. } = self.watch_book(pair, depth);
+            self.send_response(envelope.accepted("subscribe", result)).await?;
+            let SimulatedBookSnapshot { pair: listed, window, at_us, .. } =
+                self.watch_book(pair, depth);
             if wanted {
                 let sum = checksum(&window) ^ u32::from(self.market.has_bad_book(pair));
                 let snapshot = frames::book(&listed, "snapshot", &window, sum, at_us);
-                self.data(VenueChannel::Book, 0, snapshot).await?;
+                self.send_market_data(VenueChannel::Book, 0, snapshot).await?;
             }
         } else {
             let wanted = params.snapshot.unwrap_or(false); // Kraken's documented default for trades; books default to true.
             let result = json!({"channel": "trade", "snapshot": wanted, "symbol": symbol});
-            self.answer(envelope.accepted("subscribe", result)).await?;
+            self.send_response(envelope.accepted("subscribe", result)).await?;
             let (trades, last) = self.market.recent_trades(pair);
             self.trades.insert(pair, last);
             if wanted {
                 let snapshot = frames::trades(&PAIRS[pair], "snapshot", &trades);
-                self.data(VenueChannel::Trade, trades.len() as u64, snapshot).await?;
+                self.send_market_data(VenueChannel::Trade, trades.len() as u64, snapshot).await?;
             }
         }
         Ok(())
@@ -152,7 +155,7 @@ impl Session {
         channel: &str,
         pair: usize,
         envelope: &Envelope,
-    ) -> Result<(), End> {
+    ) -> Result<(), SessionCloseReason> {
         let symbol = PAIRS[pair].symbol;
         let result = if channel == "book" {
             let removed = self.books.remove(&pair);
@@ -161,11 +164,11 @@ impl Session {
             let removed = self.trades.remove(&pair);
             removed.map(|_| json!({"channel": "trade", "symbol": symbol}))
         };
-        let answer = match result {
+        let response = match result {
             Some(result) => envelope.accepted("unsubscribe", result),
             None => envelope.refused("unsubscribe", Some(symbol), "Subscription Not Found"),
         };
-        self.answer(answer).await
+        self.send_response(response).await
     }
 
     async fn instrument(
@@ -173,11 +176,11 @@ impl Session {
         subscribe: bool,
         snapshot: bool,
         envelope: Envelope,
-    ) -> Result<(), End> {
+    ) -> Result<(), SessionCloseReason> {
         let method = if subscribe { "subscribe" } else { "unsubscribe" };
         if self.has_side_channel == subscribe {
             let error = if subscribe { "Already subscribed" } else { "Subscription Not Found" };
-            return self.answer(envelope.refused(method, None, error)).await;
+            return self.send_response(envelope.refused(method, None, error)).await;
         }
         self.has_side_channel = subscribe;
         let result = if subscribe {
@@ -185,9 +188,9 @@ impl Session {
         } else {
             json!({"channel": "instrument"})
         };
-        self.answer(envelope.accepted(method, result)).await?;
+        self.send_response(envelope.accepted(method, result)).await?;
         if subscribe && snapshot {
-            self.answer(frames::instruments("snapshot", &self.market.listing())).await?;
+            self.send_response(frames::instruments("snapshot", &self.market.listing())).await?;
         }
         Ok(())
     }

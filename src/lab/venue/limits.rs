@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The grace period for requests that were already in flight when a client was throttled.
 const IN_FLIGHT_MAX: Duration = Duration::from_secs(2);
 /// Binance's shortest ban for a client that ignores a 429 response.
-const BAN: Duration = Duration::from_secs(120);
+const BAN_DURATION: Duration = Duration::from_secs(120);
 /// The number of sliding windows at which expired ones are pruned.
 const WINDOWS_MAX: usize = 10_000;
 
@@ -38,7 +38,7 @@ pub struct Throttled {
     pub is_ban: bool,
 }
 
-pub struct Limits {
+pub struct VenueRateLimiter {
     clock: Arc<dyn Clock>,
     state: Mutex<Usage>,
 }
@@ -48,13 +48,13 @@ struct Usage {
     /// For each limit and key, the weights spent and the times at which they leave the window.
     windows: BTreeMap<(&'static str, String), VecDeque<(BootTime, u32)>>,
     /// For each venue, an injected rate limit fault: its end time, and whether it is a ban.
-    ordered: BTreeMap<Exchange, (BootTime, bool)>,
+    injected: BTreeMap<Exchange, (BootTime, bool)>,
     /// For each throttled client: the start time, the end time, and whether it is banned.
-    told: BTreeMap<(Exchange, String), (BootTime, BootTime, bool)>,
+    throttled: BTreeMap<(Exchange, String), (BootTime, BootTime, bool)>,
     exceeded: BTreeMap<&'static str, u64>,
 }
 
-impl Limits {
+impl VenueRateLimiter {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, state: Mutex::default() }
     }
@@ -85,14 +85,16 @@ impl Limits {
         (limit, subject, weight): (Limit, &str, u32),
     ) -> Result<(), Throttled> {
         let (now, key) = (self.clock.boot(), (exchange, client.to_owned()));
-        let told = self.lock().told.get(&key).copied().filter(|(_, until, _)| now < *until);
-        let ordered = self.lock().ordered.get(&exchange).copied().filter(|(until, _)| now < *until);
-        let (since, until, is_ban) = match (told, ordered) {
+        let throttled =
+            self.lock().throttled.get(&key).copied().filter(|(_, until, _)| now < *until);
+        let injected =
+            self.lock().injected.get(&exchange).copied().filter(|(until, _)| now < *until);
+        let (since, until, is_ban) = match (throttled, injected) {
             (Some((since, until, _)), _) if now - since > IN_FLIGHT_MAX => {
                 self.count_exceeded("requests before Retry-After");
-                (since, until.max(now + BAN), true)
+                (since, until.max(now + BAN_DURATION), true)
             }
-            (Some(told), _) => told,
+            (Some(throttled), _) => throttled,
             (None, Some((until, is_ban))) => (now, until, is_ban),
             (None, None) => match self.spend(limit, &format!("{client} {subject}"), weight) {
                 Ok(()) => return Ok(()),
@@ -101,14 +103,14 @@ impl Limits {
         };
         // Kraken sends no `Retry-After`, so its clients cannot be banned for ignoring it.
         if exchange != Exchange::Kraken {
-            self.lock().told.insert(key, (since, until, is_ban));
+            self.lock().throttled.insert(key, (since, until, is_ban));
         }
         Err(Throttled { retry_after: until - now, is_ban })
     }
 
     /// Rejects all REST requests to a venue for `span`, as if another program had used up the limit.
     pub fn throttle(&self, exchange: Exchange, span: Duration, is_ban: bool) {
-        self.lock().ordered.insert(exchange, (self.clock.boot() + span, is_ban));
+        self.lock().injected.insert(exchange, (self.clock.boot() + span, is_ban));
     }
 
     pub fn count_exceeded(&self, limit: &'static str) {
@@ -134,7 +136,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn client_that_ignores_retry_after_is_banned_and_others_are_not_affected() {
-        let limits = Limits::new(Arc::new(TokioClock::new(WallTime(0))));
+        let limits = VenueRateLimiter::new(Arc::new(TokioClock::new(WallTime(0))));
         let cost = (Limit::new("weight", 10, 60), "", 5);
         let request = |client| limits.admit_request(Exchange::Binance, client, cost);
         assert_eq!((request("a"), request("a")), (Ok(()), Ok(())));
@@ -142,8 +144,8 @@ mod tests {
         assert_eq!(request("a"), Err(Throttled { retry_after, is_ban: false }));
         assert_eq!(request("b"), Ok(()));
         tokio::time::advance(Duration::from_secs(10)).await;
-        assert_eq!(request("a"), Err(Throttled { retry_after: BAN, is_ban: true }));
-        tokio::time::advance(BAN).await;
+        assert_eq!(request("a"), Err(Throttled { retry_after: BAN_DURATION, is_ban: true }));
+        tokio::time::advance(BAN_DURATION).await;
         assert_eq!(request("a"), Ok(()));
         assert_eq!(limits.exceeded().into_values().collect::<Vec<_>>(), [1, 1]);
     }

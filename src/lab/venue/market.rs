@@ -10,12 +10,12 @@
 mod faults;
 mod listing;
 
-pub use listing::{ALL_LEVELS, BookFrame};
+pub use listing::{ALL_LEVELS, SimulatedBookFrame};
 
-use super::book::Window;
+use super::book::BookLevels;
 use super::pair::Pair;
-use super::profile::{MarketShape, Standing};
-use super::schedule::Trade;
+use super::profile::{MarketShape, PairListingStatus};
+use super::schedule::SimulatedTrade;
 use super::tape::{DEPTHS, Tape};
 use crate::protocol::{Exchange, VenueFault, VenuePair};
 use cryptorun_platform::clock::Clock;
@@ -32,16 +32,16 @@ const TRADES_PER_FRAME: usize = 100;
 /// history, as at an exchange whose gateway hung while its matching engine kept running.
 const LATE_TRADES_MAX: u64 = 2_000;
 /// The longest sleep between two advances, because faults expire by the clock and the wall clock may jump.
-const ADVANCE_EVERY_US: u64 = 100_000;
+const SLEEP_MAX_US: u64 = 100_000;
 /// The number of trades in a subscription's snapshot.
 pub const SNAPSHOT_TRADES: u64 = 50;
 
 #[derive(Clone)]
-pub enum Event {
-    Book(Arc<BookFrame>),
+pub enum MarketEvent {
+    Book(Arc<SimulatedBookFrame>),
     Trades(Arc<TradeFrame>),
     /// A pair's listing status or precision has changed.
-    Listing(Pair, Standing),
+    Listing(Pair, PairListingStatus),
     /// Maintenance has begun (`true`) or ended (`false`).
     Maintenance(bool),
     Fault(Arc<VenueFault>),
@@ -49,30 +49,30 @@ pub enum Event {
 
 pub struct TradeFrame {
     pub index: usize,
-    pub trades: Vec<Trade>,
+    pub trades: Vec<SimulatedTrade>,
 }
 
-pub struct Snapshot {
+pub struct SimulatedBookSnapshot {
     /// The pair, with its current precision.
     pub pair: Pair,
-    pub window: Window,
+    pub window: BookLevels,
     pub step: u64,
     pub at_us: u64,
 }
 
 /// A trade in a REST response.
-pub struct Row {
-    pub trade: Trade,
+pub struct TradeListRow {
+    pub trade: SimulatedTrade,
     /// Whether a fault makes the trade's quantity unparsable.
     pub is_bad: bool,
 }
 
-pub struct Market {
+pub struct SimulatedMarket {
     exchange: Exchange,
     clock: Arc<dyn Clock>,
     delay_us: u64,
     state: Mutex<State>,
-    events: broadcast::Sender<Event>,
+    events: broadcast::Sender<MarketEvent>,
 }
 
 struct State {
@@ -80,7 +80,7 @@ struct State {
     maintenance_until_us: Option<u64>,
 }
 
-impl Market {
+impl SimulatedMarket {
     pub fn new(
         exchange: Exchange,
         shape: MarketShape,
@@ -97,7 +97,7 @@ impl Market {
         Self { exchange, clock, delay_us, state, events: broadcast::Sender::new(LAG_EVENTS_MAX) }
     }
 
-    pub fn listen(&self) -> broadcast::Receiver<Event> {
+    pub fn subscribe(&self) -> broadcast::Receiver<MarketEvent> {
         self.events.subscribe()
     }
 
@@ -110,17 +110,17 @@ impl Market {
         self.lock().maintenance_until_us.is_some()
     }
 
-    pub fn listing(&self) -> Vec<(Pair, Standing)> {
+    pub fn listing(&self) -> Vec<(Pair, PairListingStatus)> {
         let state = self.lock();
-        let listed = state.pairs.iter().filter(|it| it.standing != Standing::Absent);
-        listed.map(|it| (it.pair, it.standing)).collect()
+        let listed = state.pairs.iter().filter(|it| it.listing_status != PairListingStatus::Absent);
+        listed.map(|it| (it.pair, it.listing_status)).collect()
     }
 
     /// Returns the pair index `found` if this venue lists that pair.
     pub fn listed(&self, found: Option<usize>) -> Option<usize> {
         let state = self.lock();
         found.filter(|index| {
-            state.pairs.get(*index).is_some_and(|it| it.standing != Standing::Absent)
+            state.pairs.get(*index).is_some_and(|it| it.listing_status != PairListingStatus::Absent)
         })
     }
 
@@ -128,7 +128,7 @@ impl Market {
     pub fn subscribable(&self, found: Option<usize>) -> Option<usize> {
         let (state, now_us) = (self.lock(), self.now_us());
         let is_open = |it: &ListedPair| {
-            it.standing == Standing::Trading && now_us >= it.faults.refused_until_us
+            it.listing_status == PairListingStatus::Trading && now_us >= it.faults.refused_until_us
         };
         found.filter(|index| state.pairs.get(*index).is_some_and(is_open))
     }
@@ -151,19 +151,19 @@ impl Market {
         DEPTHS.contains(&depth) && is_held
     }
 
-    pub fn snapshot(&self, index: usize, depth: usize) -> Snapshot {
+    pub fn snapshot(&self, index: usize, depth: usize) -> SimulatedBookSnapshot {
         self.watch_book(index, depth).0
     }
 
     /// Returns a book snapshot and a guard. Frames of that depth are published as long as the guard is held.
-    pub fn watch_book(&self, index: usize, depth: usize) -> (Snapshot, Arc<()>) {
+    pub fn watch_book(&self, index: usize, depth: usize) -> (SimulatedBookSnapshot, Arc<()>) {
         let mut state = self.lock();
         let at_us = self.advance_locked(&mut state);
         let listed = &mut state.pairs[index];
         let token = listed.watched.get(&depth).and_then(Weak::upgrade).unwrap_or_default();
         listed.watched.insert(depth, Arc::downgrade(&token));
-        let window = listed.book.window(depth);
-        (Snapshot { pair: listed.pair, window, step: listed.step, at_us }, token)
+        let window = listed.book.top_levels(depth);
+        (SimulatedBookSnapshot { pair: listed.pair, window, step: listed.step, at_us }, token)
     }
 
     /// Returns the schedule number of the last published trade.
@@ -184,22 +184,22 @@ impl Market {
     }
 
     /// Returns the published trades in `numbers`, including those that clients can no longer fetch.
-    pub fn rows(&self, index: usize, numbers: Range<u64>) -> Vec<Row> {
+    pub fn rows(&self, index: usize, numbers: Range<u64>) -> Vec<TradeListRow> {
         let end = numbers.end.min(self.last_published(index) + 1);
         let listed = &self.lock().pairs[index];
         let is_bad = |number| listed.faults.bad_rows.contains(&number);
-        let row = |number| Row { trade: listed.trade(number), is_bad: is_bad(number) };
+        let row = |number| TradeListRow { trade: listed.trade(number), is_bad: is_bad(number) };
         (numbers.start.max(1)..end).map(row).collect()
     }
 
     /// Returns the oldest `limit` trades in `numbers` that clients can still fetch, oldest first.
-    pub fn oldest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<Row> {
+    pub fn oldest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<TradeListRow> {
         let Range { start, end } = self.still_listed(index, numbers);
         self.rows(index, start..end.min(start.saturating_add(limit)))
     }
 
     /// Returns the newest `limit` trades in `numbers` that clients can still fetch, oldest first.
-    pub fn newest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<Row> {
+    pub fn newest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<TradeListRow> {
         let Range { start, end } = self.still_listed(index, numbers);
         self.rows(index, start.max(end.saturating_sub(limit))..end)
     }
@@ -214,7 +214,7 @@ impl Market {
     }
 
     /// Returns the trades for a subscription's snapshot, and the schedule number of the last trade that it covers.
-    pub fn recent_trades(&self, index: usize) -> (Vec<Trade>, u64) {
+    pub fn recent_trades(&self, index: usize) -> (Vec<SimulatedTrade>, u64) {
         let last = self.last_published(index);
         let rows = self.newest_rows(index, 1..last + 1, SNAPSHOT_TRADES);
         (rows.into_iter().filter(|row| !row.is_bad).map(|row| row.trade).collect(), last)
@@ -226,12 +226,12 @@ impl Market {
             let now_us = self.advance();
             let next_us = {
                 let state = self.lock();
-                let moves = |it: &ListedPair| self.moves_book(&state, it);
+                let moves = |it: &ListedPair| self.is_book_active(&state, it);
                 let steps = state.pairs.iter().filter(|it| moves(it)).map(|it| it.next_step_us);
                 steps.chain(state.pairs.iter().map(|it| it.next_trade_us)).min()
             };
             let wait_us = next_us.unwrap_or(u64::MAX).saturating_sub(now_us);
-            tokio::time::sleep(Duration::from_micros(wait_us.min(ADVANCE_EVERY_US))).await;
+            tokio::time::sleep(Duration::from_micros(wait_us.min(SLEEP_MAX_US))).await;
         }
     }
 
@@ -247,7 +247,7 @@ impl Market {
         for index in 0..state.pairs.len() {
             // The clock has millisecond resolution, and a fast book has several steps per millisecond.
             while state.pairs[index].next_step_us <= now_us
-                && self.moves_book(state, &state.pairs[index])
+                && self.is_book_active(state, &state.pairs[index])
             {
                 self.publish_book(state.pairs[index].step_book(now_us));
             }
@@ -256,8 +256,8 @@ impl Market {
     }
 
     /// Returns whether a pair's book is being updated. To save CPU, books pause while the venue has no connections.
-    fn moves_book(&self, state: &State, listed: &ListedPair) -> bool {
-        listed.standing == Standing::Trading
+    fn is_book_active(&self, state: &State, listed: &ListedPair) -> bool {
+        listed.listing_status == PairListingStatus::Trading
             && state.maintenance_until_us.is_none()
             && self.events.receiver_count() > 0
     }
@@ -277,15 +277,15 @@ impl Market {
         due.sort_by_key(|(index, trade)| (trade.at_us, *index));
         for part in due.chunk_by(|a, b| a.0 == b.0).flat_map(|run| run.chunks(TRADES_PER_FRAME)) {
             let trades = part.iter().map(|(_, trade)| *trade).collect();
-            self.publish(Event::Trades(Arc::new(TradeFrame { index: part[0].0, trades })));
+            self.publish(MarketEvent::Trades(Arc::new(TradeFrame { index: part[0].0, trades })));
         }
     }
 
-    fn publish_book(&self, frames: Vec<BookFrame>) {
-        frames.into_iter().for_each(|frame| self.publish(Event::Book(Arc::new(frame))));
+    fn publish_book(&self, frames: Vec<SimulatedBookFrame>) {
+        frames.into_iter().for_each(|frame| self.publish(MarketEvent::Book(Arc::new(frame))));
     }
 
-    fn publish(&self, event: Event) {
+    fn publish(&self, event: MarketEvent) {
         let _ = self.events.send(event); // This fails only if no session is connected.
     }
 

@@ -33,14 +33,14 @@ mod tape;
 mod tests;
 
 pub use pair::{PAIRS, PAIRS_MAX};
-pub use profile::{Activity, MarketShape, Standing};
+pub use profile::{Activity, MarketShape, PairListingStatus};
 pub use stamp::rfc3339;
 
 use crate::protocol::Exchange;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::Clock;
 use schedule::EPOCH_US;
-use shared::{Open, Shared};
+use shared::{OpenConnectionGuard, SimulatorState};
 use std::future::{Future, IntoFuture};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -52,10 +52,10 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum number of concurrent WebSocket connections.
 const CONNECTIONS_MAX: usize = 256;
-const DRAIN_MAX: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
-pub struct VenueSettings {
+pub struct VenueSimulatorSettings {
     pub name: String,
     pub websocket: SocketAddr,
     pub rest: SocketAddr,
@@ -84,22 +84,22 @@ pub enum VenueError {
 /// Runs the venue simulator until `shutdown` is cancelled.
 #[boxed]
 pub async fn run_venue(
-    settings: VenueSettings,
+    settings: VenueSimulatorSettings,
     shutdown: CancellationToken,
 ) -> Result<(), VenueError> {
-    Venue::bind(settings).await?.run(shutdown).await
+    VenueSimulator::bind(settings).await?.run(shutdown).await
 }
 
 /// The venue simulator, with its ports bound but not yet serving.
-pub struct Venue {
+pub struct VenueSimulator {
     websocket: TcpListener,
     rest: TcpListener,
     control: TcpListener,
-    shared: Arc<Shared>,
+    shared: Arc<SimulatorState>,
 }
 
-impl Venue {
-    pub async fn bind(settings: VenueSettings) -> Result<Self, VenueError> {
+impl VenueSimulator {
+    pub async fn bind(settings: VenueSimulatorSettings) -> Result<Self, VenueError> {
         let now_us = settings.clock.wall().0 * 1_000;
         if now_us < EPOCH_US {
             return Err(VenueError::Clock { now: stamp::rfc3339(now_us) });
@@ -119,7 +119,12 @@ impl Venue {
         let websocket = listen("the WebSocket", settings.websocket).await?;
         let rest = listen("REST", settings.rest).await?;
         let control = listen("control", settings.control).await?;
-        Ok(Self { websocket, rest, control, shared: Arc::new(Shared::new(settings, tapes)) })
+        Ok(Self {
+            websocket,
+            rest,
+            control,
+            shared: Arc::new(SimulatorState::new(settings, tapes)),
+        })
     }
 
     /// Returns the WebSocket, REST and control addresses, in that order.
@@ -159,7 +164,7 @@ async fn until_drained(
 ) -> std::io::Result<()> {
     let given_up = async {
         shutdown.cancelled().await;
-        tokio::time::sleep(DRAIN_MAX).await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::select! {
         ended = server => ended,
@@ -168,7 +173,11 @@ async fn until_drained(
 }
 
 /// Accepts connections and runs the markets until `shutdown` is cancelled, then closes all connections.
-async fn serve_websocket(listener: TcpListener, shared: Arc<Shared>, shutdown: CancellationToken) {
+async fn serve_websocket(
+    listener: TcpListener,
+    shared: Arc<SimulatorState>,
+    shutdown: CancellationToken,
+) {
     let mut movers = JoinSet::new();
     for exchange in Exchange::ALL {
         let market = shared.market(exchange).clone();
@@ -186,7 +195,7 @@ async fn serve_websocket(listener: TcpListener, shared: Arc<Shared>, shutdown: C
                 let shared = shared.clone();
                 let stop = shutdown.clone();
                 sessions.spawn(async move {
-                    let open = Open::new(&shared);
+                    let open = OpenConnectionGuard::new(&shared);
                     session::serve(stream, open.number, shared.clone(), stop).await;
                 });
             }

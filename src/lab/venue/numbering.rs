@@ -4,7 +4,7 @@
 
 /// A run of consecutive ids, which begins with `id` at the trade `number`.
 #[derive(Clone, Copy, Debug)]
-struct Run {
+struct IdRun {
     number: u64,
     series: u32,
     id: u64,
@@ -13,12 +13,12 @@ struct Run {
 #[derive(Clone, Debug)]
 pub struct Numbering {
     /// The runs in order of trade number. Never empty.
-    runs: Vec<Run>,
+    runs: Vec<IdRun>,
 }
 
 impl Default for Numbering {
     fn default() -> Self {
-        Self { runs: vec![Run { number: 1, series: 0, id: 1 }] }
+        Self { runs: vec![IdRun { number: 1, series: 0, id: 1 }] }
     }
 }
 
@@ -32,19 +32,19 @@ impl Numbering {
     /// Skips `ids` ids before trade `number`. `number` must not precede that of an earlier skip or restart.
     pub fn skip(&mut self, number: u64, ids: u64) {
         let (series, id) = self.id(number);
-        self.runs.push(Run { number, series, id: id + ids });
+        self.runs.push(IdRun { number, series, id: id + ids });
     }
 
     /// Starts a new series in which trade `number` has the id 1.
     pub fn restart(&mut self, number: u64) {
-        self.runs.push(Run { number, series: self.id(number).0 + 1, id: 1 });
+        self.runs.push(IdRun { number, series: self.id(number).0 + 1, id: 1 });
     }
 
     /// Returns the number of the first trade in the newest series whose id is at least `id`.
     pub fn first_from(&self, id: u64) -> u64 {
         let newest = self.id(u64::MAX / 2).0;
         let ends = self.runs.iter().skip(1).map(|run| run.number).chain([u64::MAX]);
-        let within = |(run, end): (&Run, u64)| {
+        let within = |(run, end): (&IdRun, u64)| {
             let number = run.number.saturating_add(id.saturating_sub(run.id));
             (run.series == newest && number < end).then_some(number)
         };

@@ -1,14 +1,14 @@
 //! Simulates OKX: its WebSocket channels for books and individual trades, and its REST routes.
 
-use super::book::{Level, Window};
+use super::book::{BookLevels, PriceAndQuantity};
 use super::limits::Limit;
-use super::market::{Row, Snapshot};
-use super::pair::{PAIRS, Pair, by_dashed, fixed};
-use super::profile::Standing;
-use super::rest::{BAD_QTY, Cost, Params, between_ids, number};
-use super::schedule::Trade;
-use super::session::{End, Session};
-use super::shared::Shared;
+use super::market::{SimulatedBookSnapshot, TradeListRow};
+use super::pair::{PAIRS, Pair, format_fixed, index_by_dashed_name};
+use super::profile::PairListingStatus;
+use super::rest::{BAD_QTY, Cost, Params, between_ids, number_param};
+use super::schedule::SimulatedTrade;
+use super::session::{SessionCloseReason, SimulatorSession};
+use super::shared::SimulatorState;
 use crate::protocol::Exchange::Okx;
 use crate::protocol::VenueChannel;
 use axum::Router;
@@ -19,8 +19,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-pub const CONNECTIONS: Limit = Limit::new("okx connections", 3, 1);
-const REQUESTS: Limit = Limit::new("okx subscription requests", 480, 3_600);
+pub const CONNECTION_LIMIT: Limit = Limit::new("okx connections", 3, 1);
+const SUBSCRIPTION_LIMIT: Limit = Limit::new("okx subscription requests", 480, 3_600);
 const BOOK_LEVELS: usize = 400;
 const TRADES_MAX: u64 = 100;
 const LATEST_TRADES_MAX: u64 = 500;
@@ -39,35 +39,39 @@ struct Argument {
     product: String,
 }
 
-impl Session {
-    pub(super) async fn okx_request(&mut self, text: &str) -> Result<(), End> {
+impl SimulatorSession {
+    pub(super) async fn okx_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
         if text == "ping" {
-            return self.answer("pong".to_owned()).await;
+            return self.send_response("pong".to_owned()).await;
         }
-        self.count_for_connection(REQUESTS)?;
+        self.count_for_connection(SUBSCRIPTION_LIMIT)?;
         let Ok(Request { id, op, args }) = serde_json::from_str(text) else {
-            return self.answer(refusal(None, "60012", "Invalid request")).await;
+            return self.send_response(refusal(None, "60012", "Invalid request")).await;
         };
         for Argument { channel, product } in args {
             let index = match op.as_str() {
-                "subscribe" => self.market.subscribable(by_dashed(&product)),
-                _ => self.market.listed(by_dashed(&product)),
+                "subscribe" => self.market.subscribable(index_by_dashed_name(&product)),
+                _ => self.market.listed(index_by_dashed_name(&product)),
             };
             let Some(index) = index else {
                 let text =
                     format!("Wrong URL or channel:{channel},instId:{product} doesn't exist.");
-                self.answer(refusal(id.as_deref(), "60018", &text)).await?;
+                self.send_response(refusal(id.as_deref(), "60018", &text)).await?;
                 continue;
             };
             let arg = json!({ "channel": channel, "instId": product });
-            let answer = json!({ "id": id, "event": op, "arg": arg, "connId": "a4d3ae55" });
-            self.answer(answer.to_string()).await?;
+            let response = json!({ "id": id, "event": op, "arg": arg, "connId": "a4d3ae55" });
+            self.send_response(response.to_string()).await?;
             match (channel.as_str(), op.as_str()) {
                 ("books", "subscribe") => {
-                    let Snapshot { pair, window, step, at_us } =
+                    let SimulatedBookSnapshot { pair, window, step, at_us } =
                         self.watch_book(index, BOOK_LEVELS);
-                    self.data(VenueChannel::Book, 0, book(&pair, &window, None, step, at_us))
-                        .await?;
+                    self.send_market_data(
+                        VenueChannel::Book,
+                        0,
+                        book(&pair, &window, None, step, at_us),
+                    )
+                    .await?;
                 }
                 ("trades-all", "subscribe") => {
                     self.trades.insert(index, self.market.last_published(index));
@@ -92,10 +96,17 @@ pub fn notice() -> String {
 }
 
 /// Returns a book update from sequence id `before` to `last`, or a snapshot if `before` is `None`.
-pub fn book(pair: &Pair, changes: &Window, before: Option<u64>, last: u64, now_us: u64) -> String {
-    let levels = |levels: &[Level]| -> Vec<[String; 4]> {
-        let level = |(price, qty): &Level| {
-            let (price, qty) = (fixed(*price, pair.price_decimals), fixed(*qty, pair.qty_decimals));
+pub fn book(
+    pair: &Pair,
+    changes: &BookLevels,
+    before: Option<u64>,
+    last: u64,
+    now_us: u64,
+) -> String {
+    let levels = |levels: &[PriceAndQuantity]| -> Vec<[String; 4]> {
+        let level = |(price, qty): &PriceAndQuantity| {
+            let (price, qty) =
+                (format_fixed(*price, pair.price_decimals), format_fixed(*qty, pair.qty_decimals));
             [price, qty, "0".into(), "1".into()]
         };
         levels.iter().map(level).collect()
@@ -104,23 +115,23 @@ pub fn book(pair: &Pair, changes: &Window, before: Option<u64>, last: u64, now_u
     let before = before.map_or(json!(-1), Value::from);
     let data = json!({ "asks": levels(&changes.asks), "bids": levels(&changes.bids),
         "ts": (now_us / 1_000).to_string(), "checksum": 0, "seqId": last, "prevSeqId": before });
-    let arg = json!({ "channel": "books", "instId": pair.dashed() });
+    let arg = json!({ "channel": "books", "instId": pair.dashed_name() });
     json!({ "arg": arg, "action": action, "data": [data] }).to_string()
 }
 
-pub fn trades(pair: &Pair, trades: &[Trade]) -> String {
-    let data: Vec<Value> = trades.iter().map(|trade| listed(pair, trade)).collect();
-    let arg = json!({ "channel": "trades-all", "instId": pair.dashed() });
+pub fn trades(pair: &Pair, trades: &[SimulatedTrade]) -> String {
+    let data: Vec<Value> = trades.iter().map(|trade| trade_json(pair, trade)).collect();
+    let arg = json!({ "channel": "trades-all", "instId": pair.dashed_name() });
     json!({ "arg": arg, "data": data }).to_string()
 }
 
-fn listed(pair: &Pair, trade: &Trade) -> Value {
-    json!({ "instId": pair.dashed(), "tradeId": trade.id.to_string(),
-        "px": fixed(trade.price, trade.price_decimals), "sz": fixed(trade.qty, pair.qty_decimals),
+fn trade_json(pair: &Pair, trade: &SimulatedTrade) -> Value {
+    json!({ "instId": pair.dashed_name(), "tradeId": trade.id.to_string(),
+        "px": format_fixed(trade.price, trade.price_decimals), "sz": format_fixed(trade.qty, pair.qty_decimals),
         "side": if trade.buy { "buy" } else { "sell" }, "ts": (trade.at_us / 1_000).to_string() })
 }
 
-pub fn routes() -> Router<Arc<Shared>> {
+pub fn routes() -> Router<Arc<SimulatorState>> {
     Router::new()
         .route("/api/v5/public/instruments", get(instruments))
         .route("/api/v5/market/trades", get(latest_trades))
@@ -134,23 +145,23 @@ pub fn cost(path: &str) -> Cost<'_> {
 }
 
 /// Lists the instruments. OKX omits delisted pairs.
-async fn instruments(State(shared): State<Arc<Shared>>) -> Response {
-    let pair = |(pair, standing): (Pair, Standing)| {
-        let state = match standing {
-            Standing::Trading => "live",
-            Standing::Suspended => "suspend",
-            Standing::Delisted | Standing::Absent => return None,
+async fn instruments(State(shared): State<Arc<SimulatorState>>) -> Response {
+    let pair = |(pair, listing_status): (Pair, PairListingStatus)| {
+        let state = match listing_status {
+            PairListingStatus::Trading => "live",
+            PairListingStatus::Suspended => "suspend",
+            PairListingStatus::Delisted | PairListingStatus::Absent => return None,
         };
-        Some(json!({ "instType": "SPOT", "instId": pair.dashed(), "baseCcy": pair.base,
-            "quoteCcy": pair.quote, "tickSz": fixed(1, pair.price_decimals),
-            "lotSz": fixed(1, pair.qty_decimals), "state": state }))
+        Some(json!({ "instType": "SPOT", "instId": pair.dashed_name(), "baseCcy": pair.base,
+            "quoteCcy": pair.quote, "tickSz": format_fixed(1, pair.price_decimals),
+            "lotSz": format_fixed(1, pair.qty_decimals), "state": state }))
     };
-    answered(shared.market(Okx).listing().into_iter().filter_map(pair).collect())
+    success_response(shared.market(Okx).listing().into_iter().filter_map(pair).collect())
 }
 
 /// Lists the latest trades. This route has no pagination.
 async fn latest_trades(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<SimulatorState>>,
     Query(mut params): Query<Params>,
 ) -> Response {
     params.retain(|key, _| key == "instId" || key == "limit");
@@ -158,35 +169,37 @@ async fn latest_trades(
 }
 
 async fn trade_history(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<SimulatorState>>,
     Query(params): Query<Params>,
 ) -> Response {
     trade_page(&shared, &params, TRADES_MAX)
 }
 
 /// Lists the trades with ids between `before` and `after`, newest first. With `type=2`, `after` is a timestamp.
-fn trade_page(shared: &Shared, params: &Params, limit_max: u64) -> Response {
+fn trade_page(shared: &SimulatorState, params: &Params, limit_max: u64) -> Response {
     let market = shared.market(Okx);
-    let Some(index) = market.listed(params.get("instId").and_then(|name| by_dashed(name))) else {
+    let Some(index) =
+        market.listed(params.get("instId").and_then(|name| index_by_dashed_name(name)))
+    else {
         let refusal = json!({ "code": "51001", "msg": "Instrument ID does not exist", "data": [] });
         return axum::Json(refusal).into_response();
     };
-    let limit = number(params, "limit").unwrap_or(TRADES_MAX).clamp(1, limit_max);
-    let numbers = match (number(params, "type"), number(params, "after")) {
+    let limit = number_param(params, "limit").unwrap_or(TRADES_MAX).clamp(1, limit_max);
+    let numbers = match (number_param(params, "type"), number_param(params, "after")) {
         (Some(2), Some(ms)) => 1..market.first_at(index, ms.saturating_mul(1_000)),
         _ => between_ids(market, index, params),
     };
     let rows = market.newest_rows(index, numbers, limit);
-    let row = |Row { trade, is_bad }: Row| {
-        let mut row = listed(&PAIRS[index], &trade);
+    let row = |TradeListRow { trade, is_bad }: TradeListRow| {
+        let mut row = trade_json(&PAIRS[index], &trade);
         if is_bad {
             row["sz"] = BAD_QTY.into();
         }
         row
     };
-    answered(rows.into_iter().rev().map(row).collect())
+    success_response(rows.into_iter().rev().map(row).collect())
 }
 
-fn answered(data: Vec<Value>) -> Response {
+fn success_response(data: Vec<Value>) -> Response {
     axum::Json(json!({ "code": "0", "msg": "", "data": data })).into_response()
 }

@@ -30,11 +30,12 @@ pub const REST_PRICE_DECIMALS: u8 = 5;
 pub const PAIRS_MAX: usize = 1000;
 
 /// All pairs: the real ones first, then fictional ones. A market uses as many as it is configured for, from the start.
-pub static PAIRS: LazyLock<Vec<Pair>> =
-    LazyLock::new(|| REAL.into_iter().chain((REAL.len()..PAIRS_MAX).map(made_up)).collect());
+pub static PAIRS: LazyLock<Vec<Pair>> = LazyLock::new(|| {
+    REAL_PAIRS.into_iter().chain((REAL_PAIRS.len()..PAIRS_MAX).map(fictional_pair)).collect()
+});
 
 /// Creates a fictional pair. Its names are leaked so that they are `'static`, like those of the real pairs.
-fn made_up(number: usize) -> Pair {
+fn fictional_pair(number: usize) -> Pair {
     let name = |text: String| -> &'static str { text.leak() };
     let base = name(format!("C{number:03}"));
     let (symbol, key) = (name(format!("{base}/USD")), name(format!("{base}USD")));
@@ -54,7 +55,7 @@ fn made_up(number: usize) -> Pair {
     }
 }
 
-const REAL: [Pair; 2] = [
+const REAL_PAIRS: [Pair; 2] = [
     Pair {
         symbol: "BTC/USD",
         base: "BTC",
@@ -87,24 +88,24 @@ const REAL: [Pair; 2] = [
 
 impl Pair {
     /// Returns the name that Coinbase and OKX use, such as `BTC-USD`.
-    pub fn dashed(&self) -> String {
+    pub fn dashed_name(&self) -> String {
         format!("{}-{}", self.base, self.quote)
     }
 }
 
 /// Returns the index in [`PAIRS`] of a name such as `BTC-USD`.
-pub fn by_dashed(name: &str) -> Option<usize> {
+pub fn index_by_dashed_name(name: &str) -> Option<usize> {
     let names = name.split_once('-')?;
     PAIRS.iter().position(|pair| (pair.base, pair.quote) == names)
 }
 
 /// Returns the index in [`PAIRS`] of a WebSocket v2 symbol.
-pub fn by_symbol(symbol: &str) -> Option<usize> {
+pub fn index_by_symbol(symbol: &str) -> Option<usize> {
     PAIRS.iter().position(|pair| pair.symbol == symbol)
 }
 
 /// Returns the index in [`PAIRS`] of any name that Kraken's REST API accepts.
-pub fn by_rest_name(name: &str) -> Option<usize> {
+pub fn index_by_rest_name(name: &str) -> Option<usize> {
     PAIRS.iter().position(|pair| {
         [pair.rest_key, pair.altname, pair.wsname, pair.symbol].contains(&name)
             || (name.len() == pair.base.len() + pair.quote.len()
@@ -134,7 +135,7 @@ pub fn push_fixed(out: &mut String, value: i64, decimals: u8) {
 }
 
 /// Formats `value` with exactly `decimals` decimals.
-pub fn fixed(value: i64, decimals: u8) -> String {
+pub fn format_fixed(value: i64, decimals: u8) -> String {
     let mut out = String::new();
     push_fixed(&mut out, value, decimals);
     out
@@ -176,9 +177,9 @@ mod tests {
 
     #[test]
     fn numbers_keep_all_their_decimals() {
-        assert_eq!(fixed(452_835, 1), "45283.5");
-        assert_eq!(fixed(10_000_000, 8), "0.10000000");
-        assert_eq!(fixed(-5, 2), "-0.05");
+        assert_eq!(format_fixed(452_835, 1), "45283.5");
+        assert_eq!(format_fixed(10_000_000, 8), "0.10000000");
+        assert_eq!(format_fixed(-5, 2), "-0.05");
     }
 
     #[test]
@@ -195,8 +196,8 @@ mod tests {
     #[test]
     fn rest_knows_a_pair_by_all_its_names() {
         for name in ["XBTUSD", "XXBTZUSD", "XBT/USD", "BTC/USD", "BTCUSD"] {
-            assert_eq!(by_rest_name(name), Some(0), "{name}");
+            assert_eq!(index_by_rest_name(name), Some(0), "{name}");
         }
-        assert_eq!(by_rest_name("XBTEUR"), None);
+        assert_eq!(index_by_rest_name("XBTEUR"), None);
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! From position 6 on, each venue also lacks some pairs, and has delisted or suspended others.
 
-use super::schedule::mix;
+use super::schedule::seeded_hash;
 use crate::protocol::Exchange;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub struct Activity {
 
 /// A pair's status in a venue's list of instruments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum PairListingStatus {
     Trading,
     Suspended,
     Delisted,
@@ -61,16 +61,16 @@ impl MarketShape {
         }
     }
 
-    pub fn standing(self, exchange: Exchange, pair: usize) -> Standing {
+    pub fn listing_status(self, exchange: Exchange, pair: usize) -> PairListingStatus {
         if pair < TAIL_FROM || matches!(self, Self::Uniform { .. }) {
-            return Standing::Trading;
+            return PairListingStatus::Trading;
         }
         // The venues' offsets are three apart, so each pair trades at three or more venues.
         match (pair + 3 * exchange as usize) % 24 {
-            0 => Standing::Absent,
-            1 => Standing::Delisted,
-            2 => Standing::Suspended,
-            _ => Standing::Trading,
+            0 => PairListingStatus::Absent,
+            1 => PairListingStatus::Delisted,
+            2 => PairListingStatus::Suspended,
+            _ => PairListingStatus::Trading,
         }
     }
 
@@ -86,7 +86,7 @@ impl MarketShape {
 }
 
 fn realistic(exchange: Exchange, pair: usize) -> Activity {
-    let draw = mix(exchange as u64, 11, pair as u64);
+    let draw = seeded_hash(exchange as u64, 11, pair as u64);
     let second = Duration::from_secs(1);
     if pair < MODERATE_FROM {
         // Binance and OKX publish book changes every 100 ms.

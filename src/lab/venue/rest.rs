@@ -1,10 +1,10 @@
 //! The REST server for all simulated venues, which applies each venue's faults and rate limits.
 
 use super::limits::{Limit, Throttled};
-use super::market::Market;
-use super::shared::Client;
+use super::market::SimulatedMarket;
+use super::shared::SimulatorClient;
 use super::stamp::http_date;
-use super::{Shared, binance, coinbase, kraken, okx};
+use super::{SimulatorState, binance, coinbase, kraken, okx};
 use crate::protocol::Exchange;
 use axum::Router;
 use axum::extract::{Query, Request, State};
@@ -25,51 +25,51 @@ pub type Cost<'a> = (Limit, &'a str, u32);
 /// The unparsable quantity that a fault puts into a trade.
 pub const BAD_QTY: &str = "0.-1";
 
-pub fn router(shared: Arc<Shared>) -> Router {
-    let guarded = |exchange, routes: Router<Arc<Shared>>| {
-        routes.layer(from_fn_with_state((shared.clone(), exchange), guard))
+pub fn router(shared: Arc<SimulatorState>) -> Router {
+    let guarded = |exchange, routes: Router<Arc<SimulatorState>>| {
+        routes.layer(from_fn_with_state((shared.clone(), exchange), apply_faults_and_limits))
     };
     guarded(Exchange::Kraken, kraken::rest::routes())
         .merge(guarded(Exchange::Binance, binance::routes()))
         .merge(guarded(Exchange::Coinbase, coinbase::routes()))
         .merge(guarded(Exchange::Okx, okx::routes()))
-        .fallback(|| async { kraken::rest::refused("EGeneral:Unknown method") })
+        .fallback(|| async { kraken::rest::error_response("EGeneral:Unknown method") })
         .with_state(shared.clone())
 }
 
-pub fn number(params: &Params, key: &str) -> Option<u64> {
+pub fn number_param(params: &Params, key: &str) -> Option<u64> {
     params.get(key)?.parse().ok()
 }
 
 /// Returns the schedule numbers of the trades whose ids are above `before` and below `after`.
-pub fn between_ids(market: &Market, index: usize, params: &Params) -> Range<u64> {
-    let first = number(params, "before").map_or(0, |id| id.saturating_add(1));
-    let end = number(params, "after").unwrap_or(u64::MAX);
+pub fn between_ids(market: &SimulatedMarket, index: usize, params: &Params) -> Range<u64> {
+    let first = number_param(params, "before").map_or(0, |id| id.saturating_add(1));
+    let end = number_param(params, "after").unwrap_or(u64::MAX);
     market.first_from_id(index, first)..market.first_from_id(index, end)
 }
 
-async fn guard(
-    State((shared, exchange)): State<(Arc<Shared>, Exchange)>,
+async fn apply_faults_and_limits(
+    State((shared, exchange)): State<(Arc<SimulatorState>, Exchange)>,
     Query(params): Query<Params>,
     request: Request,
     next: Next,
 ) -> Response {
     let path = request.uri().path();
-    let client = Client { name: params.get("client").cloned(), exchange };
-    if let Some(status) = shared.blocked_with(&client, true) {
+    let client = SimulatorClient { name: params.get("client").cloned(), exchange };
+    if let Some(status) = shared.block_status(&client, true) {
         return status.into_response();
     }
     if shared.market(exchange).is_in_maintenance() {
         match exchange {
             Exchange::Kraken if path.ends_with("/SystemStatus") => {}
-            Exchange::Kraken => return kraken::rest::refused("EService:Unavailable"),
+            Exchange::Kraken => return kraken::rest::error_response("EService:Unavailable"),
             _ => return StatusCode::SERVICE_UNAVAILABLE.into_response(),
         }
     }
     let cost = match exchange {
         Exchange::Kraken => kraken::rest::cost(path, &params),
         Exchange::Binance => binance::cost(path, &params),
-        Exchange::Coinbase => coinbase::COST,
+        Exchange::Coinbase => coinbase::REQUEST_COST,
         Exchange::Okx => okx::cost(path),
     };
     let admit = |client: &String| shared.limits.admit_request(exchange, client, cost);
@@ -85,7 +85,7 @@ async fn guard(
 
 fn rejection(exchange: Exchange, throttled: Throttled) -> Response {
     let body = match exchange {
-        Exchange::Kraken => return kraken::rest::refused("EGeneral:Too many requests"),
+        Exchange::Kraken => return kraken::rest::error_response("EGeneral:Too many requests"),
         Exchange::Binance => json!({ "code": -1003, "msg": "Too much request weight used." }),
         Exchange::Coinbase => json!({ "message": "Public rate limit exceeded" }),
         Exchange::Okx => json!({ "code": "50011", "msg": "Too Many Requests" }),

@@ -20,11 +20,11 @@ pub const EPOCH_US: u64 = 1_735_689_600_000_000;
 
 /// Trades are generated in blocks of four. One block in eight is a sweep, in which one taker trades through four price
 /// levels.
-const BLOCK: u64 = 4;
+const TRADES_PER_BLOCK: u64 = 4;
 const SWEEP_ONE_IN: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trade {
+pub struct SimulatedTrade {
     /// The trade's position in the schedule.
     pub number: u64,
     /// The number of times that the venue's ids had restarted before this trade.
@@ -45,7 +45,7 @@ pub struct Trade {
     pub market: bool,
 }
 
-impl Trade {
+impl SimulatedTrade {
     pub fn at_ns(&self) -> u64 {
         self.at_us * 1_000 + self.nanos
     }
@@ -53,11 +53,11 @@ impl Trade {
 
 /// The trades of one pair at one venue.
 #[derive(Clone, Debug)]
-pub struct Schedule {
+pub struct TradeSchedule {
     seed: u64,
     /// The duration of a block of trades, or `None` if the pair never trades.
     block_us: Option<u64>,
-    walk: Walk,
+    walk: PriceWalk,
     price_decimals: u8,
     /// Periods without trading, sorted and disjoint. Each one postpones all later trades.
     pauses: Vec<Range<u64>>,
@@ -65,10 +65,10 @@ pub struct Schedule {
     coarse: Vec<Range<u64>>,
 }
 
-impl Schedule {
+impl TradeSchedule {
     /// Creates a schedule with a mean interval of `every` between trades, but at least 100 µs.
-    pub fn new(seed: u64, every: Option<Duration>, walk: Walk, price_decimals: u8) -> Self {
-        let block_us = every.map(|every| BLOCK * (every.as_micros() as u64).max(100));
+    pub fn new(seed: u64, every: Option<Duration>, walk: PriceWalk, price_decimals: u8) -> Self {
+        let block_us = every.map(|every| TRADES_PER_BLOCK * (every.as_micros() as u64).max(100));
         Self { seed, block_us, walk, price_decimals, pauses: Vec::new(), coarse: Vec::new() }
     }
 
@@ -102,23 +102,24 @@ impl Schedule {
         })
     }
 
-    pub fn trade(&self, id: u64) -> Trade {
-        let (block, place) = split(id);
+    pub fn trade(&self, id: u64) -> SimulatedTrade {
+        let (block, place) = block_and_offset(id);
         let sweep = self.is_sweep(block);
         let at_us = self.at_us(id);
-        let leader = if sweep { mix(self.seed, 4, block) } else { mix(self.seed, 5, id) };
+        let leader =
+            if sweep { seeded_hash(self.seed, 4, block) } else { seeded_hash(self.seed, 5, id) };
         let buy = leader & 1 == 1;
         let reach = if sweep { place as i64 } else { 0 };
         let (mid, price_decimals) = self.mid(at_us);
-        let draw = mix(self.seed, 6, id);
+        let draw = seeded_hash(self.seed, 6, id);
         // Choose the magnitude first and then the value, which gives many small trades and few large ones.
         let size = 1i64 << (12 + draw % 16);
-        Trade {
+        SimulatedTrade {
             number: id,
             series: 0,
             id,
             at_us,
-            nanos: mix(self.seed, 12, id) % 1_000,
+            nanos: seeded_hash(self.seed, 12, id) % 1_000,
             price: if buy { mid + 1 + reach } else { mid - reach },
             price_decimals,
             qty: size + ((draw >> 8) as i64 & (size - 1)),
@@ -135,23 +136,26 @@ impl Schedule {
         let (Some(since), Some(block_us)) = (us.checked_sub(EPOCH_US), self.block_us) else {
             return 0;
         };
-        let first = since / block_us * BLOCK + 1;
-        let ids = (first..first + BLOCK).take_while(|id| self.unpaused_at_us(block_us, *id) <= us);
+        let first = since / block_us * TRADES_PER_BLOCK + 1;
+        let ids = (first..first + TRADES_PER_BLOCK)
+            .take_while(|id| self.unpaused_at_us(block_us, *id) <= us);
         ids.last().unwrap_or(first - 1)
     }
 
     fn unpaused_at_us(&self, block_us: u64, id: u64) -> u64 {
-        let (block, place) = split(id);
+        let (block, place) = block_and_offset(id);
         let start = EPOCH_US + block * block_us;
         if self.is_sweep(block) {
-            return start + mix(self.seed, 2, block) % (block_us - BLOCK) + place;
+            return start
+                + seeded_hash(self.seed, 2, block) % (block_us - TRADES_PER_BLOCK)
+                + place;
         }
-        let quarter = block_us / BLOCK;
-        start + place * quarter + mix(self.seed, 3, id) % quarter
+        let quarter = block_us / TRADES_PER_BLOCK;
+        start + place * quarter + seeded_hash(self.seed, 3, id) % quarter
     }
 
     fn is_sweep(&self, block: u64) -> bool {
-        mix(self.seed, 1, block).is_multiple_of(SWEEP_ONE_IN)
+        seeded_hash(self.seed, 1, block).is_multiple_of(SWEEP_ONE_IN)
     }
 }
 
@@ -160,12 +164,12 @@ impl Schedule {
 /// It sums layers of noise, each with twice the period and about √2 times the amplitude of the previous one. The result
 /// resembles a random walk over short periods, but stays bounded.
 #[derive(Clone, Debug)]
-pub struct Walk {
+pub struct PriceWalk {
     seed: u64,
     anchor: i64,
 }
 
-impl Walk {
+impl PriceWalk {
     /// The noise layers, each as log2 of its period in milliseconds: from 256 ms to about three days.
     const LEVELS: std::ops::RangeInclusive<u32> = 8..=28;
 
@@ -193,17 +197,17 @@ impl Walk {
 
     /// Returns a pseudo-random value within ±1024.
     fn noise(&self, level: u32, cell: u64) -> i64 {
-        (mix(self.seed, 64 + u64::from(level), cell) % 2_049) as i64 - 1_024
+        (seeded_hash(self.seed, 64 + u64::from(level), cell) % 2_049) as i64 - 1_024
     }
 }
 
-fn split(id: u64) -> (u64, u64) {
+fn block_and_offset(id: u64) -> (u64, u64) {
     let index = id.saturating_sub(1);
-    (index / BLOCK, index % BLOCK)
+    (index / TRADES_PER_BLOCK, index % TRADES_PER_BLOCK)
 }
 
 /// Hashes `seed`, `stream` and `number` with SplitMix64's finalizer.
-pub fn mix(seed: u64, stream: u64, number: u64) -> u64 {
+pub fn seeded_hash(seed: u64, stream: u64, number: u64) -> u64 {
     let mut z = seed
         .wrapping_add(stream.wrapping_mul(0xd6e8_feb8_6659_fd93))
         .wrapping_add(number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -216,8 +220,8 @@ pub fn mix(seed: u64, stream: u64, number: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn schedule(rate: u32) -> Schedule {
-        Schedule::new(7, Some(Duration::from_secs(1) / rate), Walk::new(7, 600_000), 1)
+    fn schedule(rate: u32) -> TradeSchedule {
+        TradeSchedule::new(7, Some(Duration::from_secs(1) / rate), PriceWalk::new(7, 600_000), 1)
     }
 
     #[test]
@@ -238,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn instants_grow_strictly_and_the_last_at_an_instant_is_found() {
+    fn trade_times_increase_and_last_at_finds_each_trade() {
         for rate in [1, 5, 333, 10_000] {
             let schedule = schedule(rate);
             let first = schedule.last_at(EPOCH_US + 40_000_000_000_000);
@@ -264,7 +268,7 @@ mod tests {
 
     #[test]
     fn price_wanders_but_neither_jumps_nor_leaves_its_band() {
-        let walk = Walk::new(3, 600_000);
+        let walk = PriceWalk::new(3, 600_000);
         let start = EPOCH_US / 1_000;
         let (mut low, mut high) = (i64::MAX, i64::MIN);
         for second in 0..200_000u64 {

@@ -7,9 +7,11 @@
 mod frame_faults;
 
 use super::limits::Limit;
-use super::market::{BookFrame, Event, Market, Snapshot, TradeFrame};
+use super::market::{
+    MarketEvent, SimulatedBookFrame, SimulatedBookSnapshot, SimulatedMarket, TradeFrame,
+};
 use super::pair::PAIRS;
-use super::shared::{Client, Counters, Shared};
+use super::shared::{Counters, SimulatorClient, SimulatorState};
 use super::{binance, coinbase, kraken, okx};
 use crate::protocol::{Exchange, VenueChannel, VenueFault};
 use axum::http::StatusCode;
@@ -30,19 +32,19 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
 
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection without a subscription is closed after this long without a request.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The connection is closed if a send blocks for this long.
-const SEND_MAX: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// The connection is closed if a fault has delayed more than this many of its requests.
-const DELAYED_MAX: usize = 1_000;
+const DELAYED_REQUESTS_MAX: usize = 1_000;
 
-pub enum End {
+pub enum SessionCloseReason {
     /// Closed by the peer, an error or a fault. No more frames can be sent.
-    Gone,
+    Disconnected,
     Shutdown,
 }
 
@@ -53,12 +55,12 @@ pub struct BookSubscription {
     _token: Arc<()>,
 }
 
-pub struct Session {
-    pub shared: Arc<Shared>,
-    pub market: Arc<Market>,
-    events: broadcast::Receiver<Event>,
+pub struct SimulatorSession {
+    pub shared: Arc<SimulatorState>,
+    pub market: Arc<SimulatedMarket>,
+    events: broadcast::Receiver<MarketEvent>,
     socket: WebSocketStream<TcpStream>,
-    client: Client,
+    client: SimulatorClient,
     pub number: u64,
     pub books: BTreeMap<usize, BookSubscription>,
     /// For each subscribed pair, the schedule number of the last trade that was sent.
@@ -77,15 +79,20 @@ pub struct Session {
     last_delay: Duration,
 }
 
-pub async fn serve(stream: TcpStream, number: u64, shared: Arc<Shared>, stop: CancellationToken) {
+pub async fn serve(
+    stream: TcpStream,
+    number: u64,
+    shared: Arc<SimulatorState>,
+    stop: CancellationToken,
+) {
     let Some((socket, client)) = accept(stream, &shared).await else { return };
     let market = shared.market(client.exchange).clone();
-    let session = Session {
-        events: market.listen(),
+    let session = SimulatorSession {
+        events: market.subscribe(),
         stalled_until: shared.stalled_until(&client),
         market,
-        heartbeat_at: Instant::now() + HEARTBEAT_EVERY,
-        idle_at: Instant::now() + IDLE_MAX,
+        heartbeat_at: Instant::now() + HEARTBEAT_INTERVAL,
+        idle_at: Instant::now() + IDLE_TIMEOUT,
         ends_at: None,
         shared,
         socket,
@@ -105,8 +112,8 @@ pub async fn serve(stream: TcpStream, number: u64, shared: Arc<Shared>, stop: Ca
 /// Performs the WebSocket handshake, unless the venue is down or the client connects too often.
 async fn accept(
     stream: TcpStream,
-    shared: &Shared,
-) -> Option<(WebSocketStream<TcpStream>, Client)> {
+    shared: &SimulatorState,
+) -> Option<(WebSocketStream<TcpStream>, SimulatorClient)> {
     let _ = stream.set_nodelay(true);
     let config = WebSocketConfig::default()
         .max_message_size(Some(REQUEST_BYTES_MAX))
@@ -122,11 +129,11 @@ async fn accept(
         Err(refused)
     };
     let handshake = tokio_tungstenite::accept_hdr_async_with_config(stream, admit, Some(config));
-    let socket = tokio::time::timeout(HANDSHAKE_MAX, handshake).await.ok()?;
+    let socket = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.ok()?;
     socket.inspect_err(|error| tracing::debug!(%error, "handshake failed")).ok().zip(client)
 }
 
-fn client_of(request: &Request) -> Client {
+fn client_of(request: &Request) -> SimulatorClient {
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let exchange = match request.uri().path() {
         "/stream" => Exchange::Binance,
@@ -134,41 +141,41 @@ fn client_of(request: &Request) -> Client {
         "/okx/public" | "/okx/business" => Exchange::Okx,
         _ => Exchange::Kraken,
     };
-    Client {
+    SimulatorClient {
         name: query.find_map(|part| part.strip_prefix("client=")).map(str::to_owned),
         exchange,
     }
 }
 
-fn refusal(shared: &Shared, client: &Client) -> Option<StatusCode> {
-    if let Some(status) = shared.blocked_with(client, false) {
+fn refusal(shared: &SimulatorState, client: &SimulatorClient) -> Option<StatusCode> {
+    if let Some(status) = shared.block_status(client, false) {
         return Some(status);
     }
     if client.exchange != Exchange::Kraken && shared.market(client.exchange).is_in_maintenance() {
         return Some(StatusCode::SERVICE_UNAVAILABLE);
     }
     let limit = match client.exchange {
-        Exchange::Kraken => kraken::CONNECTIONS,
-        Exchange::Binance => binance::CONNECTIONS,
-        Exchange::Coinbase => coinbase::CONNECTIONS,
-        Exchange::Okx => okx::CONNECTIONS,
+        Exchange::Kraken => kraken::CONNECTION_LIMIT,
+        Exchange::Binance => binance::CONNECTION_LIMIT,
+        Exchange::Coinbase => coinbase::CONNECTION_LIMIT,
+        Exchange::Okx => okx::CONNECTION_LIMIT,
     };
     let spent = shared.limits.spend(limit, client.name.as_ref()?, 1);
     spent.is_err().then_some(StatusCode::TOO_MANY_REQUESTS)
 }
 
-async fn until(at: Option<Instant>) {
+async fn sleep_until_or_forever(at: Option<Instant>) {
     match at {
         Some(at) => tokio::time::sleep_until(at).await,
         None => std::future::pending().await,
     }
 }
 
-impl Session {
+impl SimulatorSession {
     async fn run(mut self, stop: CancellationToken) {
         if self.client.exchange == Exchange::Kraken {
             let banner = kraken::frames::status(self.number, self.market.is_in_maintenance());
-            if self.answer(banner).await.is_err() {
+            if self.send_response(banner).await.is_err() {
                 return;
             }
         }
@@ -176,50 +183,59 @@ impl Session {
             let delayed_until = self.delayed.front().map(|(due, _)| *due);
             let step = tokio::select! {
                 biased;
-                () = stop.cancelled() => Err(End::Shutdown),
+                () = stop.cancelled() => Err(SessionCloseReason::Shutdown),
                 message = self.socket.next() => self.receive(message).await,
-                () = until(delayed_until) => match self.delayed.pop_front() {
-                    Some((_, text)) => self.request(&text).await,
+                () = sleep_until_or_forever(delayed_until) => match self.delayed.pop_front() {
+                    Some((_, text)) => self.handle_request(&text).await,
                     None => Ok(()),
                 },
                 event = self.events.recv() => self.publish(event).await,
-                () = until(self.ends_at) => Err(End::Shutdown),
+                () = sleep_until_or_forever(self.ends_at) => Err(SessionCloseReason::Shutdown),
                 () = tokio::time::sleep_until(self.heartbeat_at) => self.tick().await,
             };
             if let Err(end) = step {
                 break end;
             }
         };
-        if matches!(end, End::Shutdown) {
+        if matches!(end, SessionCloseReason::Shutdown) {
             let _ = tokio::time::timeout(Duration::from_millis(200), self.socket.close(None)).await;
         }
     }
 
-    async fn receive(&mut self, message: Option<Result<Message, Error>>) -> Result<(), End> {
-        self.idle_at = Instant::now() + IDLE_MAX;
+    async fn receive(
+        &mut self,
+        message: Option<Result<Message, Error>>,
+    ) -> Result<(), SessionCloseReason> {
+        self.idle_at = Instant::now() + IDLE_TIMEOUT;
         match message {
             Some(Ok(Message::Text(text))) => self.request_or_delay(&text).await,
             Some(Ok(Message::Binary(_))) => self.kraken_request("").await,
-            Some(Ok(Message::Close(_))) | Some(Err(_)) | None => Err(End::Gone),
+            Some(Ok(Message::Close(_))) | Some(Err(_)) | None => {
+                Err(SessionCloseReason::Disconnected)
+            }
             Some(Ok(_)) => self.flush().await, // For a ping, tungstenite has already queued the pong.
         }
     }
 
     /// Handles a request now, unless it is a subscription that a fault delays.
-    async fn request_or_delay(&mut self, text: &str) -> Result<(), End> {
+    async fn request_or_delay(&mut self, text: &str) -> Result<(), SessionCloseReason> {
         let delay = self.shared.ack_delay(self.client.exchange);
         let is_delayed = delay.is_some() || !self.delayed.is_empty();
         if !is_delayed || !text.to_lowercase().contains("subscribe\"") {
-            return self.request(text).await;
+            return self.handle_request(text).await;
         }
         // Preserve the order and spacing of requests, so that the delay does not make them exceed a rate limit.
         let delay = delay.unwrap_or(self.last_delay);
         self.last_delay = delay;
         self.delayed.push_back((Instant::now() + delay, text.to_owned()));
-        if self.delayed.len() > DELAYED_MAX { Err(End::Gone) } else { Ok(()) }
+        if self.delayed.len() > DELAYED_REQUESTS_MAX {
+            Err(SessionCloseReason::Disconnected)
+        } else {
+            Ok(())
+        }
     }
 
-    async fn request(&mut self, text: &str) -> Result<(), End> {
+    async fn handle_request(&mut self, text: &str) -> Result<(), SessionCloseReason> {
         match self.client.exchange {
             Exchange::Kraken => self.kraken_request(text).await,
             Exchange::Binance => self.binance_request(text).await,
@@ -229,21 +245,23 @@ impl Session {
     }
 
     /// Counts a message against a per-connection rate limit. Fails if the limit is exceeded.
-    pub fn count_for_connection(&self, limit: Limit) -> Result<(), End> {
+    pub fn count_for_connection(&self, limit: Limit) -> Result<(), SessionCloseReason> {
         self.count(limit, self.client.name.as_ref().map(|_| self.number.to_string()))
     }
 
     /// Counts a message against a limit for all connections of this client.
-    pub fn count_for_client(&self, limit: Limit) -> Result<(), End> {
+    pub fn count_for_client(&self, limit: Limit) -> Result<(), SessionCloseReason> {
         self.count(limit, self.client.name.clone())
     }
 
-    fn count(&self, limit: Limit, key: Option<String>) -> Result<(), End> {
-        key.map_or(Ok(()), |key| self.shared.limits.spend(limit, &key, 1).map_err(|_| End::Gone))
+    fn count(&self, limit: Limit, key: Option<String>) -> Result<(), SessionCloseReason> {
+        key.map_or(Ok(()), |key| {
+            self.shared.limits.spend(limit, &key, 1).map_err(|_| SessionCloseReason::Disconnected)
+        })
     }
 
     /// Sends all pending events, and returns the market time that they cover, for a response's timestamp.
-    pub async fn catch_up(&mut self) -> Result<u64, End> {
+    pub async fn catch_up(&mut self) -> Result<u64, SessionCloseReason> {
         let at_us = self.market.advance();
         loop {
             match self.events.try_recv() {
@@ -257,37 +275,43 @@ impl Session {
     }
 
     /// Subscribes to a book, and returns the snapshot to which the following updates apply.
-    pub fn watch_book(&mut self, index: usize, depth: usize) -> Snapshot {
+    pub fn watch_book(&mut self, index: usize, depth: usize) -> SimulatedBookSnapshot {
         let (snapshot, _token) = self.market.watch_book(index, depth);
         self.books.insert(index, BookSubscription { depth, step: snapshot.step, _token });
         snapshot
     }
 
-    async fn publish(&mut self, event: Result<Event, RecvError>) -> Result<(), End> {
+    async fn publish(
+        &mut self,
+        event: Result<MarketEvent, RecvError>,
+    ) -> Result<(), SessionCloseReason> {
         let is_kraken = self.client.exchange == Exchange::Kraken;
         match event {
-            Ok(Event::Book(frame)) => self.publish_book(&frame).await,
-            Ok(Event::Trades(frame)) => self.publish_trades(&frame).await,
-            Ok(Event::Listing(pair, standing)) if is_kraken && self.has_side_channel => {
-                self.answer(kraken::frames::instruments("update", &[(pair, standing)])).await
+            Ok(MarketEvent::Book(frame)) => self.publish_book(&frame).await,
+            Ok(MarketEvent::Trades(frame)) => self.publish_trades(&frame).await,
+            Ok(MarketEvent::Listing(pair, listing_status))
+                if is_kraken && self.has_side_channel =>
+            {
+                self.send_response(kraken::frames::instruments("update", &[(pair, listing_status)]))
+                    .await
             }
-            Ok(Event::Listing(..)) => Ok(()),
-            Ok(Event::Maintenance(begun)) if is_kraken => {
-                self.answer(kraken::frames::status(self.number, begun)).await
+            Ok(MarketEvent::Listing(..)) => Ok(()),
+            Ok(MarketEvent::Maintenance(begun)) if is_kraken => {
+                self.send_response(kraken::frames::status(self.number, begun)).await
             }
-            Ok(Event::Maintenance(_)) => Err(End::Shutdown),
-            Ok(Event::Fault(fault)) => self.fault(&fault).await,
+            Ok(MarketEvent::Maintenance(_)) => Err(SessionCloseReason::Shutdown),
+            Ok(MarketEvent::Fault(fault)) => self.apply_fault(&fault).await,
             Err(RecvError::Lagged(frames)) => {
                 tracing::warn!(frames, client = self.client.name.as_deref(), "slow reader closed");
                 Counters::add(&self.shared.counters.slow_readers, 1);
-                Err(End::Gone)
+                Err(SessionCloseReason::Disconnected)
             }
-            Err(RecvError::Closed) => Err(End::Shutdown),
+            Err(RecvError::Closed) => Err(SessionCloseReason::Shutdown),
         }
     }
 
-    async fn publish_book(&mut self, frame: &BookFrame) -> Result<(), End> {
-        let BookFrame { pair, changes, step, at_us, .. } = frame;
+    async fn publish_book(&mut self, frame: &SimulatedBookFrame) -> Result<(), SessionCloseReason> {
+        let SimulatedBookFrame { pair, changes, step, at_us, .. } = frame;
         let before = match self.books.get_mut(&frame.index) {
             Some(book) if book.depth == frame.depth && *step > book.step => {
                 std::mem::replace(&mut book.step, *step)
@@ -299,7 +323,8 @@ impl Session {
         let claimed_before = before + u64::from(is_bad);
         let text = match self.client.exchange {
             Exchange::Kraken => {
-                let is_corrupt = !self.stalled() && self.faults.corrupts(&self.shared.counters);
+                let is_corrupt =
+                    !self.stalled() && self.faults.should_corrupt(&self.shared.counters);
                 let checksum = frame.checksum ^ u32::from(is_bad || is_corrupt);
                 kraken::frames::book(pair, "update", changes, checksum, *at_us)
             }
@@ -310,13 +335,17 @@ impl Session {
             Exchange::Coinbase => {
                 let mut changes = changes.clone();
                 changes.bids.extend(is_bad.then_some((2 * pair.anchor, 1)));
-                self.numbered("l2_data", coinbase::book(pair, "update", &changes, *at_us), *at_us)
+                self.sequenced_frame(
+                    "l2_data",
+                    coinbase::book(pair, "update", &changes, *at_us),
+                    *at_us,
+                )
             }
         };
-        self.data(VenueChannel::Book, 0, text).await
+        self.send_market_data(VenueChannel::Book, 0, text).await
     }
 
-    async fn publish_trades(&mut self, frame: &TradeFrame) -> Result<(), End> {
+    async fn publish_trades(&mut self, frame: &TradeFrame) -> Result<(), SessionCloseReason> {
         let (Some(last), Some(newest)) = (self.trades.get_mut(&frame.index), frame.trades.last())
         else {
             return Ok(());
@@ -330,22 +359,23 @@ impl Session {
             Exchange::Kraken => kraken::frames::trades(pair, "update", trades),
             Exchange::Binance => {
                 for trade in trades {
-                    self.data(VenueChannel::Trade, 1, binance::trade(pair, trade)).await?;
+                    self.send_market_data(VenueChannel::Trade, 1, binance::trade(pair, trade))
+                        .await?;
                 }
                 return Ok(());
             }
             Exchange::Okx => okx::trades(pair, trades),
-            Exchange::Coinbase => self.numbered(
+            Exchange::Coinbase => self.sequenced_frame(
                 "market_trades",
                 coinbase::trades(pair, "update", trades),
                 newest.at_us,
             ),
         };
-        self.data(VenueChannel::Trade, trades.len() as u64, text).await
+        self.send_market_data(VenueChannel::Trade, trades.len() as u64, text).await
     }
 
-    async fn fault(&mut self, fault: &VenueFault) -> Result<(), End> {
-        if !self.client.is_called(fault.client()) {
+    async fn apply_fault(&mut self, fault: &VenueFault) -> Result<(), SessionCloseReason> {
+        if !self.client.matches_filter(fault.client()) {
             return Ok(());
         }
         match fault {
@@ -354,29 +384,29 @@ impl Session {
             }
             VenueFault::Disconnect { .. } => {
                 Counters::add(&self.shared.counters.disconnected, 1);
-                return Err(End::Gone);
+                return Err(SessionCloseReason::Disconnected);
             }
-            VenueFault::Block { .. } if self.shared.blocked_with(&self.client, false).is_some() => {
-                return Err(End::Gone);
+            VenueFault::Block { .. } if self.shared.block_status(&self.client, false).is_some() => {
+                return Err(SessionCloseReason::Disconnected);
             }
             VenueFault::Retire { ms, .. } => {
                 self.ends_at = Some(Instant::now() + Duration::from_millis(*ms));
                 if self.client.exchange == Exchange::Okx {
-                    self.answer(okx::notice()).await?;
+                    self.send_response(okx::notice()).await?;
                 }
             }
-            other => self.faults.order(other),
+            other => self.faults.add(other),
         }
         Ok(())
     }
 
     /// Sends a market data frame that contains `trades` trades, subject to the active faults.
-    pub async fn data(
+    pub async fn send_market_data(
         &mut self,
         channel: VenueChannel,
         trades: u64,
         text: String,
-    ) -> Result<(), End> {
+    ) -> Result<(), SessionCloseReason> {
         if self.stalled() {
             Counters::add(&self.shared.counters.frames_stalled, 1);
             return Ok(());
@@ -387,15 +417,19 @@ impl Session {
         Ok(())
     }
 
-    pub async fn answer(&mut self, text: String) -> Result<(), End> {
-        Counters::add(&self.shared.counters.answer, 1);
+    pub async fn send_response(&mut self, text: String) -> Result<(), SessionCloseReason> {
+        Counters::add(&self.shared.counters.response, 1);
         self.send(text).await
     }
 
-    async fn tick(&mut self) -> Result<(), End> {
-        self.heartbeat_at = Instant::now() + HEARTBEAT_EVERY;
+    async fn tick(&mut self) -> Result<(), SessionCloseReason> {
+        self.heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
         if !self.has_side_channel && self.books.is_empty() && self.trades.is_empty() {
-            return if Instant::now() > self.idle_at { Err(End::Shutdown) } else { Ok(()) };
+            return if Instant::now() > self.idle_at {
+                Err(SessionCloseReason::Shutdown)
+            } else {
+                Ok(())
+            };
         }
         let heartbeat = match self.client.exchange {
             _ if self.stalled() => return Ok(()),
@@ -403,29 +437,29 @@ impl Session {
             Exchange::Kraken => kraken::frames::HEARTBEAT.to_owned(),
             Exchange::Coinbase => {
                 let at_us = self.catch_up().await?;
-                self.numbered("heartbeats", json!({ "heartbeat_counter": 1 }), at_us)
+                self.sequenced_frame("heartbeats", json!({ "heartbeat_counter": 1 }), at_us)
             }
         };
         Counters::add(&self.shared.counters.heartbeat, 1);
         self.send(heartbeat).await
     }
 
-    async fn send(&mut self, text: String) -> Result<(), End> {
-        self.heartbeat_at = Instant::now() + HEARTBEAT_EVERY;
-        match tokio::time::timeout(SEND_MAX, self.socket.send(Message::text(text))).await {
+    async fn send(&mut self, text: String) -> Result<(), SessionCloseReason> {
+        self.heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        match tokio::time::timeout(SEND_TIMEOUT, self.socket.send(Message::text(text))).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(End::Gone),
+            Ok(Err(_)) => Err(SessionCloseReason::Disconnected),
             Err(_) => {
                 Counters::add(&self.shared.counters.slow_readers, 1);
-                Err(End::Gone)
+                Err(SessionCloseReason::Disconnected)
             }
         }
     }
 
-    async fn flush(&mut self) -> Result<(), End> {
-        match tokio::time::timeout(SEND_MAX, self.socket.flush()).await {
+    async fn flush(&mut self) -> Result<(), SessionCloseReason> {
+        match tokio::time::timeout(SEND_TIMEOUT, self.socket.flush()).await {
             Ok(Ok(())) => Ok(()),
-            _ => Err(End::Gone),
+            _ => Err(SessionCloseReason::Disconnected),
         }
     }
 

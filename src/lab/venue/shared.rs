@@ -1,12 +1,12 @@
 //! The state that the simulator's listeners and sessions share: markets, rate limits, faults and counters.
 
-use super::VenueSettings;
-use super::limits::Limits;
-use super::market::Market;
-use super::schedule::mix;
+use super::VenueSimulatorSettings;
+use super::limits::VenueRateLimiter;
+use super::market::SimulatedMarket;
+use super::schedule::seeded_hash;
 use super::tape::Tape;
 use crate::protocol::{
-    Exchange, VenueFault, VenueFaultAnswer, VenueFaultCounts, VenueSent, VenueStatus,
+    Exchange, VenueFault, VenueFaultCounts, VenueFaultResponse, VenueSentCounts, VenueStatus,
 };
 use axum::http::StatusCode;
 use cryptorun_platform::clock::{BootTime, Clock};
@@ -15,54 +15,54 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of active timed faults. The oldest is dropped when another is added.
-const LASTING_MAX: usize = 64;
+const TIMED_FAULTS_MAX: usize = 64;
 
 /// A connection's client name and venue, taken from its URL.
-pub struct Client {
+pub struct SimulatorClient {
     pub name: Option<String>,
     pub exchange: Exchange,
 }
 
-impl Client {
+impl SimulatorClient {
     /// Returns whether this client matches a fault's [`client`](VenueFault::client) filter.
-    pub fn is_called(&self, asked: Option<&str>) -> bool {
-        let Some(asked) = asked else { return true };
-        let (name, venue) = asked.split_once('/').unwrap_or((asked, self.exchange.name()));
+    pub fn matches_filter(&self, filter: Option<&str>) -> bool {
+        let Some(filter) = filter else { return true };
+        let (name, venue) = filter.split_once('/').unwrap_or((filter, self.exchange.name()));
         self.name.as_deref() == Some(name) && self.exchange.name() == venue
     }
 }
 
-pub struct Shared {
+pub struct SimulatorState {
     pub name: String,
     pub seed: u64,
     started: BootTime,
     pub clock: Arc<dyn Clock>,
-    markets: [Arc<Market>; Exchange::ALL.len()],
-    pub limits: Limits,
+    markets: [Arc<SimulatedMarket>; Exchange::ALL.len()],
+    pub limits: VenueRateLimiter,
     connections: AtomicUsize,
     connections_total: AtomicU64,
     /// Timed faults, each with its end time. They also apply to connections that are opened later.
-    lasting: Mutex<Vec<(VenueFault, BootTime)>>,
+    timed_faults: Mutex<Vec<(VenueFault, BootTime)>>,
     pub counters: Counters,
 }
 
 /// A guard that counts a connection as open until it is dropped.
-pub struct Open<'a> {
-    shared: &'a Shared,
+pub struct OpenConnectionGuard<'a> {
+    shared: &'a SimulatorState,
     /// The connection id in Kraken's status message.
     pub number: u64,
 }
 
-impl<'a> Open<'a> {
-    pub fn new(shared: &'a Shared) -> Self {
+impl<'a> OpenConnectionGuard<'a> {
+    pub fn new(shared: &'a SimulatorState) -> Self {
         shared.connections.fetch_add(1, Ordering::Relaxed);
         let nth = shared.connections_total.fetch_add(1, Ordering::Relaxed);
         // Kraken's connection ids are large and unordered. Every JSON parser can represent 53 bits exactly.
-        Self { shared, number: mix(shared.seed, 10, nth) >> 11 }
+        Self { shared, number: seeded_hash(shared.seed, 10, nth) >> 11 }
     }
 }
 
-impl Drop for Open<'_> {
+impl Drop for OpenConnectionGuard<'_> {
     fn drop(&mut self) {
         self.shared.connections.fetch_sub(1, Ordering::Relaxed);
     }
@@ -74,13 +74,13 @@ pub struct Counters {
     pub book: AtomicU64,
     pub trade: AtomicU64,
     pub heartbeat: AtomicU64,
-    pub answer: AtomicU64,
+    pub response: AtomicU64,
     pub commands: AtomicU64,
     pub book_dropped: AtomicU64,
     pub trade_dropped: AtomicU64,
     pub trades_dropped: AtomicU64,
     pub corrupted: AtomicU64,
-    pub bent: AtomicU64,
+    pub mangled: AtomicU64,
     pub frames_stalled: AtomicU64,
     pub disconnected: AtomicU64,
     pub slow_readers: AtomicU64,
@@ -92,48 +92,48 @@ impl Counters {
     }
 }
 
-impl Shared {
+impl SimulatorState {
     /// Creates the markets. The recordings in `tapes` replace Kraken's generated books.
-    pub fn new(settings: VenueSettings, mut tapes: Vec<Option<Tape>>) -> Self {
-        let VenueSettings { name, seed, shape, clock, .. } = settings;
+    pub fn new(settings: VenueSimulatorSettings, mut tapes: Vec<Option<Tape>>) -> Self {
+        let VenueSimulatorSettings { name, seed, shape, clock, .. } = settings;
         let market = |exchange| {
             let tapes =
                 if exchange == Exchange::Kraken { std::mem::take(&mut tapes) } else { vec![] };
-            Arc::new(Market::new(exchange, shape, seed, tapes, clock.clone()))
+            Arc::new(SimulatedMarket::new(exchange, shape, seed, tapes, clock.clone()))
         };
         Self {
             name,
             seed,
             started: clock.boot(),
             markets: Exchange::ALL.map(market),
-            limits: Limits::new(clock.clone()),
+            limits: VenueRateLimiter::new(clock.clone()),
             clock,
             connections: AtomicUsize::new(0),
             connections_total: AtomicU64::new(0),
-            lasting: Mutex::new(Vec::new()),
+            timed_faults: Mutex::new(Vec::new()),
             counters: Counters::default(),
         }
     }
 
-    pub fn market(&self, exchange: Exchange) -> &Arc<Market> {
+    pub fn market(&self, exchange: Exchange) -> &Arc<SimulatedMarket> {
         &self.markets[exchange as usize]
     }
 
     /// Returns the time until which a stall fault withholds market data from `client`.
-    pub fn stalled_until(&self, client: &Client) -> BootTime {
+    pub fn stalled_until(&self, client: &SimulatorClient) -> BootTime {
         let until = |(fault, until): &(VenueFault, BootTime)| match fault {
-            VenueFault::Stall { .. } if client.is_called(fault.client()) => Some(*until),
+            VenueFault::Stall { .. } if client.matches_filter(fault.client()) => Some(*until),
             _ => None,
         };
-        self.lasting().iter().filter_map(until).max().unwrap_or_default()
+        self.timed_faults().iter().filter_map(until).max().unwrap_or_default()
     }
 
     /// Returns the HTTP status with which a block fault currently rejects the client's REST requests or connections.
-    pub fn blocked_with(&self, client: &Client, is_rest: bool) -> Option<StatusCode> {
-        self.lasting().iter().find_map(|(fault, _)| match fault {
+    pub fn block_status(&self, client: &SimulatorClient, is_rest: bool) -> Option<StatusCode> {
+        self.timed_faults().iter().find_map(|(fault, _)| match fault {
             VenueFault::Block { venue, status, region, rest_only, .. }
                 if *venue == client.exchange
-                    && client.is_called(region.as_deref())
+                    && client.matches_filter(region.as_deref())
                     && (is_rest || !rest_only) =>
             {
                 StatusCode::from_u16(*status).ok()
@@ -144,7 +144,7 @@ impl Shared {
 
     /// Returns the delay that a fault currently adds to a venue's subscription requests.
     pub fn ack_delay(&self, exchange: Exchange) -> Option<Duration> {
-        self.lasting().iter().find_map(|(fault, _)| match fault {
+        self.timed_faults().iter().find_map(|(fault, _)| match fault {
             VenueFault::LateAcks { venue, delay_ms, .. } if *venue == exchange => {
                 Some(Duration::from_millis(*delay_ms))
             }
@@ -153,7 +153,7 @@ impl Shared {
     }
 
     /// Injects a fault. Returns the reason if the fault cannot be applied.
-    pub fn fault(&self, fault: VenueFault) -> Result<VenueFaultAnswer, String> {
+    pub fn inject_fault(&self, fault: VenueFault) -> Result<VenueFaultResponse, String> {
         Counters::add(&self.counters.commands, 1);
         tracing::info!(venue = self.name, ?fault, "fault ordered");
         let connections = self.connections.load(Ordering::Relaxed);
@@ -169,34 +169,34 @@ impl Shared {
             VenueFault::SkipIds { venue, symbol, ids } => {
                 self.market(*venue).skip_ids(symbol, *ids)?;
             }
-            VenueFault::LateAcks { ms, .. } => self.remember(&fault, *ms),
+            VenueFault::LateAcks { ms, .. } => self.add_timed_fault(&fault, *ms),
             VenueFault::Block { status, .. } if !(400..600).contains(status) => {
                 return Err(format!("{status} is not an HTTP error status"));
             }
             _ => {
                 if let VenueFault::Stall { ms, .. } | VenueFault::Block { ms, .. } = &fault {
-                    self.remember(&fault, *ms);
+                    self.add_timed_fault(&fault, *ms);
                 }
                 self.markets.iter().for_each(|market| market.relay_fault(fault.clone()));
             }
         }
-        Ok(VenueFaultAnswer { connections })
+        Ok(VenueFaultResponse { connections })
     }
 
-    fn remember(&self, fault: &VenueFault, ms: u64) {
-        let mut lasting = self.lasting();
-        if lasting.len() == LASTING_MAX {
-            lasting.remove(0);
+    fn add_timed_fault(&self, fault: &VenueFault, ms: u64) {
+        let mut faults = self.timed_faults();
+        if faults.len() == TIMED_FAULTS_MAX {
+            faults.remove(0);
         }
-        lasting.push((fault.clone(), self.clock.boot() + Duration::from_millis(ms)));
+        faults.push((fault.clone(), self.clock.boot() + Duration::from_millis(ms)));
     }
 
     /// Removes the expired timed faults and returns the rest.
-    fn lasting(&self) -> MutexGuard<'_, Vec<(VenueFault, BootTime)>> {
+    fn timed_faults(&self) -> MutexGuard<'_, Vec<(VenueFault, BootTime)>> {
         let now = self.clock.boot();
-        let mut lasting = self.lasting.lock().unwrap_or_else(PoisonError::into_inner);
-        lasting.retain(|(_, until)| *until > now);
-        lasting
+        let mut faults = self.timed_faults.lock().unwrap_or_else(PoisonError::into_inner);
+        faults.retain(|(_, until)| *until > now);
+        faults
     }
 
     pub fn status(&self) -> VenueStatus {
@@ -210,11 +210,11 @@ impl Shared {
             connections: self.connections.load(Ordering::Relaxed),
             connections_total: read(&self.connections_total),
             pairs: pairs.map(|(pair, status)| (pair.symbol.to_owned(), status)).collect(),
-            sent: VenueSent {
+            sent: VenueSentCounts {
                 book: read(&counters.book),
                 trade: read(&counters.trade),
                 heartbeat: read(&counters.heartbeat),
-                answer: read(&counters.answer),
+                answer: read(&counters.response),
             },
             faults: VenueFaultCounts {
                 commands: read(&counters.commands),
@@ -222,7 +222,7 @@ impl Shared {
                 trade_frames_dropped: read(&counters.trade_dropped),
                 trades_dropped: read(&counters.trades_dropped),
                 checksums_corrupted: read(&counters.corrupted),
-                frames_bent: read(&counters.bent),
+                frames_bent: read(&counters.mangled),
                 frames_stalled: read(&counters.frames_stalled),
                 disconnected: read(&counters.disconnected),
                 slow_readers: read(&counters.slow_readers),

@@ -2,7 +2,7 @@
 
 /// Formats a time such as `2026-11-23T15:02:31.742599Z`.
 pub fn rfc3339(us: u64) -> String {
-    let (year, month, day) = civil(us / 86_400_000_000);
+    let (year, month, day) = civil_from_days(us / 86_400_000_000);
     let second = us / 1_000_000 % 86_400;
     format!(
         "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
@@ -28,7 +28,7 @@ fn with_weekday(us: u64, year_modulus: u64, zone: &str) -> String {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let days = us / 86_400_000_000;
-    let (year, month, day) = civil(days);
+    let (year, month, day) = civil_from_days(days);
     let second = us / 1_000_000 % 86_400;
     format!(
         "{}, {day:02} {} {:02} {:02}:{:02}:{:02} {zone}",
@@ -42,7 +42,7 @@ fn with_weekday(us: u64, year_modulus: u64, zone: &str) -> String {
 }
 
 /// Converts days since 1970-01-01 to (year, month, day), using 400-year cycles that start in March.
-fn civil(days: u64) -> (u64, u64, u64) {
+fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let era = shifted / 146_097;
     let day_of_era = shifted % 146_097;
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_instants_read_as_in_the_calendar() {
+    fn known_timestamps_are_formatted_correctly() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000000Z");
         assert_eq!(rfc3339(951_782_400_000_001), "2000-02-29T00:00:00.000001Z");
         assert_eq!(rfc3339(1_690_730_998_343_415), "2023-07-30T15:29:58.343415Z");

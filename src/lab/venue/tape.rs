@@ -4,8 +4,8 @@
 //! lost their trailing zeros are read at the pair's precision. The whole recording is verified when it is loaded, and
 //! rejected with a line number if a checksum fails, because every subscriber would otherwise resubscribe forever.
 
-use super::book::{Book, Level, Window, checksum};
-use super::pair::{PAIRS, Pair, by_symbol, parse_fixed};
+use super::book::{BookLevels, PriceAndQuantity, SimulatedBook, checksum};
+use super::pair::{PAIRS, Pair, index_by_symbol, parse_fixed};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 pub const DEPTHS: [usize; 5] = [10, 25, 100, 500, 1_000];
 
 /// The pause after the last frame, before the recording starts again.
-const ROUND_GAP_NS: u64 = 500_000_000;
+const LOOP_GAP_NS: u64 = 500_000_000;
 /// Longer pauses in the recording are shortened to this.
 const PAUSE_NS_MAX: u64 = 5_000_000_000;
 
@@ -29,13 +29,13 @@ pub struct Tape {
 struct Frame {
     after_ns: u64,
     snapshot: bool,
-    levels: Window,
+    levels: BookLevels,
 }
 
 /// The effect of one recorded frame on the book.
-pub enum Played {
+pub enum ReplayedFrame {
     /// The recorded changes, in their recorded order.
-    Changes(Window),
+    Changes(BookLevels),
     /// A snapshot replaced the book.
     Replaced,
 }
@@ -46,17 +46,17 @@ impl Tape {
         self.frames[self.next].after_ns
     }
 
-    pub fn step(&mut self, book: &mut Book) -> Played {
+    pub fn step(&mut self, book: &mut SimulatedBook) -> ReplayedFrame {
         let frame = &self.frames[self.next];
         self.next = (self.next + 1) % self.frames.len();
         if frame.snapshot {
-            book.cut(0);
+            book.truncate(0);
             book.apply(&frame.levels);
-            return Played::Replaced;
+            return ReplayedFrame::Replaced;
         }
         book.apply(&frame.levels);
-        book.cut(self.depth);
-        Played::Changes(frame.levels.clone())
+        book.truncate(self.depth);
+        ReplayedFrame::Changes(frame.levels.clone())
     }
 
     /// Returns the first snapshot's mid price in ticks, which keeps the generated trades near the recorded book.
@@ -138,7 +138,7 @@ fn read_line(line: &str, readers: &mut [Reader]) -> Result<(), String> {
     let books: Vec<WireBook> = serde_json::from_str(data.get())
         .map_err(|error| format!("book data is not as Kraken sends it: {error}"))?;
     for book in &books {
-        let Some(pair) = by_symbol(&book.symbol) else { continue };
+        let Some(pair) = index_by_symbol(&book.symbol) else { continue };
         readers[pair].read(line.recv_ns, snapshot, book)?;
     }
     Ok(())
@@ -147,21 +147,21 @@ fn read_line(line: &str, readers: &mut [Reader]) -> Result<(), String> {
 struct Reader {
     pair: &'static Pair,
     depth: usize,
-    book: Book,
+    book: SimulatedBook,
     last_ns: Option<u64>,
     frames: Vec<Frame>,
 }
 
 impl Reader {
     fn new(pair: &'static Pair) -> Self {
-        Self { pair, depth: 0, book: Book::default(), last_ns: None, frames: Vec::new() }
+        Self { pair, depth: 0, book: SimulatedBook::default(), last_ns: None, frames: Vec::new() }
     }
 
     fn read(&mut self, recv_ns: u64, snapshot: bool, book: &WireBook) -> Result<(), String> {
         if self.frames.is_empty() && !snapshot {
             return Err(format!("{} begins with an update; it must be a snapshot", book.symbol));
         }
-        let levels = Window { bids: self.levels(&book.bids)?, asks: self.levels(&book.asks)? };
+        let levels = BookLevels { bids: self.levels(&book.bids)?, asks: self.levels(&book.asks)? };
         if snapshot {
             let size = levels.bids.len().max(levels.asks.len());
             let depth = DEPTHS.into_iter().find(|depth| *depth >= size);
@@ -170,27 +170,27 @@ impl Reader {
                 return Err(format!("depth changes from {} to {depth}", self.depth));
             }
             self.depth = depth;
-            self.book = Book::default();
+            self.book = SimulatedBook::default();
         }
         self.book.apply(&levels);
-        self.book.cut(self.depth);
+        self.book.truncate(self.depth);
         self.book.take_changes();
-        let found = checksum(&self.book.window(10));
+        let found = checksum(&self.book.top_levels(10));
         if let Some(sent) = book.checksum.filter(|sent| *sent != found) {
             return Err(format!("checksum {sent} is sent, {found} is found: a frame is missing"));
         }
         let since = recv_ns.saturating_sub(self.last_ns.unwrap_or(recv_ns));
-        let after_ns = if self.frames.is_empty() { ROUND_GAP_NS } else { since.min(PAUSE_NS_MAX) };
+        let after_ns = if self.frames.is_empty() { LOOP_GAP_NS } else { since.min(PAUSE_NS_MAX) };
         self.last_ns = Some(recv_ns);
         self.frames.push(Frame { after_ns, snapshot, levels });
         Ok(())
     }
 
-    fn levels(&self, levels: &[WireLevel]) -> Result<Vec<Level>, String> {
+    fn levels(&self, levels: &[WireLevel]) -> Result<Vec<PriceAndQuantity>, String> {
         levels.iter().map(|level| self.level(level)).collect()
     }
 
-    fn level(&self, level: &WireLevel) -> Result<Level, String> {
+    fn level(&self, level: &WireLevel) -> Result<PriceAndQuantity, String> {
         let number = |raw: &RawValue, decimals| {
             parse_fixed(raw.get(), decimals)
                 .ok_or_else(|| format!("{} does not fit {decimals} decimals", raw.get()))
@@ -227,17 +227,17 @@ mod tests {
         assert!(tapes[1].is_none());
         let tape = tapes[0].as_mut().unwrap();
         assert_eq!((tape.depth, tape.mid()), (10, 1_002));
-        let mut book = Book::default();
+        let mut book = SimulatedBook::default();
         for _ in 0..2 {
-            assert!(matches!(tape.step(&mut book), Played::Replaced));
+            assert!(matches!(tape.step(&mut book), ReplayedFrame::Replaced));
             assert_eq!(tape.pause_ns(), 30);
-            assert!(matches!(tape.step(&mut book), Played::Changes(_)));
-            assert_eq!(book.window(10).bids, [(1_001, 5_000), (1_000, 100_000_000)]);
+            assert!(matches!(tape.step(&mut book), ReplayedFrame::Changes(_)));
+            assert_eq!(book.top_levels(10).bids, [(1_001, 5_000), (1_000, 100_000_000)]);
         }
     }
 
     #[test]
-    fn a_recording_with_a_hole_is_refused_by_line() {
+    fn bad_checksum_is_rejected_with_its_line_number() {
         let torn = SNAPSHOT.replace("\"asks\"", "\"checksum\":1,\"asks\"");
         let text =
             format!("{{\"recv_ns\":1,\"frame\":{SNAPSHOT}}}\n{{\"recv_ns\":2,\"frame\":{torn}}}");

@@ -6,14 +6,15 @@ mod worker;
 
 use super::*;
 use crate::http;
-use crate::protocol::{VenueFault, VenueFaultAnswer, VenueStatus};
+use crate::protocol::{VenueFault, VenueFaultResponse, VenueStatus};
 use cryptorun_platform::clock::SystemClock;
 
 /// A generous timeout that only detects hangs.
-const WITHIN: Duration = Duration::from_secs(120);
-const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const ANY_LOOPBACK_PORT: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-struct Running {
+struct RunningVenue {
     websocket: SocketAddr,
     rest: SocketAddr,
     control: SocketAddr,
@@ -22,42 +23,50 @@ struct Running {
 }
 
 /// Returns a market of two pairs, each with a hundred trades a second.
-fn busy(book_per_second: u32) -> MarketShape {
+fn busy_market(book_per_second: u32) -> MarketShape {
     let second = Duration::from_secs(1);
     let (book_every, trade_every) = (Some(second / book_per_second), Some(second / 100));
     MarketShape::Uniform { pairs: 2, activity: Activity { book_every, trade_every, levels: 200 } }
 }
 
-async fn start(frames: Option<PathBuf>) -> Running {
-    start_with((ANY, ANY), busy(400), frames).await
+async fn start(frames: Option<PathBuf>) -> RunningVenue {
+    start_with((ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT), busy_market(400), frames).await
 }
 
 async fn start_with(
     (websocket, rest): (SocketAddr, SocketAddr),
     shape: MarketShape,
     frames: Option<PathBuf>,
-) -> Running {
+) -> RunningVenue {
     let (name, clock) = ("kraken".into(), Arc::new(SystemClock));
-    let settings =
-        VenueSettings { name, websocket, rest, control: ANY, seed: 42, shape, frames, clock };
-    let venue = Venue::bind(settings).await.unwrap();
+    let settings = VenueSimulatorSettings {
+        name,
+        websocket,
+        rest,
+        control: ANY_LOOPBACK_PORT,
+        seed: 42,
+        shape,
+        frames,
+        clock,
+    };
+    let venue = VenueSimulator::bind(settings).await.unwrap();
     let [websocket, rest, control] = venue.addresses().unwrap();
     let stop = CancellationToken::new();
     let task = tokio::spawn(venue.run(stop.clone()));
-    Running { websocket, rest, control, stop, task }
+    RunningVenue { websocket, rest, control, stop, task }
 }
 
-impl Running {
+impl RunningVenue {
     async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap().unwrap();
     }
 
-    async fn fault(&self, fault: VenueFault) -> VenueFaultAnswer {
-        http::post(self.control, "/fault", &fault, WITHIN).await.unwrap()
+    async fn fault(&self, fault: VenueFault) -> VenueFaultResponse {
+        http::post(self.control, "/fault", &fault, TIMEOUT).await.unwrap()
     }
 
     async fn status(&self) -> VenueStatus {
-        http::get(self.control, "/status", WITHIN).await.unwrap()
+        http::get(self.control, "/status", TIMEOUT).await.unwrap()
     }
 }

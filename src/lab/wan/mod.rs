@@ -18,13 +18,13 @@ mod timer;
 use cryptorun_platform::boxed;
 use relay::PathPair;
 
-use crate::protocol::{Direction, LinkAct, LinkStatus, LinksChanged, RouteStatus};
+use crate::protocol::{Direction, LinkCommand, LinkStatus, LinksChanged, RouteStatus};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_platform::clock::Clock;
-use path::Path;
+use path::WanPath;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub struct PathSettings {
 
 impl PathSettings {
     /// Returns the settings for both directions of a link with round-trip time `rtt`.
-    pub fn both(a: &str, b: &str, rtt: Duration, bandwidth: Option<u64>) -> [Self; 2] {
+    pub fn both_directions(a: &str, b: &str, rtt: Duration, bandwidth: Option<u64>) -> [Self; 2] {
         let one = |from: &str, to: &str| Self {
             from: from.into(),
             to: to.into(),
@@ -119,7 +119,7 @@ impl Wan {
             let key = (from.clone(), to.clone());
             paths.insert(
                 key,
-                Arc::new(Path::new(from, to, delay, bandwidth, settings.clock.clone())),
+                Arc::new(WanPath::new(from, to, delay, bandwidth, settings.clock.clone())),
             );
         }
         let mut routes = Vec::new();
@@ -131,7 +131,7 @@ impl Wan {
             let (Some(there), Some(back)) = (there, back) else {
                 return Err(WanError::NoPath { from, to });
             };
-            let way = PathPair { there: there.clone(), back: back.clone() };
+            let way = PathPair { forward: there.clone(), back: back.clone() };
             let named = format!("{from}>{to} {purpose}");
             let listener = listen(named.clone(), address).await?;
             let bound = listener.local_addr();
@@ -145,7 +145,7 @@ impl Wan {
             Some(address) => Some(listen("control".into(), address).await?),
             None => None,
         };
-        let links = Links(Arc::new(Table { paths, routes: shown }));
+        let links = Links(Arc::new(LinkTable { paths, routes: shown }));
         Ok(Self { links, routes, control, hold_bytes: settings.hold_bytes })
     }
 
@@ -155,8 +155,8 @@ impl Wan {
 
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), WanError> {
         let mut routes = JoinSet::new();
-        for (listener, target, way) in self.routes {
-            routes.spawn(serve_route(listener, target, way, self.hold_bytes, shutdown.clone()));
+        for (listener, target, paths) in self.routes {
+            routes.spawn(serve_route(listener, target, paths, self.hold_bytes, shutdown.clone()));
         }
         let served = match self.control {
             Some(listener) => axum::serve(listener, self.links.router())
@@ -177,7 +177,7 @@ async fn listen(purpose: String, address: SocketAddr) -> Result<TcpListener, Wan
 async fn serve_route(
     listener: TcpListener,
     target: SocketAddr,
-    way: PathPair,
+    paths: PathPair,
     hold_bytes: usize,
     shutdown: CancellationToken,
 ) {
@@ -194,13 +194,13 @@ async fn serve_route(
                 connections.spawn(relay::relay(
                     near,
                     target,
-                    way.clone(),
+                    paths.clone(),
                     hold_bytes,
                     shutdown.clone(),
                 ));
             }
             Err(error) => {
-                tracing::warn!(link = way.there.id(), %error, "cannot accept");
+                tracing::warn!(link = paths.forward.id(), %error, "cannot accept");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -210,41 +210,41 @@ async fn serve_route(
 
 /// A cloneable handle for inspecting and changing the links of a running network.
 #[derive(Clone)]
-pub struct Links(Arc<Table>);
+pub struct Links(Arc<LinkTable>);
 
-struct Table {
-    paths: BTreeMap<(String, String), Arc<Path>>,
+struct LinkTable {
+    paths: BTreeMap<(String, String), Arc<WanPath>>,
     routes: BTreeMap<(String, String), Vec<RouteStatus>>,
 }
 
 impl Links {
     pub fn status(&self) -> Vec<LinkStatus> {
-        let with_routes = |(key, path): (&(String, String), &Arc<Path>)| {
+        let with_routes = |(key, path): (&(String, String), &Arc<WanPath>)| {
             let routes = self.0.routes.get(key).cloned().unwrap_or_default();
             LinkStatus { routes, ..path.status() }
         };
         self.0.paths.iter().map(with_routes).collect()
     }
 
-    pub fn act(&self, act: &LinkAct) -> Result<LinksChanged, WanError> {
+    pub fn apply(&self, act: &LinkCommand) -> Result<LinksChanged, WanError> {
         let mut changed = Vec::new();
         match act {
-            LinkAct::Cut { a, b, direction } => {
-                for path in self.chosen(Some(a), b.as_deref(), *direction)? {
+            LinkCommand::Cut { a, b, direction } => {
+                for path in self.select_paths(Some(a), b.as_deref(), *direction)? {
                     if path.cut() {
                         changed.push(path.id());
                     }
                 }
             }
-            LinkAct::Heal { a, b, direction } => {
-                for path in self.chosen(a.as_deref(), b.as_deref(), *direction)? {
+            LinkCommand::Heal { a, b, direction } => {
+                for path in self.select_paths(a.as_deref(), b.as_deref(), *direction)? {
                     if path.heal() {
                         changed.push(path.id());
                     }
                 }
             }
-            LinkAct::Delay { a, b, rtt_us } => {
-                for path in self.chosen(Some(a), b.as_deref(), Direction::Both)? {
+            LinkCommand::Delay { a, b, rtt_us } => {
+                for path in self.select_paths(Some(a), b.as_deref(), Direction::Both)? {
                     path.set_delay(Duration::from_micros(rtt_us / 2));
                     changed.push(path.id());
                 }
@@ -257,20 +257,20 @@ impl Links {
     /// Returns the routes `GET /links`, for the status, and `POST /links`, which applies a [`LinkCommand`].
     pub fn router(&self) -> Router {
         let status = |State(links): State<Links>| async move { Json(links.status()) };
-        let act = |State(links): State<Links>, Json(act): Json<LinkAct>| async move {
+        let command = |State(links): State<Links>, Json(command): Json<LinkCommand>| async move {
             let refused = |error: WanError| (StatusCode::UNPROCESSABLE_ENTITY, error.to_string());
-            links.act(&act).map(Json).map_err(refused)
+            links.apply(&command).map(Json).map_err(refused)
         };
-        Router::new().route("/links", get(status).post(act)).with_state(self.clone())
+        Router::new().route("/links", get(status).post(command)).with_state(self.clone())
     }
 
     /// Returns the paths between `a` and `b` in `direction`. `None` matches every region.
-    fn chosen(
+    fn select_paths(
         &self,
         a: Option<&str>,
         b: Option<&str>,
         direction: Direction,
-    ) -> Result<Vec<&Arc<Path>>, WanError> {
+    ) -> Result<Vec<&Arc<WanPath>>, WanError> {
         let known: BTreeSet<&str> = self.0.paths.keys().map(|(from, _)| from.as_str()).collect();
         for region in [a, b].into_iter().flatten() {
             if !known.contains(region) {

@@ -17,16 +17,16 @@ struct State {
     opened: BootTime,
 }
 
-pub struct Path {
+pub struct WanPath {
     pub from: String,
     pub to: String,
     clock: Arc<dyn Clock>,
     state: watch::Sender<State>,
     /// The time at which all queued bytes will have been transmitted. Used only with a bandwidth limit.
-    wire: Mutex<BootTime>,
+    busy_until: Mutex<BootTime>,
     outages: Mutex<Outages>,
     pub bytes: AtomicU64,
-    pub held: AtomicU64,
+    pub held_bytes: AtomicU64,
     pub connections: AtomicU64,
 }
 
@@ -37,7 +37,7 @@ struct Outages {
     since: Option<BootTime>,
 }
 
-impl Path {
+impl WanPath {
     pub fn new(
         from: String,
         to: String,
@@ -52,10 +52,10 @@ impl Path {
             to,
             clock,
             state,
-            wire: Mutex::default(),
+            busy_until: Mutex::default(),
             outages: Mutex::default(),
             bytes: AtomicU64::new(0),
-            held: AtomicU64::new(0),
+            held_bytes: AtomicU64::new(0),
             connections: AtomicU64::new(0),
         }
     }
@@ -77,11 +77,11 @@ impl Path {
     }
 
     /// Reserves bandwidth for `bytes` sent now, and returns their arrival time.
-    pub fn due(&self, bytes: usize) -> BootTime {
+    pub fn schedule_arrival(&self, bytes: usize) -> BootTime {
         let now = self.now();
         let State { delay, bandwidth, .. } = *self.state.borrow();
         let Some(bandwidth) = bandwidth else { return now + delay };
-        let mut wire = lock(&self.wire);
+        let mut wire = lock(&self.busy_until);
         let nanos = bytes as u128 * 1_000_000_000 / u128::from(bandwidth.max(1));
         let sent = (*wire).max(now) + Duration::from_nanos(nanos as u64);
         *wire = sent;
@@ -89,7 +89,7 @@ impl Path {
     }
 
     /// Waits until the path is not cut, and returns the time at which it last healed.
-    pub async fn open(&self) -> BootTime {
+    pub async fn wait_until_open(&self) -> BootTime {
         let mut state = self.state.subscribe();
         match state.wait_for(|state| !state.cut).await {
             Ok(state) => state.opened,
@@ -143,7 +143,7 @@ impl Path {
             cuts: outages.count,
             cut_ms: (outages.total + current).as_millis() as u64,
             bytes: self.bytes.load(Ordering::Relaxed),
-            held_bytes: self.held.load(Ordering::Relaxed),
+            held_bytes: self.held_bytes.load(Ordering::Relaxed),
             connections: self.connections.load(Ordering::Relaxed),
             routes: Vec::new(),
         }

@@ -6,7 +6,7 @@
 //!   delay after the link heals.
 //! - A sender that fills the buffer is slowed by backpressure, as by a closed TCP window.
 
-use super::path::Path;
+use super::path::WanPath;
 use super::timer::Timer;
 use bytes::{Bytes, BytesMut};
 use cryptorun_platform::clock::BootTime;
@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 /// The maximum number of chunks in transit in one direction of a connection. Their total size is limited separately.
-const PIECES_MAX: usize = 8_192;
+const CHUNKS_MAX: usize = 8_192;
 /// The number of bytes to reserve for reading from a socket.
 const READ_MAX: usize = 64 * 1024;
 /// More space is reserved when the read buffer has less than this left.
@@ -31,17 +31,17 @@ const READ_MIN: usize = 4 * 1024;
 #[derive(Clone)]
 pub struct PathPair {
     /// The path from the client's region to the server's region.
-    pub there: Arc<Path>,
-    pub back: Arc<Path>,
+    pub forward: Arc<WanPath>,
+    pub back: Arc<WanPath>,
 }
 
-struct Piece {
+struct Chunk {
     due: BootTime,
-    what: What,
-    _room: Option<OwnedSemaphorePermit>,
+    payload: Payload,
+    _buffer_permit: Option<OwnedSemaphorePermit>,
 }
 
-enum What {
+enum Payload {
     Bytes(Bytes),
     /// The sender closed its side of the connection.
     End,
@@ -53,13 +53,13 @@ enum What {
 pub async fn relay(
     near: TcpStream,
     target: SocketAddr,
-    way: PathPair,
+    paths: PathPair,
     hold_bytes: usize,
     stop: CancellationToken,
 ) {
-    let _counted = Counted::new(way.there.clone());
+    let _counted = ConnectionCountGuard::new(paths.forward.clone());
     let dead = stop.child_token();
-    let carried = try_carry(near, target, way, hold_bytes, dead.clone());
+    let carried = try_relay(near, target, paths, hold_bytes, dead.clone());
     tokio::select! {
         () = stop.cancelled() => {}
         result = carried => if let Err(error) = result {
@@ -69,29 +69,29 @@ pub async fn relay(
     dead.cancel();
 }
 
-async fn try_carry(
+async fn try_relay(
     near: TcpStream,
     target: SocketAddr,
-    way: PathPair,
+    paths: PathPair,
     hold_bytes: usize,
     dead: CancellationToken,
 ) -> io::Result<()> {
     near.set_nodelay(true)?;
     let mut timer = Timer::new()?;
-    let accepted = way.there.now();
+    let accepted = paths.forward.now();
     let (near_read, near_write) = near.into_split();
     // On a real link, the client's first bytes could be sent only after the handshake's round trip.
-    let earliest = accepted + way.there.delay() + way.back.delay() + way.there.delay();
-    let (to_far, for_far) = mpsc::channel(PIECES_MAX);
+    let earliest = accepted + paths.forward.delay() + paths.back.delay() + paths.forward.delay();
+    let (to_far, for_far) = mpsc::channel(CHUNKS_MAX);
     let ended = CancellationToken::new();
-    let collecting = tokio::spawn(guarded(
-        collect(near_read, to_far, way.there.clone(), earliest, hold_bytes, ended.clone()),
+    let collecting = tokio::spawn(run_until_cancelled(
+        read_chunks(near_read, to_far, paths.forward.clone(), earliest, hold_bytes, ended.clone()),
         dead.clone(),
     ));
     tokio::select! {
-        arrived = arrive(&way.there, &mut timer, accepted + way.there.delay()) => arrived?,
+        arrived = wait_for_arrival(&paths.forward, &mut timer, accepted + paths.forward.delay()) => arrived?,
         // The client gave up during a cut before its SYN arrived, so the target never sees the connection.
-        () = given_up(&ended, &way.there) => {
+        () = client_gave_up(&ended, &paths.forward) => {
             collecting.abort();
             return Ok(());
         }
@@ -101,32 +101,45 @@ async fn try_carry(
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => None,
         Err(error) => return Err(error),
     };
-    arrive(&way.back, &mut timer, way.back.now() + way.back.delay()).await?;
+    wait_for_arrival(&paths.back, &mut timer, paths.back.now() + paths.back.delay()).await?;
     let Some(far) = far else {
         collecting.abort();
         return reset(near_write); // Pass on the target's refusal.
     };
     far.set_nodelay(true)?;
     let (far_read, far_write) = far.into_split();
-    let (to_near, for_near) = mpsc::channel(PIECES_MAX);
+    let (to_near, for_near) = mpsc::channel(CHUNKS_MAX);
     let back_timer = Timer::new()?;
-    let back = way.back.clone();
+    let back = paths.back.clone();
     let start = BootTime::default();
     tokio::join!(
         async {
             let _ = collecting.await;
         },
-        guarded(
-            collect(far_read, to_near, back.clone(), start, hold_bytes, CancellationToken::new()),
+        run_until_cancelled(
+            read_chunks(
+                far_read,
+                to_near,
+                back.clone(),
+                start,
+                hold_bytes,
+                CancellationToken::new()
+            ),
             dead.clone()
         ),
-        guarded(deliver(for_far, far_write, way.there.clone(), timer, dead.clone()), dead.clone()),
-        guarded(deliver(for_near, near_write, back, back_timer, dead.clone()), dead.clone()),
+        run_until_cancelled(
+            deliver_chunks(for_far, far_write, paths.forward.clone(), timer, dead.clone()),
+            dead.clone()
+        ),
+        run_until_cancelled(
+            deliver_chunks(for_near, near_write, back, back_timer, dead.clone()),
+            dead.clone()
+        ),
     );
     Ok(())
 }
 
-async fn given_up(ended: &CancellationToken, there: &Path) {
+async fn client_gave_up(ended: &CancellationToken, there: &WanPath) {
     ended.cancelled().await;
     if !there.is_cut() {
         std::future::pending::<()>().await;
@@ -134,20 +147,20 @@ async fn given_up(ended: &CancellationToken, there: &Path) {
 }
 
 /// Waits until `due`. If the path is cut by then, waits until one delay after it heals.
-async fn arrive(path: &Path, timer: &mut Timer, mut due: BootTime) -> io::Result<()> {
+async fn wait_for_arrival(path: &WanPath, timer: &mut Timer, mut due: BootTime) -> io::Result<()> {
     loop {
         timer.sleep(due - path.now()).await?;
         if !path.is_cut() {
             return Ok(());
         }
-        due = path.open().await + path.delay();
+        due = path.wait_until_open().await + path.delay();
     }
 }
 
-async fn collect(
+async fn read_chunks(
     mut from: OwnedReadHalf,
-    to: mpsc::Sender<Piece>,
-    path: Arc<Path>,
+    to: mpsc::Sender<Chunk>,
+    path: Arc<WanPath>,
     earliest: BootTime,
     hold_bytes: usize,
     ended: CancellationToken,
@@ -158,23 +171,23 @@ async fn collect(
         if buffer.capacity() - buffer.len() < READ_MIN {
             buffer.reserve(READ_MAX);
         }
-        let what = match from.read_buf(&mut buffer).await {
-            Ok(0) => What::End,
-            Ok(_) => What::Bytes(buffer.split().freeze()),
-            Err(_) => What::Reset,
+        let payload = match from.read_buf(&mut buffer).await {
+            Ok(0) => Payload::End,
+            Ok(_) => Payload::Bytes(buffer.split().freeze()),
+            Err(_) => Payload::Reset,
         };
-        let (taken, last) = match &what {
-            What::Bytes(bytes) => (bytes.len(), false),
-            What::End | What::Reset => (0, true),
+        let (taken, last) = match &payload {
+            Payload::Bytes(bytes) => (bytes.len(), false),
+            Payload::End | Payload::Reset => (0, true),
         };
-        let due = path.due(taken).max(earliest);
-        path.held.fetch_add(taken as u64, Ordering::Relaxed);
+        let due = path.schedule_arrival(taken).max(earliest);
+        path.held_bytes.fetch_add(taken as u64, Ordering::Relaxed);
         // A read is at most `READ_MAX` bytes, so it cannot need more permits than the semaphore has.
         let permits = u32::try_from(taken).unwrap_or(u32::MAX);
         let Ok(room) = room.clone().acquire_many_owned(permits).await else { return };
         let held = taken as u64;
-        if to.send(Piece { due, what, _room: Some(room) }).await.is_err() {
-            path.held.fetch_sub(held, Ordering::Relaxed);
+        if to.send(Chunk { due, payload, _buffer_permit: Some(room) }).await.is_err() {
+            path.held_bytes.fetch_sub(held, Ordering::Relaxed);
             return;
         }
         if last {
@@ -184,33 +197,33 @@ async fn collect(
     }
 }
 
-async fn deliver(
-    mut pieces: mpsc::Receiver<Piece>,
+async fn deliver_chunks(
+    mut chunks: mpsc::Receiver<Chunk>,
     mut to: OwnedWriteHalf,
-    path: Arc<Path>,
+    path: Arc<WanPath>,
     mut timer: Timer,
     dead: CancellationToken,
 ) {
-    let held = Held { path: path.clone(), rest: &mut pieces };
-    while let Some(piece) = held.rest.recv().await {
-        if let Err(error) = arrive(&path, &mut timer, piece.due).await {
+    let held = HeldBytesGuard { path: path.clone(), rest: &mut chunks };
+    while let Some(chunk) = held.rest.recv().await {
+        if let Err(error) = wait_for_arrival(&path, &mut timer, chunk.due).await {
             tracing::warn!(link = path.id(), %error, "cannot keep time");
             dead.cancel();
             return;
         }
-        match piece.what {
-            What::Bytes(bytes) => {
-                path.held.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
+        match chunk.payload {
+            Payload::Bytes(bytes) => {
+                path.held_bytes.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
                 if to.write_all(&bytes).await.is_err() {
                     return; // The receiver is gone; the opposite direction reports that to the sender.
                 }
                 path.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             }
-            What::End => {
+            Payload::End => {
                 let _ = to.shutdown().await;
                 return;
             }
-            What::Reset => {
+            Payload::Reset => {
                 let _ = reset(to);
                 dead.cancel();
                 return;
@@ -227,23 +240,23 @@ fn reset(half: OwnedWriteHalf) -> io::Result<()> {
 }
 
 /// A guard that subtracts undelivered bytes from the path's count of held bytes when a connection ends.
-struct Held<'a> {
-    path: Arc<Path>,
-    rest: &'a mut mpsc::Receiver<Piece>,
+struct HeldBytesGuard<'a> {
+    path: Arc<WanPath>,
+    rest: &'a mut mpsc::Receiver<Chunk>,
 }
 
-impl Drop for Held<'_> {
+impl Drop for HeldBytesGuard<'_> {
     fn drop(&mut self) {
         self.rest.close();
-        while let Ok(piece) = self.rest.try_recv() {
-            if let What::Bytes(bytes) = piece.what {
-                self.path.held.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
+        while let Ok(chunk) = self.rest.try_recv() {
+            if let Payload::Bytes(bytes) = chunk.payload {
+                self.path.held_bytes.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
             }
         }
     }
 }
 
-async fn guarded(pump: impl Future<Output = ()>, dead: CancellationToken) {
+async fn run_until_cancelled(pump: impl Future<Output = ()>, dead: CancellationToken) {
     tokio::select! {
         () = dead.cancelled() => {}
         () = pump => {}
@@ -251,16 +264,16 @@ async fn guarded(pump: impl Future<Output = ()>, dead: CancellationToken) {
 }
 
 /// A guard that counts a connection as open until it is dropped.
-struct Counted(Arc<Path>);
+struct ConnectionCountGuard(Arc<WanPath>);
 
-impl Counted {
-    fn new(path: Arc<Path>) -> Self {
+impl ConnectionCountGuard {
+    fn new(path: Arc<WanPath>) -> Self {
         path.connections.fetch_add(1, Ordering::Relaxed);
         Self(path)
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionCountGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }

@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 const RTT: Duration = Duration::from_millis(10);
 /// How long to wait before concluding that nothing arrives: five round trips.
-const SILENCE: Duration = Duration::from_millis(50);
-const PATIENCE: Duration = Duration::from_secs(10);
+const SILENCE_PERIOD: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Network {
     links: Links,
@@ -28,7 +28,7 @@ async fn network(bandwidth: Option<u64>) -> Network {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let far = TcpListener::bind(any).await.unwrap();
     let wan = Wan::bind(WanSettings {
-        paths: PathSettings::both("east", "west", RTT, bandwidth).into(),
+        paths: PathSettings::both_directions("east", "west", RTT, bandwidth).into(),
         routes: vec![RouteSettings {
             from: "east".into(),
             to: "west".into(),
@@ -53,37 +53,37 @@ async fn network(bandwidth: Option<u64>) -> Network {
 impl Network {
     async fn pair(&self) -> (TcpStream, TcpStream) {
         let near = TcpStream::connect(self.entry).await.unwrap();
-        let (far, _) = timeout(PATIENCE, self.far.accept()).await.unwrap().unwrap();
+        let (far, _) = timeout(TIMEOUT, self.far.accept()).await.unwrap().unwrap();
         near.set_nodelay(true).unwrap();
         far.set_nodelay(true).unwrap();
         (near, far)
     }
 
     fn cut(&self, direction: Direction) {
-        let act = LinkAct::Cut { a: "east".into(), b: Some("west".into()), direction };
-        assert!(!self.links.act(&act).unwrap().changed.is_empty());
+        let command = LinkCommand::Cut { a: "east".into(), b: Some("west".into()), direction };
+        assert!(!self.links.apply(&command).unwrap().changed.is_empty());
     }
 
     fn heal(&self) {
-        let act = LinkAct::Heal { a: None, b: None, direction: Direction::Both };
-        assert!(!self.links.act(&act).unwrap().changed.is_empty());
+        let command = LinkCommand::Heal { a: None, b: None, direction: Direction::Both };
+        assert!(!self.links.apply(&command).unwrap().changed.is_empty());
     }
 
     async fn stop(self) {
         self.stop.cancel();
-        timeout(PATIENCE, self.task).await.unwrap().unwrap().unwrap();
+        timeout(TIMEOUT, self.task).await.unwrap().unwrap().unwrap();
     }
 }
 
 async fn expect(stream: &mut TcpStream, text: &str) {
     let mut buffer = vec![0; text.len()];
-    timeout(PATIENCE, stream.read_exact(&mut buffer)).await.unwrap().unwrap();
+    timeout(TIMEOUT, stream.read_exact(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(String::from_utf8_lossy(&buffer), text);
 }
 
 async fn expect_silence(stream: &mut TcpStream) {
     let mut buffer = [0; 1];
-    assert!(timeout(SILENCE, stream.read(&mut buffer)).await.is_err(), "something arrived");
+    assert!(timeout(SILENCE_PERIOD, stream.read(&mut buffer)).await.is_err(), "something arrived");
 }
 
 #[tokio::test]
@@ -148,19 +148,19 @@ async fn a_cut_of_one_direction_leaves_the_other() {
 }
 
 #[tokio::test]
-async fn nobody_learns_of_a_death_across_a_cut() {
+async fn peer_close_is_not_seen_until_the_link_heals() {
     let network = network(None).await;
     let (near, mut far) = network.pair().await;
     network.cut(Direction::AToB);
     drop(near);
     expect_silence(&mut far).await;
     network.heal();
-    assert_eq!(timeout(PATIENCE, far.read(&mut [0; 1])).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(TIMEOUT, far.read(&mut [0; 1])).await.unwrap().unwrap(), 0);
     network.stop().await;
 }
 
 #[tokio::test]
-async fn a_new_connection_hangs_while_cut_and_is_answered_after() {
+async fn new_connection_hangs_until_the_link_heals() {
     let network = network(None).await;
     network.cut(Direction::BToA);
     let mut near = TcpStream::connect(network.entry).await.unwrap();
@@ -169,7 +169,7 @@ async fn a_new_connection_hangs_while_cut_and_is_answered_after() {
     // A client that gives up during the cut must leave no connection behind.
     drop(TcpStream::connect(network.entry).await.unwrap());
     network.heal();
-    let (mut far, _) = timeout(PATIENCE, network.far.accept()).await.unwrap().unwrap();
+    let (mut far, _) = timeout(TIMEOUT, network.far.accept()).await.unwrap().unwrap();
     expect(&mut far, "hello").await;
     network.stop().await;
 }
@@ -182,7 +182,7 @@ async fn a_refusing_target_refuses_after_a_round_trip() {
     let clock = SystemClock;
     let before = clock.boot();
     let mut near = TcpStream::connect(entry).await.unwrap();
-    let error = timeout(PATIENCE, near.read(&mut [0; 1])).await.unwrap().unwrap_err();
+    let error = timeout(TIMEOUT, near.read(&mut [0; 1])).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     assert!(clock.boot() - before >= RTT);
     stop.cancel();
@@ -200,40 +200,41 @@ async fn a_sender_is_slowed_by_a_full_hold_buffer_and_loses_nothing() {
         near.write_all(&sent).await.unwrap();
         near
     });
-    assert!(timeout(SILENCE * 4, &mut sender).await.is_err(), "took more than the bound");
+    assert!(timeout(SILENCE_PERIOD * 4, &mut sender).await.is_err(), "took more than the bound");
     let held = network.links.status()[0].held_bytes;
     assert!(held > 0 && held <= 256 * 1024 + 64 * 1024, "{held}");
     network.heal();
     let mut received = vec![0; pattern.len()];
-    timeout(PATIENCE, far.read_exact(&mut received)).await.unwrap().unwrap();
+    timeout(TIMEOUT, far.read_exact(&mut received)).await.unwrap().unwrap();
     assert!(received == pattern, "bytes differ");
     drop(sender.await.unwrap());
     network.stop().await;
 }
 
 #[tokio::test]
-async fn bandwidth_is_shared_by_what_is_sent() {
+async fn bandwidth_limit_delays_a_large_transfer() {
     let network = network(Some(1_000_000)).await;
     let (mut near, mut far) = network.pair().await;
     let clock = SystemClock;
     let before = clock.boot();
     near.write_all(&[7; 100_000]).await.unwrap();
-    timeout(PATIENCE, far.read_exact(&mut [0; 100_000])).await.unwrap().unwrap();
+    timeout(TIMEOUT, far.read_exact(&mut [0; 100_000])).await.unwrap().unwrap();
     let took = clock.boot() - before;
     assert!(took >= Duration::from_millis(104), "{took:?}");
     network.stop().await;
 }
 
 #[tokio::test]
-async fn links_are_read_and_acted_on_over_http() {
+async fn links_can_be_read_and_changed_over_http() {
     let network = network(None).await;
-    let act = LinkAct::Delay { a: "west".into(), b: None, rtt_us: 4_000 };
-    let answer: LinksChanged = http::post(network.control, "/links", &act, PATIENCE).await.unwrap();
-    assert_eq!(answer.changed, ["east>west", "west>east"]);
-    let links: Vec<LinkStatus> = http::get(network.control, "/links", PATIENCE).await.unwrap();
+    let command = LinkCommand::Delay { a: "west".into(), b: None, rtt_us: 4_000 };
+    let response: LinksChanged =
+        http::post(network.control, "/links", &command, TIMEOUT).await.unwrap();
+    assert_eq!(response.changed, ["east>west", "west>east"]);
+    let links: Vec<LinkStatus> = http::get(network.control, "/links", TIMEOUT).await.unwrap();
     assert_eq!((links[0].delay_us, links[1].delay_us), (2_000, 2_000));
-    let act = LinkAct::Cut { a: "north".into(), b: None, direction: Direction::Both };
-    let refused = http::post::<LinksChanged>(network.control, "/links", &act, PATIENCE).await;
+    let command = LinkCommand::Cut { a: "north".into(), b: None, direction: Direction::Both };
+    let refused = http::post::<LinksChanged>(network.control, "/links", &command, TIMEOUT).await;
     let text = refused.unwrap_err().to_string();
     assert_eq!(text, "no region 'north' on this network; known: east, west");
     network.stop().await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 
 /// Shorter sleeps are skipped, because they would be over by the time the timer is set.
-const SHORTEST: Duration = Duration::from_micros(10);
+const SLEEP_MIN: Duration = Duration::from_micros(10);
 
 pub struct Timer(AsyncFd<OwnedFd>);
 
@@ -28,7 +28,7 @@ impl Timer {
     }
 
     pub async fn sleep(&mut self, time: Duration) -> io::Result<()> {
-        if time < SHORTEST {
+        if time < SLEEP_MIN {
             return Ok(());
         }
         let once = Itimerspec {

@@ -14,40 +14,44 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-pub struct Paced {
+pub struct PolledStream {
     socket: TcpStream,
-    reads: Pace,
-    writes: Pace,
+    reads: PollTimer,
+    writes: PollTimer,
 }
 
 /// Retry timer for one direction of the socket. After `WouldBlock`, it delays the next attempt until the next poll
 /// tick.
-struct Pace {
-    every: Duration,
+struct PollTimer {
+    interval: Duration,
     pause: Pin<Box<Sleep>>,
-    pauses: bool,
+    is_paused: bool,
 }
 
-impl Paced {
+impl PolledStream {
     /// # Errors
     /// The socket cannot be deregistered from the runtime.
-    pub fn new(socket: tokio::net::TcpStream, every: Duration) -> io::Result<Self> {
+    pub fn new(socket: tokio::net::TcpStream, interval: Duration) -> io::Result<Self> {
         // The socket stays non-blocking, so a read with no data returns immediately.
-        Ok(Self { socket: socket.into_std()?, reads: Pace::new(every), writes: Pace::new(every) })
+        Ok(Self {
+            socket: socket.into_std()?,
+            reads: PollTimer::new(interval),
+            writes: PollTimer::new(interval),
+        })
     }
 }
 
 /// Returns the time until the next poll tick. Ticks are aligned across the process, so that it wakes once for all
 /// sockets.
-fn until_next(every: Duration) -> Duration {
+fn until_next_tick(interval: Duration) -> Duration {
     static FIRST: LazyLock<time::Instant> = LazyLock::new(time::Instant::now);
-    let since = FIRST.elapsed().as_nanos() % every.as_nanos().max(1);
-    every.saturating_sub(Duration::from_nanos(u64::try_from(since).unwrap_or(0)))
+    let since = FIRST.elapsed().as_nanos() % interval.as_nanos().max(1);
+    interval.saturating_sub(Duration::from_nanos(u64::try_from(since).unwrap_or(0)))
 }
 
-impl Pace {
-    fn new(every: Duration) -> Self {
-        Self { every, pause: Box::pin(sleep_until(Instant::now())), pauses: false }
+impl PollTimer {
+    fn new(interval: Duration) -> Self {
+        Self { interval, pause: Box::pin(sleep_until(Instant::now())), is_paused: false }
     }
 
     fn attempt<T>(
@@ -58,14 +62,14 @@ impl Pace {
         // Use Tokio's cooperative budget, so that a peer that sends constantly cannot starve other tasks.
         let turn = ready!(poll_proceed(cx));
         loop {
-            if self.pauses {
+            if self.is_paused {
                 ready!(self.pause.as_mut().poll(cx));
-                self.pauses = false;
+                self.is_paused = false;
             }
             match act() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.pause.as_mut().reset(Instant::now() + until_next(self.every));
-                    self.pauses = true;
+                    self.pause.as_mut().reset(Instant::now() + until_next_tick(self.interval));
+                    self.is_paused = true;
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 done => {
@@ -77,7 +81,7 @@ impl Pace {
     }
 }
 
-impl AsyncRead for Paced {
+impl AsyncRead for PolledStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -90,7 +94,7 @@ impl AsyncRead for Paced {
     }
 }
 
-impl AsyncWrite for Paced {
+impl AsyncWrite for PolledStream {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -130,7 +134,7 @@ mod tests {
 
     /// Echoes more data than the socket buffers hold, then checks that shutdown ends the stream.
     #[tokio::test]
-    async fn what_is_written_comes_back_whole_and_ends() {
+    async fn large_write_is_echoed_intact_until_eof() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = listener.local_addr().unwrap();
         let echo = tokio::spawn(async move {
@@ -140,7 +144,7 @@ mod tests {
         });
         let socket = TcpStream::connect(to).await.unwrap();
         let (mut from, mut to) =
-            tokio::io::split(Paced::new(socket, Duration::from_millis(1)).unwrap());
+            tokio::io::split(PolledStream::new(socket, Duration::from_millis(1)).unwrap());
         let sent: Vec<u8> = (0..4_000_000u32).map(|n| (n % 251) as u8).collect();
         let all = sent.clone();
         let write = async move {

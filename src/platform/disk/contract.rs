@@ -6,34 +6,34 @@ use std::path::Path;
 
 use super::*;
 
-fn keeps_the_contract(disk: &dyn Disk) -> io::Result<()> {
+fn check_contract(disk: &dyn Disk) -> io::Result<()> {
     let (dir, a, b) = (Path::new("x/y"), Path::new("x/y/a"), Path::new("x/y/b"));
     let kind = |r: io::Result<Box<dyn DiskFile>>| r.err().map(|error| error.kind());
 
     assert_eq!(disk.list(dir).unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!(kind(disk.open(a, Open::Create)), Some(ErrorKind::NotFound));
+    assert_eq!(kind(disk.open(a, OpenMode::Create)), Some(ErrorKind::NotFound));
     disk.create_dir_all(dir)?;
     disk.create_dir_all(dir)?;
     assert!(disk.list(dir)?.is_empty() && !disk.exists(a)?);
-    assert_eq!(kind(disk.open(a, Open::Read)), Some(ErrorKind::NotFound));
-    assert_eq!(kind(disk.open(a, Open::Write)), Some(ErrorKind::NotFound));
+    assert_eq!(kind(disk.open(a, OpenMode::Read)), Some(ErrorKind::NotFound));
+    assert_eq!(kind(disk.open(a, OpenMode::Write)), Some(ErrorKind::NotFound));
     assert_eq!(disk.read(a).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(disk.remove(a).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(disk.rename(a, b).unwrap_err().kind(), ErrorKind::NotFound);
 
-    let mut file = disk.open(a, Open::Create)?;
+    let mut file = disk.open(a, OpenMode::Create)?;
     assert!(file.is_empty()?);
     file.write_at(b"hello", 3)?;
     file.write_at(b"J", 3)?;
     file.sync_data()?;
     assert_eq!(file.len()?, 8);
     assert_eq!(disk.read(a)?, b"\0\0\0Jello");
-    assert_eq!(kind(disk.open(a, Open::Create)), Some(ErrorKind::AlreadyExists));
+    assert_eq!(kind(disk.open(a, OpenMode::Create)), Some(ErrorKind::AlreadyExists));
     let mut buf = [9; 4];
-    assert_eq!(disk.open(a, Open::Read)?.read_at(&mut buf, 6)?, 2);
+    assert_eq!(disk.open(a, OpenMode::Read)?.read_at(&mut buf, 6)?, 2);
     assert_eq!(buf, [b'l', b'o', 9, 9]);
-    assert_eq!(disk.open(a, Open::Read)?.read_at(&mut buf, 60)?, 0);
-    assert!(disk.open(a, Open::Read)?.write_at(b"no", 0).is_err());
+    assert_eq!(disk.open(a, OpenMode::Read)?.read_at(&mut buf, 60)?, 0);
+    assert!(disk.open(a, OpenMode::Read)?.write_at(b"no", 0).is_err());
     disk.sync_dir(dir)?;
 
     replace(disk, b, b"old")?;
@@ -48,7 +48,7 @@ fn keeps_the_contract(disk: &dyn Disk) -> io::Result<()> {
     drop(lock);
     disk.lock(Path::new("x/y/LOCK"))?;
 
-    let mut direct = disk.open(b, Open::Direct)?;
+    let mut direct = disk.open(b, OpenMode::Direct)?;
     if direct.mode() == SyncMode::Direct {
         assert!(direct.write_at(b"short", 0).is_err());
         assert!(direct.write_at(&[1; 4096], 512).is_err());
@@ -86,9 +86,9 @@ fn lists_folders_and_keeps_file_times(disk: &dyn Disk) -> io::Result<()> {
     assert_eq!(disk.file_info(b)?, FileInfo { bytes: 7, modified });
     assert!(disk.list(dir)?.is_empty());
     let mut text = String::new();
-    FileStream::new(disk.open(b, Open::Read)?).read_to_string(&mut text)?;
+    FileStream::new(disk.open(b, OpenMode::Read)?).read_to_string(&mut text)?;
     assert_eq!(text, "one two");
-    disk.open(b, Open::Write)?.write_at(b"!", 7)?;
+    disk.open(b, OpenMode::Write)?.write_at(b"!", 7)?;
     assert_ne!(disk.file_info(b)?.modified, modified);
     Ok(())
 }
@@ -101,12 +101,12 @@ fn both_disks_list_folders_and_keep_file_times() {
 }
 
 #[test]
-fn a_file_renamed_into_a_synced_folder_does_not_reappear_under_its_old_name() {
+fn synced_rename_does_not_restore_the_old_name_after_crash() {
     let disk = SimDisk::new();
     let (staged, placed) = (Path::new("stage/f"), Path::new("table/f"));
     disk.create_dir_all(Path::new("stage")).unwrap();
     disk.create_dir_all(Path::new("table")).unwrap();
-    disk.open(staged, Open::Create).unwrap();
+    disk.open(staged, OpenMode::Create).unwrap();
     disk.rename(staged, placed).unwrap();
     disk.sync_dir(Path::new("table")).unwrap();
     disk.crash(Keep::Everything);
@@ -116,17 +116,17 @@ fn a_file_renamed_into_a_synced_folder_does_not_reappear_under_its_old_name() {
 #[test]
 fn the_real_disk_keeps_the_contract() {
     let root = tempfile::tempdir().unwrap();
-    keeps_the_contract(&RealDisk::new(root.path())).unwrap();
+    check_contract(&RealDisk::new(root.path())).unwrap();
 }
 
 #[test]
 fn the_simulated_disk_keeps_the_contract() {
-    keeps_the_contract(&SimDisk::new()).unwrap();
+    check_contract(&SimDisk::new()).unwrap();
 }
 
-fn one_file(disk: &SimDisk) -> Box<dyn DiskFile> {
+fn create_synced_file(disk: &SimDisk) -> Box<dyn DiskFile> {
     disk.create_dir_all(Path::new("d")).unwrap();
-    let mut file = disk.open(Path::new("d/f"), Open::Create).unwrap();
+    let mut file = disk.open(Path::new("d/f"), OpenMode::Create).unwrap();
     file.write_at(&[1; 1024], 0).unwrap();
     file.sync_data().unwrap();
     disk.sync_dir(Path::new("d")).unwrap();
@@ -134,9 +134,9 @@ fn one_file(disk: &SimDisk) -> Box<dyn DiskFile> {
 }
 
 #[test]
-fn a_crash_loses_what_was_not_synced_and_cuts_the_old_process_off() {
+fn crash_loses_unsynced_changes_and_invalidates_old_handles() {
     let disk = SimDisk::new();
-    let mut file = one_file(&disk);
+    let mut file = create_synced_file(&disk);
     file.write_at(&[2; 1024], 0).unwrap();
     disk.rename(Path::new("d/f"), Path::new("d/g")).unwrap();
     assert_eq!(disk.pending(), 2);
@@ -149,7 +149,7 @@ fn a_crash_loses_what_was_not_synced_and_cuts_the_old_process_off() {
 #[test]
 fn a_crash_tears_the_last_write() {
     let disk = SimDisk::new();
-    let mut file = one_file(&disk);
+    let mut file = create_synced_file(&disk);
     file.write_at(&[2; 1024], 0).unwrap();
     file.write_at(&[3; 8], 100).unwrap();
     disk.crash(Keep::Torn { bytes: 3 });
@@ -161,7 +161,7 @@ fn a_crash_tears_the_last_write() {
 fn a_crash_may_keep_a_later_sector_and_lose_an_earlier_one() {
     let outcome = |seed| {
         let disk = SimDisk::new();
-        one_file(&disk).write_at(&[2; 1024], 0).unwrap();
+        create_synced_file(&disk).write_at(&[2; 1024], 0).unwrap();
         disk.crash(Keep::Sectors { seed });
         let read = disk.restarted().read(Path::new("d/f")).unwrap();
         (read[0], read[511], read[512], read[1023])
@@ -171,13 +171,13 @@ fn a_crash_may_keep_a_later_sector_and_lose_an_earlier_one() {
 }
 
 #[test]
-fn faults_come_when_ordered() {
+fn injected_faults_fire_as_scheduled() {
     let disk = SimDisk::new();
-    let mut file = one_file(&disk);
-    disk.fail_after(1, Fault::Full);
+    let mut file = create_synced_file(&disk);
+    disk.fail_after(1, DiskFault::Full);
     file.write_at(&[2], 0).unwrap();
     assert_eq!(file.sync_data().unwrap_err().kind(), ErrorKind::StorageFull);
-    disk.fail_after(0, Fault::Broken);
+    disk.fail_after(0, DiskFault::Io);
     assert_eq!(file.write_at(&[2], 0).unwrap_err().raw_os_error(), Some(5));
     disk.heal();
     disk.set_capacity(Some(1030));
@@ -186,11 +186,11 @@ fn faults_come_when_ordered() {
 }
 
 #[test]
-fn a_failed_sync_forgets_what_it_was_to_write() {
+fn failed_sync_discards_pending_writes() {
     let disk = SimDisk::new();
-    let mut file = one_file(&disk);
+    let mut file = create_synced_file(&disk);
     file.write_at(&[2; 1024], 0).unwrap();
-    disk.fail_after(0, Fault::BrokenSync);
+    disk.fail_after(0, DiskFault::LossySync);
     assert!(file.sync_data().is_err());
     disk.heal();
     file.write_at(&[3; 512], 512).unwrap();

@@ -8,12 +8,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 /// Permission bits for the group and other users.
-const OTHERS: u32 = 0o077;
+const GROUP_OTHER_BITS: u32 = 0o077;
 
 /// Creates or truncates a file for writing. Group and other permissions are removed before any data is written.
 pub fn create(path: &Path) -> io::Result<File> {
     let file = options().truncate(true).open(path)?;
-    narrow_file(&file)?;
+    restrict_file_to_owner(&file)?;
     Ok(file)
 }
 
@@ -38,25 +38,27 @@ pub fn sync<'a>(files: impl Iterator<Item = &'a Path> + Clone) -> io::Result<()>
 
 /// Ensures that a file exists with owner-only permissions, keeping its contents. For libraries that open the file by
 /// path.
-pub fn prepare(path: &Path) -> io::Result<()> {
-    narrow_file(&options().truncate(false).open(path)?)
+pub fn ensure_file(path: &Path) -> io::Result<()> {
+    restrict_file_to_owner(&options().truncate(false).open(path)?)
 }
 
 /// Creates a directory and its parents with owner-only permissions.
 pub fn create_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    narrow(path);
+    restrict_to_owner(path);
     Ok(())
 }
 
 /// Removes group and other permissions that an earlier version or a restored backup may have left on `path`.
-pub fn narrow(path: &Path) {
-    let Ok(found) = path.symlink_metadata() else { return };
-    let mode = found.permissions().mode();
-    if found.is_symlink() || mode & OTHERS == 0 {
+pub fn restrict_to_owner(path: &Path) {
+    let Ok(metadata) = path.symlink_metadata() else { return };
+    let mode = metadata.permissions().mode();
+    if metadata.is_symlink() || mode & GROUP_OTHER_BITS == 0 {
         return;
     }
-    if let Err(error) = std::fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)) {
+    if let Err(error) =
+        std::fs::set_permissions(path, Permissions::from_mode(mode & !GROUP_OTHER_BITS))
+    {
         tracing::warn!(path = %path.display(), %error, "cannot remove other users' access");
     }
 }
@@ -67,12 +69,12 @@ fn options() -> OpenOptions {
     options
 }
 
-fn narrow_file(file: &File) -> io::Result<()> {
-    let found = file.metadata()?;
-    let mode = found.permissions().mode();
+fn restrict_file_to_owner(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    let mode = metadata.permissions().mode();
     // Do not change the permissions of a terminal or a pipe.
-    match found.is_file() && mode & OTHERS != 0 {
-        true => file.set_permissions(Permissions::from_mode(mode & !OTHERS)),
+    match metadata.is_file() && mode & GROUP_OTHER_BITS != 0 {
+        true => file.set_permissions(Permissions::from_mode(mode & !GROUP_OTHER_BITS)),
         false => Ok(()),
     }
 }
@@ -91,26 +93,32 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_readable_by_its_owner_alone() {
+    fn written_files_are_readable_only_by_the_owner() {
         let dir = tempfile::tempdir().unwrap();
         let (new, old) = (dir.path().join("new"), dir.path().join("old"));
         std::fs::write(&old, "longer than what follows").unwrap();
         open_to_all(&old);
         for path in [&new, &old] {
             write(path, b"text").unwrap();
-            assert_eq!((mode(path) & OTHERS, std::fs::read(path).unwrap()), (0, b"text".to_vec()));
+            assert_eq!(
+                (mode(path) & GROUP_OTHER_BITS, std::fs::read(path).unwrap()),
+                (0, b"text".to_vec())
+            );
         }
         open_to_all(&old);
         sync([new.as_path(), &old].into_iter()).unwrap();
         assert!(sync([dir.path().join("none").as_path()].into_iter()).is_err());
-        prepare(&old).unwrap();
-        assert_eq!((mode(&old) & OTHERS, std::fs::read(&old).unwrap()), (0, b"text".to_vec()));
+        ensure_file(&old).unwrap();
+        assert_eq!(
+            (mode(&old) & GROUP_OTHER_BITS, std::fs::read(&old).unwrap()),
+            (0, b"text".to_vec())
+        );
         write(Path::new("/dev/null"), b"text").unwrap();
         assert_eq!(mode(Path::new("/dev/null")), 0o666, "no file");
     }
 
     #[test]
-    fn folders_that_were_open_to_others_are_closed_when_they_are_used_again() {
+    fn existing_folders_are_restricted_to_the_owner_on_reuse() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path());
         open_to_all(dir.path());

@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use cryptorun_core::types::time::WallTime;
 use rustix::fs::OFlags;
 
-use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode, private};
+use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode, private};
 
 /// Accesses files under a root directory, which need not exist yet.
 #[derive(Clone, Debug)]
@@ -22,13 +22,13 @@ impl RealDisk {
         Self { root: root.into() }
     }
 
-    fn at(&self, path: &Path) -> PathBuf {
+    fn resolve(&self, path: &Path) -> PathBuf {
         self.root.join(path)
     }
 
     fn names(&self, dir: &Path, is_wanted: fn(&FileType) -> bool) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(self.at(dir))? {
+        for entry in std::fs::read_dir(self.resolve(dir))? {
             let entry = entry?;
             if is_wanted(&entry.file_type()?)
                 && let Ok(name) = entry.file_name().into_string()
@@ -44,8 +44,8 @@ impl RealDisk {
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         // Keep an existing root's permissions: it may contain files that other users need to read.
-        let is_ours = !dir.as_os_str().is_empty();
-        let dir = self.at(dir);
+        let is_below_root = !dir.as_os_str().is_empty();
+        let dir = self.resolve(dir);
         let missing: Vec<&Path> =
             dir.ancestors().take_while(|d| !d.as_os_str().is_empty() && !d.exists()).collect();
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
@@ -56,8 +56,8 @@ impl Disk for RealDisk {
             };
             File::open(parent)?.sync_all()?;
         }
-        if is_ours {
-            private::narrow(&dir);
+        if is_below_root {
+            private::restrict_to_owner(&dir);
         }
         Ok(())
     }
@@ -71,62 +71,62 @@ impl Disk for RealDisk {
     }
 
     fn file_info(&self, path: &Path) -> io::Result<FileInfo> {
-        let found = self.at(path).metadata()?;
+        let found = self.resolve(path).metadata()?;
         let since_epoch = found.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
         let modified = WallTime(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
         Ok(FileInfo { bytes: found.len(), modified })
     }
 
     fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).open(self.at(path))?;
+        let file = OpenOptions::new().write(true).open(self.resolve(path))?;
         file.set_modified(UNIX_EPOCH + Duration::from_millis(at.0))
     }
 
     fn sync_files(&self, paths: &[&Path]) -> io::Result<()> {
-        let paths: Vec<PathBuf> = paths.iter().map(|path| self.at(path)).collect();
+        let paths: Vec<PathBuf> = paths.iter().map(|path| self.resolve(path)).collect();
         private::sync(paths.iter().map(PathBuf::as_path))
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        std::fs::read(self.at(path))
+        std::fs::read(self.resolve(path))
     }
 
-    fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>> {
-        let path = self.at(path);
+    fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        let path = self.resolve(path);
         let mut options = OpenOptions::new();
         options.read(true);
         let (file, mode) = match open {
-            Open::Read => (options.open(&path)?, SyncMode::FdataSync),
-            Open::Write => (options.write(true).open(&path)?, SyncMode::FdataSync),
-            Open::Create => {
+            OpenMode::Read => (options.open(&path)?, SyncMode::FdataSync),
+            OpenMode::Write => (options.write(true).open(&path)?, SyncMode::FdataSync),
+            OpenMode::Create => {
                 options.write(true).create_new(true).mode(0o600);
                 (options.open(&path)?, SyncMode::FdataSync)
             }
-            Open::Direct => open_direct(&path)?,
+            OpenMode::Direct => open_direct(&path)?,
         };
         Ok(Box::new(RealFile { file, mode, aligned: Vec::new() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        std::fs::rename(self.at(from), self.at(to))
+        std::fs::rename(self.resolve(from), self.resolve(to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        std::fs::remove_file(self.at(path))
+        std::fs::remove_file(self.resolve(path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(self.at(dir))?.sync_all()
+        File::open(self.resolve(dir))?.sync_all()
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.at(path).try_exists()
+        self.resolve(path).try_exists()
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = options.open(self.at(path))?;
+        let file = options.open(self.resolve(path))?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(RealLock { _file: file })),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -134,13 +134,13 @@ impl Disk for RealDisk {
         }
     }
 
-    fn free(&self, path: &Path) -> io::Result<u64> {
-        let found = rustix::fs::statvfs(self.at(path))?;
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        let found = rustix::fs::statvfs(self.resolve(path))?;
         Ok(found.f_bavail.saturating_mul(found.f_frsize))
     }
 
-    fn show(&self, path: &Path) -> PathBuf {
-        self.at(path)
+    fn display_path(&self, path: &Path) -> PathBuf {
+        self.resolve(path)
     }
 }
 
@@ -170,7 +170,7 @@ struct RealFile {
 }
 
 /// Largest staging buffer that is kept between direct writes. A larger one is freed after the write.
-const ALIGNED_KEPT: usize = 8 << 20;
+const ALIGNED_BUFFER_BYTES_MAX: usize = 8 << 20;
 
 impl DiskFile for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -202,7 +202,7 @@ impl DiskFile for RealFile {
         let aligned = &mut self.aligned[start..start + bytes.len()];
         aligned.copy_from_slice(bytes);
         let result = self.file.write_all_at(aligned, offset);
-        if self.aligned.len() > ALIGNED_KEPT {
+        if self.aligned.len() > ALIGNED_BUFFER_BYTES_MAX {
             self.aligned = Vec::new();
         }
         result

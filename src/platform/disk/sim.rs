@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cryptorun_core::types::time::WallTime;
 use rustix::io::Errno;
 
-use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode};
+use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode};
 use crate::clock::Clock;
 use crate::random::{Random, SeededRandom};
 
@@ -31,14 +31,14 @@ pub enum Keep {
 
 /// An I/O error that a test can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// `ENOSPC`.
     Full,
     /// `EIO`.
-    Broken,
+    Io,
     /// `EIO`, where a failed sync also discards its pending writes, as on Linux. Readers still see the data and a later
     /// sync succeeds, but the data is not durable unless it is written again.
-    BrokenSync,
+    LossySync,
     /// `EACCES`.
     Denied,
 }
@@ -60,7 +60,7 @@ struct State {
     durable_names: BTreeMap<PathBuf, u64>,
     pending: Vec<Pending>,
     locks: BTreeSet<PathBuf>,
-    fault: Option<(u64, Fault)>,
+    fault: Option<(u64, DiskFault)>,
     capacity: Option<u64>,
     changes: u64,
     clock: Option<Arc<dyn Clock>>,
@@ -68,7 +68,7 @@ struct State {
 
 #[derive(Clone, Default)]
 struct Inode {
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     durable: Vec<u8>,
     modified_ms: u64,
 }
@@ -114,7 +114,7 @@ impl SimDisk {
     }
 
     /// Lets `after` more changes (writes, syncs, name changes) pass, then fails every one.
-    pub fn fail_after(&self, after: u64, fault: Fault) {
+    pub fn fail_after(&self, after: u64, fault: DiskFault) {
         self.state().fault = Some((after, fault));
     }
 
@@ -170,13 +170,13 @@ impl SimDisk {
         let mut state = self.state();
         let inode = state.find(path)?;
         let file = state.files.entry(inode).or_default();
-        change(&mut file.seen);
-        file.durable = file.seen.clone();
+        change(&mut file.visible);
+        file.durable = file.visible.clone();
         Ok(())
     }
 
     /// Locks the state, or fails if this handle's process has crashed.
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn live_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state();
         if state.generation == self.generation {
             Ok(state)
@@ -186,8 +186,8 @@ impl SimDisk {
     }
 
     /// Like `live_state`, but also counts a change and applies any injected fault.
-    fn changing(&self) -> io::Result<MutexGuard<'_, State>> {
-        let mut state = self.alive()?;
+    fn begin_change(&self) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.live_state()?;
         state.changes += 1;
         match &mut state.fault {
             Some((0, fault)) => Err(fault.error()),
@@ -204,7 +204,7 @@ impl SimDisk {
     }
 }
 
-impl Fault {
+impl DiskFault {
     pub fn kind(self) -> io::ErrorKind {
         self.error().kind()
     }
@@ -212,7 +212,7 @@ impl Fault {
     fn error(self) -> io::Error {
         match self {
             Self::Full => Errno::NOSPC.into(),
-            Self::Broken | Self::BrokenSync => Errno::IO.into(),
+            Self::Io | Self::LossySync => Errno::IO.into(),
             Self::Denied => Errno::ACCESS.into(),
         }
     }
@@ -223,7 +223,7 @@ impl State {
         self.names.get(path).copied().ok_or(io::ErrorKind::NotFound.into())
     }
 
-    fn name(&mut self, unlink: Option<PathBuf>, link: Option<(PathBuf, u64)>) {
+    fn change_names(&mut self, unlink: Option<PathBuf>, link: Option<(PathBuf, u64)>) {
         let touched = unlink.iter().chain(link.iter().map(|(path, _)| path));
         let dirs = touched.map(|path| parent(path).to_path_buf()).collect();
         apply_names(&mut self.names, unlink.as_ref(), link.as_ref());
@@ -235,29 +235,29 @@ impl State {
     }
 
     fn used(&self) -> usize {
-        self.names.values().map(|inode| self.files[inode].seen.len()).sum()
+        self.names.values().map(|inode| self.files[inode].visible.len()).sum()
     }
 
     fn write(&mut self, inode: u64, offset: usize, bytes: &[u8]) -> io::Result<()> {
         let room = self.capacity.map(|capacity| capacity.saturating_sub(self.used() as u64));
         let now_ms = self.now_ms();
         let file = self.files.entry(inode).or_default();
-        let grown = (offset + bytes.len()).saturating_sub(file.seen.len());
+        let grown = (offset + bytes.len()).saturating_sub(file.visible.len());
         if room.is_some_and(|room| grown as u64 > room) {
-            return Err(Fault::Full.error());
+            return Err(DiskFault::Full.error());
         }
-        put(&mut file.seen, offset, bytes);
+        put(&mut file.visible, offset, bytes);
         file.modified_ms = now_ms;
         self.pending.push(Pending::Write { inode, offset, bytes: bytes.to_vec() });
         Ok(())
     }
 
     /// Removes a file's pending writes, applying them to its durable contents if `persist` is set.
-    fn settle(&mut self, inode: u64, reach_the_medium: bool) {
+    fn resolve_pending_writes(&mut self, inode: u64, persist: bool) {
         for change in std::mem::take(&mut self.pending) {
             match change {
                 Pending::Write { inode: of, offset, bytes } if of == inode => {
-                    if reach_the_medium && let Some(file) = self.files.get_mut(&inode) {
+                    if persist && let Some(file) = self.files.get_mut(&inode) {
                         put(&mut file.durable, offset, &bytes);
                     }
                 }
@@ -327,7 +327,7 @@ impl State {
         let named: BTreeSet<u64> = self.durable_names.values().copied().collect();
         self.files.retain(|inode, _| named.contains(inode));
         for file in self.files.values_mut() {
-            file.seen.clone_from(&file.durable);
+            file.visible.clone_from(&file.durable);
         }
         self.names.clone_from(&self.durable_names);
         self.locks.clear();
@@ -404,13 +404,13 @@ fn children<'a>(dir: &Path, paths: impl Iterator<Item = &'a PathBuf>) -> Vec<Str
 
 impl Disk for SimDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let mut state = self.changing()?;
+        let mut state = self.begin_change()?;
         state.dirs.extend(dir.ancestors().map(Path::to_path_buf));
         Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = self.alive()?;
+        let state = self.live_state()?;
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -418,7 +418,7 @@ impl Disk for SimDisk {
     }
 
     fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = self.alive()?;
+        let state = self.live_state()?;
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -426,30 +426,30 @@ impl Disk for SimDisk {
     }
 
     fn file_info(&self, path: &Path) -> io::Result<FileInfo> {
-        let state = self.alive()?;
+        let state = self.live_state()?;
         let file = &state.files[&state.find(path)?];
-        Ok(FileInfo { bytes: file.seen.len() as u64, modified: WallTime(file.modified_ms) })
+        Ok(FileInfo { bytes: file.visible.len() as u64, modified: WallTime(file.modified_ms) })
     }
 
     fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()> {
-        let mut state = self.changing()?;
+        let mut state = self.begin_change()?;
         let inode = state.find(path)?;
         state.files.entry(inode).or_default().modified_ms = at.0;
         Ok(())
     }
 
     fn sync_files(&self, paths: &[&Path]) -> io::Result<()> {
-        paths.iter().try_for_each(|path| self.open(path, Open::Write)?.sync_data())
+        paths.iter().try_for_each(|path| self.open(path, OpenMode::Write)?.sync_data())
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let state = self.alive()?;
-        Ok(state.files[&state.find(path)?].seen.clone())
+        let state = self.live_state()?;
+        Ok(state.files[&state.find(path)?].visible.clone())
     }
 
-    fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>> {
-        let inode = if open == Open::Create {
-            let mut state = self.changing()?;
+    fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        let inode = if open == OpenMode::Create {
+            let mut state = self.begin_change()?;
             if state.names.contains_key(path) {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
@@ -460,52 +460,52 @@ impl Disk for SimDisk {
             let inode = state.next_inode;
             let modified_ms = state.now_ms();
             state.files.insert(inode, Inode { modified_ms, ..Inode::default() });
-            state.name(None, Some((path.to_path_buf(), inode)));
+            state.change_names(None, Some((path.to_path_buf(), inode)));
             inode
         } else {
-            self.alive()?.find(path)?
+            self.live_state()?.find(path)?
         };
         Ok(Box::new(SimFile { disk: self.clone(), inode, open }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.changing()?;
+        let mut state = self.begin_change()?;
         let inode = state.find(from)?;
-        state.name(Some(from.to_path_buf()), Some((to.to_path_buf(), inode)));
+        state.change_names(Some(from.to_path_buf()), Some((to.to_path_buf(), inode)));
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.changing()?;
+        let mut state = self.begin_change()?;
         state.find(path)?;
-        state.name(Some(path.to_path_buf()), None);
+        state.change_names(Some(path.to_path_buf()), None);
         Ok(())
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.changing()?.sync_dir(dir);
+        self.begin_change()?.sync_dir(dir);
         Ok(())
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = self.alive()?;
+        let state = self.live_state()?;
         Ok(state.names.contains_key(path) || state.dirs.contains(path))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        if !self.alive()?.locks.insert(path.to_path_buf()) {
+        if !self.live_state()?.locks.insert(path.to_path_buf()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(Box::new(SimLock { disk: self.clone(), path: path.to_path_buf() }))
     }
 
-    fn free(&self, _path: &Path) -> io::Result<u64> {
-        let state = self.alive()?;
+    fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
+        let state = self.live_state()?;
         let used = state.used() as u64;
         Ok(state.capacity.map_or(u64::MAX, |room| room.saturating_sub(used)))
     }
 
-    fn show(&self, path: &Path) -> PathBuf {
+    fn display_path(&self, path: &Path) -> PathBuf {
         path.to_path_buf()
     }
 }
@@ -518,7 +518,7 @@ impl DiskLock for SimLock {}
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        if let Ok(mut state) = self.disk.alive() {
+        if let Ok(mut state) = self.disk.live_state() {
             state.locks.remove(&self.path);
         }
     }
@@ -527,47 +527,55 @@ impl Drop for SimLock {
 struct SimFile {
     disk: SimDisk,
     inode: u64,
-    open: Open,
+    open: OpenMode,
 }
 
 impl DiskFile for SimFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let state = self.disk.alive()?;
+        let state = self.disk.live_state()?;
         let Some(file) = state.files.get(&self.inode) else { return Ok(0) };
-        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(file.seen.len());
-        let n = buf.len().min(file.seen.len() - from);
-        buf[..n].copy_from_slice(&file.seen[from..from + n]);
+        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(file.visible.len());
+        let n = buf.len().min(file.visible.len() - from);
+        buf[..n].copy_from_slice(&file.visible[from..from + n]);
         Ok(n)
     }
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let misaligned =
             !(bytes.len() as u64).is_multiple_of(BLOCK) || !offset.is_multiple_of(BLOCK);
-        if self.open == Open::Read || self.open == Open::Direct && misaligned {
+        if self.open == OpenMode::Read || self.open == OpenMode::Direct && misaligned {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
-        self.disk.changing()?.write(self.inode, offset, bytes)
+        self.disk.begin_change()?.write(self.inode, offset, bytes)
     }
 
     /// Writes stay pending until this call even in direct mode, where the real sync is a no-op. A crash can therefore
     /// tear a write in either mode.
     fn sync_data(&mut self) -> io::Result<()> {
-        let result = self.disk.changing().map(|mut state| state.settle(self.inode, true));
+        let result = self
+            .disk
+            .begin_change()
+            .map(|mut state| state.resolve_pending_writes(self.inode, true));
         if result.is_err()
-            && let Ok(mut state) = self.disk.alive()
-            && matches!(state.fault, Some((0, Fault::BrokenSync)))
+            && let Ok(mut state) = self.disk.live_state()
+            && matches!(state.fault, Some((0, DiskFault::LossySync)))
         {
-            state.settle(self.inode, false);
+            state.resolve_pending_writes(self.inode, false);
         }
         result
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.alive()?.files.get(&self.inode).map_or(0, |file| file.seen.len() as u64))
+        Ok(self
+            .disk
+            .live_state()?
+            .files
+            .get(&self.inode)
+            .map_or(0, |file| file.visible.len() as u64))
     }
 
     fn mode(&self) -> SyncMode {
-        if self.open == Open::Direct { SyncMode::Direct } else { SyncMode::FdataSync }
+        if self.open == OpenMode::Direct { SyncMode::Direct } else { SyncMode::FdataSync }
     }
 }

@@ -1,6 +1,6 @@
 //! Disk wrapper that records when any component last hit a "no space" error.
 
-use super::{Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode, is_full};
+use super::{Disk, DiskFile, DiskLock, FileInfo, OpenMode, SyncMode, is_full};
 use crate::clock::{BootTime, Clock};
 use cryptorun_core::types::time::WallTime;
 use std::io;
@@ -28,7 +28,7 @@ impl SpaceWatch {
         *self.last_full.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note<T>(&self, result: io::Result<T>) -> io::Result<T> {
+    fn record_if_full<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if result.as_ref().is_err_and(is_full) {
             let now = self.clock.boot();
             *self.last_full.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
@@ -44,7 +44,7 @@ struct Watched<T> {
 
 impl Disk for Watched<Arc<dyn Disk>> {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.watch.note(self.inner.create_dir_all(dir))
+        self.watch.record_if_full(self.inner.create_dir_all(dir))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -60,32 +60,32 @@ impl Disk for Watched<Arc<dyn Disk>> {
     }
 
     fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()> {
-        self.watch.note(self.inner.set_modified(path, at))
+        self.watch.record_if_full(self.inner.set_modified(path, at))
     }
 
     fn sync_files(&self, paths: &[&Path]) -> io::Result<()> {
-        self.watch.note(self.inner.sync_files(paths))
+        self.watch.record_if_full(self.inner.sync_files(paths))
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.inner.read(path)
     }
 
-    fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>> {
-        let inner = self.watch.note(self.inner.open(path, open))?;
+    fn open(&self, path: &Path, open: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        let inner = self.watch.record_if_full(self.inner.open(path, open))?;
         Ok(Box::new(Watched { inner, watch: self.watch.clone() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.watch.note(self.inner.rename(from, to))
+        self.watch.record_if_full(self.inner.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.watch.note(self.inner.remove(path))
+        self.watch.record_if_full(self.inner.remove(path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.watch.note(self.inner.sync_dir(dir))
+        self.watch.record_if_full(self.inner.sync_dir(dir))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -93,15 +93,15 @@ impl Disk for Watched<Arc<dyn Disk>> {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        self.watch.note(self.inner.lock(path))
+        self.watch.record_if_full(self.inner.lock(path))
     }
 
-    fn free(&self, path: &Path) -> io::Result<u64> {
-        self.inner.free(path)
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.inner.free_bytes(path)
     }
 
-    fn show(&self, path: &Path) -> PathBuf {
-        self.inner.show(path)
+    fn display_path(&self, path: &Path) -> PathBuf {
+        self.inner.display_path(path)
     }
 }
 
@@ -111,11 +111,11 @@ impl DiskFile for Watched<Box<dyn DiskFile>> {
     }
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.watch.note(self.inner.write_at(bytes, offset))
+        self.watch.record_if_full(self.inner.write_at(bytes, offset))
     }
 
     fn sync_data(&mut self) -> io::Result<()> {
-        self.watch.note(self.inner.sync_data())
+        self.watch.record_if_full(self.inner.sync_data())
     }
 
     fn len(&self) -> io::Result<u64> {

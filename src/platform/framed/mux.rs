@@ -19,8 +19,8 @@ use crate::net::{CallError, Duplex, Peer, Service};
 use crate::spawn::Spawn;
 
 use super::streams::Streams;
-use super::wire::{Frame, FrameReader, Type, broken};
-use super::{FRAME_BYTES_MAX, Timing};
+use super::wire::{Frame, FrameReader, FrameType, protocol_error};
+use super::{FRAME_BYTES_MAX, FramedTiming};
 
 /// Limits on the frames and bytes queued for writing. New frames wait behind the queue, so the byte limit is small: 2
 /// MiB takes 0.2 s at 10 MB/s.
@@ -31,11 +31,11 @@ const FLUSH_BYTES: usize = 256 << 10;
 /// Maximum in-flight calls per connection.
 pub const CALLS_MAX: usize = 1024;
 /// Consecutive call timeouts after which the connection is closed, if it is also silent.
-const TIMEOUTS_IN_A_ROW: u32 = 3;
+const CONSECUTIVE_TIMEOUTS_MAX: u32 = 3;
 
 /// Handle to a connection's bounded write queue.
 #[derive(Clone)]
-pub struct Writer {
+pub struct FrameSender {
     queue: mpsc::Sender<Queued>,
     bytes: Arc<Semaphore>,
 }
@@ -49,7 +49,7 @@ enum Queued {
 #[derive(Debug)]
 pub struct ConnectionClosed;
 
-impl Writer {
+impl FrameSender {
     fn cost(frame: &Frame) -> u32 {
         u32::try_from(frame.body.len().clamp(1, WRITE_BYTES_MAX)).unwrap_or(1)
     }
@@ -76,25 +76,25 @@ impl Writer {
     }
 }
 
-pub enum Role {
+pub enum ConnectionRole {
     Client,
     Server { peer: Peer, service: Arc<dyn Service>, running: TaskTracker },
 }
 
-type Waiting = oneshot::Sender<Result<Bytes, String>>;
+type ResponseSender = oneshot::Sender<Result<Bytes, String>>;
 
 pub struct Mux {
-    writer: Writer,
+    writer: FrameSender,
     streams: Arc<Streams>,
-    calls: Mutex<BTreeMap<u64, Waiting>>,
-    free_calls: Arc<Semaphore>,
+    calls: Mutex<BTreeMap<u64, ResponseSender>>,
+    call_permits: Arc<Semaphore>,
     next_id: AtomicU64,
     timeouts_in_a_row: AtomicU32,
     spawn: Arc<dyn Spawn>,
-    timing: Timing,
+    timing: FramedTiming,
     started: Instant,
     /// Arrival time of the last frame, in ms since `started`.
-    heard_ms: AtomicU64,
+    last_received_ms: AtomicU64,
     /// Id and send time of the outstanding ping.
     ping: Mutex<Option<(u64, Instant)>>,
     /// Latest round-trip time in microseconds, or 0 before the first pong.
@@ -102,7 +102,7 @@ pub struct Mux {
     pub closed: CancellationToken,
     /// Cancelled when the server asks the client to send no new calls on this connection.
     pub retired: CancellationToken,
-    why: Mutex<Option<String>>,
+    close_reason: Mutex<Option<String>>,
 }
 
 impl Mux {
@@ -110,8 +110,8 @@ impl Mux {
     pub fn start<R, W>(
         reader: FrameReader<R>,
         write: W,
-        role: Role,
-        timing: Timing,
+        role: ConnectionRole,
+        timing: FramedTiming,
         spawn: &Arc<dyn Spawn>,
     ) -> Arc<Mux>
     where
@@ -119,25 +119,25 @@ impl Mux {
         W: AsyncWrite + Unpin + Send + 'static,
     {
         let (queue, queued) = mpsc::channel(WRITE_FRAMES_MAX);
-        let writer = Writer { queue, bytes: Arc::new(Semaphore::new(WRITE_BYTES_MAX)) };
+        let writer = FrameSender { queue, bytes: Arc::new(Semaphore::new(WRITE_BYTES_MAX)) };
         let mux = Arc::new(Mux {
             writer,
             streams: Arc::default(),
             calls: Mutex::default(),
-            free_calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            call_permits: Arc::new(Semaphore::new(CALLS_MAX)),
             next_id: AtomicU64::new(1),
             timeouts_in_a_row: AtomicU32::new(0),
             spawn: Arc::clone(spawn),
             timing,
             started: Instant::now(),
-            heard_ms: AtomicU64::new(0),
+            last_received_ms: AtomicU64::new(0),
             ping: Mutex::default(),
             rtt_us: AtomicU64::new(0),
             closed: CancellationToken::new(),
             retired: CancellationToken::new(),
-            why: Mutex::default(),
+            close_reason: Mutex::default(),
         });
-        let is_client = matches!(role, Role::Client);
+        let is_client = matches!(role, ConnectionRole::Client);
         let writing = Arc::clone(&mux);
         spawn.spawn(
             "framed-write",
@@ -174,7 +174,7 @@ impl Mux {
         mux
     }
 
-    pub fn writer(&self) -> &Writer {
+    pub fn writer(&self) -> &FrameSender {
         &self.writer
     }
 
@@ -185,26 +185,26 @@ impl Mux {
         }
     }
 
-    pub fn why(&self) -> String {
-        lock(&self.why).clone().unwrap_or_default()
+    pub fn close_reason(&self) -> String {
+        lock(&self.close_reason).clone().unwrap_or_default()
     }
 
     /// Closes the connection. Only the first close reason is kept.
-    pub fn close(&self, why: String) {
-        lock(&self.why).get_or_insert(why);
+    pub fn close(&self, reason: String) {
+        lock(&self.close_reason).get_or_insert(reason);
         self.closed.cancel();
         self.writer.bytes.close();
-        self.free_calls.close();
+        self.call_permits.close();
         self.streams.close();
         // Dropping the senders wakes the waiting callers.
         lock(&self.calls).clear();
     }
 
     /// Closes the connection once all in-flight calls have finished, or after `within` at the latest.
-    pub async fn finish(&self, within: Duration) {
+    pub async fn close_when_idle(&self, within: Duration) {
         let all = u32::try_from(CALLS_MAX).unwrap_or(u32::MAX);
         // Acquiring every permit means that no call is in flight.
-        let _ = tokio::time::timeout(within, self.free_calls.acquire_many(all)).await;
+        let _ = tokio::time::timeout(within, self.call_permits.acquire_many(all)).await;
         self.close("replaced".to_owned());
     }
 
@@ -213,18 +213,20 @@ impl Mux {
         if body.len() > FRAME_BYTES_MAX {
             return Err(CallError::Refused(format!("{} bytes are too large", body.len())));
         }
-        let free = timeout_at(deadline, Arc::clone(&self.free_calls).acquire_owned()).await;
+        let free = timeout_at(deadline, Arc::clone(&self.call_permits).acquire_owned()).await;
         // Nothing was sent: no call slot became free in time, or the connection closed.
-        let Ok(Ok(_under_way)) = free else { return Err(CallError::Unreachable) };
+        let Ok(Ok(_permit)) = free else { return Err(CallError::Unreachable) };
 
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (done, answer) = oneshot::channel();
         lock(&self.calls).insert(id, done);
-        let _forget = Forget { mux: self, id };
+        let _guard = PendingCallGuard { mux: self, id };
         if self.closed.is_cancelled() {
             return Err(CallError::Unreachable);
         }
-        match timeout_at(deadline, self.writer.send(Frame::new(Type::Call, kind, id, body))).await {
+        match timeout_at(deadline, self.writer.send(Frame::new(FrameType::Call, kind, id, body)))
+            .await
+        {
             Ok(Ok(())) => {}
             Ok(Err(ConnectionClosed)) | Err(_) => return Err(CallError::Unreachable),
         }
@@ -233,7 +235,7 @@ impl Mux {
             Ok(Ok(Err(reason))) => Err(CallError::Refused(reason)),
             Ok(Err(_)) => Err(CallError::TimedOut),
             Err(_) => {
-                self.missed_an_answer();
+                self.record_timeout();
                 Err(CallError::TimedOut)
             }
         }
@@ -245,80 +247,80 @@ impl Mux {
         let duplex = self.streams.start(id, &self.writer, &self.spawn);
         let duplex = duplex.ok_or(CallError::Unreachable)?;
         // Data frames cannot overtake `Open`, because the caller cannot send any until this function returns.
-        let open = Frame::new(Type::Open, kind, id, Bytes::new());
+        let open = Frame::new(FrameType::Open, kind, id, Bytes::new());
         self.writer.send(open).await.map_err(|ConnectionClosed| CallError::Unreachable)?;
         Ok(duplex)
     }
 
     /// Counts a call timeout, and closes the connection after several if pings also go unanswered. A slow service still
     /// responds to pings, but a dead network path does not.
-    fn missed_an_answer(&self) {
+    fn record_timeout(&self) {
         let missed = self.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1;
-        if missed >= TIMEOUTS_IN_A_ROW && self.silence() > self.timing.ping * 2 {
+        if missed >= CONSECUTIVE_TIMEOUTS_MAX && self.silence() > self.timing.ping * 2 {
             self.close(format!("{missed} calls in a row went unanswered, and pings too"));
         }
     }
 
     fn silence(&self) -> Duration {
-        let heard = Duration::from_millis(self.heard_ms.load(Ordering::Relaxed));
-        self.started.elapsed().saturating_sub(heard)
+        let last_received = Duration::from_millis(self.last_received_ms.load(Ordering::Relaxed));
+        self.started.elapsed().saturating_sub(last_received)
     }
 
     async fn read_all<R: AsyncRead + Unpin>(
         &self,
         mut reader: FrameReader<R>,
-        role: Role,
+        role: ConnectionRole,
     ) -> io::Result<()> {
         while let Some(frame) = reader.next().await? {
-            self.heard();
-            self.take(frame, &role)?;
+            self.record_received();
+            self.handle_frame(frame, &role)?;
         }
         Ok(())
     }
 
-    fn heard(&self) {
+    fn record_received(&self) {
         let ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.heard_ms.store(ms, Ordering::Relaxed);
+        self.last_received_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Handles one received frame without blocking.
-    fn take(&self, frame: Frame, role: &Role) -> io::Result<()> {
+    fn handle_frame(&self, frame: Frame, role: &ConnectionRole) -> io::Result<()> {
         let Frame { typ, kind, id, mut body } = frame;
         match (typ, role) {
-            (Type::Call, Role::Server { peer, service, running }) => {
+            (FrameType::Call, ConnectionRole::Server { peer, service, running }) => {
                 self.serve_call(kind, id, body, peer, service, running);
             }
-            (Type::Open, Role::Server { peer, service, running }) => {
+            (FrameType::Open, ConnectionRole::Server { peer, service, running }) => {
                 let Some(duplex) = self.streams.start(id, &self.writer, &self.spawn) else {
-                    self.writer.try_send(Frame::bare(Type::Reset, id));
-                    self.writer.try_send(Frame::bare(Type::End, id));
+                    self.writer.try_send(Frame::without_body(FrameType::Reset, id));
+                    self.writer.try_send(Frame::without_body(FrameType::End, id));
                     return Ok(());
                 };
                 let (peer, service) = (peer.clone(), Arc::clone(service));
                 let serve = async move { service.stream(&peer, kind, duplex).await };
                 self.spawn.spawn("framed-stream", Box::pin(running.track_future(serve)));
             }
-            (Type::Answer | Type::Refusal, Role::Client) => {
+            (FrameType::Response | FrameType::Refusal, ConnectionRole::Client) => {
                 self.timeouts_in_a_row.store(0, Ordering::Relaxed);
                 // Drop a late response whose caller has stopped waiting.
                 if let Some(waiting) = lock(&self.calls).remove(&id) {
                     let _ = waiting.send(match typ {
-                        Type::Answer => Ok(body),
+                        FrameType::Response => Ok(body),
                         _ => Err(String::from_utf8_lossy(&body).into_owned()),
                     });
                 }
             }
-            (Type::Bye, Role::Client) => self.retired.cancel(),
-            (Type::Data, _) => self.streams.data(id, body)?,
-            (Type::End, _) => self.streams.end(id),
-            (Type::Reset, _) => self.streams.reset(id),
-            (Type::Credit, _) if body.len() == 4 => {
+            (FrameType::Bye, ConnectionRole::Client) => self.retired.cancel(),
+            (FrameType::Data, _) => self.streams.data(id, body)?,
+            (FrameType::End, _) => self.streams.end(id),
+            (FrameType::Reset, _) => self.streams.reset(id),
+            (FrameType::Credit, _) if body.len() == 4 => {
                 self.streams.credit(id, body.get_u32_le() as usize)?;
             }
-            (Type::Ping, _) => self.writer.try_send(Frame::bare(Type::Pong, id)),
-            (Type::Pong, _) => self.pong(id),
+            (FrameType::Ping, _) => self.writer.try_send(Frame::without_body(FrameType::Pong, id)),
+            (FrameType::Pong, _) => self.pong(id),
             (unexpected, _) => {
-                return Err(broken(format!("unexpected {unexpected:?} frame")));
+                return Err(protocol_error(format!("unexpected {unexpected:?} frame")));
             }
         }
         Ok(())
@@ -333,9 +335,9 @@ impl Mux {
         service: &Arc<dyn Service>,
         running: &TaskTracker,
     ) {
-        let Ok(under_way) = Arc::clone(&self.free_calls).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.call_permits).try_acquire_owned() else {
             let reason = Bytes::from_static(b"too many calls in flight");
-            self.writer.try_send(Frame::new(Type::Refusal, kind, id, reason));
+            self.writer.try_send(Frame::new(FrameType::Refusal, kind, id, reason));
             return;
         };
         let (peer, service, writer) = (peer.clone(), Arc::clone(service), self.writer.clone());
@@ -343,14 +345,14 @@ impl Mux {
             let frame = match service.call(&peer, kind, body).await {
                 Ok(body) if body.len() > FRAME_BYTES_MAX => {
                     let reason = format!("the response is too large: {} bytes", body.len());
-                    Frame::new(Type::Refusal, kind, id, reason.into())
+                    Frame::new(FrameType::Refusal, kind, id, reason.into())
                 }
-                Ok(body) => Frame::new(Type::Answer, kind, id, body),
-                Err(error) => Frame::new(Type::Refusal, kind, id, error.0.into()),
+                Ok(body) => Frame::new(FrameType::Response, kind, id, body),
+                Err(error) => Frame::new(FrameType::Refusal, kind, id, error.0.into()),
             };
             // A failed send means that the caller's connection has closed.
             let _ = writer.send(frame).await;
-            drop(under_way);
+            drop(permit);
         };
         self.spawn.spawn("framed-call", Box::pin(running.track_future(answer)));
     }
@@ -365,7 +367,8 @@ impl Mux {
 
     /// Closes the connection when it has been silent for too long. A client also sends pings.
     async fn keep_alive(&self, is_client: bool) {
-        let silent = if is_client { self.timing.silent } else { self.timing.silent * 3 };
+        let silent =
+            if is_client { self.timing.idle_timeout } else { self.timing.idle_timeout * 3 };
         let mut tick = tokio::time::interval(self.timing.ping);
         for number in 0.. {
             tick.tick().await;
@@ -375,19 +378,19 @@ impl Mux {
             if is_client {
                 // Timestamp the ping when it is queued, so that the round-trip time includes queueing delay.
                 *lock(&self.ping) = Some((number, Instant::now()));
-                self.writer.try_send(Frame::bare(Type::Ping, number));
+                self.writer.try_send(Frame::without_body(FrameType::Ping, number));
             }
         }
     }
 }
 
 /// Guard that removes a call from the pending map when its caller stops waiting.
-struct Forget<'a> {
+struct PendingCallGuard<'a> {
     mux: &'a Mux,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingCallGuard<'_> {
     fn drop(&mut self) {
         lock(&self.mux.calls).remove(&self.id);
     }
@@ -408,7 +411,7 @@ async fn write_all<W: AsyncWrite + Unpin>(
         let mut next = Some(first);
         while let Some(item) = next {
             match item {
-                Queued::Frame(frame, _room) => frame.put(&mut buffer),
+                Queued::Frame(frame, _room) => frame.encode(&mut buffer),
                 Queued::Flush(done) => flushed.push(done),
             }
             next = if buffer.len() < FLUSH_BYTES { queued.try_recv().ok() } else { None };

@@ -17,23 +17,23 @@ use crate::random::Random;
 use crate::spawn::Spawn;
 use crate::tls::{ClientTls, Expect, Protocol, TlsStore, error_chain, refused_by_peer};
 
-use super::Timing;
-use super::mux::{Mux, Role};
-use super::wire::{FrameReader, Type};
+use super::FramedTiming;
+use super::mux::{ConnectionRole, Mux};
+use super::wire::{FrameReader, FrameType};
 
 /// How long in-flight calls may take to finish on a connection that is being replaced.
-const RETIRE_WITHIN: Duration = Duration::from_secs(5);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A peer's addresses and the identity that it must present.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
+pub struct PeerTarget {
     /// `host:port` addresses, tried in turn. A peer may be reachable at an address other than its advertised one.
     pub addrs: Vec<String>,
     pub region: Option<String>,
     pub id: Option<String>,
 }
 
-impl Target {
+impl PeerTarget {
     /// Targets any peer at `addr` that meets the identity requirements common to all peers.
     pub fn at(addr: impl Into<String>) -> Self {
         Self { addrs: vec![addr.into()], region: None, id: None }
@@ -50,7 +50,7 @@ impl Target {
     }
 
     /// Adds a fallback address, unless it is already listed.
-    pub fn or_at(mut self, addr: impl Into<String>) -> Self {
+    pub fn with_fallback(mut self, addr: impl Into<String>) -> Self {
         let addr = addr.into();
         if !self.addrs.contains(&addr) {
             self.addrs.push(addr);
@@ -65,21 +65,21 @@ pub struct PeerStatus {
     pub connected: bool,
     /// Round-trip time of the last ping, or `None` while disconnected.
     pub rtt: Option<Duration>,
-    pub cause: Option<String>,
+    pub disconnect_reason: Option<String>,
 }
 
 /// Outgoing connections to a set of peers. Dropping this value closes them.
 pub struct FramedPeers {
     tls: Arc<TlsStore>,
     expect: Expect,
-    timing: Timing,
+    timing: FramedTiming,
     spawn: Arc<dyn Spawn>,
     random: Arc<dyn Random>,
     slots: Mutex<BTreeMap<u64, Slot>>,
 }
 
 struct Slot {
-    target: Target,
+    target: PeerTarget,
     state: watch::Receiver<State>,
     stop: CancellationToken,
 }
@@ -103,8 +103,8 @@ impl FramedPeers {
     pub fn new(
         tls: &Arc<TlsStore>,
         expect: Expect,
-        peers: BTreeMap<u64, Target>,
-        timing: Timing,
+        peers: BTreeMap<u64, PeerTarget>,
+        timing: FramedTiming,
         spawn: Arc<dyn Spawn>,
         random: Arc<dyn Random>,
     ) -> Arc<Self> {
@@ -123,7 +123,7 @@ impl FramedPeers {
     }
 
     /// Adds, updates or (with `None`) removes a peer. A peer whose target is unchanged keeps its connection.
-    pub fn set_peer(&self, number: u64, target: Option<Target>) {
+    pub fn set_peer(&self, number: u64, target: Option<PeerTarget>) {
         let mut slots = self.slots();
         let Some(target) = target else {
             slots.remove(&number);
@@ -146,8 +146,8 @@ impl FramedPeers {
             state: state_tx,
             stop: stop.clone(),
         };
-        let (first, most) = self.timing.retry;
-        let backoff = Backoff::new(first, most, Arc::clone(&self.random));
+        let (first, max) = self.timing.retry;
+        let backoff = Backoff::new(first, max, Arc::clone(&self.random));
         self.spawn.spawn("framed-connect", Box::pin(connector.run(backoff)));
         slots.insert(number, Slot { target, state, stop });
     }
@@ -157,13 +157,15 @@ impl FramedPeers {
         slots
             .iter()
             .map(|(number, slot)| {
-                let (connected, rtt, cause) = match &*slot.state.borrow() {
+                let (connected, rtt, disconnect_reason) = match &*slot.state.borrow() {
                     State::Connected(mux) => (true, mux.rtt(), None),
                     State::Connecting => (false, None, Some("connecting".to_owned())),
-                    State::Down(cause) => (false, None, Some(cause.clone())),
+                    State::Down(disconnect_reason) => {
+                        (false, None, Some(disconnect_reason.clone()))
+                    }
                 };
                 let addr = slot.target.addrs.join(" or ");
-                (*number, PeerStatus { addr, connected, rtt, cause })
+                (*number, PeerStatus { addr, connected, rtt, disconnect_reason })
             })
             .collect()
     }
@@ -218,7 +220,7 @@ struct Connector {
     number: u64,
     addrs: Vec<String>,
     tls: ClientTls,
-    timing: Timing,
+    timing: FramedTiming,
     spawn: Arc<dyn Spawn>,
     state: watch::Sender<State>,
     stop: CancellationToken,
@@ -247,10 +249,10 @@ impl Connector {
             match self.connect(addr).await {
                 Ok(mux) => {
                     let since = Instant::now();
-                    self.replace_by(addr, Arc::clone(&mux));
+                    self.replace_connection(addr, Arc::clone(&mux));
                     tokio::select! {
                         () = mux.closed.cancelled() => {
-                            warn!(peer = number, addr, why = mux.why(), "peer lost");
+                            warn!(peer = number, addr, why = mux.close_reason(), "peer lost");
                             self.state.send_replace(State::Connecting);
                         }
                         // The server still responds to in-flight calls on the old connection.
@@ -283,13 +285,13 @@ impl Connector {
         }
     }
 
-    fn replace_by(&self, addr: &str, mux: Arc<Mux>) {
+    fn replace_connection(&self, addr: &str, mux: Arc<Mux>) {
         info!(peer = self.number, addr, "peer connected");
         if let State::Connected(old) = self.state.send_replace(State::Connected(mux)) {
             self.spawn.spawn(
                 "framed-retire",
                 Box::pin(async move {
-                    old.finish(RETIRE_WITHIN).await;
+                    old.close_when_idle(RETIRE_TIMEOUT).await;
                 }),
             );
         }
@@ -302,7 +304,7 @@ impl Connector {
         let (read, write) = tokio::io::split(io);
         let mut reader = FrameReader::new(read);
         match timeout_at(deadline, reader.next()).await {
-            Ok(Ok(Some(frame))) if frame.typ == Type::Hello => {}
+            Ok(Ok(Some(frame))) if frame.typ == FrameType::Hello => {}
             Ok(Ok(Some(_))) => return Err(format!("{addr} sent an invalid hello")),
             Ok(Ok(None)) => return Err(format!("{addr} closed the connection before its hello")),
             Ok(Err(error)) => {
@@ -312,6 +314,6 @@ impl Connector {
                 return Err(format!("no hello from {addr} within {} ms", within.as_millis()));
             }
         }
-        Ok(Mux::start(reader, write, Role::Client, self.timing, &self.spawn))
+        Ok(Mux::start(reader, write, ConnectionRole::Client, self.timing, &self.spawn))
     }
 }

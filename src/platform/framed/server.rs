@@ -13,12 +13,12 @@ use crate::listener::{MtlsIo, MtlsListener};
 use crate::net::{Peer, Service};
 use crate::spawn::{Spawn, TokioSpawn};
 
-use super::Timing;
-use super::mux::{Mux, Role};
-use super::wire::{Frame, FrameReader, Type};
+use super::FramedTiming;
+use super::mux::{ConnectionRole, Mux};
+use super::wire::{Frame, FrameReader, FrameType};
 
 /// How long in-flight calls may take to finish during shutdown.
-const DRAIN_WITHIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves until `shutdown` is cancelled, then sends `Bye` to clients, finishes in-flight calls and closes the
 /// connections.
@@ -47,27 +47,27 @@ async fn serve_one(io: MtlsIo, peer: Peer, service: Arc<dyn Service>, shutdown: 
     debug!(peer = %peer.id, addr = %peer.addr, "framed connection accepted");
     let (read, write) = tokio::io::split(io);
     let running = TaskTracker::new();
-    let role = Role::Server { peer: peer.clone(), service, running: running.clone() };
+    let role = ConnectionRole::Server { peer: peer.clone(), service, running: running.clone() };
     let spawn: Arc<dyn Spawn> = Arc::new(TokioSpawn);
-    let mux = Mux::start(FrameReader::new(read), write, role, Timing::default(), &spawn);
-    let hello = Frame::new(Type::Hello, 0, 0, Bytes::new());
+    let mux = Mux::start(FrameReader::new(read), write, role, FramedTiming::default(), &spawn);
+    let hello = Frame::new(FrameType::Hello, 0, 0, Bytes::new());
     // If this send fails, `mux.closed` fires below.
     let _ = mux.writer().send(hello).await;
     tokio::select! {
         () = mux.closed.cancelled() => {}
         () = shutdown.cancelled() => drain(&mux, &running).await,
     }
-    debug!(peer = %peer.id, why = mux.why(), "framed connection closed");
+    debug!(peer = %peer.id, why = mux.close_reason(), "framed connection closed");
 }
 
 async fn drain(mux: &Mux, running: &TaskTracker) {
     let finish = async {
-        let _ = mux.writer().send(Frame::bare(Type::Bye, 0)).await;
+        let _ = mux.writer().send(Frame::without_body(FrameType::Bye, 0)).await;
         running.close();
         running.wait().await;
         let _ = mux.writer().flushed().await;
     };
     // Streams may never end, so they are closed when the timeout expires.
-    let _ = tokio::time::timeout(DRAIN_WITHIN, finish).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, finish).await;
     mux.close("draining".to_owned());
 }

@@ -15,24 +15,24 @@ use tokio_util::sync::CancellationToken;
 use crate::net::Duplex;
 use crate::spawn::Spawn;
 
-use super::mux::Writer;
-use super::wire::{Frame, Type, broken};
+use super::mux::FrameSender;
+use super::wire::{Frame, FrameType, protocol_error};
 
 /// Flow-control window in bytes. Sustains 57 MB/s at a round-trip time of 140 ms.
 const WINDOW: usize = 8 << 20;
 /// Extra bytes charged per message, so that the window also bounds the number of empty messages.
-const OVERHEAD: usize = 64;
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
 /// Credit is returned in batches of this size. A quarter of the window keeps the sender from stalling.
 const CREDIT_STEP: usize = WINDOW / 4;
 /// Capacity, in messages, of the channel in each direction between a service and its stream.
-const QUEUE: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 /// Maximum streams per connection. A node needs only a few per peer, so reaching this limit indicates a leak.
 const STREAMS_MAX: usize = 256;
 
 /// Returns the credit that a message consumes. It is capped at half the window, so that a sender can always afford a
 /// message while one credit batch is outstanding.
 fn cost(body: &Bytes) -> usize {
-    (body.len() + OVERHEAD).min(WINDOW / 2)
+    (body.len() + MESSAGE_OVERHEAD_BYTES).min(WINDOW / 2)
 }
 
 #[derive(Default)]
@@ -49,7 +49,7 @@ struct Entry {
     credit: Arc<Semaphore>,
     /// Cancelled when the peer stops reading the stream.
     reset: CancellationToken,
-    outbound_over: bool,
+    outbound_ended: bool,
 }
 
 impl Streams {
@@ -62,7 +62,7 @@ impl Streams {
     pub fn start(
         self: &Arc<Self>,
         id: u64,
-        writer: &Writer,
+        writer: &FrameSender,
         spawn: &Arc<dyn Spawn>,
     ) -> Option<Duplex> {
         let (arrived_tx, arrived_rx) = mpsc::unbounded_channel();
@@ -77,12 +77,12 @@ impl Streams {
                 unread: 0,
                 credit: Arc::clone(&credit),
                 reset: reset.clone(),
-                outbound_over: false,
+                outbound_ended: false,
             };
             entries.insert(id, entry);
         }
-        let (to_reader, rx) = mpsc::channel(QUEUE);
-        let (tx, from_writer) = mpsc::channel(QUEUE);
+        let (to_reader, rx) = mpsc::channel(CHANNEL_CAPACITY);
+        let (tx, from_writer) = mpsc::channel(CHANNEL_CAPACITY);
         let pump = Pump { streams: Arc::clone(self), id, writer: writer.clone() };
         spawn.spawn("framed-in", Box::pin(pump.clone().inbound(arrived_rx, to_reader)));
         spawn.spawn("framed-out", Box::pin(pump.outbound(from_writer, credit, reset)));
@@ -95,7 +95,7 @@ impl Streams {
         let Some(entry) = entries.get_mut(&id) else { return Ok(()) };
         entry.unread += cost(&body);
         if entry.unread > WINDOW {
-            return Err(broken(format!("stream {id} was sent more than its window")));
+            return Err(protocol_error(format!("stream {id} was sent more than its window")));
         }
         if let Some(inbound) = &entry.inbound {
             // If the reader was dropped, a `Reset` has been or will be sent.
@@ -109,7 +109,7 @@ impl Streams {
         let mut entries = self.lock();
         if let Some(entry) = entries.get_mut(&id) {
             entry.inbound = None;
-            if entry.outbound_over {
+            if entry.outbound_ended {
                 entries.remove(&id);
             }
         }
@@ -124,7 +124,7 @@ impl Streams {
     pub fn credit(&self, id: u64, bytes: usize) -> io::Result<()> {
         if let Some(entry) = self.lock().get(&id) {
             if entry.credit.available_permits() + bytes > WINDOW {
-                return Err(broken(format!("stream {id} was given more than its window")));
+                return Err(protocol_error(format!("stream {id} was given more than its window")));
             }
             entry.credit.add_permits(bytes);
         }
@@ -138,17 +138,17 @@ impl Streams {
         }
     }
 
-    fn outbound_over(&self, id: u64) {
+    fn end_outbound(&self, id: u64) {
         let mut entries = self.lock();
         if let Some(entry) = entries.get_mut(&id) {
-            entry.outbound_over = true;
+            entry.outbound_ended = true;
             if entry.inbound.is_none() {
                 entries.remove(&id);
             }
         }
     }
 
-    fn given_back(&self, id: u64, bytes: usize) {
+    fn record_credit_returned(&self, id: u64, bytes: usize) {
         if let Some(entry) = self.lock().get_mut(&id) {
             entry.unread = entry.unread.saturating_sub(bytes);
         }
@@ -159,7 +159,7 @@ impl Streams {
 struct Pump {
     streams: Arc<Streams>,
     id: u64,
-    writer: Writer,
+    writer: FrameSender,
 }
 
 impl Pump {
@@ -183,10 +183,10 @@ impl Pump {
             }
             taken += size;
             if taken >= CREDIT_STEP {
-                self.streams.given_back(self.id, taken);
+                self.streams.record_credit_returned(self.id, taken);
                 let bytes = u32::try_from(taken).unwrap_or(u32::MAX).to_le_bytes();
                 let body = Bytes::copy_from_slice(&bytes);
-                let credit = Frame::new(Type::Credit, 0, self.id, body);
+                let credit = Frame::new(FrameType::Credit, 0, self.id, body);
                 if self.writer.send(credit).await.is_err() {
                     return;
                 }
@@ -194,7 +194,7 @@ impl Pump {
             }
         }
         // Further data is dropped, and `Reset` stops the peer's sender at its next message.
-        let _ = self.writer.send(Frame::bare(Type::Reset, self.id)).await;
+        let _ = self.writer.send(Frame::without_body(FrameType::Reset, self.id)).await;
     }
 
     /// Forwards messages from the service to the connection as credit allows.
@@ -211,7 +211,7 @@ impl Pump {
                     Ok(spent) => spent.forget(),
                     Err(_) => return,
                 }
-                let data = Frame::new(Type::Data, 0, self.id, body);
+                let data = Frame::new(FrameType::Data, 0, self.id, body);
                 if self.writer.send(data).await.is_err() {
                     return;
                 }
@@ -223,7 +223,7 @@ impl Pump {
         }
         // Make the service's next send fail.
         drop(queue);
-        let _ = self.writer.send(Frame::bare(Type::End, self.id)).await;
-        self.streams.outbound_over(self.id);
+        let _ = self.writer.send(Frame::without_body(FrameType::End, self.id)).await;
+        self.streams.end_outbound(self.id);
     }
 }

@@ -12,11 +12,11 @@ pub const HEADER_BYTES: usize = 14;
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Type {
+pub enum FrameType {
     /// Sent once by the server to confirm that it accepted the connection.
     Hello = 0,
     Call = 1,
-    Answer = 2,
+    Response = 2,
     /// Error response to a call. The body contains the reason.
     Refusal = 3,
     Open = 4,
@@ -33,26 +33,26 @@ pub enum Type {
     Bye = 11,
 }
 
-impl Type {
-    const ALL: [Type; 12] = [
-        Type::Hello,
-        Type::Call,
-        Type::Answer,
-        Type::Refusal,
-        Type::Open,
-        Type::Data,
-        Type::End,
-        Type::Reset,
-        Type::Credit,
-        Type::Ping,
-        Type::Pong,
-        Type::Bye,
+impl FrameType {
+    const ALL: [FrameType; 12] = [
+        FrameType::Hello,
+        FrameType::Call,
+        FrameType::Response,
+        FrameType::Refusal,
+        FrameType::Open,
+        FrameType::Data,
+        FrameType::End,
+        FrameType::Reset,
+        FrameType::Credit,
+        FrameType::Ping,
+        FrameType::Pong,
+        FrameType::Bye,
     ];
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    pub typ: Type,
+    pub typ: FrameType,
     /// Application-defined type of the call or stream.
     pub kind: u8,
     pub id: u64,
@@ -60,15 +60,15 @@ pub struct Frame {
 }
 
 impl Frame {
-    pub fn new(typ: Type, kind: u8, id: u64, body: Bytes) -> Self {
+    pub fn new(typ: FrameType, kind: u8, id: u64, body: Bytes) -> Self {
         Self { typ, kind, id, body }
     }
 
-    pub fn bare(typ: Type, id: u64) -> Self {
+    pub fn without_body(typ: FrameType, id: u64) -> Self {
         Self::new(typ, 0, id, Bytes::new())
     }
 
-    pub fn put(&self, buffer: &mut BytesMut) {
+    pub fn encode(&self, buffer: &mut BytesMut) {
         // Callers limit bodies to `FRAME_BYTES_MAX`, which fits in a `u32`.
         buffer.put_u32_le(u32::try_from(self.body.len()).unwrap_or(u32::MAX));
         buffer.put_u8(self.typ as u8);
@@ -92,19 +92,23 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         while self.buffer.len() < HEADER_BYTES {
             if self.fill().await? == 0 {
-                return if self.buffer.is_empty() { Ok(None) } else { Err(cut_short()) };
+                return if self.buffer.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(truncated_frame_error())
+                };
             }
         }
         let mut header = &self.buffer[..HEADER_BYTES];
         let length = header.get_u32_le() as usize;
         let (typ, kind, id) = (header.get_u8(), header.get_u8(), header.get_u64_le());
         if length > FRAME_BYTES_MAX {
-            return Err(broken(format!("a frame of {length} bytes is too large")));
+            return Err(protocol_error(format!("a frame of {length} bytes is too large")));
         }
-        let typ = Type::ALL
+        let typ = FrameType::ALL
             .into_iter()
             .find(|known| *known as u8 == typ)
-            .ok_or_else(|| broken(format!("frame type {typ} is unknown")))?;
+            .ok_or_else(|| protocol_error(format!("frame type {typ} is unknown")))?;
         self.buffer.advance(HEADER_BYTES);
         let body = self.body(length).await?;
         Ok(Some(Frame { typ, kind, id, body }))
@@ -114,7 +118,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if length <= READ_BUFFER_BYTES {
             while self.buffer.len() < length {
                 if self.fill().await? == 0 {
-                    return Err(cut_short());
+                    return Err(truncated_frame_error());
                 }
             }
             // Copy the body, because a slice would keep the whole receive buffer alive.
@@ -130,7 +134,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             let missing = length - body.len();
             let mut rest = (&mut self.io).take(missing as u64);
             if rest.read_buf(&mut body).await? == 0 {
-                return Err(cut_short());
+                return Err(truncated_frame_error());
             }
         }
         Ok(body.freeze())
@@ -142,11 +146,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-fn cut_short() -> io::Error {
+fn truncated_frame_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "closed in the middle of a frame")
 }
 
-pub fn broken(reason: String) -> io::Error {
+pub fn protocol_error(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
@@ -155,16 +159,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_read_back_whatever_the_sizes() {
+    async fn frames_of_any_size_round_trip() {
         let sizes = [0, 1, 100, READ_BUFFER_BYTES, READ_BUFFER_BYTES + 1, 3 << 20];
         let frames: Vec<Frame> = sizes
             .into_iter()
-            .zip(Type::ALL)
+            .zip(FrameType::ALL)
             .map(|(size, typ)| Frame::new(typ, 9, u64::MAX, Bytes::from(vec![7; size])))
             .collect();
         let mut bytes = BytesMut::new();
         for frame in &frames {
-            frame.put(&mut bytes);
+            frame.encode(&mut bytes);
         }
         let mut reader = FrameReader::new(&bytes[..]);
         for frame in frames {
@@ -174,16 +178,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_an_unknown_type_and_a_huge_length_are_errors() {
+    async fn truncated_unknown_and_oversized_frames_are_errors() {
         let mut bytes = BytesMut::new();
-        Frame::new(Type::Call, 1, 1, Bytes::from_static(b"body")).put(&mut bytes);
+        Frame::new(FrameType::Call, 1, 1, Bytes::from_static(b"body")).encode(&mut bytes);
         for cut in 1..bytes.len() {
             let error = FrameReader::new(&bytes[..cut]).next().await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "cut at {cut}");
         }
         bytes[4] = 200;
         assert!(FrameReader::new(&bytes[..]).next().await.is_err());
-        bytes[4] = Type::Call as u8;
+        bytes[4] = FrameType::Call as u8;
         bytes[..4].copy_from_slice(&(FRAME_BYTES_MAX as u32 + 1).to_le_bytes());
         assert!(FrameReader::new(&bytes[..]).next().await.is_err());
     }

@@ -91,7 +91,7 @@ struct Parser {
     line: Vec<u8>,
     /// Whether the previous byte was a carriage return, in which case a following newline is part of the same line
     /// ending.
-    after_return: bool,
+    after_cr: bool,
     id: String,
     name: String,
     data: String,
@@ -102,14 +102,14 @@ impl Parser {
     fn feed(&mut self, bytes: &[u8]) -> Result<(), &'static str> {
         for byte in bytes {
             match byte {
-                b'\n' if std::mem::take(&mut self.after_return) => {}
+                b'\n' if std::mem::take(&mut self.after_cr) => {}
                 b'\n' => self.end_of_line()?,
                 b'\r' => {
                     self.end_of_line()?;
-                    self.after_return = true;
+                    self.after_cr = true;
                 }
                 other => {
-                    self.after_return = false;
+                    self.after_cr = false;
                     self.line.push(*other);
                     if self.line.len() + self.data.len() > EVENT_BYTES_MAX {
                         return Err("an event is too large");
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_read_whatever_the_cuts_between_chunks() {
+    fn events_parse_across_any_chunk_boundary() {
         let text = b": hello\n\nid: 7\nevent: lease\ndata: {\"a\":1}\ndata: more\n\ndata:x\r\n\r\nevent: none\n\nid: 9\rdata\r\r";
         let expected = [
             event("7", "lease", "{\"a\":1}\nmore"),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_never_ends_is_refused() {
+    fn oversized_event_is_rejected() {
         let mut parser = Parser::default();
         let line = [b"data: ".as_slice(), &[b'x'; 1 << 20], b"\n"].concat();
         let refused = (0..20).any(|_| parser.feed(&line).is_err());

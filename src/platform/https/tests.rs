@@ -14,23 +14,25 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::identity::Class;
-use crate::listener::{Limits, MtlsIo, MtlsListener, PlainListener, serve_draining, serve_http};
+use crate::listener::{
+    ListenerLimits, MtlsIo, MtlsListener, PlainListener, serve_http, serve_http_with_drain_timeout,
+};
 use crate::net::Peer;
-use crate::testkit::{CLUSTER, PATIENCE, World, until};
+use crate::testkit::{CLUSTER, HANG_TIMEOUT, TestPki, wait_until};
 
-const BRIEF: Duration = Duration::from_millis(200);
+const SHORT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 async fn listen(store: &Arc<TlsStore>, addr: SocketAddr) -> MtlsListener {
     let expect = Expect::any_of(CLUSTER, &[Class::Node, Class::Person]);
     let tls = store.server(expect, Protocol::Http);
-    MtlsListener::bind(addr, tls, Limits::default()).await.unwrap()
+    MtlsListener::bind(addr, tls, ListenerLimits::default()).await.unwrap()
 }
 
 fn any_port() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-struct Served {
+struct TestServer {
     endpoint: String,
     addr: SocketAddr,
     stop: CancellationToken,
@@ -38,7 +40,7 @@ struct Served {
     connections: Arc<AtomicUsize>,
 }
 
-impl Served {
+impl TestServer {
     async fn start(store: &Arc<TlsStore>, addr: SocketAddr) -> Self {
         let listener = listen(store, addr).await;
         let addr = listener.addr();
@@ -58,7 +60,12 @@ impl Served {
             .route("/never", get(std::future::pending::<String>))
             .route("/events", get(events));
         let stop = CancellationToken::new();
-        let task = tokio::spawn(serve_draining(listener, app, stop.clone(), BRIEF));
+        let task = tokio::spawn(serve_http_with_drain_timeout(
+            listener,
+            app,
+            stop.clone(),
+            SHORT_DRAIN_TIMEOUT,
+        ));
         Self { endpoint: addr.to_string(), addr, stop, task, connections }
     }
 
@@ -80,48 +87,49 @@ async fn events(headers: HeaderMap) -> ([(&'static str, &'static str); 1], Body)
     ([("content-type", "text/event-stream")], body)
 }
 
-fn client(world: &World, class: Class, name: &str) -> HttpsClient {
+fn client(world: &TestPki, class: Class, name: &str) -> HttpsClient {
     HttpsClient::new(&world.store(class, name), Expect::nodes(CLUSTER))
 }
 
 #[tokio::test]
-async fn handlers_see_who_asks_and_connections_are_kept() {
-    let world = World::new();
-    let served = Served::start(&world.store(Class::Node, "n1"), any_port()).await;
+async fn handlers_see_client_identity_and_connections_are_reused() {
+    let world = TestPki::new();
+    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
     let ana = client(&world, Class::Person, "ana");
     for _ in 0..5 {
-        let answer = ana.send(&served.endpoint, Request::get("/whoami"), PATIENCE).await.unwrap();
+        let answer =
+            ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
         assert_eq!(answer.status, StatusCode::OK);
         assert_eq!(answer.body, "spiffe://test.example/cryptorun/trial/person/us-east-1/ana");
     }
-    assert_eq!(served.connections.load(Ordering::SeqCst), 1);
+    assert_eq!(server.connections.load(Ordering::SeqCst), 1);
     let echo = Request::json(Method::POST, "/echo", "{\"a\":1}");
-    let answer = ana.send(&served.endpoint, echo, PATIENCE).await.unwrap();
+    let answer = ana.send(&server.endpoint, echo, HANG_TIMEOUT).await.unwrap();
     assert_eq!(answer.body, "{\"a\":1}");
-    let missing = ana.send(&served.endpoint, Request::get("/nothing"), PATIENCE).await.unwrap();
+    let missing = ana.send(&server.endpoint, Request::get("/nothing"), HANG_TIMEOUT).await.unwrap();
     assert_eq!(missing.status, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
-async fn a_server_that_restarted_is_asked_again_over_a_new_connection() {
-    let world = World::new();
+async fn client_reconnects_after_server_restart() {
+    let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
-    let served = Served::start(&store, any_port()).await;
+    let server = TestServer::start(&store, any_port()).await;
     let ana = client(&world, Class::Person, "ana");
-    ana.send(&served.endpoint, Request::get("/whoami"), PATIENCE).await.unwrap();
-    let (endpoint, addr) = (served.endpoint.clone(), served.addr);
-    served.stop().await;
-    until("the kept connection is known to be closed", || {
+    ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
+    let (endpoint, addr) = (server.endpoint.clone(), server.addr);
+    server.stop().await;
+    wait_until("the kept connection is known to be closed", || {
         ana.idle().values().flatten().all(|kept| kept.sender.is_closed())
     })
     .await;
-    let gone = ana.send(&endpoint, Request::get("/whoami"), PATIENCE).await.unwrap_err();
+    let gone = ana.send(&endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(gone, HttpError::NotSent { cause: Cause::Dial(_), .. }), "{gone}");
     assert!(gone.is_safe_to_retry());
     assert!(gone.to_string().contains("refused"), "{gone}");
 
-    let _again = Served::start(&store, addr).await;
-    ana.send(&endpoint, Request::get("/whoami"), PATIENCE).await.unwrap();
+    let _again = TestServer::start(&store, addr).await;
+    ana.send(&endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
 }
 
 /// Accepts one connection, reads a request head, and passes the connection to `then`.
@@ -138,8 +146,8 @@ where
 }
 
 #[tokio::test]
-async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
-    let world = World::new();
+async fn unanswered_request_is_never_reported_as_unsent() {
+    let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
     let ana = client(&world, Class::Person, "ana");
 
@@ -147,7 +155,7 @@ async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
     let listener = listen(&store, any_port()).await;
     let endpoint = listener.addr().to_string();
     let close = one_request(listener, |io| async move { drop(io) });
-    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), PATIENCE), close);
+    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), HANG_TIMEOUT), close);
     let error = answer.unwrap_err();
     assert!(matches!(error, HttpError::NoAnswer { cause: Cause::Http(_), .. }), "{error}");
     assert!(!error.is_safe_to_retry());
@@ -159,7 +167,7 @@ async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
         io.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nhalf").await.unwrap();
         io.flush().await.unwrap();
     });
-    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), PATIENCE), half);
+    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), HANG_TIMEOUT), half);
     assert!(matches!(answer, Err(HttpError::NoAnswer { .. })), "{answer:?}");
 
     // The server never responds. The clock jumps to the deadline once the server has the request.
@@ -167,73 +175,75 @@ async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
     let endpoint = listener.addr().to_string();
     let silent = one_request(listener, |io| async move {
         tokio::time::pause();
-        tokio::time::sleep(PATIENCE * 2).await;
+        tokio::time::sleep(HANG_TIMEOUT * 2).await;
         tokio::time::resume();
         drop(io);
     });
-    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), PATIENCE), silent);
+    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), HANG_TIMEOUT), silent);
     let answer = answer.unwrap_err();
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::Timeout(_), .. }), "{answer}");
 
-    let served = Served::start(&store, any_port()).await;
+    let server = TestServer::start(&store, any_port()).await;
     // The response exceeds the body size limit.
-    let answer = ana.send(&served.endpoint, Request::get("/huge"), PATIENCE).await.unwrap_err();
+    let answer = ana.send(&server.endpoint, Request::get("/huge"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::TooLarge, .. }), "{answer}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_never_left_says_why() {
-    let world = World::new();
-    let served = Served::start(&world.store(Class::Node, "n1"), any_port()).await;
+async fn unsent_request_reports_its_cause() {
+    let world = TestPki::new();
+    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
 
     // The server rejects worker certificates. A TLS 1.3 client learns this only after it has started sending.
     let worker = client(&world, Class::Worker, "w1");
     for _ in 0..100 {
         // The body is large enough to be still in flight when the server rejects the client.
         let request = Request::json(Method::POST, "/echo", vec![b'x'; 4 << 20]);
-        let sent = worker.send(&served.endpoint, request, PATIENCE).await;
+        let sent = worker.send(&server.endpoint, request, HANG_TIMEOUT).await;
         let error = sent.unwrap_err();
         assert!(matches!(error, HttpError::NotSent { cause: Cause::Refused(_), .. }), "{error}");
     }
-    assert_eq!(served.connections.load(Ordering::SeqCst), 0);
+    assert_eq!(server.connections.load(Ordering::SeqCst), 0);
 
     // The client rejects the server's certificate.
     let ana = world.store(Class::Person, "ana");
     let picky = HttpsClient::new(&ana, Expect::workers(CLUSTER));
-    let error = picky.send(&served.endpoint, Request::get("/whoami"), PATIENCE).await.unwrap_err();
+    let error =
+        picky.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, HttpError::NotSent { cause: Cause::Dial(_), .. }), "{error}");
     assert!(error.to_string().contains("wrong_class"), "{error}");
 
     // The listener does not use TLS.
-    let plain = PlainListener::bind(any_port(), Limits::default()).await.unwrap();
+    let plain = PlainListener::bind(any_port(), ListenerLimits::default()).await.unwrap();
     let endpoint = plain.addr().to_string();
     let health = Router::new().route("/live", get(|| async { "ok" }));
     tokio::spawn(serve_http(plain, health, CancellationToken::new()));
     let ana = HttpsClient::new(&ana, Expect::nodes(CLUSTER));
-    let error = ana.send(&endpoint, Request::get("/live"), PATIENCE).await.unwrap_err();
+    let error = ana.send(&endpoint, Request::get("/live"), HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, HttpError::NotSent { cause: Cause::Dial(_), .. }), "{error}");
 
     // An unresolvable host, then a malformed request.
-    let error = ana.send("nowhere.invalid:1", Request::get("/"), PATIENCE).await.unwrap_err();
+    let error = ana.send("nowhere.invalid:1", Request::get("/"), HANG_TIMEOUT).await.unwrap_err();
     assert!(error.is_safe_to_retry(), "{error}");
     let bad = Request::get("/").header("bad\nname", "x");
-    let error = ana.send(&served.endpoint, bad, PATIENCE).await.unwrap_err();
+    let error = ana.send(&server.endpoint, bad, HANG_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, HttpError::NotSent { cause: Cause::Request(_), .. }), "{error}");
 }
 
 #[tokio::test]
-async fn events_arrive_resume_and_do_not_wait_for_ever() {
-    let world = World::new();
-    let served = Served::start(&world.store(Class::Node, "n1"), any_port()).await;
+async fn event_streams_deliver_resume_and_time_out() {
+    let world = TestPki::new();
+    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
     let ana = client(&world, Class::Person, "ana");
-    let mut events = ana.events(&served.endpoint, "/events", None, PATIENCE).await.unwrap();
+    let mut events = ana.events(&server.endpoint, "/events", None, HANG_TIMEOUT).await.unwrap();
     let first = events.next().await.unwrap().unwrap();
     assert_eq!((first.id.as_str(), first.name.as_str()), ("01", "lease"));
     assert_eq!(first.data, "granted");
     assert_eq!(events.next().await.unwrap().unwrap().name, "message");
     assert!(events.next().await.is_none(), "the server ended it");
 
-    let mut events = ana.events(&served.endpoint, "/events", Some("7"), PATIENCE).await.unwrap();
+    let mut events =
+        ana.events(&server.endpoint, "/events", Some("7"), HANG_TIMEOUT).await.unwrap();
     assert_eq!(events.next().await.unwrap().unwrap().id, "71");
     events.next().await.unwrap().unwrap();
     tokio::time::pause();
@@ -241,19 +251,19 @@ async fn events_arrive_resume_and_do_not_wait_for_ever() {
     tokio::time::resume();
     assert!(matches!(end, HttpError::NoAnswer { cause: Cause::Timeout(_), .. }), "{end}");
 
-    match ana.events(&served.endpoint, "/whoami", None, PATIENCE).await {
+    match ana.events(&server.endpoint, "/whoami", None, HANG_TIMEOUT).await {
         Err(HttpError::NotEvents { response, .. }) => assert_eq!(response.status, 200),
         other => panic!("{:?}", other.err()),
     }
 }
 
 #[tokio::test]
-async fn a_server_that_stops_answers_what_is_under_way_and_cuts_what_never_ends() {
-    let world = World::new();
-    let served = Served::start(&world.store(Class::Node, "n1"), any_port()).await;
+async fn shutdown_finishes_requests_and_aborts_endless_streams() {
+    let world = TestPki::new();
+    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
     let ana = client(&world, Class::Person, "ana");
     // This handler triggers the shutdown and responds after it has begun.
-    let stop = served.stop.clone();
+    let stop = server.stop.clone();
     let slow = Router::new().route(
         "/slow",
         get(move || async move {
@@ -264,15 +274,16 @@ async fn a_server_that_stops_answers_what_is_under_way_and_cuts_what_never_ends(
     );
     let listener = listen(&world.store(Class::Node, "n2"), any_port()).await;
     let endpoint = listener.addr().to_string();
-    let serving = tokio::spawn(serve_http(listener, slow, served.stop.clone()));
+    let serving = tokio::spawn(serve_http(listener, slow, server.stop.clone()));
     // This event stream never ends on its own.
-    let mut events = ana.events(&served.endpoint, "/events", Some("7"), PATIENCE).await.unwrap();
+    let mut events =
+        ana.events(&server.endpoint, "/events", Some("7"), HANG_TIMEOUT).await.unwrap();
     events.next().await.unwrap().unwrap();
 
-    let answer = ana.send(&endpoint, Request::get("/slow"), PATIENCE).await.unwrap();
+    let answer = ana.send(&endpoint, Request::get("/slow"), HANG_TIMEOUT).await.unwrap();
     assert_eq!(answer.body, "done");
     serving.await.unwrap();
-    let drained = tokio::time::timeout(PATIENCE, served.task).await;
+    let drained = tokio::time::timeout(HANG_TIMEOUT, server.task).await;
     drained.expect("the endless stream is cut").unwrap();
     let rest: Vec<_> = events.into_stream().collect().await;
     assert!(rest.last().unwrap().is_err(), "an aborted stream ends with an error");
@@ -280,10 +291,10 @@ async fn a_server_that_stops_answers_what_is_under_way_and_cuts_what_never_ends(
 
 #[tokio::test]
 async fn one_http2_connection_carries_many_requests_at_once() {
-    let world = World::new();
-    let served = Served::start(&world.store(Class::Node, "n1"), any_port()).await;
+    let world = TestPki::new();
+    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
     let tls = world.store(Class::Person, "ana").client(Expect::nodes(CLUSTER), Protocol::Http2);
-    let io = TokioIo::new(tls.dial(&served.endpoint, PATIENCE).await.unwrap());
+    let io = TokioIo::new(tls.dial(&server.endpoint, HANG_TIMEOUT).await.unwrap());
     let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
     let (sender, connection) = shaken.unwrap();
     let connected = tokio::spawn(connection);
@@ -298,27 +309,27 @@ async fn one_http2_connection_carries_many_requests_at_once() {
         assert_eq!(answer.status(), StatusCode::OK);
         answer.into_body().collect().await.unwrap().to_bytes()
     });
-    let all = tokio::time::timeout(PATIENCE, futures_util::future::join_all(answers)).await;
+    let all = tokio::time::timeout(HANG_TIMEOUT, futures_util::future::join_all(answers)).await;
     for body in all.expect("all are answered") {
         assert_eq!(body, "spiffe://test.example/cryptorun/trial/person/us-east-1/ana");
     }
-    assert_eq!(served.connections.load(Ordering::SeqCst), 1);
+    assert_eq!(server.connections.load(Ordering::SeqCst), 1);
 
     drop(sender);
-    served.stop().await;
+    server.stop().await;
     assert!(never.await.unwrap().is_err(), "the pending request is aborted");
     drop(connected.await.unwrap());
 }
 
 #[tokio::test]
 async fn new_credentials_are_used_at_once() {
-    let world = World::new();
-    let served = Served::start(&world.store(Class::Node, "n1"), any_port()).await;
+    let world = TestPki::new();
+    let server = TestServer::start(&world.store(Class::Node, "n1"), any_port()).await;
     let store = world.store(Class::Person, "ana");
     let ana = HttpsClient::new(&store, Expect::nodes(CLUSTER));
-    ana.send(&served.endpoint, Request::get("/whoami"), PATIENCE).await.unwrap();
+    ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
     world.write("ana", &world.leaf(&store.id()));
     assert!(store.reload_if_changed().unwrap());
-    ana.send(&served.endpoint, Request::get("/whoami"), PATIENCE).await.unwrap();
-    assert_eq!(served.connections.load(Ordering::SeqCst), 2, "the old connection was not reused");
+    ana.send(&server.endpoint, Request::get("/whoami"), HANG_TIMEOUT).await.unwrap();
+    assert_eq!(server.connections.load(Ordering::SeqCst), 2, "the old connection was not reused");
 }

@@ -4,47 +4,51 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
 use crate::identity::Class;
-use crate::testkit::{CLUSTER, PATIENCE, World, an_hour, id, until};
+use crate::testkit::{CLUSTER, HANG_TIMEOUT, TestPki, id, one_hour_validity, wait_until};
 use crate::tls::{Expect, Protocol, Reason, TlsFiles, TlsIo, TlsStore};
 
-async fn listen(store: &Arc<TlsStore>, limits: Limits) -> MtlsListener {
+async fn listen(store: &Arc<TlsStore>, limits: ListenerLimits) -> MtlsListener {
     let tls = store.server(Expect::nodes(CLUSTER), Protocol::Framed);
     MtlsListener::bind("127.0.0.1:0".parse().unwrap(), tls, limits).await.unwrap()
 }
 
 async fn dial(client: &Arc<TlsStore>, to: SocketAddr) -> TlsIo {
     let tls = client.client(Expect::nodes(CLUSTER), Protocol::Framed);
-    tls.dial(&to.to_string(), PATIENCE).await.unwrap()
+    tls.dial(&to.to_string(), HANG_TIMEOUT).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_load_balancer_that_connects_and_leaves_is_no_stranger() {
-    let world = World::new();
+async fn tcp_health_check_is_not_counted_as_a_rejection() {
+    let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
     // Allow one handshake at a time, so that connections are counted in order of arrival.
-    let listener = listen(&store, Limits { handshakes: 1, ..Limits::default() }).await;
+    let listener =
+        listen(&store, ListenerLimits { handshakes: 1, ..ListenerLimits::default() }).await;
     for reset in [false, true, false] {
         let check = TcpStream::connect(listener.addr()).await.unwrap();
         if reset {
             check.set_zero_linger().unwrap();
         }
     }
-    let mut stranger = TcpStream::connect(listener.addr()).await.unwrap();
-    stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    until("the plaintext client is counted", || store.refusals().count(Reason::Other) > 0).await;
+    let mut plaintext_client = TcpStream::connect(listener.addr()).await.unwrap();
+    plaintext_client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    wait_until("the plaintext client is counted", || store.refusals().count(Reason::Other) > 0)
+        .await;
     let counts = Reason::ALL.map(|reason| store.refusals().count(reason));
     assert_eq!(counts.iter().sum::<u64>(), 1, "{counts:?}");
 }
 
 #[tokio::test]
-async fn one_identity_cannot_take_all_places() {
-    let world = World::new();
+async fn connections_are_limited_per_identity() {
+    let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
-    let mut listener = listen(&store, Limits { of_one_identity: 1, ..Limits::default() }).await;
+    let mut listener =
+        listen(&store, ListenerLimits { connections_per_identity: 1, ..ListenerLimits::default() })
+            .await;
     let (greedy, other) = (world.store(Class::Node, "n2"), world.store(Class::Node, "n3"));
     let (_first_end, (first, _)) = tokio::join!(dial(&greedy, listener.addr()), listener.next());
     let mut second = dial(&greedy, listener.addr()).await;
-    let closed = tokio::time::timeout(PATIENCE, second.read_u8()).await.expect("it is closed");
+    let closed = tokio::time::timeout(HANG_TIMEOUT, second.read_u8()).await.expect("it is closed");
     assert!(closed.is_err());
     assert_eq!(store.refusals().count(Reason::TooMany), 1);
     let (_other_end, (_, peer)) = tokio::join!(dial(&other, listener.addr()), listener.next());
@@ -55,39 +59,40 @@ async fn one_identity_cannot_take_all_places() {
 }
 
 #[tokio::test]
-async fn whoever_shook_hands_while_its_certificate_was_revoked_is_looked_at_again() {
-    let world = World::new();
+async fn peer_revoked_during_its_handshake_is_rejected() {
+    let world = TestPki::new();
     let folder = world.write("n1", &world.leaf(&id(Class::Node, "n1")));
-    let list = |serials: &[Vec<u8>]| world.authority.revoke(serials, an_hour()).unwrap();
+    let list = |serials: &[Vec<u8>]| world.authority.revoke(serials, one_hour_validity()).unwrap();
     std::fs::write(folder.join("crl.pem"), list(&[])).unwrap();
     let store = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
-    let mut listener = listen(&store, Limits::default()).await;
+    let mut listener = listen(&store, ListenerLimits::default()).await;
 
     let (before, slow) = (world.leaf(&id(Class::Node, "n2")), world.leaf(&id(Class::Node, "n3")));
-    let connected = world.store_of("n2", &before);
+    let connected = world.store_with_leaf("n2", &before);
     let (_end, (mut served, _)) = tokio::join!(dial(&connected, listener.addr()), listener.next());
 
     // A relay delays the server's reply to the ClientHello until the revocation list has been reloaded.
-    let between = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (client, at) = (world.store_of("n3", &slow), between.local_addr().unwrap());
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (client, at) = (world.store_with_leaf("n3", &slow), relay.local_addr().unwrap());
     let dialing = tokio::spawn(async move { dial(&client, at).await });
-    let (mut near, _) = between.accept().await.unwrap();
+    let (mut near, _) = relay.accept().await.unwrap();
     let mut far = TcpStream::connect(listener.addr()).await.unwrap();
     let mut bytes = vec![0; 16 << 10];
     let greeting = near.read(&mut bytes).await.unwrap();
     far.write_all(&bytes[..greeting]).await.unwrap();
     let answer = far.read(&mut bytes).await.unwrap();
 
-    std::fs::write(folder.join("crl.pem"), list(&[before.serial, slow.serial])).unwrap();
+    std::fs::write(folder.join("crl.pem"), list(&[before.generate_serial, slow.generate_serial]))
+        .unwrap();
     store.reload().unwrap();
     // The existing connection is closed, which shows that the listener has rechecked its open connections.
-    let cut = tokio::time::timeout(PATIENCE, served.read_u8()).await.expect("it is cut");
+    let cut = tokio::time::timeout(HANG_TIMEOUT, served.read_u8()).await.expect("it is cut");
     assert_eq!(cut.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
 
     near.write_all(&bytes[..answer]).await.unwrap();
     tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
     let mut late = dialing.await.unwrap();
-    let closed = tokio::time::timeout(PATIENCE, late.read_u8()).await.expect("it is closed");
+    let closed = tokio::time::timeout(HANG_TIMEOUT, late.read_u8()).await.expect("it is closed");
     assert!(closed.is_err());
     assert_eq!(store.refusals().count(Reason::Revoked), 2);
 }

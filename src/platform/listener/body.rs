@@ -14,8 +14,8 @@ use hyper::{Request, header};
 use tokio::sync::oneshot;
 
 /// Size and time limits for draining an unread body. If either is exceeded, the response includes `Connection: close`.
-const REST_BYTES_MAX: usize = 1 << 20;
-const REST_WITHIN: Duration = Duration::from_secs(1);
+const DRAIN_BYTES_MAX: usize = 1 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request body. If dropped before its end, it passes the remainder to its [`UnreadBody`].
 #[derive(Debug)]
@@ -26,15 +26,15 @@ pub struct RequestBody {
 
 impl RequestBody {
     /// Wraps a body that need not be drained, because HTTP/2 gives each request its own stream.
-    pub(super) fn alone(request: Request<Incoming>) -> Request<Self> {
+    pub(super) fn without_drain(request: Request<Incoming>) -> Request<Self> {
         request.map(|body| Self { body: Some(body), unread: None })
     }
 
-    pub(super) fn with_rest(request: Request<Incoming>) -> (Request<Self>, UnreadBody) {
-        let awaits_leave = request.headers().contains_key(header::EXPECT);
+    pub(super) fn with_drain(request: Request<Incoming>) -> (Request<Self>, UnreadBody) {
+        let expects_continue = request.headers().contains_key(header::EXPECT);
         let (unread, rest) = oneshot::channel();
         let request = request.map(|body| Self { body: Some(body), unread: Some(unread) });
-        (request, UnreadBody { rest, awaits_leave })
+        (request, UnreadBody { rest, expects_continue })
     }
 }
 
@@ -42,7 +42,7 @@ impl RequestBody {
 pub(super) struct UnreadBody {
     rest: oneshot::Receiver<Incoming>,
     /// Whether the request has an `Expect` header. Reading the body would then prompt the client to send it.
-    awaits_leave: bool,
+    expects_continue: bool,
 }
 
 impl UnreadBody {
@@ -52,10 +52,10 @@ impl UnreadBody {
             // The handler still holds the body, and reads it while the response streams.
             return true;
         };
-        if rest.is_end_stream() || self.awaits_leave {
+        if rest.is_end_stream() || self.expects_continue {
             return rest.is_end_stream();
         }
-        let mut rest = Limited::new(rest, REST_BYTES_MAX);
+        let mut rest = Limited::new(rest, DRAIN_BYTES_MAX);
         let read = async {
             loop {
                 match rest.frame().await {
@@ -64,7 +64,7 @@ impl UnreadBody {
                 }
             }
         };
-        tokio::time::timeout(REST_WITHIN, read).await.unwrap_or(false)
+        tokio::time::timeout(DRAIN_TIMEOUT, read).await.unwrap_or(false)
     }
 }
 
@@ -102,8 +102,8 @@ impl Drop for RequestBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::listener::{Handler, Limits, PlainListener, serve_http};
-    use crate::testkit::PATIENCE;
+    use crate::listener::{Handler, ListenerLimits, PlainListener, serve_http};
+    use crate::testkit::HANG_TIMEOUT;
     use axum::http::StatusCode;
     use axum::response::{IntoResponse as _, Response};
     use std::net::SocketAddr;
@@ -115,10 +115,10 @@ mod tests {
 
     /// Handler that rejects each request without reading its body, then notifies the test.
     #[derive(Clone, Default)]
-    struct Refuses(Arc<Notify>);
+    struct RejectingHandler(Arc<Notify>);
 
-    impl Handler<SocketAddr> for Refuses {
-        async fn answer(self, request: Request<RequestBody>, _: SocketAddr) -> Response {
+    impl Handler<SocketAddr> for RejectingHandler {
+        async fn handle(self, request: Request<RequestBody>, _: SocketAddr) -> Response {
             drop(request);
             self.0.notify_one();
             StatusCode::FORBIDDEN.into_response()
@@ -133,23 +133,23 @@ mod tests {
     impl Client {
         async fn connected() -> Self {
             let any = "127.0.0.1:0".parse().unwrap();
-            let listener = PlainListener::bind(any, Limits::default()).await.unwrap();
+            let listener = PlainListener::bind(any, ListenerLimits::default()).await.unwrap();
             let stream = TcpStream::connect(listener.addr()).await.unwrap();
-            let refuses = Refuses::default();
+            let refuses = RejectingHandler::default();
             let refused = Arc::clone(&refuses.0);
             tokio::spawn(serve_http(listener, refuses, CancellationToken::new()));
             Self { stream, refused }
         }
 
         /// Sends a request head, waits for its rejection, sends the body, and returns the response head.
-        async fn ask(&mut self, headers: &str, body: &[u8]) -> String {
+        async fn post(&mut self, headers: &str, body: &[u8]) -> String {
             let head = format!("POST / HTTP/1.1\r\nhost: here\r\n{headers}\r\n\r\n");
             self.stream.write_all(head.as_bytes()).await.unwrap();
             self.refused.notified().await;
             self.stream.write_all(body).await.unwrap();
             let mut answer = Vec::new();
             while !answer.ends_with(b"\r\n\r\n") {
-                let byte = tokio::time::timeout(PATIENCE, self.stream.read_u8()).await;
+                let byte = tokio::time::timeout(HANG_TIMEOUT, self.stream.read_u8()).await;
                 answer.push(byte.expect("the server responds").unwrap());
             }
             String::from_utf8(answer).unwrap()
@@ -157,22 +157,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_goes_on_behind_a_body_that_nobody_wanted() {
+    async fn connection_is_reused_after_an_unread_body() {
         let mut client = Client::connected().await;
         for _ in 0..3 {
-            let answer = client.ask("content-length: 4", b"body").await;
+            let answer = client.post("content-length: 4", b"body").await;
             assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
             assert!(!answer.contains("connection: close"), "{answer}");
         }
     }
 
     #[tokio::test]
-    async fn a_client_is_told_where_the_rest_is_too_much_or_was_not_asked_for() {
-        let more = vec![0; REST_BYTES_MAX + 1];
+    async fn oversized_or_withheld_unread_body_closes_the_connection() {
+        let more = vec![0; DRAIN_BYTES_MAX + 1];
         let length = format!("content-length: {}", 2 * more.len());
         let unasked = "content-length: 4\r\nexpect: 100-continue";
         for (headers, body) in [(length.as_str(), &more[..]), (unasked, b"")] {
-            let answer = Client::connected().await.ask(headers, body).await;
+            let answer = Client::connected().await.post(headers, body).await;
             assert!(answer.starts_with("HTTP/1.1 403"), "{answer}");
             assert!(answer.contains("connection: close"), "{answer}");
         }

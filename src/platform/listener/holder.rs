@@ -8,11 +8,11 @@ const LISTENING: &str = "0A";
 
 /// Describes the process that listens on `port`, such as `pid 4711 (cryptorun node --config n1.yaml)`. Returns `None`
 /// if `/proc` does not show it, for example because another user owns it.
-pub fn of_port(port: u16) -> Option<String> {
+pub fn describe_port_owner(port: u16) -> Option<String> {
     let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
         .into_iter()
         .filter_map(|table| fs::read_to_string(table).ok())
-        .flat_map(|table| listening(&table, port))
+        .flat_map(|table| listening_inodes(&table, port))
         .collect();
     let sockets: Vec<String> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
     if sockets.is_empty() {
@@ -21,12 +21,12 @@ pub fn of_port(port: u16) -> Option<String> {
     let processes = fs::read_dir("/proc").ok()?.filter_map(Result::ok);
     processes
         .filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok())
-        .find(|pid| holds(*pid, &sockets))
+        .find(|pid| owns_any_socket(*pid, &sockets))
         .map(|pid| format!("pid {pid} ({})", command(pid)))
 }
 
 /// Returns the inodes of the sockets that listen on `port` in a `/proc/net/tcp` table.
-fn listening(table: &str, port: u16) -> Vec<String> {
+fn listening_inodes(table: &str, port: u16) -> Vec<String> {
     let port = format!("{port:04X}");
     table
         .lines()
@@ -40,7 +40,7 @@ fn listening(table: &str, port: u16) -> Vec<String> {
         .collect()
 }
 
-fn holds(pid: u32, sockets: &[String]) -> bool {
+fn owns_any_socket(pid: u32, sockets: &[String]) -> bool {
     let Ok(open) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     open.filter_map(Result::ok)
         .filter_map(|entry| fs::read_link(entry.path()).ok())
@@ -68,7 +68,7 @@ mod tests {
    1: 0100007F:1CE8 0100007F:D431 01 00000000:00000000 00:00000000 00000000  1000        0 34999 1 0000000000000000 20 4 30 10 -1
    2: 00000000:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 20000 1 0000000000000000 100 0 0 10 0
 ";
-        assert_eq!(listening(table, 7400), ["34021"]);
-        assert_eq!(listening(table, 7401), [""; 0]);
+        assert_eq!(listening_inodes(table, 7400), ["34021"]);
+        assert_eq!(listening_inodes(table, 7401), [""; 0]);
     }
 }

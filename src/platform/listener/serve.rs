@@ -32,11 +32,11 @@ use super::{MtlsIo, PlainIo};
 
 /// Timeout for receiving the next request head. hyper includes the preceding idle time, so this is twice our client's
 /// idle timeout, to keep requests from racing with the close.
-const HEAD_WITHIN: Duration = Duration::from_secs(120);
+const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 64;
 /// How long in-flight requests may take to finish during shutdown. Remaining event streams are then aborted.
-const DRAIN_WITHIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum concurrent requests per HTTP/2 connection. This is enough for a busy relay, and at most a quarter of the
 /// proposals that a node accepts.
 const STREAMS_MAX: u32 = 256;
@@ -50,12 +50,12 @@ const SEND_BYTES_MAX: usize = 256 << 10;
 /// work.
 const RESETS_MAX: usize = 32;
 /// Interval and timeout of the HTTP/2 pings that detect dead peers.
-const PING_EVERY: Duration = Duration::from_secs(20);
-const PONG_WITHIN: Duration = Duration::from_secs(10);
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+const PONG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handles HTTP requests. `A` is the type of the client's address.
 pub trait Handler<A>: Clone + Send + Sync + 'static {
-    fn answer(
+    fn handle(
         self,
         request: Request<RequestBody>,
         from: A,
@@ -63,14 +63,14 @@ pub trait Handler<A>: Clone + Send + Sync + 'static {
 }
 
 impl<A: Clone + Send + Sync + 'static> Handler<A> for Router {
-    fn answer(
+    fn handle(
         self,
         mut request: Request<RequestBody>,
         from: A,
     ) -> impl Future<Output = Response> + Send + 'static {
         request.extensions_mut().insert(ConnectInfo(from));
-        let answer = self.oneshot(request.map(Body::new));
-        async { answer.await.unwrap_or_else(|never: Infallible| match never {}) }
+        let response = self.oneshot(request.map(Body::new));
+        async { response.await.unwrap_or_else(|never: Infallible| match never {}) }
     }
 }
 
@@ -93,42 +93,42 @@ impl HttpVersion for PlainIo {
 
 /// Serves until `stop` is cancelled, then drains in-flight requests. A router's handlers may extract `ConnectInfo` of
 /// the listener's address type, which is [`crate::net::Peer`] on a mutual TLS port.
-pub async fn serve_http<L>(listener: L, by: impl Handler<L::Addr>, stop: CancellationToken)
+pub async fn serve_http<L>(listener: L, handler: impl Handler<L::Addr>, stop: CancellationToken)
 where
     L: Listener<Io: HttpVersion>,
     L::Addr: Clone + Send + Sync + 'static,
 {
-    serve_draining(listener, by, stop, DRAIN_WITHIN).await;
+    serve_http_with_drain_timeout(listener, handler, stop, DRAIN_TIMEOUT).await;
 }
 
 /// Like [`serve_http`], with a custom drain timeout.
-pub async fn serve_draining<L>(
+pub async fn serve_http_with_drain_timeout<L>(
     mut listener: L,
-    by: impl Handler<L::Addr>,
+    handler: impl Handler<L::Addr>,
     stop: CancellationToken,
-    drain_within: Duration,
+    drain_timeout: Duration,
 ) where
     L: Listener<Io: HttpVersion>,
     L::Addr: Clone + Send + Sync + 'static,
 {
     let connections = TaskTracker::new();
-    let cut = CancellationToken::new();
+    let abort = CancellationToken::new();
     loop {
         let (io, from) = tokio::select! {
             () = stop.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
-        let (by, stop, cut) = (by.clone(), stop.clone(), cut.clone());
+        let (handler, stop, abort) = (handler.clone(), stop.clone(), abort.clone());
         connections.spawn(async move {
             let serve = async {
                 match io.is_http2() {
-                    true => serve_http2(io, from, by, stop).await,
-                    false => serve_http1(io, from, by, stop).await,
+                    true => serve_http2(io, from, handler, stop).await,
+                    false => serve_http1(io, from, handler, stop).await,
                 }
             };
             let ended = tokio::select! {
                 ended = serve => ended,
-                () = cut.cancelled() => Ok(()),
+                () = abort.cancelled() => Ok(()),
             };
             if let Err(error) = ended {
                 // A broken client connection is not a server fault, so log it at debug level.
@@ -139,9 +139,9 @@ pub async fn serve_draining<L>(
     // Release the port for the next process while the last responses are sent.
     drop(listener);
     connections.close();
-    if tokio::time::timeout(drain_within, connections.wait()).await.is_err() {
+    if tokio::time::timeout(drain_timeout, connections.wait()).await.is_err() {
         debug!(left = connections.len(), "connections closed during shutdown");
-        cut.cancel();
+        abort.cancel();
         connections.wait().await;
     }
 }
@@ -149,7 +149,7 @@ pub async fn serve_draining<L>(
 async fn serve_http1<I, A>(
     io: I,
     from: A,
-    by: impl Handler<A>,
+    handler: impl Handler<A>,
     stop: CancellationToken,
 ) -> hyper::Result<()>
 where
@@ -157,19 +157,21 @@ where
     A: Clone + Send + Sync + 'static,
 {
     let service = service_fn(move |request: Request<Incoming>| {
-        let (request, rest) = RequestBody::with_rest(request);
-        let answer = by.clone().answer(request, from.clone());
+        let (request, rest) = RequestBody::with_drain(request);
+        let response = handler.clone().handle(request, from.clone());
         async move {
-            let mut answer = answer.await;
+            let mut response = response.await;
             if !rest.read_to_end().await {
-                answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                response
+                    .headers_mut()
+                    .insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok::<Response, Infallible>(answer)
+            Ok::<Response, Infallible>(response)
         }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_WITHIN)
+        .header_read_timeout(REQUEST_HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
         // If enabled, hyper would buffer a whole streamed response for a client that does not read.
@@ -188,22 +190,22 @@ where
 async fn serve_http2<I, A>(
     io: I,
     from: A,
-    by: impl Handler<A>,
+    handler: impl Handler<A>,
     stop: CancellationToken,
 ) -> hyper::Result<()>
 where
     I: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
     A: Clone + Send + Sync + 'static,
 {
-    let asked = Arc::new(Asked::default());
-    let counted = Arc::clone(&asked);
+    let activity = Arc::new(RequestActivity::default());
+    let counted = Arc::clone(&activity);
     let service = service_fn(move |request: Request<Incoming>| {
-        let under_way = UnderWay::begin(&counted);
-        let answer = by.clone().answer(RequestBody::alone(request), from.clone());
+        let in_flight = InFlightGuard::begin(&counted);
+        let response = handler.clone().handle(RequestBody::without_drain(request), from.clone());
         async move {
-            let answer = answer.await;
-            drop(under_way);
-            Ok::<Response, Infallible>(answer)
+            let response = response.await;
+            drop(in_flight);
+            Ok::<Response, Infallible>(response)
         }
     });
     let connection = http2::Builder::new(TokioExecutor::new())
@@ -215,17 +217,17 @@ where
         .max_header_list_size(HEAD_BYTES_MAX as u32)
         .max_pending_accept_reset_streams(RESETS_MAX)
         .max_local_error_reset_streams(RESETS_MAX)
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PONG_WITHIN)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PONG_TIMEOUT)
         .serve_connection(TokioIo::new(io), service);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
         ended = connection.as_mut() => return ended,
         () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
-        () = asked.nothing_for(HEAD_WITHIN) => {
+        () = activity.wait_until_idle(REQUEST_HEAD_TIMEOUT) => {
             connection.as_mut().graceful_shutdown();
             // Bound the wait, because a client that never sent the HTTP/2 preface has nothing to finish.
-            return tokio::time::timeout(DRAIN_WITHIN, connection).await.unwrap_or(Ok(()));
+            return tokio::time::timeout(DRAIN_TIMEOUT, connection).await.unwrap_or(Ok(()));
         }
     }
     connection.await
@@ -233,19 +235,19 @@ where
 
 /// Request counters of one HTTP/2 connection, used to detect idleness.
 #[derive(Default)]
-struct Asked {
-    ever: AtomicUsize,
-    under_way: AtomicUsize,
+struct RequestActivity {
+    total: AtomicUsize,
+    in_flight: AtomicUsize,
 }
 
-impl Asked {
+impl RequestActivity {
     /// Returns once a whole `span` has passed without a new request and no request is in flight.
-    async fn nothing_for(&self, span: Duration) {
+    async fn wait_until_idle(&self, span: Duration) {
         loop {
-            let before = self.ever.load(Ordering::Relaxed);
+            let before = self.total.load(Ordering::Relaxed);
             tokio::time::sleep(span).await;
-            let quiet = self.ever.load(Ordering::Relaxed) == before;
-            if quiet && self.under_way.load(Ordering::Relaxed) == 0 {
+            let quiet = self.total.load(Ordering::Relaxed) == before;
+            if quiet && self.in_flight.load(Ordering::Relaxed) == 0 {
                 return;
             }
         }
@@ -253,19 +255,19 @@ impl Asked {
 }
 
 /// Guard that counts a request as in flight until its response head is ready.
-struct UnderWay(Arc<Asked>);
+struct InFlightGuard(Arc<RequestActivity>);
 
-impl UnderWay {
-    fn begin(asked: &Arc<Asked>) -> Self {
-        asked.ever.fetch_add(1, Ordering::Relaxed);
-        asked.under_way.fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(asked))
+impl InFlightGuard {
+    fn begin(activity: &Arc<RequestActivity>) -> Self {
+        activity.total.fetch_add(1, Ordering::Relaxed);
+        activity.in_flight.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(activity))
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -274,17 +276,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_is_quiet_once_a_whole_span_brought_nothing() {
-        let asked = Arc::new(Asked::default());
+    async fn connection_is_idle_after_a_full_interval_without_requests() {
+        let activity = Arc::new(RequestActivity::default());
         let span = Duration::from_secs(120);
         let began = tokio::time::Instant::now();
         let ask = async {
             tokio::time::sleep(Duration::from_secs(10)).await;
-            let long = UnderWay::begin(&asked);
+            let long = InFlightGuard::begin(&activity);
             tokio::time::sleep(Duration::from_secs(400)).await;
             drop(long);
         };
-        tokio::join!(asked.nothing_for(span), ask);
+        tokio::join!(activity.wait_until_idle(span), ask);
         assert_eq!(
             began.elapsed(),
             Duration::from_secs(480),

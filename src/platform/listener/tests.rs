@@ -11,23 +11,27 @@ use super::*;
 use crate::identity::{Class, SpiffeId};
 use crate::pem::PemError;
 use crate::pki::{Authority, Leaf, Validity};
-use crate::testkit::{CLUSTER, DOMAIN, PATIENCE, World, an_hour, id, until};
+use crate::testkit::{CLUSTER, DOMAIN, HANG_TIMEOUT, TestPki, id, one_hour_validity, wait_until};
 use crate::tls::{DialError, Expect, Protocol, Reason, TlsError, TlsFiles, TlsStore, peer_id};
 
 const ANY_PORT: &str = "127.0.0.1:0";
 
 async fn listen(store: &Arc<TlsStore>, expect: Expect) -> MtlsListener {
-    listen_within(store, expect, PATIENCE).await
+    listen_with_timeout(store, expect, HANG_TIMEOUT).await
 }
 
-async fn listen_within(store: &Arc<TlsStore>, expect: Expect, handshake: Duration) -> MtlsListener {
-    let limits = Limits { handshake, ..Limits::default() };
+async fn listen_with_timeout(
+    store: &Arc<TlsStore>,
+    expect: Expect,
+    handshake_timeout: Duration,
+) -> MtlsListener {
+    let limits = ListenerLimits { handshake_timeout, ..ListenerLimits::default() };
     let tls = store.server(expect, Protocol::Framed);
     MtlsListener::bind(ANY_PORT.parse().unwrap(), tls, limits).await.unwrap()
 }
 
 /// Builds a TLS client that presents any given certificate, or none, without the validation that our clients apply.
-fn rude_client(world: &World, leaf: Option<&Leaf>) -> TlsConnector {
+fn unchecked_client(world: &TestPki, leaf: Option<&Leaf>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     let root = CertificateDer::from_pem_slice(world.authority.cert_pem().as_bytes()).unwrap();
     roots.add(root).unwrap();
@@ -49,7 +53,7 @@ fn rude_client(world: &World, leaf: Option<&Leaf>) -> TlsConnector {
 }
 
 /// Connects, sends a few bytes, and returns the error with which the server rejects the connection.
-async fn turned_away(connector: TlsConnector, addr: SocketAddr) -> String {
+async fn expect_rejection(connector: TlsConnector, addr: SocketAddr) -> String {
     let tcp = TcpStream::connect(addr).await.unwrap();
     let name = ServerName::try_from("localhost").unwrap();
     let talk = async {
@@ -58,23 +62,26 @@ async fn turned_away(connector: TlsConnector, addr: SocketAddr) -> String {
         stream.flush().await?;
         stream.read_u8().await
     };
-    let answer = tokio::time::timeout(PATIENCE, talk).await.expect("the server responds");
+    let answer = tokio::time::timeout(HANG_TIMEOUT, talk).await.expect("the server responds");
     answer.expect_err("the server rejects the client").to_string()
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
-    let world = World::new();
+async fn invalid_certificates_are_rejected_and_counted_by_reason() {
+    let world = TestPki::new();
     let revoked = world.leaf(&id(Class::Node, "n8"));
     let server = world.write("server", &world.leaf(&id(Class::Node, "n1")));
-    let list = world.authority.revoke(std::slice::from_ref(&revoked.serial), an_hour()).unwrap();
+    let list = world
+        .authority
+        .revoke(std::slice::from_ref(&revoked.generate_serial), one_hour_validity())
+        .unwrap();
     std::fs::write(server.join("crl.pem"), list).unwrap();
     let store = TlsStore::load(TlsFiles::in_folder(&server)).unwrap();
     let expect = Expect::nodes(CLUSTER).in_region("us-east-1").with_id("n2");
     let listener = listen(&store, expect).await;
     let mut logins = store.refusals().logins();
 
-    let stranger = Authority::new(DOMAIN, CLUSTER).unwrap();
+    let foreign = Authority::new(DOMAIN, CLUSTER).unwrap();
     let n2 = id(Class::Node, "n2");
     let past = Validity { from_unix_s: 1_000_000_000, to_unix_s: 1_000_003_600 };
     let future = Validity { from_unix_s: 4_000_000_000, to_unix_s: 4_000_003_600 };
@@ -83,7 +90,7 @@ async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
     let domain = SpiffeId { trust_domain: "other.example".into(), ..n2.clone() };
     let cases = [
         (Reason::NoCertificate, None, "CertificateRequired"),
-        (Reason::UnknownCa, Some(stranger.issue(&n2, an_hour()).unwrap()), "UnknownCA"),
+        (Reason::UnknownCa, Some(foreign.issue(&n2, one_hour_validity()).unwrap()), "UnknownCA"),
         (Reason::OtherCluster, Some(world.leaf(&staging)), "CertificateUnknown"),
         (Reason::OtherCluster, Some(world.leaf(&domain)), "CertificateUnknown"),
         (Reason::WrongClass, Some(world.leaf(&id(Class::Worker, "n2"))), "CertificateUnknown"),
@@ -95,11 +102,12 @@ async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
     ];
     let mut counted = [0; Reason::ALL.len()];
     for (reason, leaf, alert) in cases {
-        let said = turned_away(rude_client(&world, leaf.as_ref()), listener.addr()).await;
-        assert!(said.contains(alert), "{reason:?}: the client received {said:?}");
+        let message =
+            expect_rejection(unchecked_client(&world, leaf.as_ref()), listener.addr()).await;
+        assert!(message.contains(alert), "{reason:?}: the client received {message:?}");
         counted[reason as usize] += 1;
         for other in Reason::ALL {
-            until(&format!("{other:?} counted"), || {
+            wait_until(&format!("{other:?} counted"), || {
                 store.refusals().count(other) == counted[other as usize]
             })
             .await;
@@ -111,19 +119,21 @@ async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
                 let text = login.to_string();
                 assert_eq!(login.reason, reason);
                 assert!(login.id.is_some_and(|id| text.contains(&id.to_string())), "{text}");
-                let serial: String = leaf.serial.iter().map(|b| format!("{b:02x}")).collect();
-                assert!(login.serial.is_some_and(|told| told.ends_with(&serial)), "{text}");
+                let serial: String =
+                    leaf.generate_serial.iter().map(|b| format!("{b:02x}")).collect();
+                assert!(login.serial.is_some_and(|reported| reported.ends_with(&serial)), "{text}");
             }
-            (_, told) => panic!("{reason:?}: {told:?}"),
+            (_, reported) => panic!("{reason:?}: {reported:?}"),
         }
     }
     // A valid certificate is accepted, which shows that the port works.
     let good = world.leaf(&n2);
     let mut listener = listener;
     let addr = listener.addr().to_string();
-    let client = world.store_of("n2", &good).client(Expect::nodes(CLUSTER), Protocol::Framed);
-    let (dialed, (_, peer)) = tokio::join!(client.dial(&addr, PATIENCE), async {
-        tokio::time::timeout(PATIENCE, listener.next()).await.unwrap()
+    let client =
+        world.store_with_leaf("n2", &good).client(Expect::nodes(CLUSTER), Protocol::Framed);
+    let (dialed, (_, peer)) = tokio::join!(client.dial(&addr, HANG_TIMEOUT), async {
+        tokio::time::timeout(HANG_TIMEOUT, listener.next()).await.unwrap()
     });
     assert_eq!(*peer.id, n2);
     assert!(peer.serial.is_some_and(|serial| serial.len() >= 2));
@@ -143,31 +153,31 @@ fn tls12_hello() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn an_old_tls_a_silent_client_and_plain_text_are_refused_and_counted() {
-    let world = World::new();
+async fn tls12_silent_and_plaintext_clients_are_rejected_and_counted() {
+    let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
     let cases = [
-        (Reason::TlsVersion, tls12_hello(), PATIENCE),
+        (Reason::TlsVersion, tls12_hello(), HANG_TIMEOUT),
         (Reason::Timeout, Vec::new(), Duration::from_millis(100)),
-        (Reason::Other, b"GET / HTTP/1.1\r\n\r\n".to_vec(), PATIENCE),
+        (Reason::Other, b"GET / HTTP/1.1\r\n\r\n".to_vec(), HANG_TIMEOUT),
     ];
-    for (reason, said, handshake) in cases {
-        let listener = listen_within(&store, Expect::nodes(CLUSTER), handshake).await;
+    for (reason, message, handshake) in cases {
+        let listener = listen_with_timeout(&store, Expect::nodes(CLUSTER), handshake).await;
         let mut tcp = TcpStream::connect(listener.addr()).await.unwrap();
-        tcp.write_all(&said).await.unwrap();
+        tcp.write_all(&message).await.unwrap();
         let mut answer = Vec::new();
         // The server must close the connection first.
         let read = tcp.read_to_end(&mut answer);
-        let _ = tokio::time::timeout(PATIENCE, read).await.expect("the server hangs up");
-        until(&format!("{reason:?} counted"), || store.refusals().count(reason) == 1).await;
+        let _ = tokio::time::timeout(HANG_TIMEOUT, read).await.expect("the server hangs up");
+        wait_until(&format!("{reason:?} counted"), || store.refusals().count(reason) == 1).await;
     }
 }
 
 #[tokio::test]
-async fn a_client_refuses_a_server_that_is_not_whom_it_expects() {
-    let world = World::new();
+async fn client_rejects_an_unexpected_server_identity() {
+    let world = TestPki::new();
     let server = world.leaf(&id(Class::Worker, "w1"));
-    let store = world.store_of("w1", &server);
+    let store = world.store_with_leaf("w1", &server);
     let listener = listen(&store, Expect::anyone(CLUSTER)).await;
     let addr = listener.addr().to_string();
 
@@ -179,7 +189,7 @@ async fn a_client_refuses_a_server_that_is_not_whom_it_expects() {
         (Reason::WrongId, Expect::workers(CLUSTER).in_region("eu-west-1")),
     ];
     for (expected, expect) in cases {
-        let dialed = client.client(expect, Protocol::Framed).dial(&addr, PATIENCE).await;
+        let dialed = client.client(expect, Protocol::Framed).dial(&addr, HANG_TIMEOUT).await;
         match dialed {
             Err(DialError::Untrusted { reason, .. }) => assert_eq!(reason, expected),
             other => panic!("{expected:?}: {other:?}"),
@@ -188,16 +198,16 @@ async fn a_client_refuses_a_server_that_is_not_whom_it_expects() {
 
     // The same server is rejected once its certificate is revoked, and by a client that trusts another CA.
     let folder = world.write("n2", &world.leaf(&id(Class::Node, "n2")));
-    let list = world.authority.revoke(&[server.serial], an_hour()).unwrap();
+    let list = world.authority.revoke(&[server.generate_serial], one_hour_validity()).unwrap();
     std::fs::write(folder.join("crl.pem"), list).unwrap();
     let strict = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
     let foreign = {
-        let world = World::new();
+        let world = TestPki::new();
         world.store(Class::Node, "n1")
     };
     for (expected, store) in [(Reason::Revoked, strict), (Reason::UnknownCa, foreign)] {
         let client = store.client(Expect::workers(CLUSTER), Protocol::Framed);
-        match client.dial(&addr, PATIENCE).await {
+        match client.dial(&addr, HANG_TIMEOUT).await {
             Err(DialError::Untrusted { reason, .. }) => assert_eq!(reason, expected),
             other => panic!("{expected:?}: {other:?}"),
         }
@@ -205,12 +215,12 @@ async fn a_client_refuses_a_server_that_is_not_whom_it_expects() {
 }
 
 #[tokio::test]
-async fn a_client_of_another_protocol_is_told_at_once() {
-    let world = World::new();
+async fn alpn_mismatch_fails_the_handshake() {
+    let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
     let listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let client = store.client(Expect::nodes(CLUSTER), Protocol::Http);
-    let error = client.dial(&listener.addr().to_string(), PATIENCE).await.unwrap_err();
+    let error = client.dial(&listener.addr().to_string(), HANG_TIMEOUT).await.unwrap_err();
     assert!(error.to_string().contains("another protocol"), "{error}");
 }
 
@@ -220,8 +230,8 @@ async fn connected(
 ) -> (crate::tls::TlsIo, MtlsIo) {
     let tls = client.client(Expect::anyone(CLUSTER), Protocol::Framed);
     let addr = listener.addr().to_string();
-    let both = async { tokio::join!(tls.dial(&addr, PATIENCE), listener.next()) };
-    let (dialed, (io, _)) = tokio::time::timeout(PATIENCE, both).await.unwrap();
+    let both = async { tokio::join!(tls.dial(&addr, HANG_TIMEOUT), listener.next()) };
+    let (dialed, (io, _)) = tokio::time::timeout(HANG_TIMEOUT, both).await.unwrap();
     (dialed.unwrap(), io)
 }
 
@@ -231,15 +241,15 @@ async fn echo(client: &mut crate::tls::TlsIo, server: &mut MtlsIo) -> io::Result
     server.read_u8().await
 }
 
-fn shown_cert(client: &crate::tls::TlsIo) -> CertificateDer<'static> {
+fn server_certificate(client: &crate::tls::TlsIo) -> CertificateDer<'static> {
     client.get_ref().1.peer_certificates().unwrap()[0].clone().into_owned()
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_used_for_new_connections_while_old_ones_go_on() {
-    let world = World::new();
+async fn reloaded_certificate_applies_only_to_new_connections() {
+    let world = TestPki::new();
     let n1 = id(Class::Node, "n1");
-    let store = world.store_of("n1", &world.leaf(&n1));
+    let store = world.store_with_leaf("n1", &world.leaf(&n1));
     let client = world.store(Class::Node, "n2");
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
     let (mut before, mut served) = connected(&mut listener, &client).await;
@@ -249,13 +259,13 @@ async fn a_new_certificate_is_used_for_new_connections_while_old_ones_go_on() {
     assert!(store.reload_if_changed().unwrap());
 
     let (after, _served) = connected(&mut listener, &client).await;
-    assert_ne!(shown_cert(&before), shown_cert(&after));
+    assert_ne!(server_certificate(&before), server_certificate(&after));
     assert_eq!(echo(&mut before, &mut served).await.unwrap(), b'x');
 }
 
 #[tokio::test]
-async fn files_that_cannot_be_used_leave_the_old_material_in_use() {
-    let world = World::new();
+async fn failed_reload_keeps_the_old_credentials() {
+    let world = TestPki::new();
     let n1 = id(Class::Node, "n1");
     let folder = world.write("n1", &world.leaf(&n1));
     let store = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
@@ -280,23 +290,27 @@ async fn files_that_cannot_be_used_leave_the_old_material_in_use() {
     assert!(matches!(store.reload_if_changed(), Err(TlsError::NotValid { .. })));
 
     let (after, _served) = connected(&mut listener, &client).await;
-    assert_eq!(shown_cert(&before), shown_cert(&after), "the old certificate is still shown");
+    assert_eq!(
+        server_certificate(&before),
+        server_certificate(&after),
+        "the old certificate is still shown"
+    );
 
     // Valid files are loaded again after the failures.
     world.write("n1", &world.leaf(&n1));
     assert!(store.reload_if_changed().unwrap());
     assert_ne!(std::fs::read(folder.join("key.pem")).unwrap(), good_key);
     let (after, _served) = connected(&mut listener, &client).await;
-    assert_ne!(shown_cert(&before), shown_cert(&after));
+    assert_ne!(server_certificate(&before), server_certificate(&after));
 }
 
 #[tokio::test]
 async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
-    let world = World::new();
+    let world = TestPki::new();
     let n1 = id(Class::Node, "n1");
-    let brief = Validity { to_unix_s: an_hour().to_unix_s - 600, ..an_hour() };
+    let brief = Validity { to_unix_s: one_hour_validity().to_unix_s - 600, ..one_hour_validity() };
     let first = world.authority.issue(&n1, brief).unwrap();
-    let store = world.store_of("n1", &first);
+    let store = world.store_with_leaf("n1", &first);
     let metrics = crate::metrics::Metrics::new();
     store.export(&metrics);
     let shown = |unix_s: u64| format!("_certificate_expiry_seconds{{class=\"node\"}} {unix_s}\n");
@@ -310,7 +324,7 @@ async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
     world.write("n1", &world.leaf(&n1));
     let itself = rustix::process::getpid();
     rustix::process::kill_process(itself, rustix::process::Signal::HUP).unwrap();
-    tokio::time::timeout(PATIENCE, changes.changed()).await.unwrap().unwrap();
+    tokio::time::timeout(HANG_TIMEOUT, changes.changed()).await.unwrap().unwrap();
     assert!(!metrics.render().contains(&shown(brief.to_unix_s)));
     assert!(metrics.render().contains(&shown(store.not_after())));
     stop.cancel();
@@ -319,25 +333,26 @@ async fn a_hangup_signal_reloads_and_the_metrics_page_shows_it() {
 
 #[tokio::test]
 async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
-    let world = World::new();
+    let world = TestPki::new();
     let folder = world.write("n1", &world.leaf(&id(Class::Node, "n1")));
     let files = TlsFiles { crl: Some(folder.join("crl.pem")), ..TlsFiles::in_folder(&folder) };
-    let none = world.authority.revoke(&[], an_hour()).unwrap();
+    let none = world.authority.revoke(&[], one_hour_validity()).unwrap();
     std::fs::write(folder.join("crl.pem"), none).unwrap();
     let store = TlsStore::load(files).unwrap();
     let mut listener = listen(&store, Expect::nodes(CLUSTER)).await;
 
     let bad = world.leaf(&id(Class::Node, "n2"));
-    let (mut bad_end, mut bad_served) = connected(&mut listener, &world.store_of("n2", &bad)).await;
+    let (mut bad_end, mut bad_served) =
+        connected(&mut listener, &world.store_with_leaf("n2", &bad)).await;
     let (mut good_end, mut good_served) =
         connected(&mut listener, &world.store(Class::Node, "n3")).await;
     assert_eq!(echo(&mut bad_end, &mut bad_served).await.unwrap(), b'x');
 
-    let list = world.authority.revoke(&[bad.serial], an_hour()).unwrap();
+    let list = world.authority.revoke(&[bad.generate_serial], one_hour_validity()).unwrap();
     std::fs::write(folder.join("crl.pem"), list).unwrap();
     store.reload().unwrap();
     // The reload aborts the revoked peer's connection.
-    let cut = tokio::time::timeout(PATIENCE, bad_served.read_u8()).await.expect("is cut off");
+    let cut = tokio::time::timeout(HANG_TIMEOUT, bad_served.read_u8()).await.expect("is cut off");
     assert_eq!(cut.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
     assert!(bad_served.write_all(b"x").await.is_err());
     assert_eq!(store.refusals().count(Reason::Revoked), 1);
@@ -345,9 +360,9 @@ async fn a_connected_peer_is_cut_off_when_it_is_revoked() {
 }
 
 #[test]
-fn a_key_that_others_may_read_is_refused_by_name_and_mode() {
+fn exposed_key_is_rejected_with_its_path_and_mode() {
     use std::os::unix::fs::PermissionsExt as _;
-    let world = World::new();
+    let world = TestPki::new();
     let folder = world.write("n1", &world.leaf(&id(Class::Node, "n1")));
     let key = folder.join("key.pem");
     for mode in [0o640, 0o604, 0o660] {
@@ -361,32 +376,33 @@ fn a_key_that_others_may_read_is_refused_by_name_and_mode() {
 }
 
 #[tokio::test]
-async fn a_taken_port_is_named_with_who_holds_it() {
-    let world = World::new();
+async fn port_in_use_error_names_the_owning_process() {
+    let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
     let first = listen(&store, Expect::nodes(CLUSTER)).await;
     let tls = store.server(Expect::nodes(CLUSTER), Protocol::Http);
-    let error = MtlsListener::bind(first.addr(), tls, Limits::default()).await.err().unwrap();
+    let error =
+        MtlsListener::bind(first.addr(), tls, ListenerLimits::default()).await.err().unwrap();
     let text = error.to_string();
     assert!(matches!(error, ListenError::Taken { .. }), "{text}");
     assert!(text.contains(&first.addr().to_string()), "{text}");
     assert!(text.contains(&format!("pid {} (", std::process::id())), "{text}");
-    let plain = PlainListener::bind(first.addr(), Limits::default()).await;
+    let plain = PlainListener::bind(first.addr(), ListenerLimits::default()).await;
     assert!(matches!(plain, Err(ListenError::Taken { .. })));
 }
 
 #[tokio::test]
 async fn connections_beyond_the_bound_wait_until_one_closes() {
-    let world = World::new();
+    let world = TestPki::new();
     let store = world.store(Class::Node, "n1");
-    let limits = Limits { connections: 1, ..Limits::default() };
+    let limits = ListenerLimits { connections: 1, ..ListenerLimits::default() };
     let tls = store.server(Expect::nodes(CLUSTER), Protocol::Framed);
     let mut listener = MtlsListener::bind(ANY_PORT.parse().unwrap(), tls, limits).await.unwrap();
     let (_first_end, first) = connected(&mut listener, &store).await;
 
     let client = store.client(Expect::nodes(CLUSTER), Protocol::Framed);
     let addr = listener.addr().to_string();
-    let mut second = std::pin::pin!(client.dial(&addr, PATIENCE));
+    let mut second = std::pin::pin!(client.dial(&addr, HANG_TIMEOUT));
     // The kernel accepts the TCP connection, but the listener does not start a handshake.
     let early = async { tokio::join!(second.as_mut(), listener.next()) };
     let waited = tokio::time::timeout(Duration::from_millis(200), early).await;
@@ -397,15 +413,15 @@ async fn connections_beyond_the_bound_wait_until_one_closes() {
 }
 
 #[test]
-fn an_authority_reads_back_and_goes_on_signing() {
-    let world = World::new();
+fn ca_loaded_from_disk_issues_valid_certificates() {
+    let world = TestPki::new();
     let folder = world.dir.path().join("authority");
     world.authority.write(&folder).unwrap();
     let again = Authority::load(&folder).unwrap();
     assert_eq!((again.trust_domain(), again.cluster()), (DOMAIN, CLUSTER));
     // A certificate signed by the loaded CA verifies against the original CA's certificate.
-    let leaf = again.issue(&id(Class::Node, "n1"), an_hour()).unwrap();
-    let store = world.store_of("n1", &leaf);
+    let leaf = again.issue(&id(Class::Node, "n1"), one_hour_validity()).unwrap();
+    let store = world.store_with_leaf("n1", &leaf);
     assert_eq!(store.id(), leaf.id);
 
     let other = Authority::new(DOMAIN, CLUSTER).unwrap();
@@ -416,8 +432,8 @@ fn an_authority_reads_back_and_goes_on_signing() {
 }
 
 #[test]
-fn of_two_authorities_made_at_once_in_one_folder_one_stays_whole() {
-    let world = World::new();
+fn concurrent_ca_creation_leaves_one_intact_ca() {
+    let world = TestPki::new();
     let folder = world.dir.path().join("authority");
     let make = || Authority::new(DOMAIN, CLUSTER).unwrap().write(&folder);
     let made = std::thread::scope(|scope| {
@@ -428,11 +444,12 @@ fn of_two_authorities_made_at_once_in_one_folder_one_stays_whole() {
 }
 
 #[test]
-fn a_list_of_another_authority_is_not_dropped_by_a_revocation() {
-    let world = World::new();
+fn revocation_does_not_overwrite_a_foreign_crl() {
+    let world = TestPki::new();
     let folder = world.dir.path().join("authority");
     world.authority.write(&folder).unwrap();
-    let other = Authority::new(DOMAIN, CLUSTER).unwrap().revoke(&[vec![7]], an_hour()).unwrap();
+    let other =
+        Authority::new(DOMAIN, CLUSTER).unwrap().revoke(&[vec![7]], one_hour_validity()).unwrap();
     let own = std::fs::read_to_string(folder.join("crl.pem")).unwrap();
     std::fs::write(folder.join("crl.pem"), own + &other).unwrap();
     let cert = world.write("a", &world.leaf(&id(Class::Node, "a"))).join("cert.pem");
@@ -441,25 +458,29 @@ fn a_list_of_another_authority_is_not_dropped_by_a_revocation() {
 }
 
 #[test]
-fn a_request_is_signed_for_the_identity_it_names_and_no_other() {
-    let world = World::new();
+fn csr_is_signed_only_for_its_own_identity() {
+    let world = TestPki::new();
     let n1 = id(Class::Node, "n1");
-    let asked = crate::pki::request(&n1, &["localhost", "127.0.0.1"]).unwrap();
+    let request = crate::pki::request(&n1, &["localhost", "127.0.0.1"]).unwrap();
     let folder = world.dir.path().join("n1");
-    asked.write(&folder).unwrap();
-    let other = world.authority.sign(&asked.csr_pem, &id(Class::Node, "n2"), an_hour());
+    request.write(&folder).unwrap();
+    let other = world.authority.sign(&request.csr_pem, &id(Class::Node, "n2"), one_hour_validity());
     assert!(matches!(other, Err(crate::pki::PkiError::OtherRequest { .. })));
 
-    let cert = world.authority.sign(&asked.csr_pem, &n1, an_hour()).unwrap();
+    let cert = world.authority.sign(&request.csr_pem, &n1, one_hour_validity()).unwrap();
     std::fs::write(folder.join("cert.pem"), cert).unwrap();
     std::fs::write(folder.join("ca.pem"), world.authority.cert_pem()).unwrap();
     assert_eq!(TlsStore::load(TlsFiles::in_folder(&folder)).unwrap().id(), n1);
 }
 
 /// Writes credentials with a leaf issued by `signer`, plus the `trusted` CAs and their revocation lists.
-fn trusting(world: &World, signer: &Authority, trusted: &[(&Authority, &str)]) -> TlsFiles {
-    let leaf = signer.issue(&id(Class::Node, "n1"), an_hour()).unwrap();
-    let folder = world.write_of(signer, "n1", &leaf);
+fn write_credentials(
+    world: &TestPki,
+    signer: &Authority,
+    trusted: &[(&Authority, &str)],
+) -> TlsFiles {
+    let leaf = signer.issue(&id(Class::Node, "n1"), one_hour_validity()).unwrap();
+    let folder = world.write_with_ca(signer, "n1", &leaf);
     let roots: String = trusted.iter().map(|(authority, _)| authority.cert_pem()).collect();
     let lists: String = trusted.iter().map(|(_, list)| *list).collect();
     std::fs::write(folder.join("ca.pem"), roots).unwrap();
@@ -468,14 +489,14 @@ fn trusting(world: &World, signer: &Authority, trusted: &[(&Authority, &str)]) -
 }
 
 #[test]
-fn while_an_authority_is_replaced_both_are_trusted_each_with_its_list() {
-    let world = World::new();
+fn both_cas_and_their_crls_are_trusted_during_rotation() {
+    let world = TestPki::new();
     let (old, new) = (&world.authority, &Authority::new(DOMAIN, CLUSTER).unwrap());
-    let list = |authority: &Authority| authority.revoke(&[], an_hour()).unwrap();
+    let list = |authority: &Authority| authority.revoke(&[], one_hour_validity()).unwrap();
     let (lists, both) = ((list(old), list(new)), [old, new]);
     for signer in both {
         let trusted = [(old, lists.0.as_str()), (new, lists.1.as_str())];
-        let store = TlsStore::load(trusting(&world, signer, &trusted)).unwrap();
+        let store = TlsStore::load(write_credentials(&world, signer, &trusted)).unwrap();
         let seen = store.credentials();
         let trusted: Vec<_> = seen.trusts.iter().map(|root| &root.authority).collect();
         let listed: Vec<_> = seen.revocations.iter().map(|list| &list.authority).collect();
@@ -484,8 +505,8 @@ fn while_an_authority_is_replaced_both_are_trusted_each_with_its_list() {
         assert_eq!(seen.presents.authority, seen.trusts[of.unwrap()].authority);
     }
     // A certificate from the new CA is rejected until that CA is trusted, and the current credentials stay in use.
-    let store = TlsStore::load(trusting(&world, old, &[(old, &lists.0)])).unwrap();
-    trusting(&world, new, &[(old, &lists.0)]);
+    let store = TlsStore::load(write_credentials(&world, old, &[(old, &lists.0)])).unwrap();
+    write_credentials(&world, new, &[(old, &lists.0)]);
     assert!(matches!(store.reload(), Err(TlsError::NotValid { .. })));
     let seen = store.credentials();
     assert_eq!(seen.presents.authority, seen.trusts[0].authority);
@@ -493,16 +514,16 @@ fn while_an_authority_is_replaced_both_are_trusted_each_with_its_list() {
 }
 
 #[test]
-fn two_authorities_of_one_name_with_lists_are_refused_with_the_reason() {
-    let world = World::new();
+fn duplicate_ca_names_are_rejected_when_crls_are_used() {
+    let world = TestPki::new();
     let namesake = || {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "corporate");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()
     };
-    let list = world.authority.revoke(&[], an_hour()).unwrap();
-    let files = trusting(&world, &world.authority, &[(&world.authority, &list)]);
+    let list = world.authority.revoke(&[], one_hour_validity()).unwrap();
+    let files = write_credentials(&world, &world.authority, &[(&world.authority, &list)]);
     let roots = [world.authority.cert_pem(), &namesake(), &namesake()].concat();
     std::fs::write(&files.ca, roots).unwrap();
     let error = TlsStore::load(files.clone()).err().unwrap().to_string();
@@ -511,25 +532,25 @@ fn two_authorities_of_one_name_with_lists_are_refused_with_the_reason() {
 }
 
 #[test]
-fn a_certificate_taken_back_stands_on_the_list_once_and_a_strangers_never() {
-    let world = World::new();
+fn revocation_is_idempotent_and_rejects_foreign_certificates() {
+    let world = TestPki::new();
     let folder = world.dir.path().join("authority");
     world.authority.write(&folder).unwrap();
     let issue = |name: &str, authority: &Authority| {
-        let leaf = authority.issue(&id(Class::Node, name), an_hour()).unwrap();
+        let leaf = authority.issue(&id(Class::Node, name), one_hour_validity()).unwrap();
         leaf.write(authority, &world.dir.path().join(name)).unwrap();
         world.dir.path().join(name).join("cert.pem")
     };
     let (first, second) = (issue("a", &world.authority), issue("b", &world.authority));
-    let back = |cert: &std::path::Path| world.authority.add_to_crl(&folder, cert);
-    let counts = [&first, &first, &second].map(|cert| back(cert).unwrap());
+    let revoke = |cert: &std::path::Path| world.authority.add_to_crl(&folder, cert);
+    let counts = [&first, &first, &second].map(|cert| revoke(cert).unwrap());
     assert_eq!(counts, [1, 1, 2]);
-    let stranger = issue("c", &Authority::new(DOMAIN, CLUSTER).unwrap());
-    assert!(matches!(back(&stranger), Err(crate::pki::PkiError::NotOurs { .. })));
-    assert!(back(&folder).is_err(), "a folder is no certificate");
+    let foreign = issue("c", &Authority::new(DOMAIN, CLUSTER).unwrap());
+    assert!(matches!(revoke(&foreign), Err(crate::pki::PkiError::NotOurs { .. })));
+    assert!(revoke(&folder).is_err(), "a folder is no certificate");
 
     let list = std::fs::read_to_string(folder.join("crl.pem")).unwrap();
-    let files = trusting(&world, &world.authority, &[(&world.authority, &list)]);
+    let files = write_credentials(&world, &world.authority, &[(&world.authority, &list)]);
     std::fs::copy(&first, &files.cert).unwrap();
     std::fs::copy(first.with_file_name("key.pem"), &files.key).unwrap();
     let error = TlsStore::load(files).err().unwrap();

@@ -4,11 +4,11 @@
 //! signed earlier stay valid.
 
 use super::{
-    Authority, PkiError, Validity, authority_params, leaf_params, names, replace, serial,
-    set_validity,
+    Authority, PkiError, Validity, authority_params, generate_serial, leaf_params, replace,
+    set_validity, subject_alt_names_for,
 };
 use crate::identity::SpiffeId;
-use crate::pem::{Blocks, PemError};
+use crate::pem::{PemBlocks, PemError};
 use crate::tls::spiffe_of;
 use rcgen::{KeyPair, SubjectPublicKeyInfo};
 use rustls::pki_types::CertificateDer;
@@ -31,7 +31,7 @@ pub struct IssuedCertificate {
 impl IssuedCertificate {
     /// Reads the first certificate in a file.
     pub fn read(path: &Path) -> Result<Self, PkiError> {
-        let certificates = Blocks::read(path)?.certificates;
+        let certificates = PemBlocks::read(path)?.certificates;
         let parse = |der: &CertificateDer<'_>| {
             let (_, parsed) = X509Certificate::from_der(der).ok()?;
             Some(Self {
@@ -57,15 +57,15 @@ impl Authority {
         validity: Validity,
     ) -> Result<String, PkiError> {
         let key = SubjectPublicKeyInfo::from_der(&earlier.public_key)?;
-        let mut params = leaf_params(id, names(hosts)?)?;
-        self.fill(&mut params, validity)?;
+        let mut params = leaf_params(id, subject_alt_names_for(hosts)?)?;
+        self.finish_leaf_params(&mut params, validity)?;
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
 
     /// Signs the folder's `ca.pem` again with the same name and key.
     pub fn extend(&mut self, folder: &Path, validity: Validity) -> Result<(), PkiError> {
         let path = folder.join("ca.pem");
-        if Blocks::read(&path)?.certificates.len() > 1 {
+        if PemBlocks::read(&path)?.certificates.len() > 1 {
             return Err(PkiError::NotAuthority {
                 path,
                 reason: "it holds other certificates as well",
@@ -73,7 +73,7 @@ impl Authority {
         }
         let mut params = authority_params(&self.name, &self.trust_domain, &self.cluster);
         set_validity(&mut params, validity);
-        params.serial_number = Some(serial()?.1);
+        params.serial_number = Some(generate_serial()?.1);
         self.cert_pem = params.self_signed(self.issuer.key())?.pem();
         replace(&path, &self.cert_pem, 0o644)
     }
@@ -81,10 +81,12 @@ impl Authority {
 
 /// Returns a signing request in PEM for the key in a file.
 pub fn request_with_key(key: &Path, id: &SpiffeId, hosts: &[&str]) -> Result<String, PkiError> {
-    let keys = Blocks::read(key)?.keys;
+    let keys = PemBlocks::read(key)?.keys;
     let first =
         keys.first().ok_or(PemError::Empty { path: key.to_owned(), what: "private key" })?;
-    Ok(leaf_params(id, names(hosts)?)?.serialize_request(&KeyPair::try_from(first)?)?.pem()?)
+    Ok(leaf_params(id, subject_alt_names_for(hosts)?)?
+        .serialize_request(&KeyPair::try_from(first)?)?
+        .pem()?)
 }
 
 /// Returns the DNS names and IP addresses in a certificate.

@@ -3,10 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::format::{BEGIN, Begin, END, FORMAT, HEADER, Header, MARK, file_name, push_record};
+use super::format::{
+    BEGIN, BatchBegin, END, FORMAT, HEADER_BYTES, MARK, SegmentHeader, file_name, push_record,
+};
 use super::recover::recover;
-use super::{OpenError, Owner, Record, Settings};
-use crate::disk::{BLOCK, Disk, Open, SimDisk};
+use super::{Owner, SegmentOpenError, SegmentRecord, Settings};
+use crate::disk::{BLOCK, Disk, OpenMode, SimDisk};
 
 const OWNER: Owner = Owner([7; 16]);
 
@@ -24,7 +26,7 @@ fn open(file: &[u8]) {
     let disk = SimDisk::new();
     let made = disk.create_dir_all(Path::new("log")).and_then(|()| {
         let path = Path::new("log").join(file_name(0));
-        disk.open(&path, Open::Create)?.write_at(file, 0)
+        disk.open(&path, OpenMode::Create)?.write_at(file, 0)
     });
     assert!(made.is_ok(), "a simulated disk fails nothing by itself");
     if let Ok(first) = records(&disk) {
@@ -33,7 +35,7 @@ fn open(file: &[u8]) {
     }
 }
 
-fn records(disk: &SimDisk) -> Result<Vec<Record>, OpenError> {
+fn records(disk: &SimDisk) -> Result<Vec<SegmentRecord>, SegmentOpenError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut records = Vec::new();
     let settings = Settings::new(OWNER);
@@ -45,17 +47,17 @@ fn records(disk: &SimDisk) -> Result<Vec<Record>, OpenError> {
 /// bytes.
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     let size = (bytes.len() as u64 * 4 + 256).next_multiple_of(BLOCK);
-    let (format, start, segment) = (FORMAT, HEADER as u32, 0);
-    let header = Header { format, start, owner: OWNER, segment, size, first_batch: 3 };
+    let (format, start, segment) = (FORMAT, HEADER_BYTES as u32, 0);
+    let header = SegmentHeader { format, start, owner: OWNER, segment, size, first_batch: 3 };
     let mut file = header.encode().to_vec();
     let mut rest = bytes;
-    while let Some((&[order, a, b], after)) = rest.split_first_chunk() {
+    while let Some((&[opcode, a, b], after)) = rest.split_first_chunk() {
         rest = after;
         let at = file.len();
-        match order {
+        match opcode {
             0..64 => {
-                let begin = Begin {
-                    number: 3 + u64::from(order % 4),
+                let begin = BatchBegin {
+                    number: 3 + u64::from(opcode % 4),
                     bytes: u32::from(a) | u32::from(b & 0x7F) << 8,
                     padded: b & 0x80 != 0,
                 };
@@ -72,7 +74,7 @@ fn with_checksums(bytes: &[u8]) -> Vec<u8> {
                 push_record(&mut file, a, 1, body);
             }
         }
-        header.salt().close(&mut file[at..], at as u64);
+        header.salt().write_checksum(&mut file[at..], at as u64);
     }
     file.resize(size as usize, 0);
     file

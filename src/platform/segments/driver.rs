@@ -11,24 +11,24 @@ use tokio::sync::{Notify, watch};
 
 use super::error::{FileFailure, IoContext};
 use super::format::{MAX_KIND, Owner, file_name};
-use super::mend::{Layout, Mended, Mender, Tail, kept_name};
+use super::mend::{Layout, RepairedSegment, SegmentPosition, SegmentRepairer, damaged_file_name};
 use super::recover::{Recovered, Segment};
-use super::space::{RETRY, Space};
+use super::space::{DISK_FULL_RETRY_INTERVAL, SpaceMonitor};
 use super::spare::Spares;
-use super::writer::{Writer, Written, record_bytes};
+use super::writer::{SegmentWriter, WrittenBatch, record_bytes};
 use super::{
-    Driver, Failure, LogOffset, MAX_QUEUED, MAX_RECORD, OnDurable, OnDurableAt, OpenError,
-    Settings, SyncDelay,
+    LogOffset, MAX_QUEUED_BYTES, MAX_RECORD_BYTES, OnDurable, OnDurableAt, SegmentLogFailure,
+    SegmentOpenError, Settings, SyncDelay, WriterMode,
 };
 use crate::disk::{BLOCK, Disk};
 
 /// Queued bytes above which lazy records are written without waiting for a sync request.
-const MAX_LAZY: usize = 1 << 20;
+const MAX_LAZY_BYTES: usize = 1 << 20;
 /// Queued bytes at which [`SharedLogState::wait_for_capacity`] blocks. Two full batches keep the writer busy.
-const ROOM: usize = 8 << 20;
+const BACKPRESSURE_BYTES: usize = 8 << 20;
 
 /// State shared by the log's handles and its writer.
-pub struct Shared {
+pub struct SharedLogState {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
     pub owner: Owner,
@@ -39,14 +39,14 @@ pub struct Shared {
     /// Wakes the writer when it runs as a task.
     work_for_task: Notify,
     drained: Notify,
-    view: Mutex<View>,
+    view: Mutex<DurableView>,
     state: watch::Sender<State>,
-    pub space: Arc<Space>,
+    pub space: Arc<SpaceMonitor>,
     removing: Mutex<()>,
 }
 
 /// The durable part of the log, which readers may access.
-pub struct View {
+pub struct DurableView {
     pub segments: BTreeMap<u64, Segment>,
     /// End of the last durable batch.
     pub end: LogOffset,
@@ -54,7 +54,7 @@ pub struct View {
     pub(super) next_batch: u64,
 }
 
-impl View {
+impl DurableView {
     pub fn first(&self) -> u64 {
         self.segments.keys().next().copied().unwrap_or(self.end.segment)
     }
@@ -62,9 +62,9 @@ impl View {
 
 #[derive(Clone, Default)]
 struct State {
-    failure: Option<Failure>,
+    failure: Option<SegmentLogFailure>,
     /// Whether the writer has exited and released the directory lock.
-    gone: bool,
+    writer_exited: bool,
 }
 
 #[derive(Default)]
@@ -72,7 +72,7 @@ struct Queue {
     items: VecDeque<Item>,
     bytes: usize,
     /// Whether the writer should write and sync the queued items.
-    wanted: bool,
+    sync_requested: bool,
     closing: bool,
     /// Whether the queue rejects new items.
     stopped: bool,
@@ -81,25 +81,25 @@ struct Queue {
 struct Item {
     /// The record's kind and body, or `None` for a flush request.
     record: Option<(u8, Vec<u8>)>,
-    then: Option<Completion>,
+    completion: Option<Completion>,
 }
 
 /// Callback to run when an item becomes durable or fails.
 pub enum Completion {
     Done(OnDurable),
-    Placed(OnDurableAt),
+    WithOffset(OnDurableAt),
 }
 
 impl Completion {
     fn call(self, result: io::Result<LogOffset>) {
         match self {
             Self::Done(done) => done(result.map(drop)),
-            Self::Placed(placed) => placed(result),
+            Self::WithOffset(placed) => placed(result),
         }
     }
 }
 
-enum Next {
+enum WriterAction {
     Write(Vec<Item>),
     Wait,
     End,
@@ -108,31 +108,29 @@ enum Next {
 pub fn start(
     mut recovered: Recovered,
     mut settings: Settings,
-    driver: Driver,
-) -> Result<Arc<Shared>, OpenError> {
+    driver: WriterMode,
+) -> Result<Arc<SharedLogState>, SegmentOpenError> {
     settings.segment_bytes = settings.segment_bytes.max(1).next_multiple_of(BLOCK);
     let (disk, dir, owner) = (recovered.disk.clone(), recovered.dir.clone(), settings.owner);
     let segments = std::mem::take(&mut recovered.segments);
     let size = settings.segment_bytes;
-    let space = Arc::new(Space::new(disk.clone(), dir.clone(), size));
+    let space = Arc::new(SpaceMonitor::new(disk.clone(), dir.clone(), size));
     let spares = match driver {
-        Driver::Thread => Spares::ahead(disk.clone(), dir.clone(), size, space.clone()).doing(
-            disk.as_ref(),
-            "start a thread for",
-            &dir,
-        )?,
-        Driver::Task { .. } => Spares::inline(disk.clone(), dir.clone(), size, space.clone()),
+        WriterMode::Thread => Spares::with_thread(disk.clone(), dir.clone(), size, space.clone())
+            .file_context(disk.as_ref(), "start a thread for", &dir)?,
+        WriterMode::Task { .. } => Spares::inline(disk.clone(), dir.clone(), size, space.clone()),
     };
     let layout = Layout::of(&settings);
-    let (writer, founded) = Writer::new(recovered, settings, spares)?;
-    let mut view = View { segments, end: LogOffset::default(), next_batch: writer.next_batch() };
-    view.segments.extend(founded.map(|segment| (0, segment)));
+    let (writer, first_segment) = SegmentWriter::new(recovered, settings, spares)?;
+    let mut view =
+        DurableView { segments, end: LogOffset::default(), next_batch: writer.next_batch() };
+    view.segments.extend(first_segment.map(|segment| (0, segment)));
     let mut newest = view.segments.iter().rev();
     let last = newest.find(|(_, state)| state.has_records).or(view.segments.first_key_value());
     if let Some((&segment, state)) = last {
         view.end = LogOffset { segment, offset: state.end };
     }
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(SharedLogState {
         disk,
         dir,
         owner,
@@ -146,14 +144,14 @@ pub fn start(
         space,
         removing: Mutex::new(()),
     });
-    let running = Running { writer, shared: Gone(shared.clone()) };
+    let running = RunningWriter { writer, shared: WriterExitGuard(shared.clone()) };
     match driver {
-        Driver::Thread => {
+        WriterMode::Thread => {
             let run = move || run_thread(running);
             let started = std::thread::Builder::new().name("segments".into()).spawn(run);
-            started.doing(shared.disk.as_ref(), "start a thread for", &shared.dir)?;
+            started.file_context(shared.disk.as_ref(), "start a thread for", &shared.dir)?;
         }
-        Driver::Task { spawn, sync_delay } => {
+        WriterMode::Task { spawn, sync_delay } => {
             spawn.spawn("segments", Box::pin(run_task(running, sync_delay)));
         }
     }
@@ -162,33 +160,33 @@ pub fn start(
 
 /// A running writer. Field order ensures that the writer is dropped before its exit is reported, even if its task is
 /// never polled.
-struct Running {
-    writer: Writer,
-    shared: Gone,
+struct RunningWriter {
+    writer: SegmentWriter,
+    shared: WriterExitGuard,
 }
 
 /// Reports the writer's exit when dropped, and fails the log if the exit was unexpected.
-struct Gone(Arc<Shared>);
+struct WriterExitGuard(Arc<SharedLogState>);
 
-impl Drop for Gone {
+impl Drop for WriterExitGuard {
     fn drop(&mut self) {
         if !lock(&self.0.queue).stopped {
             let source = io::Error::other("its writer was ended");
-            let path = self.0.disk.show(&self.0.dir);
+            let path = self.0.disk.display_path(&self.0.dir);
             self.0.fail(FileFailure { action: "go on with", path, source });
         }
-        self.0.state.send_modify(|state| state.gone = true);
+        self.0.state.send_modify(|state| state.writer_exited = true);
     }
 }
 
-fn run_thread(mut running: Running) {
-    let Running { writer, shared: Gone(shared) } = &mut running;
+fn run_thread(mut running: RunningWriter) {
+    let RunningWriter { writer, shared: WriterExitGuard(shared) } = &mut running;
     while let Some(items) = shared.wait(writer.batch_bytes()) {
         let result = loop {
             match write(writer, &items) {
                 Ok(Some(written)) => break writer.sync(&written).map(|()| Some(written)),
-                Err(failed) if failed.can_wait() => {
-                    shared.space.short(&failed);
+                Err(failed) if failed.is_retryable() => {
+                    shared.space.mark_full(&failed);
                     if !shared.wait_for_space() {
                         break Err(failed);
                     }
@@ -196,24 +194,24 @@ fn run_thread(mut running: Running) {
                 other => break other,
             }
         };
-        shared.settle(items, result);
+        shared.complete_batch(items, result);
     }
-    shared.end(writer);
+    shared.finish(writer);
 }
 
-async fn run_task(mut running: Running, sync_delay: SyncDelay) {
-    let Running { writer, shared: Gone(shared) } = &mut running;
+async fn run_task(mut running: RunningWriter, sync_delay: SyncDelay) {
+    let RunningWriter { writer, shared: WriterExitGuard(shared) } = &mut running;
     loop {
         match shared.next(writer.batch_bytes()) {
-            Next::Write(items) => {
+            WriterAction::Write(items) => {
                 let result = loop {
                     match write(writer, &items) {
                         Ok(Some(written)) => {
                             pause(sync_delay()).await;
                             break writer.sync(&written).map(|()| Some(written));
                         }
-                        Err(failed) if failed.can_wait() => {
-                            shared.space.short(&failed);
+                        Err(failed) if failed.is_retryable() => {
+                            shared.space.mark_full(&failed);
                             if !shared.wait_for_space_in_task().await {
                                 break Err(failed);
                             }
@@ -221,17 +219,17 @@ async fn run_task(mut running: Running, sync_delay: SyncDelay) {
                         other => break other,
                     }
                 };
-                shared.settle(items, result);
+                shared.complete_batch(items, result);
             }
-            Next::Wait if writer.prepare() => shared.work_for_task.notified().await,
-            Next::Wait => {
+            WriterAction::Wait if writer.preallocate() => shared.work_for_task.notified().await,
+            WriterAction::Wait => {
                 let woken = shared.work_for_task.notified();
-                drop(tokio::time::timeout(RETRY, woken).await);
+                drop(tokio::time::timeout(DISK_FULL_RETRY_INTERVAL, woken).await);
             }
-            Next::End => break,
+            WriterAction::End => break,
         }
     }
-    shared.end(writer);
+    shared.finish(writer);
 }
 
 /// Yields between the write and the sync, so that a simulated crash can occur there.
@@ -243,50 +241,58 @@ async fn pause(delay: Duration) {
     }
 }
 
-fn write(writer: &mut Writer, items: &[Item]) -> Result<Option<Written>, FileFailure> {
+fn write(writer: &mut SegmentWriter, items: &[Item]) -> Result<Option<WrittenBatch>, FileFailure> {
     let records = items.iter().filter_map(|item| item.record.as_ref());
     writer.write(records.map(|(kind, body)| (*kind, body.as_slice())))
 }
 
-impl Shared {
-    pub fn append(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), then: Option<Completion>) {
+impl SharedLogState {
+    pub fn append(
+        &self,
+        kind: u8,
+        fill: impl FnOnce(&mut Vec<u8>),
+        completion: Option<Completion>,
+    ) {
         assert!(kind <= MAX_KIND, "kind {kind} is reserved");
         let mut body = Vec::new();
         fill(&mut body);
-        if body.len() > MAX_RECORD {
-            let Some(then) = then else { panic!("a lazy record of {} bytes", body.len()) };
-            let error = format!("record of {} bytes, at most {MAX_RECORD} are kept", body.len());
-            return then.call(Err(io::Error::new(io::ErrorKind::InvalidInput, error)));
+        if body.len() > MAX_RECORD_BYTES {
+            let Some(completion) = completion else {
+                panic!("a lazy record of {} bytes", body.len())
+            };
+            let error =
+                format!("record of {} bytes, at most {MAX_RECORD_BYTES} are kept", body.len());
+            return completion.call(Err(io::Error::new(io::ErrorKind::InvalidInput, error)));
         }
-        self.push(Item { record: Some((kind, body)), then });
+        self.push(Item { record: Some((kind, body)), completion });
     }
 
     pub fn flush(&self, done: OnDurable) {
-        self.push(Item { record: None, then: Some(Completion::Done(done)) });
+        self.push(Item { record: None, completion: Some(Completion::Done(done)) });
     }
 
     fn push(&self, item: Item) {
         let mut queue = lock(&self.queue);
         if queue.stopped || queue.closing {
             drop(queue);
-            if let Some(then) = item.then {
-                then.call(Err(self.stopped()));
+            if let Some(completion) = item.completion {
+                completion.call(Err(self.stopped_error()));
             }
             return;
         }
         queue.bytes += item.bytes();
-        let too_much = queue.bytes > MAX_QUEUED;
-        if item.then.is_some() || queue.bytes > MAX_LAZY {
-            queue.wanted = true;
+        let too_much = queue.bytes > MAX_QUEUED_BYTES;
+        if item.completion.is_some() || queue.bytes > MAX_LAZY_BYTES {
+            queue.sync_requested = true;
         }
-        let wanted = queue.wanted;
+        let wanted = queue.sync_requested;
         queue.items.push_back(item);
         drop(queue);
         if too_much {
             let source = io::Error::new(io::ErrorKind::TimedOut, "the queue is full");
             self.fail(FileFailure {
                 action: "keep up in",
-                path: self.disk.show(&self.dir),
+                path: self.disk.display_path(&self.dir),
                 source,
             });
         } else if wanted {
@@ -310,28 +316,28 @@ impl Shared {
     }
 
     pub async fn closed(&self) -> io::Result<()> {
-        match self.once(|state| state.gone).await.failure {
+        match self.wait_for_state(|state| state.writer_exited).await.failure {
             Some(failure) => Err(failure.to_io()),
             None => Ok(()),
         }
     }
 
-    pub async fn failed(&self) -> Failure {
-        match self.once(|state| state.failure.is_some()).await.failure {
+    pub async fn failed(&self) -> SegmentLogFailure {
+        match self.wait_for_state(|state| state.failure.is_some()).await.failure {
             Some(failure) => failure,
             None => std::future::pending().await,
         }
     }
 
     /// Returns the error for operations on a log that has failed or closed.
-    pub fn stopped(&self) -> io::Error {
+    pub fn stopped_error(&self) -> io::Error {
         match &self.state.borrow().failure {
             Some(failure) => failure.to_io(),
             None => io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed"),
         }
     }
 
-    pub fn view(&self) -> MutexGuard<'_, View> {
+    pub fn view(&self) -> MutexGuard<'_, DurableView> {
         lock(&self.view)
     }
 
@@ -351,7 +357,7 @@ impl Shared {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other?,
             }
-            let kept = self.dir.join(kept_name(first));
+            let kept = self.dir.join(damaged_file_name(first));
             if self.disk.exists(&kept)? {
                 self.disk.remove(&kept)?;
             }
@@ -361,7 +367,7 @@ impl Shared {
         }
     }
 
-    pub fn mend(&self, number: u64, filler: u8) -> io::Result<Option<Mended>> {
+    pub fn repair(&self, number: u64, filler: u8) -> io::Result<Option<RepairedSegment>> {
         let _one = lock(&self.removing);
         let (first, LogOffset { segment: last, offset: end }, size, next_batch) = {
             let view = self.view();
@@ -371,31 +377,38 @@ impl Shared {
         if !(first..=last).contains(&number) {
             return Ok(None);
         }
-        let mender =
-            Mender { disk: self.disk.as_ref(), dir: &self.dir, layout: self.layout, filler };
+        let mender = SegmentRepairer {
+            disk: self.disk.as_ref(),
+            dir: &self.dir,
+            layout: self.layout,
+            filler,
+        };
         if mender.is_detached(last, end, size)? {
             // Further appends would be acknowledged and then lost, so stop the log. The next start repairs it.
             let gone = || io::Error::other("the file was deleted or replaced");
             if self.disk.exists(&self.dir.join("LOCK"))? {
-                let path = self.disk.show(&self.dir.join(file_name(last)));
+                let path = self.disk.display_path(&self.dir.join(file_name(last)));
                 self.fail(FileFailure { action: "append to", path, source: gone() });
             }
             return Err(gone());
         }
-        let tail =
-            if number == last { Tail::Written { end, size, next_batch } } else { Tail::Followed };
-        let Some((mended, state)) = mender.mend(number, tail)? else { return Ok(None) };
+        let tail = if number == last {
+            SegmentPosition::Active { end, size, next_batch }
+        } else {
+            SegmentPosition::Followed
+        };
+        let Some((mended, state)) = mender.repair(number, tail)? else { return Ok(None) };
         if number < last {
             self.view().segments.insert(number, state);
         }
         Ok(Some(mended))
     }
 
-    fn once(&self, what: impl Fn(&State) -> bool) -> impl Future<Output = State> {
+    fn wait_for_state(&self, predicate: impl Fn(&State) -> bool) -> impl Future<Output = State> {
         let mut states = self.state.subscribe();
         async move {
             // `wait_for` cannot fail, because `self` owns the sender and outlives the future.
-            states.wait_for(what).await.map(|state| state.clone()).unwrap_or_default()
+            states.wait_for(predicate).await.map(|state| state.clone()).unwrap_or_default()
         }
     }
 
@@ -404,7 +417,7 @@ impl Shared {
         self.work_for_task.notify_one();
     }
 
-    fn next(&self, limit: usize) -> Next {
+    fn next(&self, limit: usize) -> WriterAction {
         lock(&self.queue).next(limit)
     }
 
@@ -412,9 +425,9 @@ impl Shared {
         let mut queue = lock(&self.queue);
         loop {
             match queue.next(limit) {
-                Next::Write(items) => return Some(items),
-                Next::End => return None,
-                Next::Wait => {
+                WriterAction::Write(items) => return Some(items),
+                WriterAction::End => return None,
+                WriterAction::Wait => {
                     queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 }
             }
@@ -424,7 +437,9 @@ impl Shared {
     /// Waits one retry interval for disk space. Returns `false` if the log is closing or stopped.
     fn wait_for_space(&self) -> bool {
         let queue = lock(&self.queue);
-        let waited = self.work.wait_timeout_while(queue, RETRY, |queue| !queue.is_ending());
+        let waited = self
+            .work
+            .wait_timeout_while(queue, DISK_FULL_RETRY_INTERVAL, |queue| !queue.is_ending());
         let (queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
         !queue.is_ending()
     }
@@ -439,18 +454,18 @@ impl Shared {
                 woken.await;
             }
         };
-        tokio::time::timeout(RETRY, ended).await.is_err()
+        tokio::time::timeout(DISK_FULL_RETRY_INTERVAL, ended).await.is_err()
     }
 
     /// Publishes the result of a batch and runs its callbacks in order.
-    fn settle(&self, items: Vec<Item>, result: Result<Option<Written>, FileFailure>) {
-        let places = match result {
+    fn complete_batch(&self, items: Vec<Item>, result: Result<Option<WrittenBatch>, FileFailure>) {
+        let offsets = match result {
             Ok(Some(written)) => {
                 let mut view = self.view();
                 view.segments.insert(written.segment, written.state);
                 view.end = LogOffset { segment: written.segment, offset: written.state.end };
                 view.next_batch = written.number + 1;
-                written.places
+                written.offsets
             }
             Ok(None) => Vec::new(),
             Err(failed) => {
@@ -459,11 +474,11 @@ impl Shared {
             }
         };
         self.drained.notify_waiters();
-        let mut places = places.into_iter();
+        let mut offsets = offsets.into_iter();
         for item in items {
-            let place = if item.record.is_some() { places.next() } else { None };
-            if let Some(then) = item.then {
-                then.call(Ok(place.unwrap_or_default()));
+            let offset = if item.record.is_some() { offsets.next() } else { None };
+            if let Some(completion) = item.completion {
+                completion.call(Ok(offset.unwrap_or_default()));
             }
         }
     }
@@ -474,7 +489,7 @@ impl Shared {
 
     /// Stops the log permanently, failing the in-flight `items` and all queued items.
     fn fail_with(&self, failed: FileFailure, items: Vec<Item>) {
-        let failure = Failure::from(failed);
+        let failure = SegmentLogFailure::from(failed);
         let first = self.state.send_if_modified(|state| {
             let first = state.failure.is_none();
             state.failure.get_or_insert_with(|| failure.clone());
@@ -487,13 +502,13 @@ impl Shared {
         let waiting = lock(&self.queue).stop();
         self.drained.notify_waiters();
         self.wake();
-        for then in items.into_iter().chain(waiting).filter_map(|item| item.then) {
-            then.call(Err(self.stopped()));
+        for completion in items.into_iter().chain(waiting).filter_map(|item| item.completion) {
+            completion.call(Err(self.stopped_error()));
         }
     }
 
     /// Seals the log unless it has failed, and stops the queue.
-    fn end(&self, writer: &mut Writer) {
+    fn finish(&self, writer: &mut SegmentWriter) {
         let failed = self.state.borrow().failure.is_some();
         if !failed && let Err(failed) = writer.seal() {
             self.fail(failed);
@@ -509,12 +524,12 @@ impl Item {
 }
 
 impl Queue {
-    fn next(&mut self, limit: usize) -> Next {
+    fn next(&mut self, limit: usize) -> WriterAction {
         if self.stopped {
-            return Next::End;
+            return WriterAction::End;
         }
-        if !self.wanted && !self.closing {
-            return Next::Wait;
+        if !self.sync_requested && !self.closing {
+            return WriterAction::Wait;
         }
         let (mut items, mut bytes) = (Vec::new(), 0);
         while let Some(item) = self.items.front()
@@ -524,11 +539,11 @@ impl Queue {
             items.extend(self.items.pop_front());
         }
         self.bytes -= bytes;
-        self.wanted = !self.items.is_empty();
+        self.sync_requested = !self.items.is_empty();
         match items.is_empty() {
-            false => Next::Write(items),
-            true if self.closing => Next::End,
-            true => Next::Wait,
+            false => WriterAction::Write(items),
+            true if self.closing => WriterAction::End,
+            true => WriterAction::Wait,
         }
     }
 
@@ -537,7 +552,7 @@ impl Queue {
     }
 
     fn has_room(&self) -> bool {
-        self.bytes < ROOM || self.stopped
+        self.bytes < BACKPRESSURE_BYTES || self.stopped
     }
 
     fn stop(&mut self) -> VecDeque<Item> {

@@ -8,7 +8,7 @@ use crate::disk::{Disk, is_full};
 
 /// Failure to open a log. The first five variants leave the existing segments unchanged.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum SegmentOpenError {
     #[error(
         "segment {segment} is damaged at offset {offset} of {path}: {why}; \
          restore this disk from a peer, do not delete the file"
@@ -32,7 +32,7 @@ pub enum OpenError {
 
 /// Failure to read records. It does not affect appends.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum SegmentReadError {
     #[error("segment {segment} was removed, the oldest is {oldest}")]
     Removed { segment: u64, oldest: u64 },
     #[error("segment {segment} cannot be read at offset {offset} of {path}: {why}")]
@@ -41,7 +41,7 @@ pub enum ReadError {
     Io { path: PathBuf, source: io::Error },
 }
 
-impl ReadError {
+impl SegmentReadError {
     /// Converts an I/O error on a known segment. A missing file counts as corruption.
     pub(super) fn of(path: PathBuf, segment: u64, source: io::Error) -> Self {
         match source.kind() {
@@ -56,13 +56,13 @@ impl ReadError {
 /// The I/O error that stopped a log. It can be cloned for every waiting caller.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("log stopped: cannot {action} {path}")]
-pub struct Failure {
+pub struct SegmentLogFailure {
     pub action: &'static str,
     pub path: PathBuf,
     pub source: Arc<io::Error>,
 }
 
-impl Failure {
+impl SegmentLogFailure {
     /// Wraps this failure in an `io::Error` of the same kind.
     pub fn to_io(&self) -> io::Error {
         io::Error::new(self.source.kind(), self.clone())
@@ -98,7 +98,7 @@ pub(super) struct FileFailure {
 impl FileFailure {
     /// Returns whether the operation can be retried once the disk has space. A sync cannot, because its failure leaves
     /// earlier writes in an unknown state.
-    pub fn can_wait(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         is_full(&self.source) && self.action != SYNC
     }
 }
@@ -108,22 +108,32 @@ pub(super) const SYNC: &str = "sync";
 
 /// Adds the operation and path to an I/O error: `disk.remove(path).file_context(disk, "remove", path)?`.
 pub(super) trait IoContext<T> {
-    fn doing(self, disk: &dyn Disk, action: &'static str, path: &Path) -> Result<T, FileFailure>;
+    fn file_context(
+        self,
+        disk: &dyn Disk,
+        action: &'static str,
+        path: &Path,
+    ) -> Result<T, FileFailure>;
 }
 
 impl<T> IoContext<T> for io::Result<T> {
-    fn doing(self, disk: &dyn Disk, action: &'static str, path: &Path) -> Result<T, FileFailure> {
-        self.map_err(|source| FileFailure { action, path: disk.show(path), source })
+    fn file_context(
+        self,
+        disk: &dyn Disk,
+        action: &'static str,
+        path: &Path,
+    ) -> Result<T, FileFailure> {
+        self.map_err(|source| FileFailure { action, path: disk.display_path(path), source })
     }
 }
 
-impl From<FileFailure> for Failure {
+impl From<FileFailure> for SegmentLogFailure {
     fn from(FileFailure { action, path, source }: FileFailure) -> Self {
         Self { action, path, source: Arc::new(source) }
     }
 }
 
-impl From<FileFailure> for OpenError {
+impl From<FileFailure> for SegmentOpenError {
     fn from(FileFailure { action, path, source }: FileFailure) -> Self {
         match source.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {

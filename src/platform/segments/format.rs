@@ -6,15 +6,15 @@
 use std::fmt;
 
 pub const FORMAT: u32 = 1;
-pub const HEADER: usize = 64;
+pub const HEADER_BYTES: usize = 64;
 /// Size of a record's `len | crc` prefix, which `len` does not include.
-const FRAME: usize = 8;
+const RECORD_PREFIX_BYTES: usize = 8;
 /// Bytes that a record adds to its body: length, checksum, kind and version.
-pub const AROUND: usize = FRAME + 2;
-pub const BEGIN_SIZE: usize = AROUND + BEGIN_BODY;
-pub const END_SIZE: usize = AROUND + 1;
+pub const RECORD_OVERHEAD: usize = RECORD_PREFIX_BYTES + 2;
+pub const BEGIN_SIZE: usize = RECORD_OVERHEAD + BEGIN_BODY;
+pub const END_SIZE: usize = RECORD_OVERHEAD + 1;
 /// Bytes that the BEGIN and END records add to a batch.
-pub const AROUND_BATCH: usize = BEGIN_SIZE + END_SIZE;
+pub const BATCH_OVERHEAD: usize = BEGIN_SIZE + END_SIZE;
 
 /// The highest record kind available to owners. Higher kinds are reserved for the log.
 pub const MAX_KIND: u8 = 0xEF;
@@ -67,7 +67,7 @@ pub fn segment_of(name: &str) -> Option<u64> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct SegmentHeader {
     pub format: u32,
     /// Offset of the first batch.
     pub start: u32,
@@ -78,9 +78,9 @@ pub struct Header {
     pub first_batch: u64,
 }
 
-impl Header {
-    pub fn encode(&self) -> [u8; HEADER] {
-        let mut bytes = [0; HEADER];
+impl SegmentHeader {
+    pub fn encode(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&self.format.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.start.to_le_bytes());
@@ -95,7 +95,7 @@ impl Header {
 
     /// Returns `None` unless `bytes` starts with a valid header of any format version.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes = bytes.get(..HEADER)?;
+        let bytes = bytes.get(..HEADER_BYTES)?;
         if bytes[..8] != MAGIC || crc32c::crc32c(&bytes[..60]) != u32_at(bytes, 60)? {
             return None;
         }
@@ -110,8 +110,8 @@ impl Header {
     }
 
     /// Explains why [`SegmentHeader::decode`] returned `None`.
-    pub fn missing(bytes: &[u8]) -> &'static str {
-        match bytes.get(..HEADER) {
+    pub fn decode_failure_reason(bytes: &[u8]) -> &'static str {
+        match bytes.get(..HEADER_BYTES) {
             None => "it is shorter than a segment header",
             Some(header) if header[..8] != MAGIC => "it has no segment header",
             Some(_) => "the header's checksum is wrong",
@@ -138,20 +138,21 @@ impl Salt {
     }
 
     /// Fills in the checksum of a record from [`push_record`], once its offset is known.
-    pub fn close(self, record: &mut [u8], offset: u64) {
-        let (frame, content) = record.split_at_mut(FRAME);
+    pub fn write_checksum(self, record: &mut [u8], offset: u64) {
+        let (frame, content) = record.split_at_mut(RECORD_PREFIX_BYTES);
         let len = [frame[0], frame[1], frame[2], frame[3]];
         frame[4..].copy_from_slice(&self.crc(offset, len, content).to_le_bytes());
     }
 
     /// Decodes the record at the start of `bytes`, which is at `offset` in the segment. Returns `None` if it is
     /// truncated or its checksum is wrong.
-    pub fn frame(self, bytes: &[u8], offset: u64) -> Option<Frame<'_>> {
+    pub fn decode_record(self, bytes: &[u8], offset: u64) -> Option<RecordFrame<'_>> {
         let len: [u8; 4] = bytes.get(..4)?.try_into().ok()?;
-        let size = FRAME.checked_add(usize::try_from(u32::from_le_bytes(len)).ok()?)?;
-        let content = bytes.get(FRAME..size)?;
+        let size =
+            RECORD_PREFIX_BYTES.checked_add(usize::try_from(u32::from_le_bytes(len)).ok()?)?;
+        let content = bytes.get(RECORD_PREFIX_BYTES..size)?;
         let (&[kind, version], body) = content.split_first_chunk()?;
-        (u32_at(bytes, 4)? == self.crc(offset, len, content)).then_some(Frame {
+        (u32_at(bytes, 4)? == self.crc(offset, len, content)).then_some(RecordFrame {
             kind,
             version,
             body,
@@ -160,14 +161,14 @@ impl Salt {
     }
 
     /// Decodes the BEGIN record at offset `at`, if there is one.
-    pub fn begin(self, segment: &[u8], at: usize) -> Option<Begin> {
-        let frame = self.frame(segment.get(at..)?, at as u64)?;
+    pub fn decode_begin(self, segment: &[u8], at: usize) -> Option<BatchBegin> {
+        let frame = self.decode_record(segment.get(at..)?, at as u64)?;
         (frame.kind == BEGIN).then(|| frame.begin())?
     }
 }
 
 /// A record whose checksum has been verified.
-pub struct Frame<'a> {
+pub struct RecordFrame<'a> {
     pub kind: u8,
     pub version: u8,
     pub body: &'a [u8],
@@ -177,7 +178,7 @@ pub struct Frame<'a> {
 
 /// Contents of a batch's BEGIN record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Begin {
+pub struct BatchBegin {
     pub number: u64,
     /// Length of the batch, from the first byte of BEGIN to the last byte of END.
     pub bytes: u32,
@@ -185,17 +186,21 @@ pub struct Begin {
     pub padded: bool,
 }
 
-impl Frame<'_> {
-    pub fn begin(&self) -> Option<Begin> {
+impl RecordFrame<'_> {
+    pub fn begin(&self) -> Option<BatchBegin> {
         let body: &[u8; BEGIN_BODY] = self.body.try_into().ok()?;
         if body[14] != MARK {
             return None;
         }
-        Some(Begin { number: u64_at(body, 0)?, bytes: u32_at(body, 8)?, padded: body[12] != 0 })
+        Some(BatchBegin {
+            number: u64_at(body, 0)?,
+            bytes: u32_at(body, 8)?,
+            padded: body[12] != 0,
+        })
     }
 }
 
-impl Begin {
+impl BatchBegin {
     pub fn body(&self) -> [u8; BEGIN_BODY] {
         let mut body = [0; BEGIN_BODY];
         body[..8].copy_from_slice(&self.number.to_le_bytes());
@@ -218,28 +223,28 @@ pub fn push_record(buf: &mut Vec<u8>, kind: u8, version: u8, body: &[u8]) {
 
 /// Returns the size that the record at the start of `bytes` declares, without verifying it. Returns 0 for padding, and
 /// `None` if the length field is truncated.
-pub fn size_claimed(bytes: &[u8]) -> Option<u64> {
+pub fn declared_size(bytes: &[u8]) -> Option<u64> {
     let len = u32_at(bytes, 0)?;
-    Some(if len == 0 { 0 } else { FRAME as u64 + u64::from(len) })
+    Some(if len == 0 { 0 } else { RECORD_PREFIX_BYTES as u64 + u64::from(len) })
 }
 
 /// Returns the offset of the first valid BEGIN at or after `from` whose batch number exceeds `number`.
 pub fn find_begin_above(segment: &[u8], salt: Salt, from: usize, number: u64) -> Option<usize> {
-    let next = |(at, _): &(usize, Begin)| find_begin(segment, salt, at + 1);
+    let next = |(at, _): &(usize, BatchBegin)| find_begin(segment, salt, at + 1);
     let mut all = std::iter::successors(find_begin(segment, salt, from), next);
     all.find(|(_, begin)| begin.number > number).map(|(at, _)| at)
 }
 
 /// Returns the first valid BEGIN at or after `from`, with its offset.
-pub fn find_begin(segment: &[u8], salt: Salt, from: usize) -> Option<(usize, Begin)> {
-    let len = (BEGIN_SIZE - FRAME) as u8;
+pub fn find_begin(segment: &[u8], salt: Salt, from: usize) -> Option<(usize, BatchBegin)> {
+    let len = (BEGIN_SIZE - RECORD_PREFIX_BYTES) as u8;
     let mut at = from;
     while let Some(rest) = segment.get(at..)
         && !all_zero(rest)
         && let Some(found) = rest.windows(4).position(|w| w == [len, 0, 0, 0])
     {
         at += found;
-        if let Some(begin) = salt.begin(segment, at) {
+        if let Some(begin) = salt.decode_begin(segment, at) {
             return Some((at, begin));
         }
         at += 1;
@@ -266,22 +271,25 @@ mod tests {
 
     const OWNER: Owner = Owner(*b"clusterAnode0001");
 
-    fn closed(salt: Salt, offset: u64) -> Vec<u8> {
+    fn checksummed_record(salt: Salt, offset: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         push_record(&mut bytes, 3, 1, b"vote");
-        salt.close(&mut bytes, offset);
+        salt.write_checksum(&mut bytes, offset);
         bytes
     }
 
     #[test]
-    fn a_record_counts_only_where_it_was_written() {
+    fn checksum_binds_a_record_to_owner_segment_and_offset() {
         let salt = Salt::new(OWNER, 5);
-        let bytes = closed(salt, 100);
-        assert_eq!(salt.frame(&bytes, 100).map(|f| (f.kind, f.version, f.size)), Some((3, 1, 14)));
-        assert!(salt.frame(&bytes, 101).is_none(), "another place");
-        assert!(Salt::new(OWNER, 6).frame(&bytes, 100).is_none(), "another segment");
-        assert!(Salt::new(Owner([0; 16]), 5).frame(&bytes, 100).is_none(), "another owner");
-        assert!(salt.frame(&bytes[..13], 100).is_none(), "cut");
+        let bytes = checksummed_record(salt, 100);
+        assert_eq!(
+            salt.decode_record(&bytes, 100).map(|f| (f.kind, f.version, f.size)),
+            Some((3, 1, 14))
+        );
+        assert!(salt.decode_record(&bytes, 101).is_none(), "another place");
+        assert!(Salt::new(OWNER, 6).decode_record(&bytes, 100).is_none(), "another segment");
+        assert!(Salt::new(Owner([0; 16]), 5).decode_record(&bytes, 100).is_none(), "another owner");
+        assert!(salt.decode_record(&bytes[..13], 100).is_none(), "cut");
     }
 
     #[test]
@@ -290,40 +298,51 @@ mod tests {
         for len in 0..40 {
             for byte in [0, 1, 2, 17, 0xFF] {
                 let bytes = vec![byte; len];
-                assert!(salt.frame(&bytes, 0).is_none());
-                assert!(Header::decode(&bytes).is_none());
+                assert!(salt.decode_record(&bytes, 0).is_none());
+                assert!(SegmentHeader::decode(&bytes).is_none());
             }
         }
     }
 
     /// A valid checksum does not imply that the record has the length of a BEGIN.
     #[test]
-    fn a_begin_of_another_length_is_none() {
+    fn begin_with_the_wrong_length_is_rejected() {
         let salt = Salt::new(OWNER, 5);
-        let body = Begin { number: 9, bytes: 50, padded: true }.body();
+        let body = BatchBegin { number: 9, bytes: 50, padded: true }.body();
         for len in 0..BEGIN_BODY {
             let mut bytes = Vec::new();
             push_record(&mut bytes, BEGIN, 1, &body[..len]);
-            salt.close(&mut bytes, 0);
-            assert!(salt.frame(&bytes, 0).is_some());
-            assert!(salt.begin(&bytes, 0).is_none(), "{len} bytes");
+            salt.write_checksum(&mut bytes, 0);
+            assert!(salt.decode_record(&bytes, 0).is_some());
+            assert!(salt.decode_begin(&bytes, 0).is_none(), "{len} bytes");
         }
     }
 
     /// Existing disks depend on this encoding. If this test fails, increment `FORMAT`.
     #[test]
-    fn format_1_keeps_its_bytes() {
-        let header =
-            Header { format: 1, start: 64, owner: OWNER, segment: 5, size: 4096, first_batch: 9 };
-        assert_eq!(Header::decode(&header.encode()), Some(header));
+    fn format_1_encoding_is_stable() {
+        let header = SegmentHeader {
+            format: 1,
+            start: 64,
+            owner: OWNER,
+            segment: 5,
+            size: 4096,
+            first_batch: 9,
+        };
+        assert_eq!(SegmentHeader::decode(&header.encode()), Some(header));
         let mut begin = Vec::new();
-        push_record(&mut begin, BEGIN, 1, &Begin { number: 9, bytes: 50, padded: true }.body());
-        header.salt().close(&mut begin, 64);
+        push_record(
+            &mut begin,
+            BEGIN,
+            1,
+            &BatchBegin { number: 9, bytes: 50, padded: true }.body(),
+        );
+        header.salt().write_checksum(&mut begin, 64);
         let mut end = Vec::new();
         push_record(&mut end, END, 1, &[MARK]);
-        header.salt().close(&mut end, 103);
+        header.salt().write_checksum(&mut end, 103);
         let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-        let record = closed(header.salt(), 89);
+        let record = checksummed_record(header.salt(), 89);
         let all = [hex(&header.encode()), hex(&begin), hex(&record), hex(&end)];
         assert_eq!(all.join("\n"), include_str!("format-1.golden").trim_end());
     }

@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 
 use super::error::IoContext;
 use super::format::{
-    AROUND, AROUND_BATCH, BEGIN, BEGIN_SIZE, Begin, END, FORMAT, HEADER, Header, MARK, MAX_KIND,
-    Owner, Salt, all_zero, file_name, find_begin, push_record,
+    BATCH_OVERHEAD, BEGIN, BEGIN_SIZE, BatchBegin, END, FORMAT, HEADER_BYTES, MARK, MAX_KIND,
+    Owner, RECORD_OVERHEAD, Salt, SegmentHeader, all_zero, file_name, find_begin, push_record,
 };
 use super::recover::{Segment, take_lock};
-use super::writer::start_of;
-use super::{OpenError, Settings};
-use crate::disk::{self, BLOCK, Disk, Open};
+use super::writer::first_batch_offset;
+use super::{SegmentOpenError, Settings};
+use crate::disk::{self, BLOCK, Disk, OpenMode};
 
 /// Describes a segment that was corrupt and has been repaired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path} was damaged at offset {offset}")]
-pub struct Mended {
+pub struct RepairedSegment {
     pub path: PathBuf,
     pub segment: u64,
     pub offset: u64,
@@ -30,33 +30,39 @@ pub struct Mended {
 ///
 /// # Errors
 /// Returns `error` unchanged if it does not report corruption or a missing segment, or if repair is impossible.
-pub fn mend_closed(
+pub fn repair_closed_log(
     disk: &dyn Disk,
     dir: &Path,
     settings: &Settings,
     filler: u8,
-    error: OpenError,
-) -> Result<Vec<Mended>, OpenError> {
-    let (OpenError::Corrupt { segment, .. } | OpenError::Missing { segment, .. }) = error else {
+    error: SegmentOpenError,
+) -> Result<Vec<RepairedSegment>, SegmentOpenError> {
+    let (SegmentOpenError::Corrupt { segment, .. } | SegmentOpenError::Missing { segment, .. }) =
+        error
+    else {
         return Err(error);
     };
     let _lock = take_lock(disk, &dir.join("LOCK"))?;
-    let mender = Mender { disk, dir, layout: Layout::of(settings), filler };
-    let names = disk.list(dir).doing(disk, "list", dir)?;
+    let repairer = SegmentRepairer { disk, dir, layout: Layout::of(settings), filler };
+    let names = disk.list(dir).file_context(disk, "list", dir)?;
     let numbers = || names.iter().filter_map(|name| super::format::segment_of(name));
     let (first, last) = (numbers().min().unwrap_or(0), numbers().max().unwrap_or(0));
-    let mut mended = Vec::new();
+    let mut repaired = Vec::new();
     // Include the previous segment: batches missing from its end are detected only when the next segment is read.
     for number in segment.saturating_sub(1).max(first)..=segment {
-        let tail = if number == last { Tail::Last } else { Tail::Followed };
-        let done = mender.mend(number, tail).doing(disk, "mend", &dir.join(file_name(number)))?;
-        mended.extend(done.map(|(mended, _)| mended));
+        let tail = if number == last { SegmentPosition::Last } else { SegmentPosition::Followed };
+        let done = repairer.repair(number, tail).file_context(
+            disk,
+            "mend",
+            &dir.join(file_name(number)),
+        )?;
+        repaired.extend(done.map(|(repaired, _)| repaired));
     }
-    if mended.is_empty() { Err(error) } else { Ok(mended) }
+    if repaired.is_empty() { Err(error) } else { Ok(repaired) }
 }
 
 /// Returns the file name for the backup copy of a corrupt segment.
-pub(super) fn kept_name(segment: u64) -> String {
+pub(super) fn damaged_file_name(segment: u64) -> String {
     format!("{}.damaged", file_name(segment))
 }
 
@@ -74,7 +80,7 @@ impl Layout {
         Self {
             owner: settings.owner,
             segment_bytes: settings.segment_bytes.max(1).next_multiple_of(BLOCK),
-            start: start_of(settings.sync),
+            start: first_batch_offset(settings.sync),
             record_version: settings.record_version,
         }
     }
@@ -82,16 +88,16 @@ impl Layout {
 
 /// A segment's position in the log, which determines where its last batch must end.
 #[derive(Clone, Copy)]
-pub(super) enum Tail {
+pub(super) enum SegmentPosition {
     /// A later segment exists.
     Followed,
     /// The last segment of a closed log.
     Last,
     /// The active segment. The writer continues at `end` with batch `next_batch`.
-    Written { end: u64, size: u64, next_batch: u64 },
+    Active { end: u64, size: u64, next_batch: u64 },
 }
 
-pub(super) struct Mender<'a> {
+pub(super) struct SegmentRepairer<'a> {
     pub disk: &'a dyn Disk,
     pub dir: &'a Path,
     pub layout: Layout,
@@ -99,19 +105,23 @@ pub(super) struct Mender<'a> {
 }
 
 /// The parts of a segment that are still readable.
-struct Remains {
+struct ReadableParts {
     bytes: Vec<u8>,
-    header: Option<Header>,
-    batches: Vec<(Range<usize>, Begin)>,
+    header: Option<SegmentHeader>,
+    batches: Vec<(Range<usize>, BatchBegin)>,
 }
 
-impl Mender<'_> {
+impl SegmentRepairer<'_> {
     /// Repairs one segment. Returns `None`, and changes nothing, if the segment is intact or its batches are
     /// inconsistent with the adjacent segments.
-    pub fn mend(&self, number: u64, tail: Tail) -> io::Result<Option<(Mended, Segment)>> {
+    pub fn repair(
+        &self,
+        number: u64,
+        tail: SegmentPosition,
+    ) -> io::Result<Option<(RepairedSegment, Segment)>> {
         let limit = match tail {
-            Tail::Written { end, .. } => end as usize,
-            Tail::Followed | Tail::Last => usize::MAX,
+            SegmentPosition::Active { end, .. } => end as usize,
+            SegmentPosition::Followed | SegmentPosition::Last => usize::MAX,
         };
         let old = self.read(number, limit)?;
         let Some((new, end)) = self.rebuild(number, &old, tail)? else { return Ok(None) };
@@ -120,9 +130,9 @@ impl Mender<'_> {
         let resized = (old.bytes.len() != new.len()).then(|| old.bytes.len().min(new.len()));
         let Some(offset) = differs.or(resized) else { return Ok(None) };
         // Saving the corrupt copy is best effort, so that a full disk does not prevent the repair.
-        drop(disk::replace(self.disk, &self.dir.join(kept_name(number)), &old.bytes));
-        if let Tail::Written { .. } = tail {
-            let mut file = self.disk.open(&path, Open::Write)?;
+        drop(disk::replace(self.disk, &self.dir.join(damaged_file_name(number)), &old.bytes));
+        if let SegmentPosition::Active { .. } = tail {
+            let mut file = self.disk.open(&path, OpenMode::Write)?;
             file.write_at(&new[..known], 0)?;
             if old.bytes.len() < new.len() && known < new.len() {
                 file.write_at(&[0], new.len() as u64 - 1)?;
@@ -131,9 +141,13 @@ impl Mender<'_> {
         } else {
             disk::replace(self.disk, &path, &new)?;
         }
-        let mended = Mended { path: self.disk.show(&path), segment: number, offset: offset as u64 };
+        let repaired = RepairedSegment {
+            path: self.disk.display_path(&path),
+            segment: number,
+            offset: offset as u64,
+        };
         let (size, end) = (new.len() as u64, end as u64);
-        Ok(Some((mended, Segment { size, end, is_checked: true, has_records: true })))
+        Ok(Some((repaired, Segment { size, end, is_checked: true, has_records: true })))
     }
 
     /// Returns whether the active segment's file was deleted or replaced, so that the writer's batches no longer reach
@@ -143,20 +157,20 @@ impl Mender<'_> {
         if !self.disk.exists(&path)? {
             return Ok(true);
         }
-        let (file, mut last) = (self.disk.open(&path, Open::Read)?, [0; AROUND_BATCH]);
-        file.read_at(&mut last, end.saturating_sub(AROUND_BATCH as u64))?;
+        let (file, mut last) = (self.disk.open(&path, OpenMode::Read)?, [0; BATCH_OVERHEAD]);
+        file.read_at(&mut last, end.saturating_sub(BATCH_OVERHEAD as u64))?;
         Ok(end > u64::from(self.layout.start) && file.len()? == size && all_zero(&last))
     }
 
-    fn read(&self, number: u64, limit: usize) -> io::Result<Remains> {
+    fn read(&self, number: u64, limit: usize) -> io::Result<ReadableParts> {
         let bytes = match self.disk.read(&self.dir.join(file_name(number))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        let header = Header::decode(&bytes).filter(|header| header.segment == number);
+        let header = SegmentHeader::decode(&bytes).filter(|header| header.segment == number);
         let salt = Salt::new(self.layout.owner, number);
         let searched = &bytes[..bytes.len().min(limit)];
-        let (mut batches, mut from) = (Vec::new(), HEADER);
+        let (mut batches, mut from) = (Vec::new(), HEADER_BYTES);
         while let Some((at, begin)) = find_begin(searched, salt, from) {
             let range = at..at + begin.bytes as usize;
             from = at + 1;
@@ -165,24 +179,24 @@ impl Mender<'_> {
                 batches.push((range, begin));
             }
         }
-        Ok(Remains { bytes, header, batches })
+        Ok(ReadableParts { bytes, header, batches })
     }
 
     /// Returns the repaired contents of the segment and the end offset of its last batch.
     fn rebuild(
         &self,
         number: u64,
-        old: &Remains,
-        tail: Tail,
+        old: &ReadableParts,
+        tail: SegmentPosition,
     ) -> io::Result<Option<(Vec<u8>, usize)>> {
         let Layout { owner, segment_bytes, start, .. } = self.layout;
         if old.header.is_some_and(|header| header.owner != owner || header.format > FORMAT) {
             return Ok(None);
         }
         let following = match tail {
-            Tail::Followed => self.read(number + 1, usize::MAX)?.first_batch(start),
-            Tail::Last => None,
-            Tail::Written { next_batch, .. } => Some(next_batch),
+            SegmentPosition::Followed => self.read(number + 1, usize::MAX)?.first_batch(start),
+            SegmentPosition::Last => None,
+            SegmentPosition::Active { next_batch, .. } => Some(next_batch),
         };
         let mut first_batch = old.first_batch(start);
         if first_batch.is_none() && number > 0 {
@@ -192,23 +206,24 @@ impl Mender<'_> {
         let later = old.batches.first().map(|(_, begin)| begin.number).or(following);
         let guessed = later.filter(|_| number > 0).unwrap_or(0).saturating_sub(1);
         let size = match tail {
-            Tail::Written { size, .. } => size,
+            SegmentPosition::Active { size, .. } => size,
             _ => segment_bytes.max((old.bytes.len() as u64).next_multiple_of(BLOCK)),
         };
         let first_batch = first_batch.unwrap_or(guessed);
-        let made = Header { format: FORMAT, start, owner, segment: number, size, first_batch };
+        let made =
+            SegmentHeader { format: FORMAT, start, owner, segment: number, size, first_batch };
         Ok(self.assemble(old.header.unwrap_or(made), old, tail, following))
     }
 
     fn assemble(
         &self,
-        header: Header,
-        old: &Remains,
-        tail: Tail,
+        header: SegmentHeader,
+        old: &ReadableParts,
+        tail: SegmentPosition,
         following: Option<u64>,
     ) -> Option<(Vec<u8>, usize)> {
         let mut new = vec![0; usize::try_from(header.size).ok()?];
-        new.get_mut(..HEADER)?.copy_from_slice(&header.encode());
+        new.get_mut(..HEADER_BYTES)?.copy_from_slice(&header.encode());
         let (mut next, mut end, mut number) =
             (header.start as usize, header.start as usize, header.first_batch);
         for (range, begin) in &old.batches {
@@ -219,14 +234,14 @@ impl Mender<'_> {
         }
         // If the number of lost batches is unknown, add one filler to signal that records may be missing.
         let is_clean = old.bytes.len() == new.len() && all_zero(&old.bytes[end..]);
-        let has_room = next + AROUND_BATCH <= new.len();
+        let has_room = next + BATCH_OVERHEAD <= new.len();
         let unknown = number + u64::from(!is_clean && has_room);
         let numbers = number..following.unwrap_or(unknown);
-        let empty = next + AROUND_BATCH * numbers.clone().count();
+        let empty = next + BATCH_OVERHEAD * numbers.clone().count();
         let until = match tail {
             _ if numbers.is_empty() => return (numbers.start == numbers.end).then_some((new, end)),
-            Tail::Written { end, .. } => end as usize,
-            _ if empty + AROUND <= new.len() => empty + AROUND,
+            SegmentPosition::Active { end, .. } => end as usize,
+            _ if empty + RECORD_OVERHEAD <= new.len() => empty + RECORD_OVERHEAD,
             _ => empty,
         };
         self.fill(&mut new, &header, next..until, numbers)?;
@@ -237,27 +252,27 @@ impl Mender<'_> {
     fn fill(
         &self,
         segment: &mut [u8],
-        header: &Header,
+        header: &SegmentHeader,
         span: Range<usize>,
         numbers: Range<u64>,
     ) -> Option<()> {
         let count = usize::try_from(numbers.end.checked_sub(numbers.start)?).ok()?;
-        let mut spare = span.end.checked_sub(span.start + count.checked_mul(AROUND_BATCH)?)?;
+        let mut spare = span.end.checked_sub(span.start + count.checked_mul(BATCH_OVERHEAD)?)?;
         let mut at = span.start;
         let mut put = |kind: u8, version: u8, body: &[u8]| {
             let mut record = Vec::new();
             push_record(&mut record, kind, version, body);
-            header.salt().close(&mut record, at as u64);
+            header.salt().write_checksum(&mut record, at as u64);
             segment.get_mut(at..at + record.len())?.copy_from_slice(&record);
             at += record.len();
             Some(())
         };
         for number in numbers.clone() {
-            let bytes = u32::try_from(AROUND_BATCH + spare).ok()?;
+            let bytes = u32::try_from(BATCH_OVERHEAD + spare).ok()?;
             let padded = number + 1 == numbers.end && u64::from(header.start) == BLOCK;
-            put(BEGIN, 1, &Begin { number, bytes, padded }.body())?;
+            put(BEGIN, 1, &BatchBegin { number, bytes, padded }.body())?;
             if spare > 0 {
-                let body = vec![0; std::mem::take(&mut spare).checked_sub(AROUND)?];
+                let body = vec![0; std::mem::take(&mut spare).checked_sub(RECORD_OVERHEAD)?];
                 put(self.filler, self.layout.record_version, &body)?;
             }
             put(END, 1, &[MARK])?;
@@ -266,7 +281,7 @@ impl Mender<'_> {
     }
 }
 
-impl Remains {
+impl ReadableParts {
     fn first_batch(&self, start: u32) -> Option<u64> {
         let first = self.batches.first().filter(|(range, _)| range.start == start as usize);
         self.header.map(|header| header.first_batch).or(first.map(|(_, begin)| begin.number))
@@ -275,7 +290,9 @@ impl Remains {
 
 fn is_intact(segment: &[u8], salt: Salt, batch: Range<usize>) -> bool {
     let mut at = batch.start + BEGIN_SIZE;
-    while let Some(frame) = segment.get(at..batch.end).and_then(|it| salt.frame(it, at as u64)) {
+    while let Some(frame) =
+        segment.get(at..batch.end).and_then(|it| salt.decode_record(it, at as u64))
+    {
         at += frame.size;
         if frame.kind > MAX_KIND {
             return frame.kind == END && at == batch.end;

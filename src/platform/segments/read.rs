@@ -2,24 +2,29 @@
 
 use std::path::PathBuf;
 
-use super::driver::Shared;
+use super::driver::SharedLogState;
 use super::format::{
-    BEGIN, END, Frame, HEADER, Header, MAX_KIND, all_zero, file_name, size_claimed,
+    BEGIN, END, HEADER_BYTES, MAX_KIND, RecordFrame, SegmentHeader, all_zero, declared_size,
+    file_name,
 };
-use super::recover::{Segment, check, record};
-use super::{LogOffset, ReadError, Record};
-use crate::disk::{BLOCK, DiskFile, Open};
+use super::recover::{Segment, record, verify_segment};
+use super::{LogOffset, SegmentReadError, SegmentRecord};
+use crate::disk::{BLOCK, DiskFile, OpenMode};
 
 /// Number of bytes read from the disk at a time.
-const WINDOW: usize = 256 << 10;
+const READ_AHEAD_BYTES: usize = 256 << 10;
 
-pub fn read(shared: &Shared, from: LogOffset, max: usize) -> Result<Vec<Record>, ReadError> {
+pub fn read(
+    shared: &SharedLogState,
+    from: LogOffset,
+    max: usize,
+) -> Result<Vec<SegmentRecord>, SegmentReadError> {
     let (first, end) = {
         let view = shared.view();
         (view.first(), view.end)
     };
     if from.segment < first && from != LogOffset::default() {
-        return Err(ReadError::Removed { segment: from.segment, oldest: first });
+        return Err(SegmentReadError::Removed { segment: from.segment, oldest: first });
     }
     let mut records = Vec::new();
     let mut left = max;
@@ -27,10 +32,10 @@ pub fn read(shared: &Shared, from: LogOffset, max: usize) -> Result<Vec<Record>,
     while at < end {
         let Some(mut segment) = shared.view().segments.get(&at.segment).copied() else {
             let oldest = shared.view().first();
-            return Err(ReadError::Removed { segment: at.segment, oldest });
+            return Err(SegmentReadError::Removed { segment: at.segment, oldest });
         };
         if !segment.is_checked {
-            segment = check(shared.disk.as_ref(), &shared.dir, at.segment, shared.owner)?;
+            segment = verify_segment(shared.disk.as_ref(), &shared.dir, at.segment, shared.owner)?;
             if let Some(known) = shared.view().segments.get_mut(&at.segment) {
                 *known = segment;
             }
@@ -49,14 +54,14 @@ pub fn read(shared: &Shared, from: LogOffset, max: usize) -> Result<Vec<Record>,
 }
 
 /// Verifies all durable records of a segment, even if it was verified before.
-pub fn verify(shared: &Shared, number: u64) -> Result<(), ReadError> {
+pub fn verify(shared: &SharedLogState, number: u64) -> Result<(), SegmentReadError> {
     let (segment, last) = {
         let view = shared.view();
         (view.segments.get(&number).copied(), view.end.segment)
     };
     match segment {
         Some(_) if number < last => {
-            check(shared.disk.as_ref(), &shared.dir, number, shared.owner).map(drop)
+            verify_segment(shared.disk.as_ref(), &shared.dir, number, shared.owner).map(drop)
         }
         Some(segment) => {
             let from = LogOffset { segment: number, offset: 0 };
@@ -74,7 +79,7 @@ pub fn verify(shared: &Shared, number: u64) -> Result<(), ReadError> {
 struct Reader {
     path: PathBuf,
     file: Box<dyn DiskFile>,
-    header: Header,
+    header: SegmentHeader,
     /// End of the segment's last durable batch.
     end: u64,
     at: u64,
@@ -84,21 +89,30 @@ struct Reader {
     /// Number of the current batch, once a BEGIN has been read.
     batch: Option<u64>,
     /// Whether the next record must be a BEGIN. `None` until the first record is read.
-    between: Option<bool>,
+    expects_begin: Option<bool>,
 }
 
 impl Reader {
-    fn open(shared: &Shared, from: LogOffset, segment: Segment) -> Result<Self, ReadError> {
+    fn open(
+        shared: &SharedLogState,
+        from: LogOffset,
+        segment: Segment,
+    ) -> Result<Self, SegmentReadError> {
         let path = shared.dir.join(file_name(from.segment));
-        let shown = shared.disk.show(&path);
-        let io = |source| ReadError::of(shown.clone(), from.segment, source);
-        let file = shared.disk.open(&path, Open::Read).map_err(io)?;
-        let mut bytes = [0; HEADER];
+        let shown = shared.disk.display_path(&path);
+        let io = |source| SegmentReadError::of(shown.clone(), from.segment, source);
+        let file = shared.disk.open(&path, OpenMode::Read).map_err(io)?;
+        let mut bytes = [0; HEADER_BYTES];
         file.read_at(&mut bytes, 0).map_err(io)?;
-        let mine = |h: &Header| h.owner == shared.owner && h.segment == from.segment;
-        let Some(header) = Header::decode(&bytes).filter(mine) else {
+        let mine = |h: &SegmentHeader| h.owner == shared.owner && h.segment == from.segment;
+        let Some(header) = SegmentHeader::decode(&bytes).filter(mine) else {
             let why = "the header has changed";
-            return Err(ReadError::Corrupt { path: shown, segment: from.segment, offset: 0, why });
+            return Err(SegmentReadError::Corrupt {
+                path: shown,
+                segment: from.segment,
+                offset: 0,
+                why,
+            });
         };
         Ok(Self {
             path: shown,
@@ -109,18 +123,18 @@ impl Reader {
             window: Vec::new(),
             used: 0,
             batch: None,
-            between: None,
+            expects_begin: None,
         })
     }
 
     /// Returns the next record, or `None` at the end of the segment.
-    fn next(&mut self) -> Result<Option<Record>, ReadError> {
+    fn next(&mut self) -> Result<Option<SegmentRecord>, SegmentReadError> {
         while self.at < self.end {
             let Some((found, batch)) = self.record()? else {
                 self.skip_padding()?;
                 continue;
             };
-            self.step(found.kind, batch)?;
+            self.check_batch_sequence(found.kind, batch)?;
             self.skip(found.next.offset - found.at.offset);
             if found.kind <= MAX_KIND {
                 return Ok(Some(found));
@@ -130,44 +144,48 @@ impl Reader {
     }
 
     /// Decodes the record at `at` if it is valid. For a BEGIN, also returns the batch number.
-    fn record(&mut self) -> Result<Option<(Record, Option<u64>)>, ReadError> {
+    fn record(&mut self) -> Result<Option<(SegmentRecord, Option<u64>)>, SegmentReadError> {
         self.fill(4)?;
-        match size_claimed(self.rest()) {
+        match declared_size(self.rest()) {
             Some(size) if self.at + size <= self.end => self.fill(size as usize)?,
             _ => return Ok(None),
         }
-        let frame = self.header.salt().frame(self.rest(), self.at);
+        let frame = self.header.salt().decode_record(self.rest(), self.at);
         Ok(frame.map(|f| (record(self.header.segment, self.at, &f), begin_number(&f))))
     }
 
     /// Skips the zero padding between the end of a batch and the next block boundary.
-    fn skip_padding(&mut self) -> Result<(), ReadError> {
+    fn skip_padding(&mut self) -> Result<(), SegmentReadError> {
         let left = self.at.next_multiple_of(BLOCK) - self.at;
         self.fill(left as usize)?;
         let zeros = self.rest().get(..left as usize).is_some_and(all_zero);
-        if left == 0 || !zeros || self.between == Some(false) {
+        if left == 0 || !zeros || self.expects_begin == Some(false) {
             return Err(self.corrupt("there is no record here, or a damaged one"));
         }
-        self.between = Some(true);
+        self.expects_begin = Some(true);
         self.skip(left);
         Ok(())
     }
 
     /// Tracks batch boundaries, and fails if a batch or its BEGIN is missing.
-    fn step(&mut self, kind: u8, number: Option<u64>) -> Result<(), ReadError> {
+    fn check_batch_sequence(
+        &mut self,
+        kind: u8,
+        number: Option<u64>,
+    ) -> Result<(), SegmentReadError> {
         match (kind, number) {
             (BEGIN, Some(number)) => {
                 let follows = self.batch.is_none_or(|batch| batch + 1 == number);
-                if self.between == Some(false) || !follows {
+                if self.expects_begin == Some(false) || !follows {
                     return Err(self.corrupt("a batch is missing before this"));
                 }
-                (self.batch, self.between) = (Some(number), Some(false));
+                (self.batch, self.expects_begin) = (Some(number), Some(false));
             }
-            (END, _) => self.between = Some(true),
-            _ if self.between == Some(true) => {
+            (END, _) => self.expects_begin = Some(true),
+            _ if self.expects_begin == Some(true) => {
                 return Err(self.corrupt("a batch has no start record"));
             }
-            _ => self.between = Some(false),
+            _ => self.expects_begin = Some(false),
         }
         Ok(())
     }
@@ -182,25 +200,25 @@ impl Reader {
     }
 
     /// Buffers at least `need` bytes starting at `at`, or all that remain in the segment.
-    fn fill(&mut self, need: usize) -> Result<(), ReadError> {
+    fn fill(&mut self, need: usize) -> Result<(), SegmentReadError> {
         if self.rest().len() >= need {
             return Ok(());
         }
         let left = usize::try_from(self.end - self.at).unwrap_or(usize::MAX);
-        let mut window = vec![0; need.max(WINDOW).min(left)];
+        let mut window = vec![0; need.max(READ_AHEAD_BYTES).min(left)];
         let read = self.file.read_at(&mut window, self.at);
-        let n = read.map_err(|source| ReadError::Io { path: self.path.clone(), source })?;
+        let n = read.map_err(|source| SegmentReadError::Io { path: self.path.clone(), source })?;
         window.truncate(n);
         (self.window, self.used) = (window, 0);
         Ok(())
     }
 
-    fn corrupt(&self, why: &'static str) -> ReadError {
+    fn corrupt(&self, why: &'static str) -> SegmentReadError {
         let (path, segment, offset) = (self.path.clone(), self.header.segment, self.at);
-        ReadError::Corrupt { path, segment, offset, why }
+        SegmentReadError::Corrupt { path, segment, offset, why }
     }
 }
 
-fn begin_number(frame: &Frame<'_>) -> Option<u64> {
+fn begin_number(frame: &RecordFrame<'_>) -> Option<u64> {
     (frame.kind == BEGIN).then(|| frame.begin().map(|begin| begin.number))?
 }

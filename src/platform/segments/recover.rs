@@ -11,14 +11,16 @@ use bytes::Bytes;
 
 use super::error::{FileFailure, IoContext};
 use super::format::{
-    self, AROUND, AROUND_BATCH, BEGIN_SIZE, END, FORMAT, HEADER, Header, MAX_KIND, Salt, all_zero,
-    file_name, find_begin_above, segment_of,
+    self, BATCH_OVERHEAD, BEGIN_SIZE, END, FORMAT, HEADER_BYTES, MAX_KIND, RECORD_OVERHEAD, Salt,
+    SegmentHeader, all_zero, file_name, find_begin_above, segment_of,
 };
-use super::{LogOffset, OpenError, Owner, ReadError, Record, Replay, Settings};
-use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, Open};
+use super::{
+    LogOffset, Owner, Replay, SegmentOpenError, SegmentReadError, SegmentRecord, Settings,
+};
+use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, OpenMode};
 
 /// Bytes read initially from a segment that is not fully replayed. Most first batches fit.
-const BEGINNING: usize = 64 << 10;
+const INITIAL_READ_BYTES: usize = 64 << 10;
 
 /// A recovered log, with its directory locked.
 pub struct Recovered {
@@ -44,7 +46,7 @@ pub struct Segment {
 }
 
 pub struct LastSegment {
-    pub header: Header,
+    pub header: SegmentHeader,
     pub file: Box<dyn DiskFile>,
     /// Offset at which the next batch is written.
     pub next: u64,
@@ -57,15 +59,15 @@ pub fn recover(
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     settings: &Settings,
-    mut visit: impl FnMut(Record),
-) -> Result<Recovered, OpenError> {
+    mut visit: impl FnMut(SegmentRecord),
+) -> Result<Recovered, SegmentOpenError> {
     let d = disk.as_ref();
-    d.create_dir_all(&dir).doing(d, "make", &dir)?;
+    d.create_dir_all(&dir).file_context(d, "make", &dir)?;
     let lock = take_lock(d, &dir.join("LOCK"))?;
-    let names = d.list(&dir).doing(d, "list", &dir)?;
+    let names = d.list(&dir).file_context(d, "list", &dir)?;
     let numbers: Vec<u64> = names.iter().filter_map(|name| segment_of(name)).collect();
     if let Some(gap) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
-        return Err(OpenError::Missing { dir: d.show(&dir), segment: gap[0] + 1 });
+        return Err(SegmentOpenError::Missing { dir: d.display_path(&dir), segment: gap[0] + 1 });
     }
 
     let mut segments = BTreeMap::new();
@@ -77,13 +79,13 @@ pub fn recover(
     };
     for &number in old {
         let path = dir.join(file_name(number));
-        let size = look_into(d, &path, number, settings.owner, &mut visit)?;
+        let size = replay_first_batch(d, &path, number, settings.owner, &mut visit)?;
         let segment = Segment { size, end: size, is_checked: false, has_records: true };
         segments.insert(number, segment);
     }
     for &number in newest {
         let path = dir.join(file_name(number));
-        let bytes = d.read(&path).doing(d, "read", &path)?;
+        let bytes = d.read(&path).file_context(d, "read", &path)?;
         let scan = Scan::whole(d, &path, &bytes, number);
         let header = scan.header(settings.owner, next_batch)?;
         let is_last = Some(&number) == numbers.last();
@@ -92,8 +94,8 @@ pub fn recover(
         let (size, end, has_records) = (header.size, found.end as u64, found.has_records);
         segments.insert(number, Segment { size, end, is_checked: true, has_records });
         if is_last {
-            let sealed = found.last.as_ref().is_none_or(|last| last.len() == AROUND_BATCH);
-            let file = scan.mend(&found)?;
+            let sealed = found.last.as_ref().is_none_or(|last| last.len() == BATCH_OVERHEAD);
+            let file = scan.finalize_tail(&found)?;
             last = Some(LastSegment { header, file, next: found.next as u64, has_records, sealed });
         }
     }
@@ -101,44 +103,44 @@ pub fn recover(
     // Remove temporary files left by an unfinished segment creation or file replacement.
     for name in names.iter().filter(|name| name.ends_with(".new")) {
         let path = dir.join(name);
-        d.remove(&path).doing(d, "remove", &path)?;
+        d.remove(&path).file_context(d, "remove", &path)?;
     }
     // A rename by the previous process may be visible but not yet durable.
-    d.sync_dir(&dir).doing(d, "sync", &dir)?;
+    d.sync_dir(&dir).file_context(d, "sync", &dir)?;
     let next_batch = next_batch.unwrap_or(0);
     Ok(Recovered { disk, dir, lock, segments, last, next_batch })
 }
 
-pub fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, OpenError> {
+pub fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, SegmentOpenError> {
     match disk.lock(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(OpenError::InUse { path: disk.show(path) })
+            Err(SegmentOpenError::InUse { path: disk.display_path(path) })
         }
-        other => Ok(other.doing(disk, "lock", path)?),
+        other => Ok(other.file_context(disk, "lock", path)?),
     }
 }
 
 /// Passes the records of a segment's first batch to `visit`, and returns the file size.
-fn look_into(
+fn replay_first_batch(
     disk: &dyn Disk,
     path: &Path,
     number: u64,
     owner: Owner,
-    visit: &mut impl FnMut(Record),
-) -> Result<u64, OpenError> {
-    let file = disk.open(path, Open::Read).doing(disk, "open", path)?;
-    let size = file.len().doing(disk, "read", path)?;
+    visit: &mut impl FnMut(SegmentRecord),
+) -> Result<u64, SegmentOpenError> {
+    let file = disk.open(path, OpenMode::Read).file_context(disk, "open", path)?;
+    let size = file.len().file_context(disk, "read", path)?;
     let read = |len: usize| {
         let mut bytes = vec![0; len];
-        let read = file.read_at(&mut bytes, 0).doing(disk, "read", path)?;
+        let read = file.read_at(&mut bytes, 0).file_context(disk, "read", path)?;
         bytes.truncate(read);
         Ok::<_, FileFailure>(bytes)
     };
-    let mut bytes = read(BEGINNING)?;
+    let mut bytes = read(INITIAL_READ_BYTES)?;
     let header = Scan { disk, path, bytes: &bytes, size, number }.header(owner, None)?;
     let (start, salt) = (header.start as usize, header.salt());
     // Decode only the BEGIN, to learn whether the batch needs a larger read.
-    if let Some(begin) = salt.begin(&bytes, start)
+    if let Some(begin) = salt.decode_begin(&bytes, start)
         && start + begin.bytes as usize > bytes.len()
     {
         bytes = read(start + begin.bytes as usize)?;
@@ -152,30 +154,38 @@ fn look_into(
 }
 
 /// Fully verifies a segment that was skipped when the log was opened. It must not be the last segment.
-pub fn check(disk: &dyn Disk, dir: &Path, number: u64, owner: Owner) -> Result<Segment, ReadError> {
+pub fn verify_segment(
+    disk: &dyn Disk,
+    dir: &Path,
+    number: u64,
+    owner: Owner,
+) -> Result<Segment, SegmentReadError> {
     let (path, following) = (dir.join(file_name(number)), dir.join(file_name(number + 1)));
-    let failed = |path: &Path, source| ReadError::Io { path: disk.show(path), source };
-    let bytes = disk.read(&path).map_err(|it| ReadError::of(disk.show(&path), number, it))?;
+    let failed =
+        |path: &Path, source| SegmentReadError::Io { path: disk.display_path(path), source };
+    let bytes = disk
+        .read(&path)
+        .map_err(|it| SegmentReadError::of(disk.display_path(&path), number, it))?;
     let scan = Scan::whole(disk, &path, &bytes, number);
-    let checked = || -> Result<(Header, Found), OpenError> {
+    let checked = || -> Result<(SegmentHeader, ScanResult), SegmentOpenError> {
         let header = scan.header(owner, None)?;
         let found = scan.batches(&header, false, &mut |_| {})?;
         Ok((header, found))
     };
     let (header, found) = checked().map_err(|error| match error {
-        OpenError::Corrupt { path, segment, offset, why } => {
-            ReadError::Corrupt { path, segment, offset, why }
+        SegmentOpenError::Corrupt { path, segment, offset, why } => {
+            SegmentReadError::Corrupt { path, segment, offset, why }
         }
         other => failed(&path, io::Error::other(other)),
     })?;
-    let mut next = [0; HEADER];
-    let open = disk.open(&following, Open::Read);
+    let mut next = [0; HEADER_BYTES];
+    let open = disk.open(&following, OpenMode::Read);
     let read = open.and_then(|file| file.read_at(&mut next, 0));
-    read.map_err(|source| ReadError::of(disk.show(&following), number + 1, source))?;
-    if Header::decode(&next).is_some_and(|next| next.first_batch != found.next_batch) {
-        let (path, offset) = (disk.show(&path), found.end as u64);
+    read.map_err(|source| SegmentReadError::of(disk.display_path(&following), number + 1, source))?;
+    if SegmentHeader::decode(&next).is_some_and(|next| next.first_batch != found.next_batch) {
+        let (path, offset) = (disk.display_path(&path), found.end as u64);
         let why = "batches are missing between this segment and the next";
-        return Err(ReadError::Corrupt { path, segment: number, offset, why });
+        return Err(SegmentReadError::Corrupt { path, segment: number, offset, why });
     }
     let (end, has_records) = (found.end as u64, found.has_records);
     Ok(Segment { size: header.size, end, is_checked: true, has_records })
@@ -192,7 +202,7 @@ struct Scan<'a> {
     number: u64,
 }
 
-struct Found {
+struct ScanResult {
     next_batch: u64,
     /// End offset of the last valid batch.
     end: usize,
@@ -203,7 +213,7 @@ struct Found {
     has_records: bool,
 }
 
-struct Bad {
+struct BatchError {
     /// Offset of the first unreadable record.
     offset: usize,
     why: &'static str,
@@ -216,23 +226,23 @@ impl<'a> Scan<'a> {
         Self { disk, path, bytes, size: bytes.len() as u64, number }
     }
 
-    fn corrupt(&self, offset: usize, why: &'static str) -> OpenError {
-        let path = self.disk.show(self.path);
-        OpenError::Corrupt { path, segment: self.number, offset: offset as u64, why }
+    fn corrupt(&self, offset: usize, why: &'static str) -> SegmentOpenError {
+        let path = self.disk.display_path(self.path);
+        SegmentOpenError::Corrupt { path, segment: self.number, offset: offset as u64, why }
     }
 
-    fn header(&self, owner: Owner, batch: Option<u64>) -> Result<Header, OpenError> {
-        let path = || self.disk.show(self.path);
-        let Some(header) = Header::decode(self.bytes) else {
-            return Err(self.corrupt(0, Header::missing(self.bytes)));
+    fn header(&self, owner: Owner, batch: Option<u64>) -> Result<SegmentHeader, SegmentOpenError> {
+        let path = || self.disk.display_path(self.path);
+        let Some(header) = SegmentHeader::decode(self.bytes) else {
+            return Err(self.corrupt(0, SegmentHeader::decode_failure_reason(self.bytes)));
         };
         if header.format > FORMAT {
             let (found, supported) = (header.format, FORMAT);
-            return Err(OpenError::Newer { path: path(), found, supported });
+            return Err(SegmentOpenError::Newer { path: path(), found, supported });
         }
         if header.owner != owner {
             let (found, expected) = (header.owner.to_string(), owner.to_string());
-            return Err(OpenError::Foreign { path: path(), found, expected });
+            return Err(SegmentOpenError::Foreign { path: path(), found, expected });
         }
         if header.segment != self.number {
             return Err(self.corrupt(0, "the header has another segment's number"));
@@ -241,7 +251,7 @@ impl<'a> Scan<'a> {
             let end = usize::try_from(self.size).unwrap_or(usize::MAX);
             return Err(self.corrupt(end, "the file's length differs from its header"));
         }
-        let starts = [HEADER as u64, BLOCK];
+        let starts = [HEADER_BYTES as u64, BLOCK];
         if !starts.contains(&u64::from(header.start)) || u64::from(header.start) > header.size {
             return Err(self.corrupt(12, "the header has an invalid start offset"));
         }
@@ -254,21 +264,21 @@ impl<'a> Scan<'a> {
     /// Passes the records of all valid batches to `visit`. Fails unless the remainder is zeros or a torn tail.
     fn batches(
         &self,
-        header: &Header,
+        header: &SegmentHeader,
         is_last: bool,
-        visit: &mut impl FnMut(Record),
-    ) -> Result<Found, OpenError> {
+        visit: &mut impl FnMut(SegmentRecord),
+    ) -> Result<ScanResult, SegmentOpenError> {
         let salt = header.salt();
         let start = usize::try_from(header.start).unwrap_or(usize::MAX).min(self.bytes.len());
-        let mut found = Found {
+        let mut found = ScanResult {
             next_batch: header.first_batch,
             end: start,
             next: start,
             last: None,
             has_records: false,
         };
-        if let Some(i) = self.bytes[HEADER..start].iter().position(|b| *b != 0) {
-            return Err(self.corrupt(HEADER + i, "there is data after the header"));
+        if let Some(i) = self.bytes[HEADER_BYTES..start].iter().position(|b| *b != 0) {
+            return Err(self.corrupt(HEADER_BYTES + i, "there is data after the header"));
         }
         loop {
             if all_zero(&self.bytes[found.end..]) {
@@ -314,28 +324,32 @@ impl<'a> Scan<'a> {
         salt: Salt,
         at: usize,
         number: u64,
-    ) -> Result<(format::Begin, Vec<Record>), Bad> {
+    ) -> Result<(format::BatchBegin, Vec<SegmentRecord>), BatchError> {
         let byte = |at: usize| self.bytes.get(at).copied().unwrap_or(0);
-        let Some(begin) = salt.begin(self.bytes, at) else {
+        let Some(begin) = salt.decode_begin(self.bytes, at) else {
             let unfinished = byte(at) == 0 || byte(at + BEGIN_SIZE - 1) == 0;
-            return Err(Bad { offset: at, why: "the batch has an invalid start", unfinished });
+            return Err(BatchError {
+                offset: at,
+                why: "the batch has an invalid start",
+                unfinished,
+            });
         };
-        let bad = |offset, why| Err(Bad { offset, why, unfinished: false });
+        let bad = |offset, why| Err(BatchError { offset, why, unfinished: false });
         if begin.number != number {
             return bad(at, "the batch has the wrong number");
         }
         let end = at + begin.bytes as usize;
-        if end > self.bytes.len() || (begin.bytes as usize) < AROUND_BATCH {
+        if end > self.bytes.len() || (begin.bytes as usize) < BATCH_OVERHEAD {
             return bad(at, "the batch does not fit its segment");
         }
-        let unfinished = || byte(end - 1) == 0 || lost_a_sector(self.bytes, at..end);
+        let unfinished = || byte(end - 1) == 0 || has_zeroed_sector(self.bytes, at..end);
         let mut records = Vec::new();
         let mut next = at + BEGIN_SIZE;
         while next < end {
             let offset = next;
-            let Some(frame) = salt.frame(&self.bytes[offset..end], offset as u64) else {
+            let Some(frame) = salt.decode_record(&self.bytes[offset..end], offset as u64) else {
                 let why = "the record's checksum is wrong";
-                return Err(Bad { offset, why, unfinished: unfinished() });
+                return Err(BatchError { offset, why, unfinished: unfinished() });
             };
             next += frame.size;
             match frame.kind {
@@ -349,26 +363,30 @@ impl<'a> Scan<'a> {
 
     /// Zeroes a torn tail, then rewrites and syncs the last batch. That batch may exist only in the page cache, and
     /// after a failed sync the kernel considers its pages clean.
-    fn mend(&self, found: &Found) -> Result<Box<dyn DiskFile>, FileFailure> {
+    fn finalize_tail(&self, found: &ScanResult) -> Result<Box<dyn DiskFile>, FileFailure> {
         let (disk, path) = (self.disk, self.path);
-        let mut file = disk.open(path, Open::Write).doing(disk, "open", path)?;
+        let mut file = disk.open(path, OpenMode::Write).file_context(disk, "open", path)?;
         let tail = &self.bytes[found.end..];
         if !all_zero(tail) {
             let used = found.end + tail.iter().rposition(|b| *b != 0).map_or(0, |at| at + 1);
             tracing::warn!(
-                path = %disk.show(path).display(),
+                path = %disk.display_path(path).display(),
                 offset = found.end,
                 bytes = used - found.end,
                 "truncated a torn tail"
             );
             let zeros = vec![0; used - found.end];
-            file.write_at(&zeros, found.end as u64).doing(disk, "cut the torn tail of", path)?;
+            file.write_at(&zeros, found.end as u64).file_context(
+                disk,
+                "cut the torn tail of",
+                path,
+            )?;
         }
         if let Some(last) = found.last.clone() {
             let again = &self.bytes[last.clone()];
-            file.write_at(again, last.start as u64).doing(disk, "write", path)?;
+            file.write_at(again, last.start as u64).file_context(disk, "write", path)?;
         }
-        file.sync_data().doing(disk, "sync", path)?;
+        file.sync_data().file_context(disk, "sync", path)?;
         Ok(file)
     }
 }
@@ -380,7 +398,7 @@ fn pad(at: usize) -> usize {
 
 /// Returns whether the batch's part of any sector is all zeros. This is never true of an intact batch's first or last
 /// sector, because BEGIN starts and END ends with a nonzero byte.
-fn lost_a_sector(bytes: &[u8], batch: Range<usize>) -> bool {
+fn has_zeroed_sector(bytes: &[u8], batch: Range<usize>) -> bool {
     /// The smallest unit that a device writes atomically.
     const SECTOR: usize = 512;
     let mut at = batch.start;
@@ -394,9 +412,9 @@ fn lost_a_sector(bytes: &[u8], batch: Range<usize>) -> bool {
     false
 }
 
-pub fn record(segment: u64, offset: u64, frame: &format::Frame<'_>) -> Record {
-    debug_assert_eq!(frame.size, frame.body.len() + AROUND);
-    Record {
+pub fn record(segment: u64, offset: u64, frame: &format::RecordFrame<'_>) -> SegmentRecord {
+    debug_assert_eq!(frame.size, frame.body.len() + RECORD_OVERHEAD);
+    SegmentRecord {
         at: LogOffset { segment, offset },
         next: LogOffset { segment, offset: offset + frame.size as u64 },
         kind: frame.kind,

@@ -11,9 +11,9 @@ use super::error::FileFailure;
 use crate::disk::Disk;
 
 /// Interval between retries while the disk is full.
-pub const RETRY: Duration = Duration::from_secs(1);
+pub const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct Space {
+pub struct SpaceMonitor {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// Bytes needed for one segment.
@@ -21,7 +21,7 @@ pub struct Space {
     state: watch::Sender<Option<NoSpace>>,
 }
 
-impl Space {
+impl SpaceMonitor {
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf, needed: u64) -> Self {
         Self { disk, dir, needed, state: watch::Sender::new(None) }
     }
@@ -31,9 +31,9 @@ impl Space {
     }
 
     /// Records that an operation failed because the disk is full. Logs only the first failure.
-    pub fn short(&self, failed: &FileFailure) {
-        let path = self.disk.show(&self.dir);
-        let now = NoSpace { path, needed: self.needed, free: self.disk.free(&self.dir).ok() };
+    pub fn mark_full(&self, failed: &FileFailure) {
+        let path = self.disk.display_path(&self.dir);
+        let now = NoSpace { path, needed: self.needed, free: self.disk.free_bytes(&self.dir).ok() };
         let first = self.state.send_replace(Some(now)).is_none();
         if first {
             let (path, cause) = (failed.path.display(), &failed.source);
@@ -42,9 +42,9 @@ impl Space {
     }
 
     /// Records that disk space is available again.
-    pub fn found(&self) {
+    pub fn mark_available(&self) {
         if self.state.send_if_modified(|state| state.take().is_some()) {
-            let path = self.disk.show(&self.dir);
+            let path = self.disk.display_path(&self.dir);
             tracing::info!(path = %path.display(), "space is available again; the log resumes");
         }
     }

@@ -11,8 +11,8 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::JoinHandle;
 
 use super::error::{FileFailure, IoContext};
-use super::space::{RETRY, Space};
-use crate::disk::{Disk, DiskFile, Open};
+use super::space::{DISK_FULL_RETRY_INTERVAL, SpaceMonitor};
+use crate::disk::{Disk, DiskFile, OpenMode};
 
 /// A preallocated, zeroed file that has no segment number yet.
 pub struct Spare {
@@ -26,17 +26,17 @@ pub struct Spares {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     size: u64,
-    space: Arc<Space>,
+    space: Arc<SpaceMonitor>,
     source: Source,
 }
 
 enum Source {
-    Thread(Ahead),
+    Thread(PreallocationThread),
     /// The writer preallocates the spare itself while idle.
     Inline(Option<Spare>),
 }
 
-struct Ahead {
+struct PreallocationThread {
     ready: Receiver<Result<Spare, FileFailure>>,
     stop: Arc<AtomicBool>,
     /// `None` once the thread has been joined.
@@ -45,18 +45,18 @@ struct Ahead {
 
 impl Spares {
     /// Creates a supply that allocates spares on the caller's thread.
-    pub fn inline(disk: Arc<dyn Disk>, dir: PathBuf, size: u64, space: Arc<Space>) -> Self {
+    pub fn inline(disk: Arc<dyn Disk>, dir: PathBuf, size: u64, space: Arc<SpaceMonitor>) -> Self {
         Self { disk, dir, size, space, source: Source::Inline(None) }
     }
 
     /// Creates a supply whose background thread keeps one spare ready.
-    pub fn ahead(
+    pub fn with_thread(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
         size: u64,
-        space: Arc<Space>,
+        space: Arc<SpaceMonitor>,
     ) -> io::Result<Self> {
-        let (give, ready) = sync_channel(0);
+        let (sender, ready) = sync_channel(0);
         let stop = Arc::new(AtomicBool::new(false));
         let maker = (disk.clone(), dir.clone(), space.clone(), stop.clone());
         let thread =
@@ -65,42 +65,47 @@ impl Spares {
                 let mut n = 0_u64;
                 while !stop.load(Ordering::Relaxed) {
                     let path = dir.join(format!("ahead-{n}.new"));
-                    let made = make(disk.as_ref(), path, size, &stop, &space);
+                    let made = create_spare(disk.as_ref(), path, size, &stop, &space);
                     match made {
-                        Err(failed) if failed.can_wait() => {
+                        Err(failed) if failed.is_retryable() => {
                             // Pass the error to the writer if it is waiting; it will retry.
-                            drop(give.try_send(Err(failed)));
-                            std::thread::park_timeout(RETRY);
+                            drop(sender.try_send(Err(failed)));
+                            std::thread::park_timeout(DISK_FULL_RETRY_INTERVAL);
                         }
                         _ if stop.load(Ordering::Relaxed) => break,
-                        made => match give.send(made) {
+                        made => match sender.send(made) {
                             Ok(()) => n += 1,
                             Err(_) => break,
                         },
                     }
                 }
             })?;
-        let source = Source::Thread(Ahead { ready, stop, thread: Some(thread) });
+        let source = Source::Thread(PreallocationThread { ready, stop, thread: Some(thread) });
         Ok(Self { disk, dir, size, space, source })
     }
 
     /// Preallocates a spare, unless a background thread does so. Returns `false` if the disk is full.
-    pub fn prepare(&mut self) -> bool {
+    pub fn preallocate(&mut self) -> bool {
         if let Source::Inline(ready @ None) = &mut self.source {
             let path = self.dir.join("ahead.new");
-            let made =
-                make(self.disk.as_ref(), path, self.size, &AtomicBool::new(false), &self.space);
+            let made = create_spare(
+                self.disk.as_ref(),
+                path,
+                self.size,
+                &AtomicBool::new(false),
+                &self.space,
+            );
             match made {
                 Ok(spare) => *ready = Some(spare),
-                Err(failed) => return !failed.can_wait(), // Other errors surface in `take`.
+                Err(failed) => return !failed.is_retryable(), // Other errors surface in `take`.
             }
         }
         true
     }
 
     /// Records that a batch that was waiting for disk space has been written.
-    pub fn found_space(&self) {
-        self.space.found();
+    pub fn mark_space_available(&self) {
+        self.space.mark_available();
     }
 
     /// Returns a spare of at least `size` bytes.
@@ -109,7 +114,7 @@ impl Spares {
             Source::Inline(ready) => ready.take(),
             Source::Thread(ahead) => match ahead.ready.recv() {
                 Ok(Ok(spare)) => Some(spare),
-                Ok(Err(failed)) if failed.can_wait() => return Err(failed),
+                Ok(Err(failed)) if failed.is_retryable() => return Err(failed),
                 // If preallocation failed, retry once synchronously.
                 Ok(Err(_)) | Err(_) => None,
             },
@@ -117,12 +122,18 @@ impl Spares {
         let Some(mut spare) = ready else {
             let path = self.dir.join("now.new");
             let size = self.size.max(size);
-            return make(self.disk.as_ref(), path, size, &AtomicBool::new(false), &self.space);
+            return create_spare(
+                self.disk.as_ref(),
+                path,
+                size,
+                &AtomicBool::new(false),
+                &self.space,
+            );
         };
         if spare.size < size {
             let path = &spare.path;
             let extended = zero(spare.file.as_mut(), spare.size, size, &AtomicBool::new(false))
-                .doing(self.disk.as_ref(), "extend", path);
+                .file_context(self.disk.as_ref(), "extend", path);
             if let Err(failed) = extended {
                 let _ = self.disk.remove(path);
                 return Err(failed);
@@ -136,7 +147,9 @@ impl Spares {
 impl Drop for Spares {
     /// Joins the background thread, so that it cannot interfere with the next opening of the directory.
     fn drop(&mut self) {
-        let Source::Thread(Ahead { ready, stop, thread }) = &mut self.source else { return };
+        let Source::Thread(PreallocationThread { ready, stop, thread }) = &mut self.source else {
+            return;
+        };
         stop.store(true, Ordering::Relaxed);
         drop(std::mem::replace(ready, sync_channel(0).1));
         if let Some(thread) = thread.take() {
@@ -148,51 +161,51 @@ impl Drop for Spares {
     }
 }
 
-fn make(
+fn create_spare(
     disk: &dyn Disk,
     path: PathBuf,
     size: u64,
     stop: &AtomicBool,
-    space: &Space,
+    space: &SpaceMonitor,
 ) -> Result<Spare, FileFailure> {
-    let made = try_make(disk, &path, size, stop);
+    let made = create_zeroed_file(disk, &path, size, stop);
     match made {
         Ok(file) => {
-            space.found();
+            space.mark_available();
             Ok(Spare { path, file, size })
         }
         Err(failed) => {
             // Free the space now rather than at the next recovery.
             let _ = disk.remove(&path);
-            if failed.can_wait() {
-                space.short(&failed);
+            if failed.is_retryable() {
+                space.mark_full(&failed);
             }
             Err(failed)
         }
     }
 }
 
-fn try_make(
+fn create_zeroed_file(
     disk: &dyn Disk,
     path: &Path,
     size: u64,
     stop: &AtomicBool,
 ) -> Result<Box<dyn DiskFile>, FileFailure> {
-    let mut file = disk.open(path, Open::Create).doing(disk, "make", path)?;
-    zero(file.as_mut(), 0, size, stop).doing(disk, "allocate", path)?;
+    let mut file = disk.open(path, OpenMode::Create).file_context(disk, "make", path)?;
+    zero(file.as_mut(), 0, size, stop).file_context(disk, "allocate", path)?;
     Ok(file)
 }
 
 /// Zeroes a range in chunks with periodic syncs, so that a 64 MiB flush does not delay the writer's small syncs.
 fn zero(file: &mut dyn DiskFile, from: u64, to: u64, stop: &AtomicBool) -> io::Result<()> {
-    const PIECE: u64 = 1 << 20;
-    let zeros = vec![0; PIECE.min(to - from) as usize];
+    const CHUNK_BYTES: u64 = 1 << 20;
+    let zeros = vec![0; CHUNK_BYTES.min(to - from) as usize];
     let mut at = from;
     while at < to && !stop.load(Ordering::Relaxed) {
-        let n = PIECE.min(to - at);
+        let n = CHUNK_BYTES.min(to - at);
         file.write_at(&zeros[..n as usize], at)?;
         at += n;
-        if at == to || (at / PIECE).is_multiple_of(8) {
+        if at == to || (at / CHUNK_BYTES).is_multiple_of(8) {
             file.sync_data()?;
         }
     }

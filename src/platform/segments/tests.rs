@@ -15,27 +15,30 @@ use crate::disk::{RealDisk, SimDisk};
 use crate::spawn::TokioSpawn;
 
 /// Kind of the state record that these tests write at the start of each segment.
-const RESTATED: u8 = 200;
+const STATE_KIND: u8 = 200;
 const DIR: &str = "log";
 
 fn settings(sync: SyncMode, segment_bytes: u64) -> Settings {
-    let restate: Restate = Arc::new(|batch| batch.push(RESTATED, b"state"));
+    let restate: SegmentStartHook = Arc::new(|batch| batch.push(STATE_KIND, b"state"));
     let at_segment_start = Some(restate);
     Settings { sync, segment_bytes, at_segment_start, ..Settings::new(Owner::new(7, 1)) }
 }
 
-fn task() -> Driver {
-    Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(|| Duration::ZERO) }
+fn task_writer_mode() -> WriterMode {
+    WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(|| Duration::ZERO) }
 }
 
 /// Runs `future` on a temporary runtime. Dropping the runtime also stops every writer task.
-fn block<T>(future: impl Future<Output = T>) -> T {
+fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_time().start_paused(true).build().unwrap().block_on(future)
 }
 
-fn open(disk: &SimDisk, settings: &Settings) -> Result<(Log, Vec<Record>), OpenError> {
-    Log::open(Arc::new(disk.clone()), DIR, settings.clone(), task())
+fn open(
+    disk: &SimDisk,
+    settings: &Settings,
+) -> Result<(SegmentedLog, Vec<SegmentRecord>), SegmentOpenError> {
+    SegmentedLog::open(Arc::new(disk.clone()), DIR, settings.clone(), task_writer_mode())
 }
 
 /// Returns a record body that encodes `id`. Every third body is mostly zeros.
@@ -45,8 +48,8 @@ fn body(id: u32, len: usize) -> Vec<u8> {
     body
 }
 
-fn ids(records: &[Record]) -> Vec<u32> {
-    let own = records.iter().filter(|record| record.kind != RESTATED);
+fn ids(records: &[SegmentRecord]) -> Vec<u32> {
+    let own = records.iter().filter(|record| record.kind != STATE_KIND);
     own.map(|record| {
         let id = u32::from_le_bytes(*record.body.first_chunk().unwrap());
         assert_eq!(record.body, body(id, record.body.len()), "record {id} has other bytes");
@@ -56,8 +59,8 @@ fn ids(records: &[Record]) -> Vec<u32> {
 }
 
 #[test]
-fn a_log_that_opens_by_its_newest_segments_reads_the_others_when_asked_and_then_names_damage() {
-    block(async {
+fn partial_replay_verifies_older_segments_on_first_read() {
+    block_on(async {
         let disk = SimDisk::new();
         let all = settings(SyncMode::default(), 16 << 10);
         let (log, _) = open(&disk, &all).unwrap();
@@ -69,9 +72,9 @@ fn a_log_that_opens_by_its_newest_segments_reads_the_others_when_asked_and_then_
         log.close().await.unwrap();
         let newest = Settings { replay: Replay::Newest, ..all.clone() };
         let (log, records) = open(&disk, &newest).unwrap();
-        let whole = |record: &&Record| record.at.segment + 1 >= last;
+        let whole = |record: &&SegmentRecord| record.at.segment + 1 >= last;
         let (new, old): (Vec<_>, Vec<_>) = records.iter().partition(whole);
-        assert_eq!(old.iter().filter(|r| r.kind != RESTATED).count() as u64, last - 1);
+        assert_eq!(old.iter().filter(|r| r.kind != STATE_KIND).count() as u64, last - 1);
         assert_eq!(ids(&records).last(), Some(&199));
         let read = log.read(LogOffset::default(), usize::MAX).unwrap();
         assert_eq!(ids(&read), Vec::from_iter(0..200));
@@ -81,22 +84,22 @@ fn a_log_that_opens_by_its_newest_segments_reads_the_others_when_asked_and_then_
 
         let second = std::path::PathBuf::from(DIR).join(format!("{:020}.seg", 2));
         disk.corrupt(&second, |bytes| bytes[9_000] ^= 1).unwrap();
-        assert!(matches!(open(&disk, &all), Err(OpenError::Corrupt { segment: 2, .. })));
+        assert!(matches!(open(&disk, &all), Err(SegmentOpenError::Corrupt { segment: 2, .. })));
         let (log, _) = open(&disk, &newest).unwrap();
         let third = LogOffset { segment: 3, offset: 0 };
         assert!(ids(&log.read(third, usize::MAX).unwrap()).ends_with(&[199, 200]));
         let error = log.read(LogOffset::default(), usize::MAX).unwrap_err();
-        assert!(matches!(error, ReadError::Corrupt { segment: 2, .. }), "{error}");
+        assert!(matches!(error, SegmentReadError::Corrupt { segment: 2, .. }), "{error}");
     });
 }
 
 const MODES: [SyncMode; 2] = [SyncMode::FdataSync, SyncMode::Direct];
 
-async fn keeps_records(disk: Arc<dyn Disk>, driver: fn() -> Driver) {
+async fn check_records_round_trip(disk: Arc<dyn Disk>, driver: fn() -> WriterMode) {
     for (i, sync) in MODES.into_iter().enumerate() {
         let dir = format!("log-{i}");
         let settings = settings(sync, 16 << 10);
-        let open = || Log::open(disk.clone(), &dir, settings.clone(), driver());
+        let open = || SegmentedLog::open(disk.clone(), &dir, settings.clone(), driver());
         let (log, records) = open().unwrap();
         assert_eq!(records, []);
         let mut places = Vec::new();
@@ -119,9 +122,11 @@ async fn keeps_records(disk: Arc<dyn Disk>, driver: fn() -> Driver) {
         let current = log.current_segment();
         assert_eq!(log.remove_segments_below(u64::MAX).unwrap(), current);
         let state = log.read(LogOffset::default(), 1).unwrap();
-        assert_eq!((state[0].kind, &state[0].body[..]), (RESTATED, &b"state"[..]));
+        assert_eq!((state[0].kind, &state[0].body[..]), (STATE_KIND, &b"state"[..]));
         let error = log.read(read[2].at, 1).unwrap_err();
-        assert!(matches!(error, ReadError::Removed { segment: 0, oldest } if oldest == current));
+        assert!(
+            matches!(error, SegmentReadError::Removed { segment: 0, oldest } if oldest == current)
+        );
         log.close().await.unwrap();
         let (log, records) = open().unwrap();
         assert_eq!(records, log.read(LogOffset::default(), usize::MAX).unwrap());
@@ -131,24 +136,24 @@ async fn keeps_records(disk: Arc<dyn Disk>, driver: fn() -> Driver) {
 }
 
 #[tokio::test]
-async fn records_come_back_from_the_simulated_disk() {
-    keeps_records(Arc::new(SimDisk::new()), task).await;
+async fn records_round_trip_on_the_simulated_disk() {
+    check_records_round_trip(Arc::new(SimDisk::new()), task_writer_mode).await;
 }
 
 #[tokio::test]
-async fn records_come_back_from_a_real_disk() {
+async fn records_round_trip_on_a_real_disk() {
     let root = tempfile::tempdir().unwrap();
-    keeps_records(Arc::new(RealDisk::new(root.path())), task).await;
+    check_records_round_trip(Arc::new(RealDisk::new(root.path())), task_writer_mode).await;
 }
 
 #[tokio::test]
-async fn records_come_back_from_a_real_disk_written_by_threads() {
+async fn records_round_trip_with_the_threaded_writer() {
     let root = tempfile::tempdir().unwrap();
-    keeps_records(Arc::new(RealDisk::new(root.path())), || Driver::Thread).await;
+    check_records_round_trip(Arc::new(RealDisk::new(root.path())), || WriterMode::Thread).await;
 }
 
 #[tokio::test]
-async fn a_log_goes_on_in_the_other_mode() {
+async fn log_can_be_reopened_in_another_sync_mode() {
     let mut disk = SimDisk::new();
     let mut sent = 0;
     for round in 0..40 {
@@ -169,28 +174,28 @@ async fn a_log_goes_on_in_the_other_mode() {
 }
 
 #[tokio::test]
-async fn many_appends_share_one_sync_and_are_answered_in_order() {
+async fn appends_share_one_sync_and_complete_in_order() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 1 << 20)).unwrap();
     log.flush().await.unwrap();
     tokio::task::yield_now().await; // Let the writer preallocate the next segment.
     let before = disk.changes();
-    let told: Arc<Mutex<Vec<u32>>> = Arc::default();
+    let completed: Arc<Mutex<Vec<u32>>> = Arc::default();
     for id in 0..100 {
-        let told = told.clone();
+        let completed = completed.clone();
         let done: OnDurable = Box::new(move |result| {
             result.unwrap();
-            told.lock().unwrap().push(id);
+            completed.lock().unwrap().push(id);
         });
         log.append(1, |buf| buf.extend(body(id, 20)), Some(done));
     }
     log.flush().await.unwrap();
-    assert_eq!(*told.lock().unwrap(), Vec::from_iter(0..100));
+    assert_eq!(*completed.lock().unwrap(), Vec::from_iter(0..100));
     assert_eq!(disk.changes() - before, 2, "one write, one sync");
 }
 
 #[tokio::test]
-async fn a_lazy_record_waits_for_somebody_elses_sync() {
+async fn lazy_record_is_written_with_the_next_sync() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 1 << 20)).unwrap();
     log.flush().await.unwrap();
@@ -210,7 +215,7 @@ async fn a_lazy_record_waits_for_somebody_elses_sync() {
 }
 
 #[tokio::test]
-async fn the_last_handle_leaves_nothing_behind() {
+async fn dropping_the_last_handle_flushes_queued_records() {
     let disk = SimDisk::new();
     let settings = settings(SyncMode::FdataSync, 1 << 20);
     let (log, _) = open(&disk, &settings).unwrap();
@@ -226,8 +231,15 @@ async fn a_record_larger_than_a_segment_gets_a_larger_file() {
     let disk = SimDisk::new();
     for sync in MODES {
         let dir = format!("{sync:?}");
-        let open =
-            || Log::open(Arc::new(disk.clone()), &dir, settings(sync, 4096), task()).unwrap();
+        let open = || {
+            SegmentedLog::open(
+                Arc::new(disk.clone()),
+                &dir,
+                settings(sync, 4096),
+                task_writer_mode(),
+            )
+            .unwrap()
+        };
         let (log, _) = open();
         for id in 0..4 {
             let len = if id == 2 { 100_000 } else { 10 };
@@ -238,7 +250,7 @@ async fn a_record_larger_than_a_segment_gets_a_larger_file() {
         assert_eq!(ids(&open().1), [0, 1, 2, 3]);
     }
     let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 4096)).unwrap();
-    let error = log.append_durable(1, &vec![1; MAX_RECORD + 1]).await.unwrap_err();
+    let error = log.append_durable(1, &vec![1; MAX_RECORD_BYTES + 1]).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
     log.append_durable(1, b"goes on").await.unwrap();
 }
@@ -249,7 +261,7 @@ async fn two_processes_do_not_share_a_log() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let (log, _) = open(&disk, &settings).unwrap();
     let error = open(&disk, &settings).err().unwrap();
-    assert!(matches!(error, OpenError::InUse { path } if path == Path::new("log/LOCK")));
+    assert!(matches!(error, SegmentOpenError::InUse { path } if path == Path::new("log/LOCK")));
     log.close().await.unwrap();
     open(&disk, &settings).unwrap();
 }

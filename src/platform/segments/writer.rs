@@ -5,81 +5,81 @@ use std::sync::Arc;
 
 use super::error::{FileFailure, IoContext, SYNC};
 use super::format::{
-    AROUND, AROUND_BATCH, BEGIN, BEGIN_SIZE, Begin, END, FORMAT, HEADER, Header, MARK, MAX_KIND,
-    Owner, file_name, push_record, size_claimed,
+    BATCH_OVERHEAD, BEGIN, BEGIN_SIZE, BatchBegin, END, FORMAT, HEADER_BYTES, MARK, MAX_KIND,
+    Owner, RECORD_OVERHEAD, SegmentHeader, declared_size, file_name, push_record,
 };
 use super::recover::{LastSegment, Recovered, Segment};
 use super::spare::Spares;
-use super::{LogOffset, MAX_RECORD, Restate, Settings};
-use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, Open, SyncMode};
+use super::{LogOffset, MAX_RECORD_BYTES, SegmentStartHook, Settings};
+use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, OpenMode, SyncMode};
 
 /// Maximum bytes of records per batch, unless a single record is larger. Bounds the latency of the appends queued
 /// behind it.
-const MAX_BATCH: usize = 4 << 20;
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// Buffer of encoded records for one batch. The owner pushes its state into it at the start of a segment.
-pub struct Batch {
+pub struct BatchBuffer {
     bytes: Vec<u8>,
     version: u8,
 }
 
-impl Batch {
+impl BatchBuffer {
     pub fn push(&mut self, kind: u8, body: &[u8]) {
-        assert!(kind <= MAX_KIND && body.len() <= MAX_RECORD, "an impossible record");
+        assert!(kind <= MAX_KIND && body.len() <= MAX_RECORD_BYTES, "an impossible record");
         push_record(&mut self.bytes, kind, self.version, body);
     }
 }
 
-pub struct Writer {
+pub struct SegmentWriter {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     owner: Owner,
     sync: SyncMode,
     segment_bytes: u64,
-    restate: Option<Restate>,
+    at_segment_start: Option<SegmentStartHook>,
     spares: Spares,
-    active: Active,
+    active: ActiveSegment,
     next_batch: u64,
     /// Whether the last batch is empty, so that no seal needs to be written.
     sealed: bool,
     /// Records of the batch being built. `starts` holds their offsets in this buffer.
-    records: Batch,
+    records: BatchBuffer,
     starts: Vec<usize>,
     buf: Vec<u8>,
     /// Size and record positions of a batch in `buf` that hit a full disk. The retry must write the same bytes at the
     /// same offset, or the partial write could leave stale bytes after a different batch.
-    waiting: Option<(usize, Vec<LogOffset>)>,
+    pending_retry: Option<(usize, Vec<LogOffset>)>,
     /// Directory lock, held for as long as the writer may write.
     _lock: Box<dyn DiskLock>,
 }
 
-struct Active {
-    header: Header,
+struct ActiveSegment {
+    header: SegmentHeader,
     file: Box<dyn DiskFile>,
     /// Offset at which the next batch is written.
     next: u64,
     has_records: bool,
 }
 
-impl Active {
+impl ActiveSegment {
     /// Returns whether the owner's state must be written first. This applies to every empty segment except the log's
     /// first, including one left empty by a crash.
-    fn wants_state(&self) -> bool {
+    fn needs_owner_state(&self) -> bool {
         !self.has_records && self.header.segment > 0
     }
 }
 
 /// A batch that has been written but not yet synced.
-pub struct Written {
+pub struct WrittenBatch {
     pub segment: u64,
     pub state: Segment,
     pub number: u64,
     next: u64,
     /// Position of each of the caller's records.
-    pub places: Vec<LogOffset>,
+    pub offsets: Vec<LogOffset>,
 }
 
-impl Writer {
+impl SegmentWriter {
     /// Resumes a recovered log or creates a new one. For a new log, also returns the first segment's metadata.
     pub fn new(
         recovered: Recovered,
@@ -92,10 +92,10 @@ impl Writer {
         let (active, sealed) = match last {
             Some(last) => {
                 let LastSegment { header, file, next, has_records, sealed } = last;
-                (Active { header, file, next, has_records }, sealed)
+                (ActiveSegment { header, file, next, has_records }, sealed)
             }
             None => {
-                let place = Place { disk: &disk, dir: &dir, owner: settings.owner };
+                let place = SegmentFactory { disk: &disk, dir: &dir, owner: settings.owner };
                 let active = place.activate(0, 0, 0, settings.sync, &mut spares)?;
                 (active, true)
             }
@@ -112,19 +112,19 @@ impl Writer {
             owner: settings.owner,
             sync: settings.sync,
             segment_bytes: settings.segment_bytes,
-            restate: settings.at_segment_start,
+            at_segment_start: settings.at_segment_start,
             spares,
             active,
             next_batch,
             sealed,
-            records: Batch { bytes: Vec::new(), version: settings.record_version },
+            records: BatchBuffer { bytes: Vec::new(), version: settings.record_version },
             starts: Vec::new(),
             buf: Vec::new(),
-            waiting: None,
+            pending_retry: None,
             _lock: lock,
         };
         if !is_new && writer.sync == SyncMode::Direct {
-            writer.go_direct()?;
+            writer.enable_direct_io()?;
         }
         Ok((writer, is_new.then_some(first)))
     }
@@ -135,14 +135,14 @@ impl Writer {
 
     /// Returns the maximum bytes of records to pass to one `write` call.
     pub fn batch_bytes(&self) -> usize {
-        let around = start_of(self.sync) as usize + AROUND_BATCH;
+        let overhead = first_batch_offset(self.sync) as usize + BATCH_OVERHEAD;
         let segment = usize::try_from(self.segment_bytes).unwrap_or(usize::MAX);
-        MAX_BATCH.min(segment.saturating_sub(around)).max(1)
+        MAX_BATCH_BYTES.min(segment.saturating_sub(overhead)).max(1)
     }
 
     /// Preallocates the next segment, unless a background thread does so. Returns `false` if the disk is full.
-    pub fn prepare(&mut self) -> bool {
-        self.spares.prepare()
+    pub fn preallocate(&mut self) -> bool {
+        self.spares.preallocate()
     }
 
     /// Writes one batch, rolling over to a new segment if needed. The batch is not durable until
@@ -151,10 +151,10 @@ impl Writer {
     pub fn write<'a>(
         &mut self,
         records: impl Iterator<Item = (u8, &'a [u8])>,
-    ) -> Result<Option<Written>, FileFailure> {
-        if let Some((size, places)) = self.waiting.take() {
-            let written = self.put_batch(size, places)?;
-            self.spares.found_space();
+    ) -> Result<Option<WrittenBatch>, FileFailure> {
+        if let Some((size, offsets)) = self.pending_retry.take() {
+            let written = self.put_batch(size, offsets)?;
+            self.spares.mark_space_available();
             return Ok(Some(written));
         }
         self.records.bytes.clear();
@@ -166,47 +166,51 @@ impl Writer {
         if self.starts.is_empty() {
             return Ok(None);
         }
-        let mut restated = Batch { bytes: Vec::new(), version: self.records.version };
-        let own = AROUND_BATCH + self.records.bytes.len();
+        let mut owner_state = BatchBuffer { bytes: Vec::new(), version: self.records.version };
+        let own = BATCH_OVERHEAD + self.records.bytes.len();
         let full = !self.fits(own);
-        if let Some(restate) = &self.restate
-            && (full || self.active.wants_state())
+        if let Some(restate) = &self.at_segment_start
+            && (full || self.active.needs_owner_state())
         {
-            restate(&mut restated);
+            restate(&mut owner_state);
         }
-        let size = own + restated.bytes.len();
+        let size = own + owner_state.bytes.len();
         if full || !self.fits(size) {
             self.roll(size)?;
         }
         let padded = self.active.file.mode() == SyncMode::Direct;
-        self.assemble(&restated.bytes, padded);
+        self.assemble(&owner_state.bytes, padded);
         self.sealed = false;
-        let first = self.active.next + (BEGIN_SIZE + restated.bytes.len()) as u64;
+        let first = self.active.next + (BEGIN_SIZE + owner_state.bytes.len()) as u64;
         let segment = self.active.header.segment;
         let place = |start: &usize| LogOffset { segment, offset: first + *start as u64 };
-        let places = self.starts.iter().map(place).collect();
-        self.put_batch(size, places).map(Some)
+        let offsets = self.starts.iter().map(place).collect();
+        self.put_batch(size, offsets).map(Some)
     }
 
-    fn put_batch(&mut self, size: usize, places: Vec<LogOffset>) -> Result<Written, FileFailure> {
-        let written = match self.put(size, places.clone()) {
-            Err(failed) if failed.can_wait() => {
-                self.waiting = Some((size, places));
+    fn put_batch(
+        &mut self,
+        size: usize,
+        offsets: Vec<LogOffset>,
+    ) -> Result<WrittenBatch, FileFailure> {
+        let written = match self.put(size, offsets.clone()) {
+            Err(failed) if failed.is_retryable() => {
+                self.pending_retry = Some((size, offsets));
                 return Err(failed);
             }
             other => other?,
         };
         self.active.has_records = true;
-        if self.buf.capacity() > 2 * MAX_BATCH {
+        if self.buf.capacity() > 2 * MAX_BATCH_BYTES {
             (self.buf, self.records.bytes) = (Vec::new(), Vec::new());
         }
         Ok(written)
     }
 
     /// Makes a written batch durable and advances the write position.
-    pub fn sync(&mut self, written: &Written) -> Result<(), FileFailure> {
+    pub fn sync(&mut self, written: &WrittenBatch) -> Result<(), FileFailure> {
         let path = self.path();
-        self.active.file.sync_data().doing(self.disk.as_ref(), SYNC, &path)?;
+        self.active.file.sync_data().file_context(self.disk.as_ref(), SYNC, &path)?;
         self.active.next = written.next;
         self.next_batch += 1;
         Ok(())
@@ -215,35 +219,38 @@ impl Writer {
     /// Appends an empty batch if it fits, so that recovery cannot mistake corruption of the last batch for a torn
     /// write.
     pub fn seal(&mut self) -> Result<(), FileFailure> {
-        if self.sealed || !self.fits(AROUND_BATCH) {
+        if self.sealed || !self.fits(BATCH_OVERHEAD) {
             return Ok(());
         }
         self.records.bytes.clear();
         self.assemble(&[], self.active.file.mode() == SyncMode::Direct);
-        let written = self.put(AROUND_BATCH, Vec::new())?;
+        let written = self.put(BATCH_OVERHEAD, Vec::new())?;
         self.sealed = true;
         self.sync(&written)
     }
 
     /// Switches a recovered segment to direct I/O. Direct writes must start on a block boundary, so an empty padded
     /// batch is written first if needed.
-    fn go_direct(&mut self) -> Result<(), FileFailure> {
+    fn enable_direct_io(&mut self) -> Result<(), FileFailure> {
         let path = self.path();
-        let direct =
-            self.disk.open(&path, Open::Direct).doing(self.disk.as_ref(), "open", &path)?;
+        let direct = self.disk.open(&path, OpenMode::Direct).file_context(
+            self.disk.as_ref(),
+            "open",
+            &path,
+        )?;
         if direct.mode() == SyncMode::FdataSync {
             return Ok(());
         }
         if !self.active.next.is_multiple_of(BLOCK) {
-            let end = (self.active.next + AROUND_BATCH as u64).next_multiple_of(BLOCK);
+            let end = (self.active.next + BATCH_OVERHEAD as u64).next_multiple_of(BLOCK);
             if end > self.active.header.size {
                 self.active.next = self.active.header.size; // Force the next batch into a new segment.
                 return Ok(());
             }
             self.records.bytes.clear();
             self.assemble(&[], true);
-            self.buf.truncate(AROUND_BATCH); // The file already contains the zero padding.
-            let mut written = self.put(AROUND_BATCH, Vec::new())?;
+            self.buf.truncate(BATCH_OVERHEAD); // The file already contains the zero padding.
+            let mut written = self.put(BATCH_OVERHEAD, Vec::new())?;
             written.next = end;
             self.sync(&written)?;
         }
@@ -261,7 +268,7 @@ impl Writer {
     }
 
     fn roll(&mut self, batch: usize) -> Result<(), FileFailure> {
-        let place = Place { disk: &self.disk, dir: &self.dir, owner: self.owner };
+        let place = SegmentFactory { disk: &self.disk, dir: &self.dir, owner: self.owner };
         let segment = self.active.header.segment + 1;
         self.active =
             place.activate(segment, self.next_batch, batch, self.sync, &mut self.spares)?;
@@ -269,22 +276,22 @@ impl Writer {
     }
 
     /// Encodes the next batch into `buf`, with checksums for its offset in the segment.
-    fn assemble(&mut self, restated: &[u8], padded: bool) {
-        let bytes = AROUND_BATCH + restated.len() + self.records.bytes.len();
+    fn assemble(&mut self, owner_state: &[u8], padded: bool) {
+        let bytes = BATCH_OVERHEAD + owner_state.len() + self.records.bytes.len();
         // The size is bounded by the largest record plus the owner's state.
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let begin = Begin { number: self.next_batch, bytes, padded };
+        let begin = BatchBegin { number: self.next_batch, bytes, padded };
         let buf = &mut self.buf;
         buf.clear();
         push_record(buf, BEGIN, 1, &begin.body());
-        buf.extend_from_slice(restated);
+        buf.extend_from_slice(owner_state);
         buf.extend_from_slice(&self.records.bytes);
         push_record(buf, END, 1, &[MARK]);
         let salt = self.active.header.salt();
         let mut at = 0;
-        while let Some(size) = size_claimed(&buf[at..]) {
+        while let Some(size) = declared_size(&buf[at..]) {
             let end = at + size as usize;
-            salt.close(&mut buf[at..end], self.active.next + at as u64);
+            salt.write_checksum(&mut buf[at..end], self.active.next + at as u64);
             at = end;
         }
         if padded {
@@ -292,11 +299,15 @@ impl Writer {
         }
     }
 
-    fn put(&mut self, size: usize, places: Vec<LogOffset>) -> Result<Written, FileFailure> {
+    fn put(&mut self, size: usize, offsets: Vec<LogOffset>) -> Result<WrittenBatch, FileFailure> {
         let path = self.path();
         let at = self.active.next;
-        self.active.file.write_at(&self.buf, at).doing(self.disk.as_ref(), "write", &path)?;
-        Ok(Written {
+        self.active.file.write_at(&self.buf, at).file_context(
+            self.disk.as_ref(),
+            "write",
+            &path,
+        )?;
+        Ok(WrittenBatch {
             segment: self.active.header.segment,
             state: Segment {
                 size: self.active.header.size,
@@ -306,7 +317,7 @@ impl Writer {
             },
             number: self.next_batch,
             next: at + self.buf.len() as u64,
-            places,
+            offsets,
         })
     }
 
@@ -316,13 +327,13 @@ impl Writer {
 }
 
 /// The disk, directory and owner for which new segments are created.
-struct Place<'a> {
+struct SegmentFactory<'a> {
     disk: &'a Arc<dyn Disk>,
     dir: &'a PathBuf,
     owner: Owner,
 }
 
-impl Place<'_> {
+impl SegmentFactory<'_> {
     /// Turns a spare file into a segment: writes and syncs its header, then renames it.
     fn activate(
         &self,
@@ -331,40 +342,42 @@ impl Place<'_> {
         batch: usize,
         sync: SyncMode,
         spares: &mut Spares,
-    ) -> Result<Active, FileFailure> {
+    ) -> Result<ActiveSegment, FileFailure> {
         let disk = self.disk.as_ref();
         let path = self.dir.join(file_name(segment));
-        let start = start_of(sync);
+        let start = first_batch_offset(sync);
         let mut spare = spares.take((u64::from(start) + batch as u64).next_multiple_of(BLOCK))?;
         let (owner, size) = (self.owner, spare.size);
-        let header = Header { format: FORMAT, start, owner, segment, size, first_batch };
+        let header = SegmentHeader { format: FORMAT, start, owner, segment, size, first_batch };
         let file = spare.file.as_mut();
         let prepared = file.write_at(&header.encode(), 0).and_then(|()| file.sync_data());
-        let prepared = prepared.doing(disk, "prepare", &spare.path);
-        let named =
-            prepared.and_then(|()| disk.rename(&spare.path, &path).doing(disk, "name", &path));
+        let prepared = prepared.file_context(disk, "prepare", &spare.path);
+        let named = prepared
+            .and_then(|()| disk.rename(&spare.path, &path).file_context(disk, "name", &path));
         if let Err(failed) = named {
             let _ = disk.remove(&spare.path); // The spare's state is unknown; a retry uses a new one.
             return Err(failed);
         }
-        disk.sync_dir(self.dir).doing(disk, SYNC, self.dir)?;
+        disk.sync_dir(self.dir).file_context(disk, SYNC, self.dir)?;
         let file = match sync {
-            SyncMode::Direct => disk.open(&path, Open::Direct).doing(disk, "open", &path)?,
+            SyncMode::Direct => {
+                disk.open(&path, OpenMode::Direct).file_context(disk, "open", &path)?
+            }
             SyncMode::FdataSync => spare.file,
         };
-        Ok(Active { header, file, next: u64::from(start), has_records: false })
+        Ok(ActiveSegment { header, file, next: u64::from(start), has_records: false })
     }
 }
 
 /// Returns the offset of a segment's first batch.
-pub fn start_of(sync: SyncMode) -> u32 {
+pub fn first_batch_offset(sync: SyncMode) -> u32 {
     match sync {
         SyncMode::Direct => BLOCK as u32,
-        SyncMode::FdataSync => HEADER as u32,
+        SyncMode::FdataSync => HEADER_BYTES as u32,
     }
 }
 
 /// Returns the on-disk size of a record with a body of `body` bytes.
 pub fn record_bytes(body: usize) -> usize {
-    AROUND + body
+    RECORD_OVERHEAD + body
 }

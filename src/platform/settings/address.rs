@@ -31,7 +31,7 @@ pub fn parse_endpoint(text: &str) -> Result<String, String> {
     if plain.contains('@') {
         return Err("must be host:port, without a user; certificates carry the identity".to_owned());
     }
-    bare_ipv6(plain)?;
+    reject_unbracketed_ipv6(plain)?;
     let (host, port) = plain.rsplit_once(':').ok_or("must be host:port")?;
     let number = port.parse::<u16>().ok().filter(|port| *port > 0);
     let number = number.ok_or("must be host:port, with a port from 1 to 65535")?;
@@ -51,7 +51,7 @@ pub fn parse_endpoint(text: &str) -> Result<String, String> {
 /// Parses the IP address and port on which a process listens.
 pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
-    bare_ipv6(text)?;
+    reject_unbracketed_ipv6(text)?;
     text.parse().map_err(|_| {
         let port = text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         let port = port.unwrap_or(7400);
@@ -63,7 +63,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Rejects an IPv6 address without brackets, because `::1:7400` may or may not include a port.
-fn bare_ipv6(text: &str) -> Result<(), String> {
+fn reject_unbracketed_ipv6(text: &str) -> Result<(), String> {
     if text.starts_with('[') || text.matches(':').count() < 2 {
         return Ok(());
     }

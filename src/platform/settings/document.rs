@@ -6,9 +6,9 @@ use serde_yaml_ng::{Deserializer, Value};
 use std::borrow::Cow;
 
 /// Prefix of top-level keys that only define anchors, such as `x-common: &common {…}` in Compose files.
-pub const EXTRA: &str = "x-";
+pub const EXTENSION_KEY_PREFIX: &str = "x-";
 /// The YAML merge key, which includes the keys of another mapping.
-const MERGE: &str = "<<";
+const MERGE_KEY: &str = "<<";
 
 /// Decodes UTF-8 or UTF-16 text, with or without a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
@@ -49,17 +49,18 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
 /// Parses a single YAML document and resolves its merge keys. Syntax errors include the line number.
 pub fn parse(text: &str) -> Result<Value, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    if let Some((line, char)) = false_indent(text) {
+    if let Some((line, char)) = find_non_ascii_indent(text) {
         let code = u32::from(char);
         return Err(format!(
             "line {line} is indented by a character that only looks like a space (U+{code:04X}): \
              write plain spaces"
         ));
     }
-    let text = &without_idle_tabs(text);
+    let text = &replace_insignificant_tabs(text);
     let mut found = Value::Null;
     for document in Deserializer::from_str(text) {
-        let value = Value::deserialize(document).map_err(|error| broken(text, &error))?;
+        let value =
+            Value::deserialize(document).map_err(|error| explain_parse_error(text, &error))?;
         match (&found, &value) {
             // Ignore empty documents, such as one before the first `---` or after the last.
             (_, Value::Null) => {}
@@ -68,14 +69,14 @@ pub fn parse(text: &str) -> Result<Value, String> {
         }
     }
     // Each pass resolves only one level of nested merges.
-    while merges(&found) {
+    while has_merge_key(&found) {
         found.apply_merge().map_err(|error| format!("has an invalid merge key (<<): {error}"))?;
     }
     Ok(found)
 }
 
 /// Replaces tabs with spaces on blank lines and before comments, where editors leave them and they have no meaning.
-fn without_idle_tabs(text: &str) -> Cow<'_, str> {
+fn replace_insignificant_tabs(text: &str) -> Cow<'_, str> {
     if !text.contains('\t') {
         return Cow::Borrowed(text);
     }
@@ -88,18 +89,20 @@ fn without_idle_tabs(text: &str) -> Cow<'_, str> {
     Cow::Owned(text.split_inclusive('\n').map(line).collect())
 }
 
-fn merges(value: &Value) -> bool {
+fn has_merge_key(value: &Value) -> bool {
     match value {
-        Value::Mapping(entries) => entries.contains_key(MERGE) || entries.values().any(merges),
-        Value::Sequence(items) => items.iter().any(merges),
-        Value::Tagged(tagged) => merges(&tagged.value),
+        Value::Mapping(entries) => {
+            entries.contains_key(MERGE_KEY) || entries.values().any(has_merge_key)
+        }
+        Value::Sequence(items) => items.iter().any(has_merge_key),
+        Value::Tagged(tagged) => has_merge_key(&tagged.value),
         _ => false,
     }
 }
 
 /// Describes a parse error, naming causes that the parser's message does not: a Markdown fence, a non-ASCII space or a
 /// tab.
-fn broken(text: &str, error: &serde_yaml_ng::Error) -> String {
+fn explain_parse_error(text: &str, error: &serde_yaml_ng::Error) -> String {
     let until = error.location().map_or(usize::MAX, |place| place.line());
     if let Some(before) = text.lines().position(|line| line.trim_start().starts_with("```")) {
         let line = before + 1;
@@ -128,7 +131,7 @@ fn broken(text: &str, error: &serde_yaml_ng::Error) -> String {
 }
 
 /// Finds the first line indented with non-ASCII whitespace, as pasted from a web page or a word processor.
-fn false_indent(text: &str) -> Option<(usize, char)> {
+fn find_non_ascii_indent(text: &str) -> Option<(usize, char)> {
     text.lines().enumerate().find_map(|(before, line)| {
         let mut indent = line.chars().take_while(|c| c.is_whitespace());
         let odd = indent.find(|c| !c.is_ascii())?;

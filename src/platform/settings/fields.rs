@@ -13,14 +13,14 @@ const TYPOGRAPHIC_QUOTES: [char; 9] = ['“', '”', '„', '‟', '‘', '’',
 
 pub(super) fn text(value: &Value) -> Result<String, String> {
     match value {
-        Value::String(text) => plain(text).map(str::to_owned),
+        Value::String(text) => trim_text(text).map(str::to_owned),
         Value::Number(number) => Err(format!("must be text: write \"{number}\"")),
         _ => Err("must be text".into()),
     }
 }
 
 /// Trims whitespace, and rejects empty text or text in typographic quotes.
-fn plain(text: &str) -> Result<&str, String> {
+fn trim_text(text: &str) -> Result<&str, String> {
     let text = text.trim();
     if text.is_empty() {
         return Err("must not be empty".into());
@@ -50,7 +50,7 @@ pub(super) fn parse_bool(value: &Value) -> Result<bool, String> {
     match value {
         Value::Bool(truth) => Ok(*truth),
         // Accept YAML 1.1 spellings, and the quoted booleans that templates produce.
-        Value::String(text) => match plain(text)?.to_ascii_lowercase().as_str() {
+        Value::String(text) => match trim_text(text)?.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Ok(true),
             "false" | "no" | "off" => Ok(false),
             _ => Err(wrong()),
@@ -64,7 +64,7 @@ pub(super) fn parse_integer(value: &Value) -> Result<u64, String> {
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let wrong = || "must be a whole number".to_owned();
     match value {
-        Value::String(text) => plain(text)?.replace('_', "").parse().map_err(|_| wrong()),
+        Value::String(text) => trim_text(text)?.replace('_', "").parse().map_err(|_| wrong()),
         value => match (value.as_u64(), value.as_f64()) {
             (Some(number), _) => Ok(number),
             (None, Some(number)) if number.fract() == 0.0 && (0.0..EXACT_MAX).contains(&number) => {
@@ -77,7 +77,7 @@ pub(super) fn parse_integer(value: &Value) -> Result<u64, String> {
 
 pub(super) fn number(value: &Value) -> Result<f64, String> {
     let number = match value {
-        Value::String(text) => match plain(text)? {
+        Value::String(text) => match trim_text(text)? {
             text if text.ends_with('%') => {
                 return Err("must be a number: write 5% as 0.05".to_owned());
             }
@@ -90,7 +90,7 @@ pub(super) fn number(value: &Value) -> Result<f64, String> {
 
 pub(super) fn duration(value: &Value) -> Result<Duration, String> {
     match value {
-        Value::String(text) => parse_duration(plain(text)?),
+        Value::String(text) => parse_duration(trim_text(text)?),
         Value::Number(number) => Err(format!("a duration needs a unit: write {number}s")),
         _ => Err("must be a duration".into()),
     }
@@ -98,7 +98,7 @@ pub(super) fn duration(value: &Value) -> Result<Duration, String> {
 
 pub(super) fn size(value: &Value) -> Result<u64, String> {
     match value {
-        Value::String(text) => parse_size(plain(text)?),
+        Value::String(text) => parse_size(trim_text(text)?),
         Value::Number(number) => Err(format!("a size needs a unit: write {number}B")),
         _ => Err("must be a size".into()),
     }
@@ -112,11 +112,11 @@ where
     T::Err: fmt::Display,
 {
     let text = match value {
-        Value::String(text) => plain(text)?.to_owned(),
+        Value::String(text) => trim_text(text)?.to_owned(),
         Value::Number(number) => number.to_string(),
         Value::Bool(truth) => truth.to_string(),
         _ => return Err("must be one value".into()),
     };
     let read = text.parse::<T>();
-    read.or_else(|why| text.to_lowercase().parse::<T>().map_err(|_| why.to_string()))
+    read.or_else(|error| text.to_lowercase().parse::<T>().map_err(|_| error.to_string()))
 }

@@ -1,7 +1,7 @@
 //! Reads the keys that describe market data. `cluster.yaml` and `worker.yaml` share them.
 
 use super::Reader;
-use cryptorun_core::model::config::market::{Listing, SymbolMaps, VENUES, map_entry};
+use cryptorun_core::model::config::market::{Listing, SymbolMaps, VENUES, normalize_map_entry};
 use cryptorun_core::model::scope::Tier;
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -50,7 +50,7 @@ pub fn read_symbol_maps(venues: &Reader) -> SymbolMaps {
         let map = venues.map(venue).map("map");
         for from in map.keys() {
             let Some(to) = map.string(from).example("USDC").required() else { continue };
-            match map_entry(from, &to) {
+            match normalize_map_entry(from, &to) {
                 Ok((from, to)) => drop(maps.entry(venue.to_owned()).or_default().insert(from, to)),
                 Err(reason) => map.problem(from, reason, "USD: USDC"),
             }

@@ -29,12 +29,12 @@ fn node(r: &Reader) -> Option<Node> {
     Some(Node { region: region?, api: api?, heartbeat, queue, seeds, disks })
 }
 
-fn read(text: &str) -> Result<Node, Problems> {
+fn read(text: &str) -> Result<Node, SettingsProblems> {
     Reader::parse("node.yaml", text)?.build(node)
 }
 
 #[test]
-fn a_good_file_gives_its_values_and_the_defaults() {
+fn valid_file_yields_values_and_defaults() {
     let text = "
 region: us-east-1
 listen: { api: '127.0.0.1:7400' }
@@ -53,7 +53,7 @@ queue:
 }
 
 #[test]
-fn every_problem_is_named_at_once_with_key_value_reason_and_example() {
+fn all_problems_are_reported_together_with_details() {
     let text = "
 region: 7
 heartbeat: 5ms
@@ -76,7 +76,7 @@ node.yaml: 7 problems
 }
 
 #[test]
-fn an_unknown_key_is_refused_wherever_it_stands() {
+fn unknown_keys_are_rejected_at_any_depth() {
     let text = "
 region: us-east-1
 listen: { api: '127.0.0.1:7400', apii: x }
@@ -88,7 +88,7 @@ disks: { fast: { limit: 1MiB, burst: 2MiB } }
 }
 
 #[test]
-fn a_file_that_is_not_a_mapping_says_so() {
+fn non_mapping_file_is_rejected() {
     for text in ["- a\n- b", "just text", "a: [", "a: 1\na: 2"] {
         assert_eq!(read(text).unwrap_err().list.len(), 1, "{text}");
     }
@@ -100,7 +100,9 @@ fn a_file_that_is_not_a_mapping_says_so() {
 fn a_secret_is_not_repeated_in_the_message() {
     let reader = Reader::parse("x.yaml", "token: hunter2").unwrap();
     let problems = reader
-        .build(|r| r.string("token").secret().check(|_| Some("is too short".into())).required())
+        .build(|r| {
+            r.string("token").read_secret().check(|_| Some("is too short".into())).required()
+        })
         .unwrap_err();
     assert!(!problems.to_string().contains("hunter2"), "{problems}");
     assert!(problems.to_string().contains("is too short"));
@@ -156,7 +158,7 @@ fn durations_and_sizes_need_a_number_and_a_unit() {
 }
 
 #[test]
-fn a_file_reads_alike_in_every_encoding_that_editors_save() {
+fn all_supported_encodings_yield_the_same_settings() {
     let text = "region: us-east-1\r\nlisten: { api: '127.0.0.1:7400' } # · wide\r\n";
     let units: Vec<u16> = text.encode_utf16().collect();
     let wide =
@@ -175,20 +177,22 @@ fn a_file_reads_alike_in_every_encoding_that_editors_save() {
         let found = Reader::decode("node.yaml", &bytes).and_then(|reader| reader.build(node));
         assert_eq!(found.as_ref(), Ok(&good), "{name}");
     }
-    let said = |bytes: &[u8]| Reader::decode("x", bytes).err().unwrap().to_string();
-    assert!(said(b"a: 1\nb: \xB7").contains("line 2): save it as UTF-8"));
-    assert!(said(b"a: 1\nb: 2 \0").contains("line 2 has a zero byte"));
-    assert!(said(b"\xFF\xFEa").contains("UTF-16 and is damaged"));
+    let message = |bytes: &[u8]| Reader::decode("x", bytes).err().unwrap().to_string();
+    assert!(message(b"a: 1\nb: \xB7").contains("line 2): save it as UTF-8"));
+    assert!(message(b"a: 1\nb: 2 \0").contains("line 2 has a zero byte"));
+    assert!(message(b"\xFF\xFEa").contains("UTF-16 and is damaged"));
 }
 
 #[test]
-fn what_is_indented_by_a_tab_or_a_false_space_is_told_so_with_its_line() {
-    let said = |text: &str| read(text).unwrap_err().to_string();
-    assert!(said("listen:\n\tapi: x\n").contains("line 2 is indented by a tab"));
-    assert!(said("listen:\n  api: x\n\u{a0} y: z\n").contains("line 3 is indented by a character"));
-    assert!(said("a: 1\nb:\u{a0}2\nc: 3\n").contains("line 2 has a character after its colon"));
-    assert!(said("```yaml\na: 1\n```\n").contains("line 1 is a Markdown fence"));
-    assert!(said("region: “us-east-1”").contains("typographic quotes: write \"us-east-1\""));
+fn tabs_and_non_ascii_spaces_are_reported_by_line() {
+    let message = |text: &str| read(text).unwrap_err().to_string();
+    assert!(message("listen:\n\tapi: x\n").contains("line 2 is indented by a tab"));
+    assert!(
+        message("listen:\n  api: x\n\u{a0} y: z\n").contains("line 3 is indented by a character")
+    );
+    assert!(message("a: 1\nb:\u{a0}2\nc: 3\n").contains("line 2 has a character after its colon"));
+    assert!(message("```yaml\na: 1\n```\n").contains("line 1 is a Markdown fence"));
+    assert!(message("region: “us-east-1”").contains("typographic quotes: write \"us-east-1\""));
 }
 
 #[test]
@@ -213,42 +217,42 @@ disks: { fast: { <<: *disk }, slow: { <<: *disk, limit: 2MiB } }
 }
 
 #[test]
-fn a_number_beyond_its_type_is_refused_and_not_another_one() {
+fn out_of_range_number_is_rejected_not_truncated() {
     let wrong =
         Reader::parse("x", "count: 5000000000").unwrap().build(|r| r.count("count").required());
     assert!(wrong.unwrap_err().to_string().contains("must be at most 4294967295"));
 }
 
 #[test]
-fn an_empty_key_is_absent_unless_that_would_drop_a_protection() {
+fn empty_key_counts_as_absent_unless_explicitly_rejected() {
     let reader = || Reader::parse("x", "members:\nresidency:\n").unwrap();
     assert_eq!(
         reader().build(|r| Some((r.has("members"), r.has("residency")))),
         Ok((false, false))
     );
     let guarded = reader().build(|r| {
-        r.never_empty("residency", "its data could go anywhere");
-        r.never_empty("absent", "that is meant");
+        r.reject_empty("residency", "its data could go anywhere");
+        r.reject_empty("absent", "that is meant");
         Some((r.has("members"), r.has("residency")))
     });
-    let said = guarded.unwrap_err().to_string();
+    let message = guarded.unwrap_err().to_string();
     assert!(
-        said.contains("1 problem\n  residency: is empty, and its data could go anywhere"),
-        "{said}"
+        message.contains("1 problem\n  residency: is empty, and its data could go anywhere"),
+        "{message}"
     );
 }
 
 #[test]
-fn an_address_is_where_others_reach_a_process() {
-    for (text, meant) in [
+fn addresses_are_normalized_and_must_be_dialable() {
+    for (text, expected) in [
         ("https://node.example:7400/", "node.example:7400"),
         ("HTTPS://node.example:7400", "node.example:7400"),
         ("10.0.0.1:7400", "10.0.0.1:7400"),
         ("[::1]:7400", "[::1]:7400"),
     ] {
-        assert_eq!(parse_address(text).as_deref(), Ok(meant));
+        assert_eq!(parse_address(text).as_deref(), Ok(expected));
     }
-    for (text, why) in [
+    for (text, reason) in [
         ("0.0.0.0:7400", "at which other hosts reach it"),
         ("[::]:7400", "at which other hosts reach it"),
         ("::1:7400", "brackets before its port: [::1]:7400"),
@@ -259,15 +263,15 @@ fn an_address_is_where_others_reach_a_process() {
         ("node", "host:port"),
         (":7400", "host:port"),
     ] {
-        let said = parse_address(text).unwrap_err();
-        assert!(said.contains(why), "{text}: {said}");
+        let message = parse_address(text).unwrap_err();
+        assert!(message.contains(reason), "{text}: {message}");
     }
     assert_eq!(parse_listen("0.0.0.0:7400").map(|at| at.port()), Ok(7400));
     assert!(parse_listen("localhost:7400").unwrap_err().contains("127.0.0.1:7400"));
 }
 
 #[test]
-fn a_path_means_the_same_to_whoever_checks_and_to_the_service() {
+fn paths_with_tilde_or_variables_are_rejected() {
     let path = |text: &str| {
         let reader = Reader::parse("x", &format!("data: '{text}'")).unwrap();
         reader.build(|r| r.path("data").required()).map_err(|problems| problems.to_string())

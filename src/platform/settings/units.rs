@@ -18,14 +18,14 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         Some(rest) => {
             let (days, time) = rest.split_once('t').unwrap_or((rest, ""));
             match days.is_empty() || days.ends_with('d') {
-                true => sum(&format!("{days}{time}"), duration_unit),
+                true => sum_terms(&format!("{days}{time}"), duration_unit),
                 false => None,
             }
         }
         None if text.ends_with('M') => {
             return Err("M could mean minutes or months: write m, or days with d".into());
         }
-        None => sum(text, duration_unit),
+        None => sum_terms(text, duration_unit),
     };
     let millis = millis.ok_or("must be a number and one of ms, s, m, h, d")?;
     Ok(Duration::from_millis(millis))
@@ -41,7 +41,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         let first = unit[..1].to_ascii_uppercase();
         return Err(format!("{unit} could mean 1000 or 1024: write {first}iB for 1024"));
     }
-    sum(text.trim(), size_unit)
+    sum_terms(text.trim(), size_unit)
         .ok_or_else(|| "must be a number and one of B, KiB, MiB, GiB, TiB".into())
 }
 
@@ -107,7 +107,7 @@ fn size_unit(name: &str) -> Option<u64> {
 
 /// Sums terms such as `1h 30m`, whose units must be in descending order. Returns `None` unless each term is a whole
 /// number of the base unit.
-fn sum(text: &str, scale_of: fn(&str) -> Option<u64>) -> Option<u64> {
+fn sum_terms(text: &str, scale_of: fn(&str) -> Option<u64>) -> Option<u64> {
     let (mut rest, mut total, mut last) = (text, 0u64, u64::MAX);
     while !rest.is_empty() {
         let number_end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
@@ -115,14 +115,14 @@ fn sum(text: &str, scale_of: fn(&str) -> Option<u64>) -> Option<u64> {
         let after = after.trim_start();
         let unit_end = after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len());
         let scale = scale_of(&after[..unit_end]).filter(|scale| *scale < last)?;
-        total = total.checked_add(scaled(number, scale)?)?;
+        total = total.checked_add(scale_decimal(number, scale)?)?;
         (rest, last) = (after[unit_end..].trim_start(), scale);
     }
     (last != u64::MAX).then_some(total)
 }
 
 /// Multiplies a decimal such as `1.5` by `scale`. Returns `None` unless the result is an exact integer.
-fn scaled(number: &str, scale: u64) -> Option<u64> {
+fn scale_decimal(number: &str, scale: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let part = 10u64.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let fraction = fraction.parse::<u64>().ok()?.checked_mul(scale)?;

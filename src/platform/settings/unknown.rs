@@ -1,7 +1,7 @@
 //! Detects unknown settings keys and suggests the closest known key.
 
-use super::document::EXTRA;
-use super::{Problem, join, shown};
+use super::document::EXTENSION_KEY_PREFIX;
+use super::{SettingsProblem, display_value, join};
 use serde_yaml_ng::Value;
 use std::collections::BTreeMap;
 
@@ -9,22 +9,22 @@ use std::collections::BTreeMap;
 pub(super) fn unknown_keys(
     value: &Value,
     path: &str,
-    asked: &BTreeMap<String, bool>,
-    found: &mut Vec<Problem>,
+    requested: &BTreeMap<String, bool>,
+    found: &mut Vec<SettingsProblem>,
 ) {
     match value {
         Value::Mapping(entries) => {
             for (key, inner) in entries {
-                let name = key.as_str().map_or_else(|| shown(key), str::to_owned);
-                if path.is_empty() && name.starts_with(EXTRA) {
+                let name = key.as_str().map_or_else(|| display_value(key), str::to_owned);
+                if path.is_empty() && name.starts_with(EXTENSION_KEY_PREFIX) {
                     continue;
                 }
                 let at = join(path, &name);
-                match asked.get(&at) {
-                    Some(true) => unknown_keys(inner, &at, asked, found),
+                match requested.get(&at) {
+                    Some(true) => unknown_keys(inner, &at, requested, found),
                     Some(false) => {}
-                    None => found.push(Problem {
-                        example: nearest(path, &name, asked),
+                    None => found.push(SettingsProblem {
+                        example: suggest_key(path, &name, requested),
                         key: at,
                         value: String::new(),
                         reason: "is not a known key".into(),
@@ -34,7 +34,7 @@ pub(super) fn unknown_keys(
         }
         Value::Sequence(items) => {
             for (at, inner) in items.iter().enumerate() {
-                unknown_keys(inner, &format!("{path}[{at}]"), asked, found);
+                unknown_keys(inner, &format!("{path}[{at}]"), requested, found);
             }
         }
         _ => {}
@@ -42,9 +42,9 @@ pub(super) fn unknown_keys(
 }
 
 /// Returns the known sibling key that is most similar to `name`, or an empty string if none is close.
-fn nearest(path: &str, name: &str, asked: &BTreeMap<String, bool>) -> String {
+fn suggest_key(path: &str, name: &str, requested: &BTreeMap<String, bool>) -> String {
     let prefix = if path.is_empty() { String::new() } else { format!("{path}.") };
-    asked
+    requested
         .keys()
         .filter_map(|known| known.strip_prefix(&prefix))
         .filter(|known| !known.contains(['.', '[']))

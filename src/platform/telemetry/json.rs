@@ -10,18 +10,18 @@ use tracing_subscriber::layer::Context;
 
 use crate::clock::{Clock as _, SystemClock};
 
-pub struct Lines<W> {
+pub struct JsonLayer<W> {
     write: W,
 }
 
-impl<W: Fn(Level, &str)> Lines<W> {
+impl<W: Fn(Level, &str)> JsonLayer<W> {
     /// Creates a layer that calls `write` with each event's level and its newline-terminated line.
     pub fn new(write: W) -> Self {
         Self { write }
     }
 }
 
-impl<S: Subscriber, W: Fn(Level, &str) + 'static> Layer<S> for Lines<W> {
+impl<S: Subscriber, W: Fn(Level, &str) + 'static> Layer<S> for JsonLayer<W> {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let meta = event.metadata();
         let mut fields = Fields(Map::new());

@@ -14,7 +14,7 @@ const LINES_MAX: usize = 4096;
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
-pub struct Output {
+pub struct LogOutput {
     queue: mpsc::SyncSender<Message>,
     dropped: Arc<AtomicU64>,
     /// Whether lines start with their syslog priority.
@@ -26,7 +26,7 @@ enum Message {
     Flush(mpsc::Sender<()>),
 }
 
-impl Output {
+impl LogOutput {
     /// Starts the thread. It calls `housekeeping` whenever the queue is empty, and at least every five seconds.
     pub fn start(
         mut sink: impl Write + Send + 'static,
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn a_stalled_reader_blocks_no_writer_and_journal_lines_have_priorities() {
         let (reader, writer) = io::pipe().unwrap();
-        let output = Output::start(writer, true, || ()).unwrap();
+        let output = LogOutput::start(writer, true, || ()).unwrap();
         output.write(Level::ERROR, "first\n  cause\n");
         (0..100_000)
             .for_each(|_| output.write(Level::WARN, "more than the pipe and the queue hold\n"));

@@ -10,13 +10,13 @@ use tracing_subscriber::layer::{Context, Layer};
 
 const WINDOW: Duration = Duration::from_secs(60);
 /// The limit per window for lines with the same values.
-const SAME_MAX: u32 = 5;
+const IDENTICAL_LINES_MAX: u32 = 5;
 /// The limit per window for all lines of a statement.
-const STATEMENT_MAX: u32 = 100;
+const STATEMENT_LINES_MAX: u32 = 100;
 
 /// A `tracing` layer that suppresses repeated log lines. Clones share their counts.
 #[derive(Clone, Default)]
-pub struct Repeats(Arc<Mutex<BTreeMap<&'static str, Window>>>);
+pub struct RepeatLimiter(Arc<Mutex<BTreeMap<&'static str, Window>>>);
 
 /// Counts of the lines that one log statement has written and suppressed since `start`.
 struct Window {
@@ -26,7 +26,7 @@ struct Window {
     last_suppressed: String,
 }
 
-impl Repeats {
+impl RepeatLimiter {
     /// Closes expired windows, and logs how many lines each one suppressed.
     pub fn report(&self) {
         for (lines, last) in self.end_windows(Instant::now()) {
@@ -48,8 +48,9 @@ impl Repeats {
             suppressed: 0,
             last_suppressed: String::new(),
         });
-        let is_admitted = window.written.get(&values).is_none_or(|count| *count < SAME_MAX)
-            && window.written.values().sum::<u32>() < STATEMENT_MAX;
+        let is_admitted =
+            window.written.get(&values).is_none_or(|count| *count < IDENTICAL_LINES_MAX)
+                && window.written.values().sum::<u32>() < STATEMENT_LINES_MAX;
         if is_admitted {
             *window.written.entry(values).or_default() += 1;
         } else {
@@ -63,7 +64,7 @@ impl Repeats {
     }
 }
 
-impl<S: Subscriber> Layer<S> for Repeats {
+impl<S: Subscriber> Layer<S> for RepeatLimiter {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         if *event.metadata().level() > Level::INFO {
             return true;
@@ -86,7 +87,7 @@ mod tests {
 
     #[test]
     fn repeats_are_limited_counted_and_allowed_again_in_the_next_window() {
-        let repeats = Repeats::default();
+        let repeats = RepeatLimiter::default();
         let admitted = |statement, values: fn(u32) -> String| {
             (0..300).filter(|n| repeats.admits(statement, values(*n))).count()
         };

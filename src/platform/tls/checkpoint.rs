@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
 use crate::identity::{Class, SpiffeId};
-use crate::pem::Blocks;
+use crate::pem::PemBlocks;
 
 use super::{TlsStore, error_chain, spiffe_of};
 
@@ -64,7 +64,7 @@ impl TlsStore {
 pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, SignatureError> {
     let path = ca.display().to_string();
     let roots =
-        Blocks::read(ca).map_err(|error| SignatureError::Authorities(error_chain(&error)))?;
+        PemBlocks::read(ca).map_err(|error| SignatureError::Authorities(error_chain(&error)))?;
     let roots = roots.certificates;
     let anchors: Vec<_> =
         roots.iter().filter_map(|root| anchor_from_trusted_cert(root).ok()).collect();
@@ -111,7 +111,7 @@ fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testkit::World;
+    use crate::testkit::TestPki;
     use cryptorun_core::model::config::ClusterId;
     use cryptorun_core::types::position::{Hash, Position};
     use cryptorun_core::types::time::WallTime;
@@ -123,8 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn a_nodes_signature_is_checked_with_the_authority_alone_and_covers_every_field() {
-        let (world, others) = (World::new(), World::new());
+    fn signature_verifies_with_the_ca_and_covers_every_field() {
+        let (world, others) = (TestPki::new(), TestPki::new());
         let signed = world.store(Class::Node, "n1").sign(checkpoint()).unwrap();
         let ca = world.dir.path().join("n1").join("ca.pem");
         assert_eq!(signer(&signed, &ca).unwrap().id, "n1");
@@ -142,8 +142,8 @@ mod tests {
             assert_eq!(signer(&other, &ca), Err(SignatureError::Signature), "{other:?}");
         }
         others.store(Class::Node, "n1");
-        let stranger = signer(&signed, &others.dir.path().join("n1").join("ca.pem"));
-        assert!(matches!(stranger, Err(SignatureError::Stranger { .. })), "{stranger:?}");
+        let untrusted = signer(&signed, &others.dir.path().join("n1").join("ca.pem"));
+        assert!(matches!(untrusted, Err(SignatureError::Stranger { .. })), "{untrusted:?}");
         let late = Checkpoint { at: WallTime(checkpoint().at.0 + 7_200_000), ..checkpoint() };
         let late = world.store(Class::Node, "n1").sign(late).unwrap();
         assert!(
@@ -153,8 +153,8 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_signs_no_audit() {
-        let world = World::new();
+    fn checkpoint_signed_by_a_worker_is_rejected() {
+        let world = TestPki::new();
         let signed = world.store(Class::Worker, "w1").sign(checkpoint()).unwrap();
         let found = signer(&signed, &world.dir.path().join("w1").join("ca.pem"));
         assert!(matches!(found, Err(SignatureError::NoNode(_))), "{found:?}");

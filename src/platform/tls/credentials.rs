@@ -24,7 +24,7 @@ const PEERS_MAX: usize = 1024;
 /// Number of hex digits shown of a key identifier, which is enough to distinguish CAs.
 const KEY_DIGITS: usize = 8;
 /// Placeholder for a missing key identifier.
-const UNNAMED: &str = "-";
+const UNKNOWN_ID: &str = "-";
 
 /// The latest certificate presented by each peer, keyed by identity.
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub(super) struct PeerCertificates(Mutex<BTreeMap<String, Presented>>);
 
 impl PeerCertificates {
     /// Records a peer's certificate after a successful handshake, as client or server.
-    pub fn note(&self, id: String, leaf: &CertificateDer<'_>) {
+    pub fn record(&self, id: String, leaf: &CertificateDer<'_>) {
         let Some(certificate) = certificate(leaf) else { return };
         let at = now();
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -55,8 +55,8 @@ impl TlsStore {
     pub fn credentials(&self) -> Credentials {
         let material = self.current.load();
         let unreadable = || CertificateSeen {
-            serial: UNNAMED.into(),
-            authority: UNNAMED.into(),
+            serial: UNKNOWN_ID.into(),
+            authority: UNKNOWN_ID.into(),
             until: WallTime(0),
         };
         Credentials {
@@ -65,7 +65,7 @@ impl TlsStore {
             presents: material.leaf().and_then(certificate).unwrap_or_else(unreadable),
             trusts: material.trusted.iter().filter_map(authority).collect(),
             revocations: material.crls.iter().filter_map(revocations).collect(),
-            not_taken: self.attempt().failed.clone(),
+            not_taken: self.attempt().error.clone(),
             peers: self.peers.list(),
             expiries: self.expiries(),
         }
@@ -120,7 +120,7 @@ fn certificate(leaf: &CertificateDer<'_>) -> Option<CertificateSeen> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     Some(CertificateSeen {
         serial: hex(parsed.raw_serial()),
-        authority: signer(parsed.extensions()),
+        authority: issuer_key_id(parsed.extensions()),
         until: wall(parsed.validity().not_after),
     })
 }
@@ -128,12 +128,12 @@ fn certificate(leaf: &CertificateDer<'_>) -> Option<CertificateSeen> {
 fn authority(root: &CertificateDer<'static>) -> Option<TrustedAuthority> {
     let (_, parsed) = X509Certificate::from_der(root).ok()?;
     let key = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(id) => Some(short(id.0)),
+        ParsedExtension::SubjectKeyIdentifier(id) => Some(short_key_id(id.0)),
         _ => None,
     });
     let name = parsed.subject().iter_common_name().find_map(|name| name.as_str().ok());
     Some(TrustedAuthority {
-        authority: key.unwrap_or_else(|| UNNAMED.to_owned()),
+        authority: key.unwrap_or_else(|| UNKNOWN_ID.to_owned()),
         name: name.unwrap_or_default().to_owned(),
         until: wall(parsed.validity().not_after),
     })
@@ -142,7 +142,7 @@ fn authority(root: &CertificateDer<'static>) -> Option<TrustedAuthority> {
 fn revocations(list: &CertificateRevocationListDer<'static>) -> Option<RevocationList> {
     let (_, parsed) = CertificateRevocationList::from_der(list.as_ref()).ok()?;
     Some(RevocationList {
-        authority: signer(parsed.extensions()),
+        authority: issuer_key_id(parsed.extensions()),
         issued: wall(parsed.last_update()),
         next: parsed.next_update().map(wall),
         revoked: parsed.iter_revoked_certificates().count() as u64,
@@ -150,18 +150,18 @@ fn revocations(list: &CertificateRevocationListDer<'static>) -> Option<Revocatio
 }
 
 /// Returns the abbreviated key identifier of the issuing CA.
-fn signer(extensions: &[X509Extension<'_>]) -> String {
+fn issuer_key_id(extensions: &[X509Extension<'_>]) -> String {
     let key = extensions.iter().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityKeyIdentifier(AuthorityKeyIdentifier {
             key_identifier: Some(id),
             ..
-        }) => Some(short(id.0)),
+        }) => Some(short_key_id(id.0)),
         _ => None,
     });
-    key.unwrap_or_else(|| UNNAMED.to_owned())
+    key.unwrap_or_else(|| UNKNOWN_ID.to_owned())
 }
 
-fn short(key: &[u8]) -> String {
+fn short_key_id(key: &[u8]) -> String {
     let mut text = hex(key);
     text.truncate(KEY_DIGITS);
     text

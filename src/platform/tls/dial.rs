@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::addresses::{HEAD_START, first_to_answer};
+use crate::addresses::{CONNECT_STAGGER, race_addresses};
 use crate::net::Peer;
 
 use super::material::Material;
@@ -21,7 +21,7 @@ use super::verify::{find_rustls, not_after_unix_s, serial_of};
 use super::{ClientTls, Mismatch, Reason, ServerTls, TlsError, error_chain, spiffe_of};
 
 /// How long a rejected client has to read the TLS alert. A transoceanic round trip takes 0.3 s.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The client side of a TLS connection.
 pub type TlsIo = tokio_rustls::client::TlsStream<TcpStream>;
@@ -51,7 +51,7 @@ pub enum DialError {
 /// the server's handshake, so the server has read no application data.
 pub(crate) fn refused_by_peer(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let Some(rustls::Error::AlertReceived(alert)) = find_rustls(error) else { return None };
-    let why = match alert {
+    let reason = match alert {
         AlertDescription::CertificateRequired => "it asks for a certificate",
         AlertDescription::UnknownCA => "it does not know our certificate authority",
         AlertDescription::CertificateExpired => "our certificate is not valid now",
@@ -67,7 +67,7 @@ pub(crate) fn refused_by_peer(error: &(dyn std::error::Error + 'static)) -> Opti
         AlertDescription::HandshakeFailure => "the handshake failed there",
         _ => return None,
     };
-    Some(format!("the peer refused us: {why}"))
+    Some(format!("the peer refused us: {reason}"))
 }
 
 impl ClientTls {
@@ -86,22 +86,24 @@ impl ClientTls {
         let connect = |source| DialError::Connect { endpoint: named(), source };
         let addrs: Vec<_> = tokio::net::lookup_host(endpoint).await.map_err(resolve)?.collect();
         let share = within / u32::try_from(addrs.len()).unwrap_or(u32::MAX).max(1);
-        let reached = first_to_answer(addrs, HEAD_START.min(share), |addr| async move {
+        let reached = race_addresses(addrs, CONNECT_STAGGER.min(share), |addr| async move {
             loop {
                 let stream = TcpStream::connect(addr).await.map_err(connect)?;
-                let (stream, judged_by) = self.handshake(endpoint, addr, stream).await?;
+                let (stream, verified_with) = self.handshake(endpoint, addr, stream).await?;
                 // If the credentials were reloaded during the handshake, reconnect to verify the server against the new
                 // ones.
-                if self.store.is_current(&judged_by) {
+                if self.store.is_current(&verified_with) {
                     return Ok(stream);
                 }
             }
         });
         reached.await.map_err(|mut failed| {
             // Prefer a handshake error, which is more informative than a failed TCP connect.
-            let told = failed.iter().position(|error| !matches!(error, DialError::Connect { .. }));
-            let told = told.map(|at| failed.swap_remove(at)).or_else(|| failed.pop());
-            told.unwrap_or_else(|| connect(io::Error::new(io::ErrorKind::NotFound, "no addresses")))
+            let preferred =
+                failed.iter().position(|error| !matches!(error, DialError::Connect { .. }));
+            let preferred = preferred.map(|at| failed.swap_remove(at)).or_else(|| failed.pop());
+            preferred
+                .unwrap_or_else(|| connect(io::Error::new(io::ErrorKind::NotFound, "no addresses")))
         })
     }
 
@@ -128,7 +130,7 @@ impl ClientTls {
                         stream.get_ref().1.peer_certificates().and_then(<[_]>::first)
                         && let Ok(id) = spiffe_of(leaf)
                     {
-                        self.store.peers.note(id.to_string(), leaf);
+                        self.store.peers.record(id.to_string(), leaf);
                     }
                     return Ok((stream, Arc::clone(&built.from)));
                 }
@@ -153,7 +155,7 @@ pub(crate) struct Accepted {
     pub peer: Peer,
     pub chain: Vec<CertificateDer<'static>>,
     pub not_after_unix_s: u64,
-    judged_by: Arc<Material>,
+    verified_with: Arc<Material>,
 }
 
 /// Closes a connection without losing the TLS alert. A TLS 1.3 client may send a request before the server has verified
@@ -167,12 +169,12 @@ async fn linger(mut stream: TcpStream) {
         io::Result::Ok(())
     };
     // Errors do not matter, because the connection is being closed.
-    let _ = tokio::time::timeout(LINGER, drain).await;
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, drain).await;
 }
 
 /// Returns whether the client closed without sending data, as a load balancer's TCP health check does. This is not
 /// counted as a rejection.
-async fn left_without_a_byte(stream: &TcpStream) -> bool {
+async fn closed_without_data(stream: &TcpStream) -> bool {
     matches!(stream.peek(&mut [0]).await, Ok(0) | Err(_))
 }
 
@@ -187,7 +189,7 @@ impl ServerTls {
     ) -> Option<Accepted> {
         let refusals = &self.store.refusals;
         let deadline = Instant::now() + within;
-        if let Ok(true) = timeout_at(deadline, left_without_a_byte(&stream)).await {
+        if let Ok(true) = timeout_at(deadline, closed_without_data(&stream)).await {
             return None;
         }
         let built = match self.config() {
@@ -223,11 +225,11 @@ impl ServerTls {
         match read {
             Some(Ok::<_, Mismatch>((id, not_after_unix_s, serial))) => {
                 if let Some(leaf) = chain.first() {
-                    self.store.peers.note(id.to_string(), leaf);
+                    self.store.peers.record(id.to_string(), leaf);
                 }
                 let peer = Peer { addr, id: Arc::new(id), serial: serial.map(Arc::from) };
-                let judged_by = Arc::clone(&built.from);
-                Some(Accepted { stream, peer, chain, not_after_unix_s, judged_by })
+                let verified_with = Arc::clone(&built.from);
+                Some(Accepted { stream, peer, chain, not_after_unix_s, verified_with })
             }
             // Should be unreachable: the verifier has already parsed this leaf.
             _ => {
@@ -238,15 +240,14 @@ impl ServerTls {
     }
 
     /// Counts the rejection of an authenticated peer that has reached its connection limit.
-    pub(crate) fn refuse_one_more(&self, peer: &Peer, most: usize) {
-        let detail =
-            format!("{} has reached the limit of {most} connections per identity", peer.id);
+    pub(crate) fn record_connection_limit(&self, peer: &Peer, max: usize) {
+        let detail = format!("{} has reached the limit of {max} connections per identity", peer.id);
         self.store.refusals.note(Reason::TooMany, peer.addr, &detail);
     }
 
     /// Returns whether the peer was verified with credentials that have since been reloaded.
     pub(crate) fn predates_reload(&self, accepted: &Accepted) -> bool {
-        !self.store.is_current(&accepted.judged_by)
+        !self.store.is_current(&accepted.verified_with)
     }
 
     /// Verifies a connected peer against the current credentials and time. A failure is counted as a rejection.

@@ -16,9 +16,9 @@ use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::identity::{Class, SpiffeId};
-use crate::pem::{Blocks, PemError};
+use crate::pem::{PemBlocks, PemError};
 
-use super::revocation::{layers, without_revoked};
+use super::revocation::{crl_layers, without_revoked};
 use super::verify::{ClientVerifier, ServerVerifier, not_after_unix_s, spiffe_of};
 use super::{Expect, Mismatch, Protocol, Refusals, TlsFiles, unusable};
 
@@ -91,16 +91,16 @@ pub(super) struct Material {
 impl Material {
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let [cert, ca] = [Blocks::read(&files.cert)?, Blocks::read(&files.ca)?];
+        let [cert, ca] = [PemBlocks::read(&files.cert)?, PemBlocks::read(&files.ca)?];
         for (held, path) in [(&cert, &files.cert), (&ca, &files.ca)] {
-            some(&held.certificates, path, "certificate")?;
+            require_non_empty(&held.certificates, path, "certificate")?;
         }
         let mut crls = match &files.crl {
-            Some(path) => read_lists(path, &ca.certificates)?,
+            Some(path) => read_crls(path, &ca.certificates)?,
             None => Vec::new(),
         };
         // Some tools store revocation lists in the same file as certificates.
-        for list in cert.lists.into_iter().chain(ca.lists) {
+        for list in cert.crls.into_iter().chain(ca.crls) {
             if !crls.contains(&list) {
                 crls.push(list);
             }
@@ -116,10 +116,10 @@ impl Material {
                 .add(root.clone())
                 .map_err(|source| TlsError::Root { path: files.ca.clone(), source })?;
         }
-        if let Some(name) = shared_name(&trusted).filter(|_| !crls.is_empty()) {
+        if let Some(name) = duplicate_ca_name(&trusted).filter(|_| !crls.is_empty()) {
             return Err(TlsError::SameName { path: files.ca.clone(), name });
         }
-        let own = certified(cert.certificates, read_keys(&files.key)?, &provider, files)?;
+        let own = match_key_and_chain(cert.certificates, read_keys(&files.key)?, &provider, files)?;
 
         let leaf = own.end_entity_cert()?;
         let unnamed = |source| TlsError::Identity { path: files.cert.clone(), source };
@@ -169,7 +169,13 @@ impl Material {
         }
         found.map_err(|error| TlsError::NotValid {
             cert: self.files.cert.clone(),
-            why: unusable::certificate(&error, &self.own.cert, &self.id, &self.files, now),
+            why: unusable::explain_certificate_error(
+                &error,
+                &self.own.cert,
+                &self.id,
+                &self.files,
+                now,
+            ),
         })
     }
 
@@ -249,7 +255,7 @@ impl Material {
         let mut chains = self.chain_verifiers()?;
         Ok(Arc::new(ClientVerifier {
             chain: chains.remove(0),
-            further: chains,
+            additional_chains: chains,
             expect: expect.clone(),
             trust_domain: self.id.trust_domain.clone(),
             refusals: Arc::clone(refusals),
@@ -269,7 +275,7 @@ impl Material {
             .allow_unknown_revocation_status();
             builder.build().map_err(|error| self.crl_error(error.to_string()))
         };
-        layers(&self.crls).into_iter().map(verifier).collect()
+        crl_layers(&self.crls).into_iter().map(verifier).collect()
     }
 
     fn crl_error(&self, reason: String) -> TlsError {
@@ -281,7 +287,7 @@ impl Material {
 
 /// Returns a subject name shared by two different CAs, if any. Revocation lists are matched by issuer name, so such CAs
 /// are ambiguous.
-fn shared_name(trusted: &[CertificateDer<'_>]) -> Option<String> {
+fn duplicate_ca_name(trusted: &[CertificateDer<'_>]) -> Option<String> {
     let mut known = BTreeMap::new();
     for root in trusted {
         let Ok((_, parsed)) = X509Certificate::from_der(root) else { continue };
@@ -294,7 +300,7 @@ fn shared_name(trusted: &[CertificateDer<'_>]) -> Option<String> {
     None
 }
 
-fn some<T>(held: &[T], path: &Path, what: &'static str) -> Result<(), PemError> {
+fn require_non_empty<T>(held: &[T], path: &Path, what: &'static str) -> Result<(), PemError> {
     match held {
         [] => Err(PemError::Empty { path: path.to_owned(), what }),
         _ => Ok(()),
@@ -302,16 +308,16 @@ fn some<T>(held: &[T], path: &Path, what: &'static str) -> Result<(), PemError> 
 }
 
 /// Reads a file of revocation lists. It may also contain the trusted CAs' certificates, but no others.
-fn read_lists(
+fn read_crls(
     path: &Path,
     authorities: &[CertificateDer<'_>],
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    let held = Blocks::read(path)?;
+    let held = PemBlocks::read(path)?;
     if let Some(other) = held.certificates.iter().find(|cert| !authorities.contains(cert)) {
         return Err(TlsError::NoList { path: path.to_owned(), name: unusable::name_of(other) });
     }
-    some(&held.lists, path, "revocation list")?;
-    Ok(held.lists)
+    require_non_empty(&held.crls, path, "revocation list")?;
+    Ok(held.crls)
 }
 
 fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, TlsError> {
@@ -321,16 +327,16 @@ fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, TlsError> {
     if mode & 0o077 != 0 {
         return Err(TlsError::KeyMode { path: path.to_owned(), mode });
     }
-    let held = Blocks::read(path)?;
+    let held = PemBlocks::read(path)?;
     if held.keys.is_empty() && held.has_encrypted_key {
         return Err(TlsError::KeyEncrypted { path: path.to_owned() });
     }
-    some(&held.keys, path, "private key")?;
+    require_non_empty(&held.keys, path, "private key")?;
     Ok(held.keys)
 }
 
 /// Finds the matching private key and leaf certificate, in whatever order their files list them.
-fn certified(
+fn match_key_and_chain(
     mut chain: Vec<CertificateDer<'static>>,
     keys: Vec<PrivateKeyDer<'static>>,
     provider: &CryptoProvider,
@@ -356,19 +362,19 @@ fn certified(
         let newest = chain.iter().enumerate().filter(belongs).max_by_key(until);
         if let Some(at) = newest.map(|(at, _)| at) {
             let leaf = chain.remove(at);
-            return Ok(CertifiedKey::new(in_order(leaf, chain), key));
+            return Ok(CertifiedKey::new(order_chain(leaf, chain), key));
         }
     }
     let key = files.key.clone();
     Err(match unusable {
-        Some(error) => TlsError::KeyKind { key, why: unusable::key(&error, &chain) },
+        Some(error) => TlsError::KeyKind { key, why: unusable::explain_key_error(&error, &chain) },
         None => TlsError::Key { key, cert: files.cert.clone() },
     })
 }
 
 /// Orders a chain so that each certificate is followed by its issuer, as peers expect. Unrelated certificates come
 /// last.
-fn in_order(
+fn order_chain(
     leaf: CertificateDer<'static>,
     mut rest: Vec<CertificateDer<'static>>,
 ) -> Vec<CertificateDer<'static>> {

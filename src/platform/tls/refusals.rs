@@ -18,7 +18,7 @@ use super::{Mismatch, error_chain};
 use crate::identity::SpiffeId;
 
 /// Minimum interval between log lines for each reason, because scanners and misconfigured clients retry constantly.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
@@ -141,7 +141,7 @@ impl fmt::Display for DeniedLogin {
 }
 
 /// Capacity of the denied-login queue. Further denials are only counted and logged.
-const LOGINS_WAITING: usize = 64;
+const DENIED_LOGINS_QUEUE_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct Refusals {
@@ -153,7 +153,7 @@ pub struct Refusals {
 #[derive(Clone, Copy, Debug, Default)]
 struct LogState {
     last: Option<Instant>,
-    unsaid: u64,
+    suppressed: u64,
 }
 
 impl Refusals {
@@ -163,7 +163,7 @@ impl Refusals {
 
     /// Subscribes to denied logins, replacing any previous subscriber.
     pub fn logins(&self) -> mpsc::Receiver<DeniedLogin> {
-        let (sender, receiver) = mpsc::channel(LOGINS_WAITING);
+        let (sender, receiver) = mpsc::channel(DENIED_LOGINS_QUEUE_MAX);
         *self.logins.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         receiver
     }
@@ -181,11 +181,11 @@ impl Refusals {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let state = &mut log[reason as usize];
         let now = Instant::now();
-        if state.last.is_some_and(|last| now.duration_since(last) < LOG_EVERY) {
-            state.unsaid += 1;
+        if state.last.is_some_and(|last| now.duration_since(last) < LOG_INTERVAL) {
+            state.suppressed += 1;
             return;
         }
-        let also = std::mem::take(&mut state.unsaid);
+        let also = std::mem::take(&mut state.suppressed);
         state.last = Some(now);
         drop(log);
         warn!(reason = reason.as_str(), %peer, detail, also, "connection refused");

@@ -11,7 +11,7 @@ type List = CertificateRevocationListDer<'static>;
 
 /// Splits revocation lists into layers with at most one list per issuer, so that checking every layer checks every
 /// list. Always returns at least one layer.
-pub fn layers(lists: &[List]) -> Vec<Vec<List>> {
+pub fn crl_layers(lists: &[List]) -> Vec<Vec<List>> {
     let mut layers = vec![Vec::new()];
     let mut of_issuer = BTreeMap::new();
     for list in lists {

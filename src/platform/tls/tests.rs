@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::identity::Class;
-use crate::testkit::{CLUSTER, World, an_hour, id};
+use crate::testkit::{CLUSTER, TestPki, id, one_hour_validity};
 
 /// A PKCS#1 key from `openssl genrsa -traditional`. The test issues its certificate.
 const RSA: &str = include_str!("tests/rsa-pkcs1.pem");
@@ -84,10 +84,10 @@ fn load(cert: &[u8], key: &[u8], ca: &str, crl: Option<&str>) -> Result<SpiffeId
     for (name, text) in texts.into_iter().chain(crl.map(|text| ("crl.pem", text.as_bytes()))) {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
-    check(folder.path())
+    load_folder(folder.path())
 }
 
-fn check(folder: &Path) -> Result<SpiffeId, String> {
+fn load_folder(folder: &Path) -> Result<SpiffeId, String> {
     use std::os::unix::fs::PermissionsExt as _;
     let private = std::fs::Permissions::from_mode(0o600);
     std::fs::set_permissions(folder.join("key.pem"), private).unwrap();
@@ -96,7 +96,7 @@ fn check(folder: &Path) -> Result<SpiffeId, String> {
 }
 
 #[test]
-fn certificates_and_keys_are_taken_as_other_tools_write_them() {
+fn certificate_and_key_formats_of_other_tools_are_accepted() {
     let (root, key) = (authority("root", None, 1), KeyPair::generate().unwrap());
     let issuing = authority("issuing", Some(&root), 2);
     let cert = issuing.sign(&key, |_| {});
@@ -131,21 +131,21 @@ fn certificates_and_keys_are_taken_as_other_tools_write_them() {
         ("behind the one it follows", format!("{old}{chain}").into(), pkcs8.clone().into()),
         ("another key before it", chain.clone().into(), format!("{another}{pkcs8}").into()),
     ] {
-        let taken = load(&cert, &key, &root.pem, None);
-        assert_eq!(taken, Ok(id(Class::Node, "n1")), "{form}");
+        let loaded = load(&cert, &key, &root.pem, None);
+        assert_eq!(loaded, Ok(id(Class::Node, "n1")), "{form}");
     }
     let rsa = PrivateKeyDer::from_pem_slice(RSA.as_bytes()).unwrap();
     let rsa = rustls::crypto::ring::sign::any_supported_type(&rsa).unwrap();
     let rsa = rcgen::SubjectPublicKeyInfo::from_der(&rsa.public_key().unwrap()).unwrap();
-    let taken = load(root.sign(&rsa, |_| {}).as_bytes(), RSA.as_bytes(), &root.pem, None);
-    assert_eq!(taken, Ok(id(Class::Node, "n1")), "RSA in PKCS#1");
+    let loaded = load(root.sign(&rsa, |_| {}).as_bytes(), RSA.as_bytes(), &root.pem, None);
+    assert_eq!(loaded, Ok(id(Class::Node, "n1")), "RSA in PKCS#1");
 }
 
 #[test]
-fn what_is_wrong_with_a_certificate_or_key_is_said_by_name_and_with_dates() {
+fn invalid_certificates_and_keys_produce_specific_errors() {
     let (root, key) = (authority("root", None, 1), KeyPair::generate().unwrap());
     let (pem, good) = (key.serialize_pem(), root.sign(&key, |_| {}));
-    let stranger = authority("other", None, 1).sign(&key, |_| {});
+    let foreign = authority("other", None, 1).sign(&key, |_| {});
     let expired = root.sign(&key, |params| {
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(2021, 1, 1);
@@ -159,12 +159,12 @@ fn what_is_wrong_with_a_certificate_or_key_is_said_by_name_and_with_dates() {
     });
     let encrypted = pem.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     let revoked = root.revoke(&[77]);
-    for (cert, key, crl, said) in [
+    for (cert, key, crl, expected) in [
         (&*expired, &*pem, None, "expired at 2021-01-01T00:00:00Z"),
         (&early, &pem, None, "is not valid before 2999-01-01T00:00:00Z"),
         (&client, &pem, None, "is for clients only"),
         (&server, &pem, None, "is not for clients"),
-        (&stranger, &pem, None, "CN=other, is neither there"),
+        (&foreign, &pem, None, "CN=other, is neither there"),
         (&good, &pem, Some(&*revoked), "is revoked"),
         (&good, &encrypted, None, "is encrypted"),
         (&good, P521, None, "P-256, P-384"),
@@ -173,13 +173,13 @@ fn what_is_wrong_with_a_certificate_or_key_is_said_by_name_and_with_dates() {
         (&good, &good, None, "holds no private key"),
         (&good, &pem, Some(&*good), "not a revocation list"),
     ] {
-        let refused = load(cert.as_bytes(), key.as_bytes(), &root.pem, crl).expect_err(said);
-        assert!(refused.contains(said), "{said:?}: {refused}");
+        let refused = load(cert.as_bytes(), key.as_bytes(), &root.pem, crl).expect_err(expected);
+        assert!(refused.contains(expected), "{expected:?}: {refused}");
     }
 }
 
 #[test]
-fn a_second_list_of_the_same_authority_counts_and_one_beside_the_authority_too() {
+fn all_crls_apply_including_those_in_the_ca_file() {
     let (root, key) = (authority("root", None, 1), KeyPair::generate().unwrap());
     let (cert, key) = (root.sign(&key, |_| {}), key.serialize_pem());
     let (none, revoked) = (root.revoke(&[]), root.revoke(&[77]));
@@ -192,7 +192,7 @@ fn a_second_list_of_the_same_authority_counts_and_one_beside_the_authority_too()
 }
 
 #[test]
-fn a_revoked_intermediate_refuses_whatever_it_issued() {
+fn revoking_an_intermediate_invalidates_its_certificates() {
     let (root, key) = (authority("root", None, 1), KeyPair::generate().unwrap());
     let issuing = authority("issuing", Some(&root), 2);
     let (cert, key) = (issuing.sign(&key, |_| {}), key.serialize_pem());
@@ -209,20 +209,20 @@ fn a_revoked_intermediate_refuses_whatever_it_issued() {
 }
 
 #[tokio::test]
-async fn a_server_on_the_second_list_of_its_authority_is_not_trusted() {
-    let world = World::new();
+async fn server_revoked_in_a_second_crl_is_rejected() {
+    let world = TestPki::new();
     let server = world.leaf(&id(Class::Node, "n1"));
-    let store = world.store_of("n1", &server);
+    let store = world.store_with_leaf("n1", &server);
     let expect = || Expect::nodes(CLUSTER);
     let listener = crate::listener::MtlsListener::bind(
         "127.0.0.1:0".parse().unwrap(),
         store.server(expect(), Protocol::Framed),
-        crate::listener::Limits::default(),
+        crate::listener::ListenerLimits::default(),
     );
     let listener = listener.await.unwrap();
     let folder = world.write("n2", &world.leaf(&id(Class::Node, "n2")));
-    let list = |serials: &[Vec<u8>]| world.authority.revoke(serials, an_hour()).unwrap();
-    std::fs::write(folder.join("crl.pem"), list(&[]) + &list(&[server.serial])).unwrap();
+    let list = |serials: &[Vec<u8>]| world.authority.revoke(serials, one_hour_validity()).unwrap();
+    std::fs::write(folder.join("crl.pem"), list(&[]) + &list(&[server.generate_serial])).unwrap();
     let client = TlsStore::load(TlsFiles::in_folder(&folder)).unwrap();
     let client = client.client(expect(), Protocol::Framed);
     let dialed = client.dial(&listener.addr().to_string(), Duration::from_secs(20)).await;
@@ -233,7 +233,7 @@ async fn a_server_on_the_second_list_of_its_authority_is_not_trusted() {
 }
 
 /// Copies a folder of externally generated certificates from `CRYPTORUN_INPUTS` to a temporary directory.
-fn external(name: &str) -> TempDir {
+fn copy_external_fixture(name: &str) -> TempDir {
     let root = std::env::var_os("CRYPTORUN_INPUTS").expect("CRYPTORUN_INPUTS names a folder");
     let entries = std::fs::read_dir(PathBuf::from(root).join("tls").join(name)).expect(name);
     let copy = tempfile::tempdir().unwrap();
@@ -246,8 +246,8 @@ fn external(name: &str) -> TempDir {
 
 #[test]
 #[ignore = "needs external files: certificates in CRYPTORUN_INPUTS"]
-fn files_that_went_wrong_elsewhere_give_what_is_right() {
-    for (name, said) in [
+fn external_fixtures_load_or_fail_as_expected() {
+    for (name, expected) in [
         // The second list in the file revokes this certificate.
         ("tls-crl-joined", Some("is revoked")),
         ("tls-cert-bom", None),
@@ -256,13 +256,13 @@ fn files_that_went_wrong_elsewhere_give_what_is_right() {
         ("tls-expired", Some("expired at 2021-01-01T00:00:00Z")),
         ("tls-key-encrypted", Some("is encrypted")),
     ] {
-        let folder = external(name);
-        match (said, check(folder.path())) {
+        let folder = copy_external_fixture(name);
+        match (expected, load_folder(folder.path())) {
             // These fixtures expire some months after they were generated.
             (None, Err(error)) if error.contains("expired at 2027") => println!("{name}: {error}"),
             (None, found) => assert!(found.is_ok(), "{name}: {found:?}"),
-            (Some(said), found) => {
-                assert!(found.as_ref().is_err_and(|e| e.contains(said)), "{found:?}")
+            (Some(expected), found) => {
+                assert!(found.as_ref().is_err_and(|e| e.contains(expected)), "{found:?}")
             }
         }
     }

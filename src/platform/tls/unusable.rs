@@ -17,7 +17,7 @@ use super::{TlsFiles, spiffe_of};
 const SUPPORTED: &str = "P-256, P-384, Ed25519 and RSA of 2048 to 4096 bits are supported";
 
 /// Explains why this process's certificate chain (leaf first) failed verification.
-pub fn certificate(
+pub fn explain_certificate_error(
     error: &rustls::Error,
     chain: &[CertificateDer<'_>],
     id: &SpiffeId,
@@ -38,14 +38,17 @@ pub fn certificate(
             let Some(cert) = parsed.iter().find(ended) else { return error.to_string() };
             let until = cert.validity().not_after;
             let days = (now.as_secs() - seconds(until)) / 86_400;
-            format!("{}expired at {}, {days} days ago: renew it", whose(cert), date(until))
+            format!("{}expired at {}, {days} days ago: renew it", issuer_prefix(cert), date(until))
         }
         Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => {
             let early =
                 |cert: &&X509Certificate<'_>| seconds(cert.validity().not_before) > now.as_secs();
             let Some(cert) = parsed.iter().find(early) else { return error.to_string() };
             let (from, clock) = (date(cert.validity().not_before), WallTime(now.as_secs() * 1000));
-            format!("{}is not valid before {from}; this machine's clock says {clock}", whose(cert))
+            format!(
+                "{}is not valid before {from}; this machine's clock says {clock}",
+                issuer_prefix(cert)
+            )
         }
         Wrong::Revoked => {
             let list = files.crl.as_ref().unwrap_or(&files.ca).display();
@@ -74,7 +77,7 @@ pub fn certificate(
         Wrong::UnsupportedSignatureAlgorithmContext { .. }
         | Wrong::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             let by: Vec<String> =
-                parsed.iter().map(|cert| name(&cert.signature_algorithm.algorithm)).collect();
+                parsed.iter().map(|cert| oid_name(&cert.signature_algorithm.algorithm)).collect();
             format!("is signed in a way that is not supported ({}): {SUPPORTED}", by.join(", "))
         }
         other => format!("cannot be verified against {ca}: {other}"),
@@ -82,25 +85,25 @@ pub fn certificate(
 }
 
 /// Explains why a parsed key cannot sign, using its certificate to identify the key type.
-pub fn key(error: &rustls::Error, chain: &[CertificateDer<'_>]) -> String {
+pub fn explain_key_error(error: &rustls::Error, chain: &[CertificateDer<'_>]) -> String {
     let leaf = chain
         .iter()
         .filter_map(|cert| X509Certificate::from_der(cert).ok())
         .find(|(_, cert)| !cert.is_ca());
-    match leaf.and_then(|(_, leaf)| unsupported(&leaf)) {
+    match leaf.and_then(|(_, leaf)| unsupported_key_type(&leaf)) {
         Some(kind) => format!("it is of {kind}: {SUPPORTED}"),
         None => format!("{error}: {SUPPORTED}"),
     }
 }
 
-fn unsupported(cert: &X509Certificate<'_>) -> Option<String> {
+fn unsupported_key_type(cert: &X509Certificate<'_>) -> Option<String> {
     let spki = cert.public_key();
     match spki.parsed().ok()? {
         PublicKey::EC(_) => {
             let curve = spki.algorithm.parameters.as_ref()?.as_oid().ok()?;
             let known =
                 ["1.2.840.10045.3.1.7", "1.3.132.0.34"].contains(&curve.to_id_string().as_str());
-            (!known).then(|| format!("the curve {}", name(&curve)))
+            (!known).then(|| format!("the curve {}", oid_name(&curve)))
         }
         PublicKey::RSA(key) => {
             let bits = key.key_size();
@@ -118,14 +121,14 @@ pub fn name_of(cert: &CertificateDer<'_>) -> String {
 
 /// Returns a message prefix that names a CA certificate. It is empty for the leaf, which the file name already
 /// identifies.
-fn whose(cert: &X509Certificate<'_>) -> String {
+fn issuer_prefix(cert: &X509Certificate<'_>) -> String {
     match cert.is_ca() {
         true => format!("was issued by {}, whose certificate ", cert.subject()),
         false => String::new(),
     }
 }
 
-fn name(oid: &Oid<'_>) -> String {
+fn oid_name(oid: &Oid<'_>) -> String {
     oid2sn(oid, oid_registry()).map_or_else(|_| oid.to_id_string(), str::to_owned)
 }
 

@@ -18,7 +18,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::identity::SpiffeId;
 
-use super::revocation::layers;
+use super::revocation::crl_layers;
 use super::{DeniedLogin, Expect, Mismatch, Reason, Refusals};
 
 /// Returns the peer's identity on an established connection.
@@ -74,7 +74,7 @@ pub(super) fn find_rustls<'e>(error: &'e (dyn StdError + 'static)) -> Option<&'e
     None
 }
 
-fn check(
+fn check_identity(
     cert: &CertificateDer<'_>,
     expect: &Expect,
     trust_domain: &str,
@@ -86,7 +86,7 @@ fn check(
 
 /// Maps a bad signature to an unknown issuer, because a CA with the same name but another key is a different CA. The
 /// peer then receives an "unknown CA" alert instead of a decryption error.
-fn impostor_is_unknown(error: rustls::Error) -> rustls::Error {
+fn map_bad_signature_to_unknown_issuer(error: rustls::Error) -> rustls::Error {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::BadSignature) => {
             CertificateError::UnknownIssuer.into()
@@ -95,7 +95,7 @@ fn impostor_is_unknown(error: rustls::Error) -> rustls::Error {
     }
 }
 
-fn never_tls12<T>() -> Result<T, rustls::Error> {
+fn reject_tls12<T>() -> Result<T, rustls::Error> {
     Err(PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig.into())
 }
 
@@ -104,7 +104,7 @@ fn never_tls12<T>() -> Result<T, rustls::Error> {
 pub(super) struct ClientVerifier {
     pub chain: Arc<dyn ClientCertVerifier>,
     /// Additional verifiers for CAs that have more than one revocation list.
-    pub further: Vec<Arc<dyn ClientCertVerifier>>,
+    pub additional_chains: Vec<Arc<dyn ClientCertVerifier>>,
     pub expect: Expect,
     pub trust_domain: String,
     /// Receives a report of each rejected certificate.
@@ -123,12 +123,12 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         let mut verified = self.chain.verify_client_cert(end_entity, intermediates, now);
-        for chain in &self.further {
+        for chain in &self.additional_chains {
             verified =
                 verified.and_then(|_| chain.verify_client_cert(end_entity, intermediates, now));
         }
-        let verified = verified.map_err(impostor_is_unknown).and_then(|verified| {
-            check(end_entity, &self.expect, &self.trust_domain).map(|()| verified)
+        let verified = verified.map_err(map_bad_signature_to_unknown_issuer).and_then(|verified| {
+            check_identity(end_entity, &self.expect, &self.trust_domain).map(|()| verified)
         });
         verified.inspect_err(|error| {
             self.refusals.record_denial(DeniedLogin::refused(error, end_entity))
@@ -141,7 +141,7 @@ impl ClientCertVerifier for ClientVerifier {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        never_tls12()
+        reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -177,7 +177,7 @@ impl ServerVerifier {
         expect: Expect,
         trust_domain: &str,
     ) -> Result<Self, String> {
-        let asked = |lists| {
+        let build_verifier = |lists| {
             let builder = WebPkiServerVerifier::builder_with_provider(
                 Arc::clone(&roots),
                 Arc::clone(provider),
@@ -186,8 +186,8 @@ impl ServerVerifier {
             .allow_unknown_revocation_status();
             builder.build().map_err(|error| error.to_string())
         };
-        let lists = layers(crls).into_iter().filter(|lists| !lists.is_empty());
-        let revocation = lists.map(asked).collect::<Result<_, _>>()?;
+        let lists = crl_layers(crls).into_iter().filter(|lists| !lists.is_empty());
+        let revocation = lists.map(build_verifier).collect::<Result<_, _>>()?;
         let algorithms = provider.signature_verification_algorithms;
         Ok(Self { roots, algorithms, revocation, expect, trust_domain: trust_domain.to_owned() })
     }
@@ -211,7 +211,7 @@ impl ServerCertVerifier for ServerVerifier {
             now,
             algorithms,
         )
-        .map_err(impostor_is_unknown)?;
+        .map_err(map_bad_signature_to_unknown_issuer)?;
         for revocation in &self.revocation {
             let answer = revocation.verify_server_cert(
                 end_entity,
@@ -230,7 +230,7 @@ impl ServerCertVerifier for ServerVerifier {
                 Err(error) => return Err(error),
             }
         }
-        check(end_entity, &self.expect, &self.trust_domain)?;
+        check_identity(end_entity, &self.expect, &self.trust_domain)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -240,7 +240,7 @@ impl ServerCertVerifier for ServerVerifier {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        never_tls12()
+        reject_tls12()
     }
 
     fn verify_tls13_signature(

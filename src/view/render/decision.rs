@@ -90,7 +90,7 @@ pub fn explanation(answer: &Explanation) -> String {
 }
 
 /// Renders a dry run. `command` is the command line that executes the plan.
-pub fn dry_run(run: &DryRun, again: &str) -> String {
+pub fn dry_run(run: &DryRun, command: &str) -> String {
     let mut text = String::from("dry run: nothing was changed\n");
     let d = &run.decision;
     let state = if run.refusal.is_some() { "FAIL" } else { "PASS" };
@@ -110,7 +110,7 @@ pub fn dry_run(run: &DryRun, again: &str) -> String {
         run.write_pause,
         run.plan.sinks_needed,
         run.plan.sinks.len(),
-        people(run.people_needed)
+        approvals_needed(run.people_needed)
     ));
     text.push_str(&predicates(&d.predicates));
     match &run.refusal {
@@ -122,7 +122,7 @@ pub fn dry_run(run: &DryRun, again: &str) -> String {
                 text.push_str(&format!("to go: {change}\n"));
             }
         }
-        None => text.push_str(&format!("to do it: {again}\n")),
+        None => text.push_str(&format!("to do it: {command}\n")),
     }
     text
 }
@@ -144,7 +144,7 @@ pub fn execute_line(verb: &str, kind: Option<Kind>, run: &DryRun) -> String {
     line
 }
 
-pub fn people(needed: u32) -> String {
+pub fn approvals_needed(needed: u32) -> String {
     match needed {
         0 => "no approval".to_owned(),
         1 => "1 approval, yours".to_owned(),
@@ -185,12 +185,12 @@ pub fn simulation(found: &Simulation) -> String {
     if found.moments.is_empty() {
         text.push_str("the decision never changed\n");
     }
-    text.push_str(&asks("asked for", &found.asks, &[]));
+    text.push_str(&format_requests("asked for", &found.asks, &[]));
     if let Some(others) = &found.by_policy {
-        text.push_str(&asks("with the other policy", others, &found.asks));
-        let gone = found.asks.iter().filter(|ask| !has(others, ask));
+        text.push_str(&format_requests("with the other policy", others, &found.asks));
+        let gone = found.asks.iter().filter(|ask| !contains_equivalent(others, ask));
         for ask in gone {
-            text.push_str(&format!("  - {}\n", asked(ask)));
+            text.push_str(&format!("  - {}\n", format_request(ask)));
         }
     }
     text
@@ -198,26 +198,26 @@ pub fn simulation(found: &Simulation) -> String {
 
 /// Renders the promotions that the controller would have requested. Marks with `+` those that a non-empty `before`
 /// lacks.
-fn asks(what: &str, found: &[SimulatedAsk], before: &[SimulatedAsk]) -> String {
-    let in_vain = found.iter().filter(|ask| ask.was_unnecessary()).count();
+fn format_requests(what: &str, found: &[SimulatedAsk], before: &[SimulatedAsk]) -> String {
+    let unnecessary = found.iter().filter(|ask| ask.was_unnecessary()).count();
     let mut text = match found.len() {
         0 => format!("\n{what}: nothing\n"),
-        count => format!("\n{what}: {count}, {in_vain} of them while the holder came back\n"),
+        count => format!("\n{what}: {count}, {unnecessary} of them while the holder came back\n"),
     };
     for ask in found {
-        let sign = if before.is_empty() || has(before, ask) { ' ' } else { '+' };
-        text.push_str(&format!("  {sign} {}\n", asked(ask)));
+        let sign = if before.is_empty() || contains_equivalent(before, ask) { ' ' } else { '+' };
+        text.push_str(&format!("  {sign} {}\n", format_request(ask)));
     }
     text
 }
 
 /// Returns whether `asks` has a request of the same kind and target that overlaps `ask` in time.
-fn has(asks: &[SimulatedAsk], ask: &SimulatedAsk) -> bool {
-    let at_once = |other: &SimulatedAsk| other.at <= ask.until && ask.at <= other.until;
-    asks.iter().any(|other| at_once(other) && (other.kind, &other.to) == (ask.kind, &ask.to))
+fn contains_equivalent(asks: &[SimulatedAsk], ask: &SimulatedAsk) -> bool {
+    let overlaps = |other: &SimulatedAsk| other.at <= ask.until && ask.at <= other.until;
+    asks.iter().any(|other| overlaps(other) && (other.kind, &other.to) == (ask.kind, &ask.to))
 }
 
-fn asked(ask: &SimulatedAsk) -> String {
+fn format_request(ask: &SimulatedAsk) -> String {
     let then = match ask.then {
         Afterwards::CameBack => "the holder came back",
         Afterwards::Moved => "a promotion moved it",

@@ -1,8 +1,8 @@
 //! Renders incidents: the cause, the effect and the next action.
 
-use super::status::past_target_except;
-use super::table::{Tone, painted};
-use super::text::moment;
+use super::status::missed_targets_except;
+use super::table::{Tone, colourize};
+use super::text::format_time;
 use crate::terminal::TerminalInfo;
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::model::severity::Severity;
@@ -13,14 +13,18 @@ use cryptorun_core::wire::Status;
 pub fn summary(status: &Status, facts: &TerminalInfo) -> String {
     let mut lines = Vec::new();
     for it in &status.incidents {
-        let since = (it.lasting > Millis::ZERO).then(|| format!(" (since {})", moment(it.since)));
-        lines.push(painted(&it.headline, tone(it), facts) + &since.unwrap_or_default());
+        let since =
+            (it.lasting > Millis::ZERO).then(|| format!(" (since {})", format_time(it.since)));
+        lines.push(colourize(&it.headline, tone(it), facts) + &since.unwrap_or_default());
         lines.push(format!("  {}", it.effect));
         let command = it.command.as_ref().map(|command| format!(": {command}"));
         lines.push(format!("  YOU: {}{}", it.action, command.unwrap_or_default()));
     }
-    let figures = past_target_except(status, &status.incidents);
-    lines.extend((!figures.is_empty()).then(|| painted(&figures.join("; "), Tone::Warn, facts)));
+    let missed_targets = missed_targets_except(status, &status.incidents);
+    lines.extend(
+        (!missed_targets.is_empty())
+            .then(|| colourize(&missed_targets.join("; "), Tone::Warn, facts)),
+    );
     lines.extend(other_steps(status).map(|line| format!("YOU: {line}")));
     lines.join("\n") + "\n"
 }

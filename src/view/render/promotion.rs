@@ -1,7 +1,7 @@
 //! Renders promotions: as table rows, in detail, and as the facts that an approval is bound to.
 
 use super::table::Table;
-use super::text::{list, measured, moment, one_line, or_none};
+use super::text::{format_measured_ms, format_time, list, one_line, or_none};
 use crate::terminal::TerminalInfo;
 use cryptorun_core::model::loss::rows_of;
 use cryptorun_core::model::notify::Receipt;
@@ -18,18 +18,18 @@ pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
     {
         table = table.column(title);
     }
-    table = table.sentences("REASON");
+    table = table.text_column("REASON");
     for PromotionStatus { promotion: p, .. } in promotions {
         table.row(vec![
             p.id.into(),
-            moment(p.opened.wall).into(),
+            format_time(p.opened.wall).into(),
             p.kind.into(),
             p.scope.to_string().into(),
             p.from.to_string().into(),
             p.to.to_string().into(),
             p.requester.to_string().into(),
             short_state(p).into(),
-            or_none(p.measured.write_pause_ms.map(measured)).into(),
+            or_none(p.measured.write_pause_ms.map(format_measured_ms)).into(),
             or_none(p.measured.lost_rows).into(),
             reason(p).into(),
         ]);
@@ -38,7 +38,7 @@ pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
 }
 
 /// Explains why this kind was chosen for a request that specified none.
-pub fn chosen(kind: Kind) -> String {
+pub fn kind_explanation(kind: Kind) -> String {
     let why = match kind {
         Kind::Switchover => "the primary responds, so nothing is lost",
         Kind::Failover => "the primary is lost, and the possible loss is known and small",
@@ -48,12 +48,12 @@ pub fn chosen(kind: Kind) -> String {
 }
 
 /// Renders the promotions that await approval, with the commands to approve them.
-pub fn waiting(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
+pub fn pending_table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["ID", "KIND", "SCOPE", "FROM", "TO", "BY", "MISSING", "LOSS", "EXPIRES"] {
         table = table.column(title);
     }
-    table = table.sentences("REASON");
+    table = table.text_column("REASON");
     for PromotionStatus { promotion: p, people_missing, .. } in promotions {
         table.row(vec![
             p.id.into(),
@@ -64,7 +64,7 @@ pub fn waiting(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
             p.requester.to_string().into(),
             people_missing.into(),
             p.loss.describe(p.scope.tier).into(),
-            moment(p.expires_wall).into(),
+            format_time(p.expires_wall).into(),
             reason(p).into(),
         ]);
     }
@@ -89,9 +89,9 @@ pub fn reason(p: &Promotion) -> String {
 
 pub fn short_state(p: &Promotion) -> String {
     match &p.state {
-        State::Waiting => format!("waits for {}", more_people(p.people_missing())),
+        State::Waiting => format!("waits for {}", more_people(p.approvals_missing())),
         State::Running => {
-            p.current().map_or("running".to_owned(), |record| format!("at {}", record.step))
+            p.current_step().map_or("running".to_owned(), |record| format!("at {}", record.step))
         }
         State::Ended(outcome) => outcome.as_str().to_owned(),
     }
@@ -103,10 +103,10 @@ pub fn state(p: &Promotion) -> String {
         State::Waiting => format!(
             "{} waits for {}, expires {}",
             p.id,
-            more_people(p.people_missing()),
-            moment(p.expires_wall)
+            more_people(p.approvals_missing()),
+            format_time(p.expires_wall)
         ),
-        State::Running => match p.current() {
+        State::Running => match p.current_step() {
             Some(record) => format!("{} is running, at {}", p.id, record.step),
             None => format!("{} is running", p.id),
         },
@@ -116,7 +116,7 @@ pub fn state(p: &Promotion) -> String {
 
 fn ended(p: &Promotion, outcome: &Outcome) -> String {
     match outcome {
-        Outcome::Done => format!("done{}", figures(p)),
+        Outcome::Done => format!("done{}", measurements(p)),
         Outcome::RolledBack { why } => format!("rolled back: {why}"),
         Outcome::Superseded { by } => format!("superseded by {by}"),
         Outcome::Denied { by, why } => format!("denied by {by}: {}", one_line(why)),
@@ -133,13 +133,13 @@ fn ended(p: &Promotion, outcome: &Outcome) -> String {
 }
 
 /// Formats the known measurements, such as ` in 0.71 s · write pause 0.39 s · lost 0`.
-fn figures(p: &Promotion) -> String {
+fn measurements(p: &Promotion) -> String {
     let mut text = String::new();
     if let Some(ms) = p.measured.move_ms {
-        text.push_str(&format!(" in {}", measured(ms)));
+        text.push_str(&format!(" in {}", format_measured_ms(ms)));
     }
     if let Some(ms) = p.measured.write_pause_ms {
-        text.push_str(&format!(" · write pause {}", measured(ms)));
+        text.push_str(&format!(" · write pause {}", format_measured_ms(ms)));
     }
     match p.measured.lost_rows {
         Some(0) => text.push_str(" · lost 0"),
@@ -151,7 +151,7 @@ fn figures(p: &Promotion) -> String {
 
 /// Describes the actual data loss, or names the regions that must return before it is known. Returns `None` before the
 /// grant.
-pub fn lost(p: &Promotion) -> Option<String> {
+pub fn actual_loss(p: &Promotion) -> Option<String> {
     if let Some((rows, records)) = p.measured.lost_rows.zip(p.measured.lost_records) {
         return Some(format!("{} in {records} records, settled", rows_of(p.scope.tier, rows)));
     }
@@ -162,7 +162,7 @@ pub fn lost(p: &Promotion) -> Option<String> {
 /// Renders one step with its status symbol, such as `✓ drain 0.21 s`.
 pub fn step(record: &StepRecord) -> String {
     let took = match (record.started, record.ended) {
-        (Some(from), Some(to)) => format!(" {}", measured(to.log.since(from.log).0)),
+        (Some(from), Some(to)) => format!(" {}", format_measured_ms(to.log.since(from.log).0)),
         _ => String::new(),
     };
     let tries = match record.attempt {
@@ -181,13 +181,13 @@ pub fn step(record: &StepRecord) -> String {
 }
 
 /// Renders the request and the facts that an approval is bound to.
-pub fn bound(status: &PromotionStatus) -> String {
+pub fn bound_facts(status: &PromotionStatus) -> String {
     let p = &status.promotion;
     let mut text = format!("{} {} {} {} → {}\n", p.id, p.kind, p.scope, p.from, p.to);
     let mut field = |name: &str, value: String| text.push_str(&format!("  {name:<10}{value}\n"));
-    field("asked by", format!("{}, {}: {}", p.requester, moment(p.opened.wall), reason(p)));
-    field("expires", moment(p.expires_wall));
-    field("people", people(p));
+    field("asked by", format!("{}, {}: {}", p.requester, format_time(p.opened.wall), reason(p)));
+    field("expires", format_time(p.expires_wall));
+    field("people", approval_progress(p));
     field("plan", format!("{} · {}", p.bound.plan.short(), steps(p)));
     field("sinks", format!("{} of {}", p.plan.sinks_needed, list(&p.plan.sinks)));
     field("loss", format!("{}, the approved maximum", p.bound.loss_ceiling));
@@ -208,7 +208,7 @@ fn steps(p: &Promotion) -> String {
     steps.join(" · ")
 }
 
-pub fn people(p: &Promotion) -> String {
+pub fn approval_progress(p: &Promotion) -> String {
     let have = match p.approvals.is_empty() {
         true => "nobody yet".to_owned(),
         false => list(p.approvals.keys()),
@@ -219,18 +219,22 @@ pub fn people(p: &Promotion) -> String {
 /// Renders one promotion in full.
 pub fn details(status: &PromotionStatus) -> String {
     let p = &status.promotion;
-    let mut text = bound(status);
+    let mut text = bound_facts(status);
     text.push_str(&format!("  {:<10}{}\n", "evidence", p.evidence.short()));
     for (who, approval) in &p.approvals {
         let why =
             approval.reason.as_deref().map(|r| format!(": {}", one_line(r))).unwrap_or_default();
-        text.push_str(&format!("  {:<10}{who} {}{why}\n", "approved", exact(approval.at.wall)));
+        text.push_str(&format!(
+            "  {:<10}{who} {}{why}\n",
+            "approved",
+            exact_time(approval.at.wall)
+        ));
     }
     if let Some(at) = p.agreed {
-        text.push_str(&format!("  {:<10}{}\n", "agreed", exact(at.wall)));
+        text.push_str(&format!("  {:<10}{}\n", "agreed", exact_time(at.wall)));
     }
     for record in p.steps.iter() {
-        let when = record.started.map(|s| exact(s.wall)).unwrap_or_default();
+        let when = record.started.map(|s| exact_time(s.wall)).unwrap_or_default();
         text.push_str(&format!("  {when:<26}{}\n", step(record)));
     }
     let mut field = |name: &str, value: Option<String>| {
@@ -248,10 +252,13 @@ pub fn details(status: &PromotionStatus) -> String {
     field("start", p.start.map(|s| s.to_string()));
     field("unsealed", (!p.unsealed.is_empty()).then(|| list(&p.unsealed)));
     field("loss", Some(p.loss.describe(p.scope.tier)));
-    field("lost", lost(p));
-    field("pause", p.measured.write_pause_ms.map(|ms| format!("{} without writes", measured(ms))));
-    field("moved in", p.measured.move_ms.map(measured));
-    field("ended", p.ended.map(|at| exact(at.wall)));
+    field("lost", actual_loss(p));
+    field(
+        "pause",
+        p.measured.write_pause_ms.map(|ms| format!("{} without writes", format_measured_ms(ms))),
+    );
+    field("moved in", p.measured.move_ms.map(format_measured_ms));
+    field("ended", p.ended.map(|at| exact_time(at.wall)));
     text.push_str(&format!("{}\n", state(p)));
     if status.people_missing > 0 && p.is_open() {
         text.push_str(&format!("approve with: {}\n", approve_line(status)));
@@ -263,9 +270,9 @@ pub fn details(status: &PromotionStatus) -> String {
 fn receipt_line(receipt: &Receipt) -> String {
     let (driver, event) = (&receipt.call.driver, receipt.call.notice.event);
     let failed = receipt.failed.as_ref().map(|why| format!(", not taken: {why}"));
-    format!("{} {driver}: {event}{}", exact(receipt.at.wall), failed.unwrap_or_default())
+    format!("{} {driver}: {event}{}", exact_time(receipt.at.wall), failed.unwrap_or_default())
 }
 
-fn exact(at: WallTime) -> String {
+fn exact_time(at: WallTime) -> String {
     at.to_string()
 }

@@ -1,8 +1,8 @@
 //! Renders `status`: the incidents first, then the table of scopes, and the symptoms on request.
 
 use super::incident;
-use super::table::{Cell, Table, Tone, painted};
-use super::text::{NONE, list, moment, or_none};
+use super::table::{Cell, Table, Tone, colourize};
+use super::text::{NONE, format_time, list, or_none};
 use crate::terminal::TerminalInfo;
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) -> String {
     let mut text = read_at(&status.at);
     text.push_str(&match status.incidents.is_empty() {
-        true => truth(status, facts),
+        true => health_summary(status, facts),
         false => incident::summary(status, facts),
     });
     text.push('\n');
@@ -38,11 +38,11 @@ pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) 
 
 /// Renders the symptoms behind the incidents. Multiple symptoms are only counted, unless `all` is set.
 pub fn symptoms(status: &Status, all: bool, facts: &TerminalInfo) -> String {
-    match shown(status).count() {
+    match visible_diagnoses(status).count() {
         _ if status.incidents.is_empty() => String::new(),
         count if count > 1 && !all => format!("\n{count} symptoms: cryptorun status --symptoms\n"),
         0 if !all => String::new(),
-        _ => format!("\n{}", truth(status, facts)),
+        _ => format!("\n{}", health_summary(status, facts)),
     }
 }
 
@@ -64,7 +64,7 @@ pub fn read_at(at: &ReadAt) -> String {
         at.index,
         at.voters_up,
         at.voters,
-        moment(at.wall),
+        format_time(at.wall),
         at.age.0 / 1000,
         at.age.0 % 1000 / 100,
         at.via,
@@ -72,11 +72,11 @@ pub fn read_at(at: &ReadAt) -> String {
 }
 
 /// Renders the current problems and the operator's next steps.
-fn truth(status: &Status, facts: &TerminalInfo) -> String {
+fn health_summary(status: &Status, facts: &TerminalInfo) -> String {
     let mut wrong: Vec<String> =
-        shown(status).map(|found| diagnosis(found, status.at.wall, facts)).collect();
-    if let Some(figures) = joined(past_target(status)) {
-        wrong.push(painted(&figures, Tone::Warn, facts));
+        visible_diagnoses(status).map(|found| diagnosis(found, status.at.wall, facts)).collect();
+    if let Some(figures) = joined(missed_targets(status)) {
+        wrong.push(colourize(&figures, Tone::Warn, facts));
     }
     let calm = wrong.is_empty();
     let mut todo = status.todo.iter();
@@ -90,14 +90,14 @@ fn truth(status: &Status, facts: &TerminalInfo) -> String {
 }
 
 /// Returns the diagnoses to display: confirmed ones, and the loss of a region or holder from its first sign.
-pub fn shown(status: &Status) -> impl Iterator<Item = &Diagnosis> {
+pub fn visible_diagnoses(status: &Status) -> impl Iterator<Item = &Diagnosis> {
     status.diagnoses.iter().filter(|found| found.is_shown())
 }
 
 /// Renders a diagnosis in one line.
 pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> String {
     let Cell { text, tone } = title(found);
-    format!("{} {}", painted(&text, tone, facts), circumstances(found, now))
+    format!("{} {}", colourize(&text, tone, facts), circumstances(found, now))
 }
 
 /// Names a diagnosis, such as `LOST us-east-1`.
@@ -133,18 +133,18 @@ pub fn circumstances(found: &Diagnosis, now: WallTime) -> String {
     let when = match found.class {
         // A start time is not meaningful for flapping.
         Class::Flapping { .. } => String::new(),
-        _ => format!("since {} ", moment(now - found.lasting)),
+        _ => format!("since {} ", format_time(now - found.lasting)),
     };
     format!("{when}({}){relay}", why.join("; "))
 }
 
 /// Returns a phrase for each scope, copy or credential that is outside its target.
-pub fn past_target(status: &Status) -> Vec<String> {
-    past_target_except(status, &[])
+pub fn missed_targets(status: &Status) -> Vec<String> {
+    missed_targets_except(status, &[])
 }
 
 /// Returns the phrases of [`missed_targets`] that these incidents do not explain.
-pub fn past_target_except(status: &Status, incidents: &[ActiveIncident]) -> Vec<String> {
+pub fn missed_targets_except(status: &Status, incidents: &[ActiveIncident]) -> Vec<String> {
     let is_faulty =
         |region: &RegionName| incidents.iter().any(|it| it.region.as_ref() == Some(region));
     let mut past = Vec::new();
@@ -174,7 +174,7 @@ pub fn past_target_except(status: &Status, incidents: &[ActiveIncident]) -> Vec<
                         scope.scope,
                         age(sink),
                         sink.level,
-                        without(sink)
+                        missing_feeds_note(sink)
                     )
                 }
             });
@@ -202,9 +202,9 @@ pub fn is_healthy(status: &Status) -> bool {
 
 /// Returns a line for each thing that needs attention.
 pub fn problems(status: &Status) -> Vec<String> {
-    let serious = shown(status).filter(|found| found.severity != Severity::Info);
+    let serious = visible_diagnoses(status).filter(|found| found.severity != Severity::Info);
     let lines = serious.map(|found| diagnosis(found, status.at.wall, &TerminalInfo::default()));
-    lines.chain(joined(past_target(status))).collect()
+    lines.chain(joined(missed_targets(status))).collect()
 }
 
 fn overview(scopes: &[ScopeStatus]) -> Table {
@@ -216,7 +216,7 @@ fn overview(scopes: &[ScopeStatus]) -> Table {
     for region in &regions {
         table = table.column(region);
     }
-    table = table.sentences("NEXT");
+    table = table.text_column("NEXT");
     for scope in scopes {
         let mut row = vec![
             scope.scope.to_string().into(),
@@ -228,7 +228,7 @@ fn overview(scopes: &[ScopeStatus]) -> Table {
         ];
         let cell = |it: &SinkStatus| copy(scope, it);
         row.extend(regions.iter().map(|region| scope.regions.get(*region).map_or_else(none, cell)));
-        row.push(next(scope).into());
+        row.push(next_holder_text(scope).into());
         table.row(row);
     }
     table
@@ -284,7 +284,7 @@ fn age(sink: &SinkStatus) -> String {
 }
 
 /// Returns a suffix that names the symbols for which a copy receives no trades. The copy's age alone would hide them.
-fn without(sink: &SinkStatus) -> String {
+fn missing_feeds_note(sink: &SinkStatus) -> String {
     match sink.uncovered.is_empty() {
         true => String::new(),
         false => format!(", no feed of {}", sink.uncovered.join(", ")),
@@ -335,7 +335,7 @@ pub fn phase(scope: &ScopeStatus) -> Cell {
     Cell::toned(&scope.phase, tone)
 }
 
-pub fn next(scope: &ScopeStatus) -> String {
+pub fn next_holder_text(scope: &ScopeStatus) -> String {
     if let Some(id) = scope.moving {
         return format!("{id} is moving it");
     }
@@ -366,7 +366,7 @@ fn notes(status: &Status) -> String {
                 "paused {} by {} until {}: {}\n",
                 scope.scope,
                 pause.owner,
-                moment(pause.until_wall),
+                format_time(pause.until_wall),
                 pause.reason
             ));
         }

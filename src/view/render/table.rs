@@ -4,9 +4,9 @@
 use super::text::one_line;
 use crate::terminal::TerminalInfo;
 
-const GAP: usize = 2;
+const COLUMN_GAP: usize = 2;
 /// Minimum width of a truncated column, enough to tell its values apart.
-const KEPT: usize = 12;
+const MIN_TRUNCATED_WIDTH: usize = 12;
 
 const WARN: &str = "[33m";
 const BAD: &str = "[1;31m";
@@ -60,7 +60,7 @@ impl Table {
     }
 
     /// Adds a free-text column, which may be truncated.
-    pub fn sentences(mut self, title: impl ToString) -> Self {
+    pub fn text_column(mut self, title: impl ToString) -> Self {
         self = self.column(title);
         if let Some(last) = self.shrinks.last_mut() {
             *last = true;
@@ -94,8 +94,8 @@ impl Table {
             for (cell, &width) in row.iter().zip(&widths) {
                 line.extend(std::iter::repeat_n(' ', pending));
                 let shown = shorten(&cell.text, width);
-                pending = width - length(&shown) + GAP;
-                line.push_str(&painted(&shown, cell.tone, facts));
+                pending = width - length(&shown) + COLUMN_GAP;
+                line.push_str(&colourize(&shown, cell.tone, facts));
             }
             text.push_str(line.trim_end());
             text.push('\n');
@@ -105,17 +105,17 @@ impl Table {
 
     /// Shrinks the free-text columns, widest first, to fit `room`. Returns whether the table fits.
     fn fit(&self, widths: &mut [usize], room: usize) -> bool {
-        let gaps = GAP * widths.len().saturating_sub(1);
+        let gaps = COLUMN_GAP * widths.len().saturating_sub(1);
         loop {
             let total = widths.iter().sum::<usize>() + gaps;
             let Some(over) = total.checked_sub(room).filter(|over| *over > 0) else {
                 return true;
             };
             let widest = (0..widths.len())
-                .filter(|&i| self.shrinks[i] && widths[i] > KEPT)
+                .filter(|&i| self.shrinks[i] && widths[i] > MIN_TRUNCATED_WIDTH)
                 .max_by_key(|&i| widths[i]);
             let Some(i) = widest else { return false };
-            widths[i] -= over.min(widths[i] - KEPT);
+            widths[i] -= over.min(widths[i] - MIN_TRUNCATED_WIDTH);
         }
     }
 
@@ -127,8 +127,8 @@ impl Table {
                 text.push('\n');
             }
             for (name, cell) in self.titles.iter().zip(row).filter(|(_, c)| !c.text.is_empty()) {
-                let pad = " ".repeat(title - length(name) + GAP);
-                let shown = painted(&cell.text, cell.tone, facts);
+                let pad = " ".repeat(title - length(name) + COLUMN_GAP);
+                let shown = colourize(&cell.text, cell.tone, facts);
                 text.push_str(&format!("{name}{pad}{shown}\n"));
             }
         }
@@ -150,7 +150,7 @@ fn shorten(text: &str, width: usize) -> String {
 }
 
 /// Wraps text in its tone's colour, if colour is enabled.
-pub fn painted(text: &str, tone: Tone, facts: &TerminalInfo) -> String {
+pub fn colourize(text: &str, tone: Tone, facts: &TerminalInfo) -> String {
     match (facts.colour, tone) {
         (true, Tone::Warn) => format!("\x1b{WARN}{text}\x1b{PLAIN}"),
         (true, Tone::Bad) => format!("\x1b{BAD}{text}\x1b{PLAIN}"),

@@ -8,7 +8,7 @@ pub const NONE: &str = "–";
 const SIGNIFICANT_DIGITS: i32 = 6;
 
 /// Escapes control, bidirectional and invisible characters, e.g. as `\u{1b}`. Reasons and names are untrusted text.
-pub fn visible(text: &str) -> Cow<'_, str> {
+pub fn escape_hidden(text: &str) -> Cow<'_, str> {
     if !text.chars().any(is_hidden) {
         return Cow::Borrowed(text);
     }
@@ -21,21 +21,21 @@ pub fn visible(text: &str) -> Cow<'_, str> {
 
 /// Like [`escape_hidden`], but also escapes newlines and tabs, so that untrusted text cannot forge a line of output.
 pub fn one_line(text: &str) -> String {
-    visible(text).replace('\n', "\\n").replace('\t', "\\t")
+    escape_hidden(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
 /// Returns whether a terminal would interpret a character or display nothing for it. Newlines and tabs are allowed.
 pub fn is_hidden(c: char) -> bool {
-    let obeyed = c.is_control() && !matches!(c, '\n' | '\t');
-    let turns = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let breaks = matches!(c, '\u{2028}' | '\u{2029}');
+    let is_control = c.is_control() && !matches!(c, '\n' | '\t');
+    let is_bidi = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_line_break = matches!(c, '\u{2028}' | '\u{2029}');
     // Zero-width joiners are allowed, because some scripts and emoji need them.
-    let nothing = matches!(c, '\u{ad}' | '\u{180e}' | '\u{200b}' | '\u{2060}'..='\u{2064}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}');
-    obeyed || turns || breaks || nothing
+    let is_invisible = matches!(c, '\u{ad}' | '\u{180e}' | '\u{200b}' | '\u{2060}'..='\u{2064}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}');
+    is_control || is_bidi || is_line_break || is_invisible
 }
 
 /// Formats a time to the second. `-o json` has the full precision.
-pub fn moment(at: WallTime) -> String {
+pub fn format_time(at: WallTime) -> String {
     WallTime(at.0 / 1000 * 1000).to_string()
 }
 
@@ -45,7 +45,7 @@ pub fn or_none(value: Option<impl ToString>) -> String {
 }
 
 /// Formats a measured duration, such as `0.39 s`, with more precision than [`Millis`] displays.
-pub fn measured(ms: u64) -> String {
+pub fn format_measured_ms(ms: u64) -> String {
     match ms {
         0..10 => format!("{ms} ms"),
         10..10_000 => format!("{}.{:02} s", ms / 1000, ms % 1000 / 10),
@@ -80,13 +80,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_would_obey_is_shown() {
+    fn control_and_invisible_characters_are_escaped() {
         let forged = "ok\r\u{1b}[2Kdenied \u{202e}neb\u{202c} \u{9b}31m\u{200b}";
         let shown = "ok\\r\\u{1b}[2Kdenied \\u{202e}neb\\u{202c} \\u{9b}31m\\u{200b}";
-        assert_eq!(visible(forged), shown);
+        assert_eq!(escape_hidden(forged), shown);
         assert_eq!(one_line("a\nP-3 done"), "a\\nP-3 done");
         for plain in ["für Ana → 数据\n\tok", "👩\u{200d}💻"] {
-            assert!(matches!(visible(plain), Cow::Borrowed(_)), "{plain}");
+            assert!(matches!(escape_hidden(plain), Cow::Borrowed(_)), "{plain}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Routes that list, verify and repair this region's cold tables.
 
-use super::{Api, Refusal, Rows, ScopeHandle, problem};
+use super::{ErrorResponse, ScopeData, ScopeHandle, WorkerApi, problem};
 use crate::tiers::cold::import::BatchImportError;
 use crate::tiers::cold::replica::{Inventory, ReplicaError, ScanOptions, TableReplica};
 use axum::Json;
@@ -45,21 +45,21 @@ pub(super) struct RollBackQuery {
 }
 
 /// Marks a file as permanently lost at an administrator's request. The next table version omits the file.
-pub(super) async fn lost(
-    State(api): State<Api>,
+pub(super) async fn mark_lost(
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Query(q): Query<LostQuery>,
 ) -> Response {
-    let answer = async {
-        let (handle, replica) = written_here(&api, &q.scope)?;
+    let response = async {
+        let (handle, replica) = writable_tables(&api, &q.scope)?;
         let scope = handle.sink.scope();
-        let (table, file) = replica.confirm_lost(&q.file).await.map_err(|why| {
-            problem(409, "not_lost", &format!("{} was not marked as lost: {why}", q.file))
+        let (table, file) = replica.confirm_lost(&q.file).await.map_err(|reason| {
+            problem(409, "not_lost", &format!("{} was not marked as lost: {reason}", q.file))
         })?;
         let (first, last) = (WallTime(file.first_us / 1000), WallTime(file.last_us / 1000));
         let detail = format!("{table}/{}, {} rows from {first} to {last}", file.path(), file.rows);
         audit(&api, &peer, scope, "mark_lost", detail).await?;
-        replica.copier.given_up.add(&table, file.clone());
+        replica.copier.pending_losses.add(&table, file.clone());
         tracing::warn!(%scope, table, file = file.path(), rows = file.rows, by = %peer.id, "given up");
         Ok(Json(LostFile {
             scope: scope.clone(),
@@ -70,15 +70,15 @@ pub(super) async fn lost(
             last,
         }))
     };
-    answer.await.map_or_else(Refusal::into_response, Json::into_response)
+    response.await.map_or_else(ErrorResponse::into_response, Json::into_response)
 }
 
 /// Discards the table versions that are newer than this worker's state.
 pub(super) async fn roll_back(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Query(q): Query<RollBackQuery>,
-) -> Result<Json<BTreeMap<&'static str, u64>>, Refusal> {
+) -> Result<Json<BTreeMap<&'static str, u64>>, ErrorResponse> {
     let (handle, replica) = tables_of(&api, &q.scope)?;
     let failed = |error: ReplicaError| problem(500, "store", &error.to_string());
     let ahead = replica.versions_ahead().await.map_err(failed)?;
@@ -100,18 +100,18 @@ pub(super) async fn roll_back(
 
 /// Commits the audit entry that a destructive request needs before it takes effect.
 async fn audit(
-    api: &Api,
+    api: &WorkerApi,
     peer: &Peer,
     scope: &ScopeId,
     action: &str,
     detail: String,
-) -> Result<(), Refusal> {
-    let recorded = record(api, peer, scope, action, detail).await;
+) -> Result<(), ErrorResponse> {
+    let recorded = send_audit_entry(api, peer, scope, action, detail).await;
     Ok(recorded.map_err(BatchImportError::Unaudited)?)
 }
 
-pub(super) async fn record(
-    api: &Api,
+pub(super) async fn send_audit_entry(
+    api: &WorkerApi,
     peer: &Peer,
     scope: &ScopeId,
     action: &str,
@@ -130,10 +130,10 @@ pub(super) async fn record(
 }
 
 /// Returns a scope's tables, or 409 if this worker does not hold the scope's lease.
-pub(super) fn written_here<'a>(
-    api: &'a Api,
+pub(super) fn writable_tables<'a>(
+    api: &'a WorkerApi,
     scope: &str,
-) -> Result<(&'a ScopeHandle, &'a TableReplica), Refusal> {
+) -> Result<(&'a ScopeHandle, &'a TableReplica), ErrorResponse> {
     let (handle, replica) = tables_of(api, scope)?;
     let scope = handle.sink.scope();
     if api.session.holds(scope).is_none() {
@@ -144,12 +144,12 @@ pub(super) fn written_here<'a>(
 }
 
 pub(super) fn tables_of<'a>(
-    api: &'a Api,
+    api: &'a WorkerApi,
     scope: &str,
-) -> Result<(&'a ScopeHandle, &'a TableReplica), Refusal> {
-    let handle = api.kept(Some(scope), None)?;
+) -> Result<(&'a ScopeHandle, &'a TableReplica), ErrorResponse> {
+    let handle = api.find_scope(Some(scope), None)?;
     match &handle.rows {
-        Rows::Tables(replica) => Ok((handle, replica)),
+        ScopeData::Tables(replica) => Ok((handle, replica)),
         _ => {
             let text = format!("{} has no tables", handle.sink.scope());
             Err(problem(400, "no_tables", &text))
@@ -159,45 +159,45 @@ pub(super) fn tables_of<'a>(
 
 /// Returns each table's inventory as of its last scan.
 pub(super) async fn tables(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
 ) -> Json<Vec<ColdTable>> {
     let kept = api.handles.iter().filter_map(|(scope, handle)| {
-        let Rows::Tables(replica) = &handle.rows else { return None };
-        api.access.reads(&peer.id, Some(scope)).ok()?;
-        Some(shown(&api, scope, replica, replica.inventory()))
+        let ScopeData::Tables(replica) = &handle.rows else { return None };
+        api.access.check_read(&peer.id, Some(scope)).ok()?;
+        Some(describe_tables(&api, scope, replica, replica.inventory()))
     });
     Json(kept.flatten().collect())
 }
 
 /// Checks that every table file exists, and fetches the missing ones.
-pub(super) async fn backfill(state: State<Api>, query: Query<TablesQuery>) -> Response {
-    look(state, query, false).await.unwrap_or_else(Refusal::into_response)
+pub(super) async fn backfill(state: State<WorkerApi>, query: Query<TablesQuery>) -> Response {
+    scan_tables(state, query, false).await.unwrap_or_else(ErrorResponse::into_response)
 }
 
 /// Like [`backfill`], but also reads and verifies every file.
-pub(super) async fn verify(state: State<Api>, query: Query<TablesQuery>) -> Response {
-    look(state, query, true).await.unwrap_or_else(Refusal::into_response)
+pub(super) async fn verify(state: State<WorkerApi>, query: Query<TablesQuery>) -> Response {
+    scan_tables(state, query, true).await.unwrap_or_else(ErrorResponse::into_response)
 }
 
-async fn look(
-    State(api): State<Api>,
+async fn scan_tables(
+    State(api): State<WorkerApi>,
     Query(q): Query<TablesQuery>,
-    read: bool,
-) -> Result<Response, Refusal> {
+    verify_contents: bool,
+) -> Result<Response, ErrorResponse> {
     let named = q.scope.unwrap_or_else(|| ScopeId::new(Tier::Cold, "global").to_string());
     let (handle, replica) = tables_of(&api, &named)?;
     let scope = handle.sink.scope();
     let at = q.at.as_deref().map(WallTime::parse).transpose();
-    let at = at.map_err(|why| problem(400, "malformed_time", &why))?;
+    let at = at.map_err(|reason| problem(400, "malformed_time", &reason))?;
     let from = q.from.map(|day| (q.table.unwrap_or_default(), day));
-    let found = replica.scan(ScanOptions { read, until: at, from }).await;
+    let found = replica.scan(ScanOptions { verify_contents, until: at, from }).await;
     let found = found.map_err(|error| problem(500, "store", &error.to_string()))?;
-    Ok(Json(shown(&api, scope, replica, found)).into_response())
+    Ok(Json(describe_tables(&api, scope, replica, found)).into_response())
 }
 
-fn shown(
-    api: &Api,
+fn describe_tables(
+    api: &WorkerApi,
     scope: &ScopeId,
     replica: &TableReplica,
     found: BTreeMap<String, Inventory>,
@@ -205,7 +205,7 @@ fn shown(
     let shown = |(table, seen): (String, Inventory)| ColdTable {
         scope: scope.clone(),
         region: api.region.clone(),
-        folder: replica.copier.folder.table(&table),
+        folder: replica.copier.folder.table_address(&table),
         copying: replica.copier.progress.of(&table).files,
         copying_bytes: replica.copier.progress.of(&table).bytes,
         table,
@@ -220,7 +220,7 @@ fn shown(
         fetched: seen.fetched,
         missing: seen.missing,
         damaged: seen.damaged,
-        named: seen.named,
+        named: seen.missing_paths,
         breaks_at: seen.breaks_at,
     };
     found.into_iter().map(shown).collect()

@@ -7,26 +7,26 @@ use axum::response::{IntoResponse, Response};
 use cryptorun_core::wire::Problem;
 
 /// An error response. It is boxed because it is rare and large.
-pub(super) struct Refusal(pub(super) Box<Response>);
+pub(super) struct ErrorResponse(pub(super) Box<Response>);
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         *self.0
     }
 }
 
-impl From<Denied> for Refusal {
+impl From<Denied> for ErrorResponse {
     fn from(denied: Denied) -> Self {
         let (status, kind) = match denied {
-            Denied::Role { .. } | Denied::Machine(_) => (403, "not_allowed"),
-            Denied::Stays { .. } => (403, "residency"),
-            Denied::Unheard(_) | Denied::Undirected { .. } => (503, "not_ready"),
+            Denied::Role { .. } | Denied::NotAUser(_) => (403, "not_allowed"),
+            Denied::Residency { .. } => (403, "residency"),
+            Denied::NoUserTable(_) | Denied::NoDirective { .. } => (503, "not_ready"),
         };
         problem(status, kind, &denied.to_string())
     }
 }
 
-pub(super) fn problem(status: u16, kind: &str, detail: &str) -> Refusal {
+pub(super) fn problem(status: u16, kind: &str, detail: &str) -> ErrorResponse {
     let body = Problem {
         kind: format!("https://cryptorun.dev/problems/{kind}"),
         title: kind.replace('_', " "),
@@ -38,5 +38,5 @@ pub(super) fn problem(status: u16, kind: &str, detail: &str) -> Refusal {
     let mut response = (code, Json(body)).into_response();
     let kind = HeaderValue::from_static("application/problem+json");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    Refusal(Box::new(response))
+    ErrorResponse(Box::new(response))
 }

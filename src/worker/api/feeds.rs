@@ -1,6 +1,6 @@
 //! `GET /v1/hot/feeds`: the state of each venue's connections and pairs.
 
-use super::Api;
+use super::WorkerApi;
 use crate::ingest::feed::{FeedReport, SymbolReport};
 use crate::ingest::model::{Source, Symbol, VenueId};
 use axum::Json;
@@ -10,13 +10,13 @@ use cryptorun_platform::net::Peer;
 use std::sync::Arc;
 
 pub(super) async fn feeds(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
 ) -> Json<Vec<HotFeed>> {
     let feed = |(venue, report): (VenueId, Arc<FeedReport>)| {
         let may_see = |(symbol, _): &(&Symbol, &SymbolReport)| {
             let source = Source { venue, symbol: (*symbol).clone() };
-            api.hot.leaves(&source, &peer.id.region).is_ok()
+            api.hot.check_residency(&source, &peer.id.region).is_ok()
         };
         let pairs = || report.symbols.iter().filter(may_see);
         let set_aside = pairs().filter_map(|(symbol, pair)| {
@@ -24,7 +24,7 @@ pub(super) async fn feeds(
             let (cause, reason) = (aside.cause.as_str().to_owned(), aside.reason.clone());
             Some(SetAsidePair { symbol: symbol.to_string(), cause, reason })
         });
-        let (state, why) = state(&report);
+        let (state, why) = feed_state(&report);
         HotFeed {
             region: api.region.clone(),
             venue: venue.to_string(),
@@ -41,7 +41,7 @@ pub(super) async fn feeds(
     Json(api.hot.feeds().map(feed).collect())
 }
 
-fn state(report: &FeedReport) -> (HotFeedState, Option<String>) {
+fn feed_state(report: &FeedReport) -> (HotFeedState, Option<String>) {
     match (&report.maintenance, &report.last_error) {
         _ if report.live => (
             HotFeedState::Live,

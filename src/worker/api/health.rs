@@ -1,6 +1,6 @@
 //! The routes for load balancers and Prometheus.
 
-use super::{Api, Refusal, ScopeQuery, problem};
+use super::{ErrorResponse, ScopeQuery, WorkerApi, problem};
 use crate::replication::access::Denied;
 use axum::extract::{ConnectInfo, Query, Request, State};
 use axum::http::{StatusCode, header};
@@ -20,7 +20,7 @@ use cryptorun_platform::settings::parse_seconds;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub(super) fn routes() -> Router<Api> {
+pub(super) fn routes() -> Router<WorkerApi> {
     Router::new()
         .route("/live", get(|| async { "live\n" }))
         .route("/ready", get(ready))
@@ -34,38 +34,40 @@ pub(super) fn routes() -> Router<Api> {
 /// Rejects a client whose certificate is known to have no role. Other errors let the request pass, so that a worker
 /// that has not reached the cluster can still be scraped.
 pub(super) async fn guard(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    match api.access.may(&peer.id, users::Role::Reader, None) {
+    match api.access.check_role(&peer.id, users::Role::Reader, None) {
         Err(denied @ Denied::Role { .. }) if api.session.has_cluster_version(HEALTH_ROLE_SINCE) => {
-            Refusal::from(denied).into_response()
+            ErrorResponse::from(denied).into_response()
         }
         _ => next.run(request).await,
     }
 }
 
-async fn ready(State(api): State<Api>) -> Response {
-    let why = api.session.trouble();
+async fn ready(State(api): State<WorkerApi>) -> Response {
+    let reason = api.session.trouble();
     match api.session.answered_ago() {
         // Once the cluster has responded, the stored data stays readable even if the session is lost later.
-        Some(_) => match why {
+        Some(_) => match reason {
             None => "ready\n".into_response(),
-            Some(why) => format!("ready\nno session with the cluster: {why}\n").into_response(),
+            Some(reason) => {
+                format!("ready\nno session with the cluster: {reason}\n").into_response()
+            }
         },
         None => {
-            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-            let text = format!("no session with the cluster yet{why}\n");
+            let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+            let text = format!("no session with the cluster yet{reason}\n");
             (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
         }
     }
 }
 
-async fn holder(State(api): State<Api>, Query(q): Query<ScopeQuery>) -> Response {
-    match api.kept(q.scope.as_deref(), q.group.as_deref()) {
-        Ok(handle) if api.facts(handle).authority == "primary" => "holder\n".into_response(),
+async fn holder(State(api): State<WorkerApi>, Query(q): Query<ScopeQuery>) -> Response {
+    match api.find_scope(q.scope.as_deref(), q.group.as_deref()) {
+        Ok(handle) if api.provenance(handle).authority == "primary" => "holder\n".into_response(),
         Ok(_) => (StatusCode::SERVICE_UNAVAILABLE, "not the holder\n").into_response(),
         Err(refusal) => refusal.into_response(),
     }
@@ -79,7 +81,7 @@ struct LagQuery {
     max: Option<String>,
 }
 
-async fn lag(State(api): State<Api>, Query(q): Query<LagQuery>) -> Response {
+async fn lag(State(api): State<WorkerApi>, Query(q): Query<LagQuery>) -> Response {
     let tier = q.tier.as_deref().unwrap_or(Tier::Warm.as_str());
     if !api.handles.keys().any(|scope| scope.tier.as_str() == tier) {
         let text = format!("this worker serves no scope of tier {tier}");
@@ -89,19 +91,19 @@ async fn lag(State(api): State<Api>, Query(q): Query<LagQuery>) -> Response {
         let group = q.group.as_deref().unwrap_or("global");
         (tier != Tier::Warm.as_str()).then(|| format!("{tier}/{group}"))
     });
-    let handle = match api.kept(scope.as_deref(), q.group.as_deref()) {
+    let handle = match api.find_scope(scope.as_deref(), q.group.as_deref()) {
         Ok(handle) => handle,
         Err(refusal) => return refusal.into_response(),
     };
     let max = match q.max.as_deref().map(parse_seconds).transpose() {
         Ok(max) => max.map(Millis::from),
-        Err(why) => {
-            let text = format!("max {why}, for example 90s");
+        Err(reason) => {
+            let text = format!("max {reason}, for example 90s");
             return problem(400, "malformed_span", &text).into_response();
         }
     };
     api.session.wait_for_time().await;
-    let staleness = api.facts(handle).staleness;
+    let staleness = api.provenance(handle).staleness;
     let status = match max.is_some_and(|max| staleness > max) {
         true => StatusCode::SERVICE_UNAVAILABLE,
         false => StatusCode::OK,
@@ -109,7 +111,7 @@ async fn lag(State(api): State<Api>, Query(q): Query<LagQuery>) -> Response {
     (status, format!("{}.{:03}\n", staleness.0 / 1000, staleness.0 % 1000)).into_response()
 }
 
-async fn partition(State(api): State<Api>) -> Json<PartitionState> {
+async fn partition(State(api): State<WorkerApi>) -> Json<PartitionState> {
     Json(api.partition())
 }
 
@@ -134,9 +136,9 @@ struct ScopeHealth {
     failing: Vec<CheckStatus>,
 }
 
-async fn health_page(State(api): State<Api>) -> Json<Health> {
+async fn health_page(State(api): State<WorkerApi>) -> Json<Health> {
     let scopes = api.handles.iter().map(|(scope, handle)| {
-        let (facts, view) = (api.facts_here(handle), handle.sink.view());
+        let (facts, view) = (api.local_provenance(handle), handle.sink.view());
         let failing = handle.results.latest().into_iter().filter(|(_, result)| result.is_failure());
         let health = ScopeHealth {
             role: handle.status.borrow().role,
@@ -154,7 +156,7 @@ async fn health_page(State(api): State<Api>) -> Json<Health> {
         partition: api.partition(),
         scopes: scopes.collect(),
         lagging: api
-            .links()
+            .lagging_links()
             .into_iter()
             .filter(|it| it.1)
             .map(|((tier, from), _)| format!("{tier} from {from}"))
@@ -162,6 +164,6 @@ async fn health_page(State(api): State<Api>) -> Json<Health> {
     })
 }
 
-async fn metrics(State(api): State<Api>) -> Response {
+async fn metrics(State(api): State<WorkerApi>) -> Response {
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], api.metrics.render()).into_response()
 }

@@ -1,6 +1,6 @@
 //! Routes for this region's live trades and quotes, whichever region received them from the venue.
 
-use super::{Api, ROWS, ROWS_MAX, Refusal, asked, problem, source};
+use super::{DEFAULT_ROW_LIMIT, ErrorResponse, ROWS_MAX, WorkerApi, parse_query, problem, source};
 use crate::ingest::decimal::render;
 use crate::ingest::model::{IdRange, Level, Source, Symbol, VenueId};
 use crate::tiers::hot::{
@@ -31,48 +31,48 @@ pub(super) struct TradesQuery {
 }
 
 pub(super) async fn trades(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<TradesQuery>, QueryRejection>,
 ) -> Response {
-    let answer = async {
-        let q = asked(query)?;
+    let response = async {
+        let q = parse_query(query)?;
         let (source, limit) = (
             api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?),
-            q.limit.unwrap_or(ROWS).min(ROWS_MAX),
+            q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX),
         );
-        let mut view = known(&api, &peer, source, limit)?;
+        let mut view = readable_stream(&api, &peer, source, limit)?;
         if let Some(after) = q.after {
-            let past = api.hot.read_past(&view.source, after, limit).await;
+            let past = api.hot.read_with_evicted(&view.source, after, limit).await;
             view = past.unwrap_or(view);
         }
-        Ok::<_, Refusal>(Json(shown(&api, view)).into_response())
+        Ok::<_, ErrorResponse>(Json(describe_stream(&api, view)).into_response())
     };
-    answer.await.unwrap_or_else(Refusal::into_response)
+    response.await.unwrap_or_else(ErrorResponse::into_response)
 }
 
 /// Returns a source's recent trades, if the source is followed here and residency allows it in the peer's region.
-pub(super) fn known(
-    api: &Api,
+pub(super) fn readable_stream(
+    api: &WorkerApi,
     peer: &Peer,
     source: Source,
     limit: usize,
-) -> Result<StreamView, Refusal> {
+) -> Result<StreamView, ErrorResponse> {
     let view = api.hot.read(&source, None, limit);
-    let view = view.ok_or_else(|| unknown(api, peer, &source))?;
-    api.hot.leaves(&source, &peer.id.region)?;
+    let view = view.ok_or_else(|| unknown_source_error(api, peer, &source))?;
+    api.hot.check_residency(&source, &peer.id.region)?;
     Ok(view)
 }
 
 /// Returns the followed sources that residency allows in the peer's region, without their trades.
-fn followed(api: &Api, peer: &Peer) -> Vec<StreamView> {
+fn readable_streams(api: &WorkerApi, peer: &Peer) -> Vec<StreamView> {
     let mut streams = api.hot.streams();
-    streams.retain(|view| api.hot.leaves(&view.source, &peer.id.region).is_ok());
+    streams.retain(|view| api.hot.check_residency(&view.source, &peer.id.region).is_ok());
     streams
 }
 
-fn unknown(api: &Api, peer: &Peer, source: &Source) -> Refusal {
-    let streams = followed(api, peer);
+fn unknown_source_error(api: &WorkerApi, peer: &Peer, source: &Source) -> ErrorResponse {
+    let streams = readable_streams(api, peer);
     let symbols = streams.iter().map(|view| view.source.symbol.to_string());
     let text = format!(
         "{} follows no trades of {}; it follows: {}",
@@ -85,13 +85,15 @@ fn unknown(api: &Api, peer: &Peer, source: &Source) -> Refusal {
 
 /// Returns the gaps and lag of each source, without its trades.
 pub(super) async fn streams(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
 ) -> Json<Vec<HotStream>> {
-    Json(followed(&api, &peer).into_iter().map(|view| shown(&api, view)).collect())
+    Json(
+        readable_streams(&api, &peer).into_iter().map(|view| describe_stream(&api, view)).collect(),
+    )
 }
 
-fn shown(api: &Api, view: StreamView) -> HotStream {
+fn describe_stream(api: &WorkerApi, view: StreamView) -> HotStream {
     let proven_to = api.hot.proof(&view.source).proven_to;
     HotStream {
         region: api.region.clone(),
@@ -114,11 +116,11 @@ fn spans(ranges: &[IdRange]) -> Vec<IdSpan> {
 }
 
 pub(super) fn row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {
-    hot::shown(&trade, &via)
+    hot::to_api(&trade, &via)
 }
 
 /// Returns the bytes of events stored here and the bytes sent to each other region.
-pub(super) async fn traffic(State(api): State<Api>) -> Json<HotTraffic> {
+pub(super) async fn traffic(State(api): State<WorkerApi>) -> Json<HotTraffic> {
     let Traffic { stored, sent } = api.hot.traffic();
     Json(HotTraffic { region: api.region.clone(), stored, sent })
 }
@@ -132,11 +134,11 @@ pub(super) struct PairsQuery {
 
 /// Returns the pairs that each venue lists, and those that this worker follows.
 pub(super) async fn pairs(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<PairsQuery>, QueryRejection>,
-) -> Result<Json<Vec<HotPairs>>, Refusal> {
-    let quote = asked(query)?.quote;
+) -> Result<Json<Vec<HotPairs>>, ErrorResponse> {
+    let quote = parse_query(query)?.quote;
     let wanted = |symbol: &&Symbol| {
         quote.as_deref().is_none_or(|quote| symbol.quote().eq_ignore_ascii_case(quote))
     };
@@ -160,21 +162,21 @@ pub(super) async fn pairs(
 }
 
 /// Returns the state of the running or most recent trade comparison with other regions.
-pub(super) async fn reconciliation(State(api): State<Api>) -> Json<HotReconciliation> {
+pub(super) async fn reconciliation(State(api): State<WorkerApi>) -> Json<HotReconciliation> {
     let run = api.hot.comparison();
     let comparison = |it: Comparison| {
         let CompareProgress { compared, received, sent, bytes, conflicts } =
-            it.tally.borrow().clone();
+            it.progress.borrow().clone();
         let (region, failed) = (it.region, it.failed);
         HotComparison { region, compared, received, sent, bytes, conflicts, failed }
     };
-    let with = run.with.into_iter().map(comparison).collect();
+    let with = run.comparisons.into_iter().map(comparison).collect();
     let region = api.region.clone();
     Json(HotReconciliation { region, began: run.began, ended: run.ended, with })
 }
 
 /// Starts a trade comparison with other regions, unless one is running.
-pub(super) async fn reconcile(State(api): State<Api>) -> Json<HotReconciliation> {
+pub(super) async fn reconcile(State(api): State<WorkerApi>) -> Json<HotReconciliation> {
     api.hot.begin_comparing();
     reconciliation(State(api)).await
 }
@@ -188,12 +190,12 @@ pub(super) struct QuotesQuery {
 
 /// Returns the best bid and ask of one symbol or of all. For each symbol, the preferred venue comes first.
 pub(super) async fn quotes(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<QuotesQuery>, QueryRejection>,
 ) -> Response {
-    let answer = || {
-        let q = asked(query)?;
+    let response = || {
+        let q = parse_query(query)?;
         let sources: Vec<Source> = match q.symbol {
             Some(symbol) => {
                 let asked = source(q.venue.as_deref(), &symbol)?;
@@ -204,34 +206,34 @@ pub(super) async fn quotes(
                     venue && *source == api.hot.resolve(there)
                 });
                 if sources.is_empty() {
-                    sources.push(known(&api, &peer, asked, 0)?.source);
+                    sources.push(readable_stream(&api, &peer, asked, 0)?.source);
                 }
                 sources
             }
             None => sources(&api, &peer),
         };
-        let quotes = api.hot.best_first(sources).into_iter();
+        let quotes = api.hot.ranked_quotes(sources).into_iter();
         let quotes: Vec<HotQuote> =
-            quotes.map(|(source, offer)| shown_quote(&api, &source, offer)).collect();
-        Ok::<_, Refusal>(Json(quotes).into_response())
+            quotes.map(|(source, offer)| describe_quote(&api, &source, offer)).collect();
+        Ok::<_, ErrorResponse>(Json(quotes).into_response())
     };
-    answer().unwrap_or_else(Refusal::into_response)
+    response().unwrap_or_else(ErrorResponse::into_response)
 }
 
-fn sources(api: &Api, peer: &Peer) -> Vec<Source> {
-    followed(api, peer).into_iter().map(|view| view.source).collect()
+fn sources(api: &WorkerApi, peer: &Peer) -> Vec<Source> {
+    readable_streams(api, peer).into_iter().map(|view| view.source).collect()
 }
 
-pub(super) fn quote(api: &Api, source: &Source) -> HotQuote {
-    shown_quote(api, source, api.hot.offer(source))
+pub(super) fn quote(api: &WorkerApi, source: &Source) -> HotQuote {
+    describe_quote(api, source, api.hot.quote_with_status(source))
 }
 
-fn shown_quote(api: &Api, source: &Source, offer: Option<SourcedQuote>) -> HotQuote {
+fn describe_quote(api: &WorkerApi, source: &Source, offer: Option<SourcedQuote>) -> HotQuote {
     let why = match &offer {
         Some(offer) => offer.stale.as_ref().map(ToString::to_string),
         None => Some(api.hot.unavailable(source).unwrap_or("no verified book yet".to_owned())),
     };
-    let doubted = offer.as_ref().map_or(Millis::ZERO, |offer| offer.doubted.into());
+    let doubted = offer.as_ref().map_or(Millis::ZERO, |offer| offer.unverified_for.into());
     let delay = offer.as_ref().and_then(|offer| offer.delay).map(Into::into);
     let timing_uncertain = api.hot.clock_error_us().unsigned_abs() > UNCERTAIN_US;
     let best = offer.map(|SourcedQuote { quote, via, .. }| {

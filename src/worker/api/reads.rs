@@ -7,29 +7,29 @@ pub(super) mod factors;
 pub(super) mod live;
 mod query;
 
-use super::{Api, Refusal, Rows, ScopeHandle, asked, problem};
+use super::{ErrorResponse, ScopeData, ScopeHandle, WorkerApi, parse_query, problem};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
-use crate::query::ReadError;
+use crate::query::QueryError;
 use crate::query::candles::{CandleReader, selects};
-use crate::query::history::{FileCache, History};
+use crate::query::history::{FileCache, TableSnapshot};
 use crate::query::limit::{CandleChunks, RowLimit};
-use crate::query::timelines::{self, Summary};
-use crate::tiers::cold::writer::row;
-use crate::tiers::cold::{TRADES, settled};
+use crate::query::timelines::{self, QualitySummary};
+use crate::tiers::cold::writer::to_table_trade;
+use crate::tiers::cold::{TRADES, last_replicated_seq};
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use cryptorun_archive::export::{Encoder, Format, Row};
-use cryptorun_archive::import::batch::by_time;
+use cryptorun_archive::export::{Encoder, ExportFormat, ExportRow};
+use cryptorun_archive::import::batch::synthetic_id_at;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_archive::scan::Selection;
-use cryptorun_archive::trades::Trade;
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_core::types::quality::{Doubt, Quality};
+use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::net::Peer;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -43,17 +43,17 @@ const THREADS_MAX: usize = 2;
 /// Number of intervals returned for a request without `since` or `limit`.
 const DEFAULT_INTERVALS: u64 = 200;
 /// Trades per read from the event log.
-const LIVE_PAGE: usize = 10_000;
+const LIVE_PAGE_TRADES: usize = 10_000;
 
-type Chunks<R> = BoxStream<'static, Result<Vec<R>, ReadError>>;
+type Chunks<R> = BoxStream<'static, Result<Vec<R>, QueryError>>;
 
-pub struct Reads {
+pub struct ReadApiState {
     threads: Arc<Semaphore>,
     files: Arc<FileCache>,
-    factors: factors::Latest,
+    factors: factors::FactorTasks,
 }
 
-impl Default for Reads {
+impl Default for ReadApiState {
     fn default() -> Self {
         Self {
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
@@ -69,24 +69,24 @@ struct Scopes {
     warm: Option<ScopeHandle>,
     cold: Option<ScopeHandle>,
     /// The warm scope if present, otherwise the cold scope.
-    first: ScopeHandle,
+    main: ScopeHandle,
 }
 
-impl From<ReadError> for Refusal {
-    fn from(error: ReadError) -> Self {
+impl From<QueryError> for ErrorResponse {
+    fn from(error: QueryError) -> Self {
         match error {
-            ReadError::Expired(_) => problem(400, "too_old", &error.to_string()),
+            QueryError::Expired(_) => problem(400, "too_old", &error.to_string()),
             _ => problem(503, "unreadable", &error.to_string()),
         }
     }
 }
 
 pub(super) async fn candles(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<RowsQuery>, QueryRejection>,
-) -> Result<Response, Refusal> {
-    let (q, now) = (asked(query)?, api.session.reader_time());
+) -> Result<Response, ErrorResponse> {
+    let (q, now) = (parse_query(query)?, api.session.reader_time());
     let (interval, at) = (query::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
     let scopes = api.scopes(&peer, q.group.as_deref(), at.is_none())?;
     let mut selection = q.selection(now)?;
@@ -121,11 +121,11 @@ pub(super) async fn candles(
 }
 
 pub(super) async fn trades(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<RowsQuery>, QueryRejection>,
-) -> Result<Response, Refusal> {
-    let (q, now) = (asked(query)?, api.session.reader_time());
+) -> Result<Response, ErrorResponse> {
+    let (q, now) = (parse_query(query)?, api.session.reader_time());
     if q.interval.is_some() || q.limit.is_some() {
         return Err(problem(
             400,
@@ -142,10 +142,11 @@ pub(super) async fn trades(
             .min(at.unwrap_or(now).0 * 1000)
             .saturating_sub(Interval::Hour.micros());
     }
-    let history = api.history(&scopes, at).await?.ok_or(ReadError::Stopped)?;
+    let history = api.history(&scopes, at).await?.ok_or(QueryError::Stopped)?;
     query::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
-    let watermark = api.facts(&scopes.first).watermark;
-    let may_read_hot = api.access.reads(&peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).is_ok();
+    let watermark = api.provenance(&scopes.main).watermark;
+    let may_read_hot =
+        api.access.check_read(&peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).is_ok();
     // The trades table can lack only trades from around the time of its last version or later.
     let written_us = history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(watermark.0) * 1000);
     let reads_live = at.is_none()
@@ -157,9 +158,9 @@ pub(super) async fn trades(
         api.summary_of_trades(&scopes, &history, &selection, reads_live),
     );
     let newest = |source: &Source| {
-        history.ids.get(&source.to_string())?.within(&IdSet::span(0, by_time(0) - 1)).last()
+        history.ids.get(&source.to_string())?.within(&IdSet::span(0, synthetic_id_at(0) - 1)).last()
     };
-    let live = api.followed(&scopes).filter(|it| reads_live && selects(&selection, it));
+    let live = api.followed_sources(&scopes).filter(|it| reads_live && selects(&selection, it));
     let live: Vec<_> =
         live.map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(0), &selection)).collect();
     let mut stored = api.offload(move || history.trades(selection)).await?;
@@ -167,16 +168,16 @@ pub(super) async fn trades(
     api.respond(q.format, &origin, chunks.boxed()).await
 }
 
-impl Api {
+impl WorkerApi {
     /// Returns the scopes of a group that the peer may read; only the cold scope unless `wants_warm` is set.
     fn scopes(
         &self,
         peer: &Peer,
         group: Option<&str>,
         wants_warm: bool,
-    ) -> Result<Scopes, Refusal> {
+    ) -> Result<Scopes, ErrorResponse> {
         let of = |tier| {
-            self.handle(
+            self.scope_for_rows(
                 peer,
                 Some(&ScopeId::new(tier, group.unwrap_or("global")).to_string()),
                 None,
@@ -185,9 +186,9 @@ impl Api {
         };
         match (wants_warm.then(|| of(Tier::Warm)), of(Tier::Cold)) {
             (Some(Ok(warm)), cold) => {
-                Ok(Scopes { first: warm.clone(), warm: Some(warm), cold: cold.ok() })
+                Ok(Scopes { main: warm.clone(), warm: Some(warm), cold: cold.ok() })
             }
-            (_, Ok(cold)) => Ok(Scopes { first: cold.clone(), warm: None, cold: Some(cold) }),
+            (_, Ok(cold)) => Ok(Scopes { main: cold.clone(), warm: None, cold: Some(cold) }),
             (Some(Err(refusal)), _) | (None, Err(refusal)) => Err(refusal),
         }
     }
@@ -196,16 +197,16 @@ impl Api {
         &self,
         scopes: &Scopes,
         at: Option<WallTime>,
-    ) -> Result<Option<History>, ReadError> {
-        let Some(ScopeHandle { sink, rows: Rows::Tables(replica), .. }) = &scopes.cold else {
+    ) -> Result<Option<TableSnapshot>, QueryError> {
+        let Some(ScopeHandle { sink, rows: ScopeData::Tables(replica), .. }) = &scopes.cold else {
             return Ok(None);
         };
         let (copier, cache, settled) = (
             Arc::clone(&replica.copier),
             Arc::clone(&self.reads.files),
-            settled(sink, &self.session),
+            last_replicated_seq(sink, &self.session),
         );
-        self.offload(move || History::open(copier, cache, settled, at)).await.map(Some)
+        self.offload(move || TableSnapshot::open(copier, cache, settled, at)).await.map(Some)
     }
 
     async fn candle_reader(
@@ -213,10 +214,11 @@ impl Api {
         scopes: &Scopes,
         selection: &Selection,
         at: Option<WallTime>,
-    ) -> Result<(CandleReader, Option<History>), ReadError> {
+    ) -> Result<(CandleReader, Option<TableSnapshot>), QueryError> {
         let history = self.history(scopes, at).await?;
         let warm = scopes.warm.as_ref().and_then(|it| it.candles().ok());
-        let warm = warm.map(|candles| (candles.clone(), self.followed(scopes).cloned().collect()));
+        let warm =
+            warm.map(|candles| (candles.clone(), self.followed_sources(scopes).cloned().collect()));
         let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
         let now = at.unwrap_or(self.session.reader_time());
         let reader =
@@ -224,20 +226,20 @@ impl Api {
         Ok((reader, history))
     }
 
-    fn followed<'a>(&'a self, scopes: &'a Scopes) -> impl Iterator<Item = &'a Source> {
-        self.hot.sources().iter().filter(|it| self.hot.is_part_of(it, scopes.first.sink.scope()))
+    fn followed_sources<'a>(&'a self, scopes: &'a Scopes) -> impl Iterator<Item = &'a Source> {
+        self.hot.sources().iter().filter(|it| self.hot.is_part_of(it, scopes.main.sink.scope()))
     }
 
     /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
     fn summary_of_trades(
         &self,
         scopes: &Scopes,
-        history: &History,
+        history: &TableSnapshot,
         selection: &Selection,
         with_log: bool,
-    ) -> Summary {
+    ) -> QualitySummary {
         let now = self.session.reader_time();
-        let live = self.followed(scopes).filter(|it| selects(selection, it));
+        let live = self.followed_sources(scopes).filter(|it| selects(selection, it));
         let live: Vec<_> = live
             .map(|it| (it, timelines::of_trades(&self.hot, it, history, with_log, now)))
             .collect();
@@ -246,24 +248,30 @@ impl Api {
             history.ids.keys().any(|it| selection.has_named_source(it) && !names.contains(it));
         let timelines = live.iter().map(|(source, timeline)| (*source, timeline));
         let summary = timelines::summarize(timelines, &selection.times, Some(history), has_others);
-        Summary {
+        QualitySummary {
             proven_to: summary.proven_to.filter(|_| with_log || history.proofs.newest().is_some()),
             ..summary
         }
     }
 
     /// Builds a response's provenance. Without a live source or proofs, the scope's own staleness is reported.
-    fn origin(&self, scopes: &Scopes, history: Option<&History>, summary: Summary) -> DataOrigin {
-        let (facts, Summary { proven_to, doubt, withheld }) = (self.facts(&scopes.first), summary);
+    fn origin(
+        &self,
+        scopes: &Scopes,
+        history: Option<&TableSnapshot>,
+        summary: QualitySummary,
+    ) -> DataOrigin {
+        let (facts, QualitySummary { proven_to, doubt, withheld }) =
+            (self.provenance(&scopes.main), summary);
         DataOrigin {
             region: self.region.clone(),
             authority: facts.authority.to_owned(),
             token: facts.token,
-            position: scopes.first.sink.view().end,
+            position: scopes.main.sink.view().end,
             staleness: proven_to.map_or(facts.staleness, |at| self.age(at)),
             proven_to,
             quality: Some(Quality::of(doubt)),
-            reason: Doubt::reason(doubt).to_owned(),
+            reason: UnprovenReason::reason(doubt).to_owned(),
             withheld,
             watermark: facts.watermark,
             tables: history
@@ -277,30 +285,33 @@ impl Api {
     fn known_sources<'a>(
         &'a self,
         peer: &'a Peer,
-        history: Option<&'a History>,
+        history: Option<&'a TableSnapshot>,
     ) -> impl Iterator<Item = String> {
-        let live =
-            self.hot.sources().iter().filter(|it| self.hot.leaves(it, &peer.id.region).is_ok());
+        let live = self
+            .hot
+            .sources()
+            .iter()
+            .filter(|it| self.hot.check_residency(it, &peer.id.region).is_ok());
         live.map(ToString::to_string)
             .chain(history.into_iter().flat_map(|it| it.ids.keys().cloned()))
     }
 
     /// Returns a source's trades above an id from the hot tier.
-    fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Chunks<Trade> {
+    fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Chunks<TableTrade> {
         let page = |(api, source, after, times): (
-            Api,
+            WorkerApi,
             Source,
             Option<u64>,
             std::ops::Range<u64>,
         )| async move {
-            let view = api.hot.read_past(&source, after?, LIVE_PAGE).await?;
-            let next = view.trades.get(LIVE_PAGE - 1).map(|it| it.trade.id);
+            let view = api.hot.read_with_evicted(&source, after?, LIVE_PAGE_TRADES).await?;
+            let next = view.trades.get(LIVE_PAGE_TRADES - 1).map(|it| it.trade.id);
             let trades = view
                 .trades
                 .iter()
                 .filter(|it| times.contains(&it.trade.at_us))
-                .map(|it| row(&it.trade));
-            let trades: Vec<Trade> = trades.collect();
+                .map(|it| to_table_trade(&it.trade));
+            let trades: Vec<TableTrade> = trades.collect();
             Some((Ok(trades), (api, source, next, times)))
         };
         stream::unfold((self.clone(), source, Some(after), selection.times.clone()), page).boxed()
@@ -309,8 +320,8 @@ impl Api {
     /// Runs blocking work on a blocking thread, limited to [`THREADS_MAX`] at a time.
     async fn offload<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
-    ) -> Result<T, ReadError> {
+        work: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<T, QueryError> {
         let turn = Arc::clone(&self.reads.threads).acquire_owned().await;
         let (reply, result) = oneshot::channel();
         let work = move || {
@@ -318,12 +329,12 @@ impl Api {
             drop(turn);
         };
         self.platform.spawn.blocking(Box::new(work)).await;
-        result.await.map_err(|_| ReadError::Stopped)?
+        result.await.map_err(|_| QueryError::Stopped)?
     }
 
     fn chunks<R: Send + 'static>(
         &self,
-        next: impl FnMut() -> Result<Option<Vec<R>>, ReadError> + Send + 'static,
+        next: impl FnMut() -> Result<Option<Vec<R>>, QueryError> + Send + 'static,
     ) -> Chunks<R> {
         let chunks = stream::try_unfold((self.clone(), next), |(api, mut next)| async move {
             let (chunk, next) = api.offload(move || Ok((next()?, next))).await?;
@@ -332,12 +343,12 @@ impl Api {
         chunks.boxed()
     }
 
-    async fn respond<R: Row + Send>(
+    async fn respond<R: ExportRow + Send>(
         &self,
-        format: Format,
+        format: ExportFormat,
         origin: &DataOrigin,
         chunks: Chunks<R>,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, ErrorResponse> {
         let state = (self.clone(), chunks, Some(encoder::<R>(format, origin)?));
         let bytes = stream::try_unfold(state, |(api, mut chunks, encoder)| async move {
             let Some(mut encoder) = encoder else { return Ok(None) };
@@ -347,7 +358,7 @@ impl Api {
                 }
                 None => (encoder.finish()?, None),
             };
-            Ok::<_, ReadError>(Some((bytes, (api, chunks, encoder))))
+            Ok::<_, QueryError>(Some((bytes, (api, chunks, encoder))))
         });
         let mut bytes = bytes.boxed();
         let first = bytes.try_next().await?;
@@ -356,12 +367,15 @@ impl Api {
     }
 }
 
-fn encoder<R: Row>(format: Format, origin: &DataOrigin) -> Result<Encoder<R>, ReadError> {
+fn encoder<R: ExportRow>(
+    format: ExportFormat,
+    origin: &DataOrigin,
+) -> Result<Encoder<R>, QueryError> {
     Ok(Encoder::new(format, &serde_json::to_string(origin).unwrap_or_default())?)
 }
 
 /// Builds a response with the data's origin in its headers, because CSV has no other place for it.
-fn with_origin(format: Format, origin: &DataOrigin, body: Body) -> Response {
+fn with_origin(format: ExportFormat, origin: &DataOrigin, body: Body) -> Response {
     let mut response = ([(header::CONTENT_TYPE, format.media_type())], body).into_response();
     let tables: Vec<String> =
         origin.tables.iter().map(|(table, version)| format!("{table}={version}")).collect();

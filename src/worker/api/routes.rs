@@ -3,7 +3,9 @@
 //! Authorization follows the same rules as on the nodes. A route without a tier serves several tiers, and its handler
 //! checks each scope.
 
-use super::{Api, Refusal, cold, data, feeds, forks, hot, imports, problem, reads, stream, warm};
+use super::{
+    ErrorResponse, WorkerApi, cold, data, feeds, forks, hot, imports, problem, reads, stream, warm,
+};
 use axum::Router;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
 use axum::http::Method;
@@ -18,14 +20,14 @@ use cryptorun_platform::net::Peer;
 use std::time::Duration;
 
 /// Must exceed the time to compute the digest of the largest table.
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Route {
     pub method: Method,
     pub path: &'static str,
     pub role: Role,
     pub tier: Option<Tier>,
-    handler: MethodRouter<Api>,
+    handler: MethodRouter<WorkerApi>,
 }
 
 pub(super) fn table() -> Vec<Route> {
@@ -52,7 +54,7 @@ pub(super) fn table() -> Vec<Route> {
         GET get "/v1/cold/tables" Reader Some(Cold) => cold::tables;
         POST post "/v1/cold/backfill" Operator Some(Cold) => cold::backfill;
         POST post "/v1/cold/verify" Operator Some(Cold) => cold::verify;
-        POST post "/v1/cold/lost" Admin Some(Cold) => cold::lost;
+        POST post "/v1/cold/lost" Admin Some(Cold) => cold::mark_lost;
         POST post "/v1/cold/import" Admin Some(Cold) => imports::import;
         GET get "/v1/cold/imports" Reader Some(Cold) => imports::list;
         POST post "/v1/cold/imports/finish" Admin Some(Cold) => imports::finish;
@@ -73,8 +75,8 @@ pub(super) fn table() -> Vec<Route> {
     }
 }
 
-pub(super) fn router(api: &Api) -> Router<Api> {
-    let add = |router: Router<Api>, Route { method, path, role, tier, handler }| {
+pub(super) fn router(api: &WorkerApi) -> Router<WorkerApi> {
+    let add = |router: Router<WorkerApi>, Route { method, path, role, tier, handler }| {
         let guard = middleware::from_fn_with_state((api.clone(), role, tier), guard);
         let body_max = if method == Method::POST && role == Admin { BYTES_MAX } else { 0 };
         router.route(path, handler.layer(DefaultBodyLimit::max(body_max)).route_layer(guard))
@@ -84,20 +86,20 @@ pub(super) fn router(api: &Api) -> Router<Api> {
 
 /// Checks the caller's role, waits until a time for computing data ages is known, and applies the request timeout.
 async fn guard(
-    State((api, role, tier)): State<(Api, Role, Option<Tier>)>,
+    State((api, role, tier)): State<(WorkerApi, Role, Option<Tier>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
     // Grants apply to whole tiers, so any group name will do.
     let scope = tier.map(|tier| ScopeId::new(tier, "global"));
-    if let Err(denied) = api.access.may(&peer.id, role, scope.as_ref()) {
+    if let Err(denied) = api.access.check_role(&peer.id, role, scope.as_ref()) {
         tracing::debug!(who = %peer.id, path = request.uri().path(), why = %denied, "request rejected");
-        return Refusal::from(denied).into_response();
+        return ErrorResponse::from(denied).into_response();
     }
     api.session.wait_for_time().await;
-    tokio::time::timeout(ANSWER_WITHIN, next.run(request)).await.unwrap_or_else(|_| {
-        let text = format!("no answer within {} s", ANSWER_WITHIN.as_secs());
+    tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await.unwrap_or_else(|_| {
+        let text = format!("no answer within {} s", REQUEST_TIMEOUT.as_secs());
         problem(503, "too_slow", &text).into_response()
     })
 }

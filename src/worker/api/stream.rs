@@ -3,11 +3,11 @@
 //! A stream never skips trades silently. If the client's last trade is no longer in memory, the stream replays from the
 //! event log in id order, and sends a `gap` event for ids that it cannot replay.
 
-use super::hot::{TradesQuery, known, quote, row};
-use super::{Api, Refusal, asked, source};
+use super::hot::{TradesQuery, quote, readable_stream, row};
+use super::{ErrorResponse, WorkerApi, parse_query, source};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
-use crate::tiers::hot::{Changes, ReceivedTrade};
+use crate::tiers::hot::{HotChanges, ReceivedTrade};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderMap;
@@ -19,10 +19,10 @@ use cryptorun_platform::net::Peer;
 use futures_util::{Stream, StreamExt, stream};
 use std::convert::Infallible;
 
-const PAGE: usize = 10_000;
+const REPLAY_PAGE_TRADES: usize = 10_000;
 
 struct Subscription {
-    api: Api,
+    api: WorkerApi,
     peer: Peer,
     source: Source,
     /// The offset of the next in-memory trade to send; `None` during a replay.
@@ -32,18 +32,19 @@ struct Subscription {
     /// The ids in the last replayed page, which are skipped if they also arrive from memory.
     replayed: IdSet,
     quote: Option<HotQuote>,
-    changes: Changes,
+    changes: HotChanges,
 }
 
 /// Streams each trade with its id as the event id, including late trades, and each change of the best bid and ask.
 pub(super) async fn stream(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     headers: HeaderMap,
     query: Result<Query<TradesQuery>, QueryRejection>,
-) -> Result<Response, Refusal> {
-    let q = asked(query)?;
-    let view = known(&api, &peer, api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?), 0)?;
+) -> Result<Response, ErrorResponse> {
+    let q = parse_query(query)?;
+    let view =
+        readable_stream(&api, &peer, api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?), 0)?;
     // A reconnecting browser sends the id of the last event that it received.
     let after =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
@@ -53,8 +54,14 @@ pub(super) async fn stream(
 }
 
 impl Subscription {
-    fn new(api: Api, peer: Peer, source: Source, after: Option<u64>, newest: Option<u64>) -> Self {
-        let (next, changes) = (api.hot.behind(&source, after), api.hot.changes(source.venue));
+    fn new(
+        api: WorkerApi,
+        peer: Peer,
+        source: Source,
+        after: Option<u64>,
+        newest: Option<u64>,
+    ) -> Self {
+        let (next, changes) = (api.hot.offset_after(&source, after), api.hot.changes(source.venue));
         let (last, replayed) = (after.or(newest), IdSet::new());
         Self { api, peer, source, next, last, replayed, quote: None, changes }
     }
@@ -66,17 +73,22 @@ impl Subscription {
     /// Waits for the next events. Returns `None` once the client may no longer read the source.
     async fn step(mut self) -> Option<(Vec<Event>, Self)> {
         loop {
-            self.api.access.reads(&self.peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).ok()?;
-            self.api.hot.leaves(&self.source, &self.peer.id.region).ok()?;
-            let mut events =
-                match self.next.and_then(|next| self.api.hot.arrived(&self.source, next)) {
-                    Some((mut trades, next)) => {
-                        self.next = Some(next);
-                        trades.retain(|received| !self.replayed.remove(received.trade.id));
-                        trades.into_iter().map(|received| self.trade(received)).collect()
-                    }
-                    None => self.replay().await?,
-                };
+            self.api
+                .access
+                .check_read(&self.peer.id, Some(&ScopeId::new(Tier::Hot, "global")))
+                .ok()?;
+            self.api.hot.check_residency(&self.source, &self.peer.id.region).ok()?;
+            let mut events = match self
+                .next
+                .and_then(|next| self.api.hot.trades_from_offset(&self.source, next))
+            {
+                Some((mut trades, next)) => {
+                    self.next = Some(next);
+                    trades.retain(|received| !self.replayed.remove(received.trade.id));
+                    trades.into_iter().map(|received| self.trade(received)).collect()
+                }
+                None => self.replay().await?,
+            };
             let quote = Some(quote(&self.api, &self.source));
             if self.quote != quote && self.next.is_some() {
                 events.push(Event::default().event("quote").json_data(&quote).unwrap_or_default());
@@ -90,9 +102,13 @@ impl Subscription {
     }
 
     async fn replay(&mut self) -> Option<Vec<Event>> {
-        let end = self.api.hot.behind(&self.source, None);
-        let view = self.api.hot.read_past(&self.source, self.last.unwrap_or(0), PAGE).await?;
-        self.next = end.filter(|_| view.trades.len() < PAGE);
+        let end = self.api.hot.offset_after(&self.source, None);
+        let view = self
+            .api
+            .hot
+            .read_with_evicted(&self.source, self.last.unwrap_or(0), REPLAY_PAGE_TRADES)
+            .await?;
+        self.next = end.filter(|_| view.trades.len() < REPLAY_PAGE_TRADES);
         self.replayed = IdSet::new();
         let mut events = Vec::new();
         for received in view.trades {

@@ -4,7 +4,7 @@ mod retention;
 
 use super::warm::unknown_symbol;
 use super::*;
-use crate::app::assembly::testkit::{Lab, cold};
+use crate::app::assembly::testkit::{TestWorkers, cold};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::test_util::trade;
 use crate::replication::access::tests::{directive, id, table};
@@ -18,7 +18,7 @@ use cryptorun_core::controller::directive::Directive;
 use cryptorun_core::model::users::PeopleTable;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{Class, SpiffeId};
-use cryptorun_platform::listener::{Limits, PlainListener};
+use cryptorun_platform::listener::{ListenerLimits, PlainListener};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::tls::TlsFiles;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 
 const EAST: &str = "us-east-1";
-const ABOUT_DATA: [&str; 9] = [
+const DATA_ROUTES: [&str; 9] = [
     "/v1/data/candles?symbols=BTC/USD&interval=1h",
     "/v1/data/factors",
     "/v1/data/trades?format=csv",
@@ -39,8 +39,8 @@ const ABOUT_DATA: [&str; 9] = [
 ];
 
 /// Returns the API of a worker in `us-east-1` that serves `warm/global` and lets ana and ben read.
-async fn worker() -> (Api, tempfile::TempDir) {
-    let worker = Lab::new().open(EAST, "BTC/USD").shared;
+async fn worker() -> (WorkerApi, tempfile::TempDir) {
+    let worker = TestWorkers::new().open(EAST, "BTC/USD").shared;
     let cold = Directive { scope: cold(), ..directive(None) };
     worker.session.direct(vec![directive(None), cold]);
     worker.hot.on_stored(&[1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed)));
@@ -48,66 +48,70 @@ async fn worker() -> (Api, tempfile::TempDir) {
 }
 
 /// Wraps a worker in an API that the users ana and ben may read.
-fn api_of(worker: Shared) -> (Api, tempfile::TempDir) {
+fn api_of(worker: WorkerState) -> (WorkerApi, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("test.example", "trial").unwrap();
-    let hour = Validity::lasting(Duration::from_secs(3600));
-    let leaf = authority.issue_for(&id(Class::Worker, "w"), &["localhost"], hour).unwrap();
+    let hour = Validity::from_now(Duration::from_secs(3600));
+    let leaf = authority.issue_with_hosts(&id(Class::Worker, "w"), &["localhost"], hour).unwrap();
     leaf.write(&authority, folder.path()).unwrap();
     worker.session.set_people(table(1, &[("ana", None), ("ben", None)]));
-    (Api::new(worker, TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap()), folder)
+    (WorkerApi::new(worker, TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap()), folder)
 }
 
-async fn send(api: &Api, who: SpiffeId, method: hyper::Method, path: &str) -> Response {
+async fn send(api: &WorkerApi, who: SpiffeId, method: hyper::Method, path: &str) -> Response {
     let peer = Peer::named(([127, 0, 0, 1], 1).into(), who);
     let request = hyper::Request::builder().method(method).uri(path).extension(ConnectInfo(peer));
     super::api(api.clone()).oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
 }
 
-async fn ask(api: &Api, who: SpiffeId, path: &str) -> (u16, String) {
-    let answer = send(api, who, hyper::Method::GET, path).await;
-    let status = answer.status().as_u16();
-    let body = axum::body::to_bytes(answer.into_body(), 1 << 20).await.unwrap();
+async fn get_text(api: &WorkerApi, who: SpiffeId, path: &str) -> (u16, String) {
+    let response = send(api, who, hyper::Method::GET, path).await;
+    let status = response.status().as_u16();
+    let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
     (status, String::from_utf8_lossy(&body).into_owned())
 }
 
 #[tokio::test]
-async fn every_route_about_data_turns_away_whom_the_people_table_does_not_name() {
+async fn data_routes_reject_unknown_users() {
     let (api, _folder) = worker().await;
     let others = ["/v1/warm/forks", "/v1/beliefs", "/v1/certs"];
-    for path in ABOUT_DATA.into_iter().chain(others) {
-        let (status, text) = ask(&api, id(Class::Person, "ana"), path).await;
+    for path in DATA_ROUTES.into_iter().chain(others) {
+        let (status, text) = get_text(&api, id(Class::Person, "ana"), path).await;
         assert_eq!(status, 200, "{path}: {text}");
-        assert_eq!(ask(&api, id(Class::Worker, "w2"), path).await.0, 200, "{path}");
-        let (status, text) = ask(&api, id(Class::Person, "eve"), path).await;
+        assert_eq!(get_text(&api, id(Class::Worker, "w2"), path).await.0, 200, "{path}");
+        let (status, text) = get_text(&api, id(Class::Person, "eve"), path).await;
         assert_eq!(status, 403, "{path}: {text}");
         assert!(text.contains("eve may not read here"), "{text}");
     }
     // Ana is removed from the user table while her certificate is still valid.
     let PeopleTable { version, people } = table(2, &[("ben", None)]).table;
     let cluster = table(2, &[]).cluster;
-    let told = cryptorun_client::session::state::KnownPeople {
+    let updated = cryptorun_client::session::state::KnownPeople {
         cluster,
         table: PeopleTable { version, people },
     };
-    api.session.set_people(told);
-    assert_eq!(ask(&api, id(Class::Person, "ana"), "/v1/journal").await.0, 403);
-    assert_eq!(ask(&api, id(Class::Person, "eve"), "/metrics").await.0, 200, "below version 5");
+    api.session.set_people(updated);
+    assert_eq!(get_text(&api, id(Class::Person, "ana"), "/v1/journal").await.0, 403);
+    assert_eq!(
+        get_text(&api, id(Class::Person, "eve"), "/metrics").await.0,
+        200,
+        "below version 5"
+    );
     api.session.direct(vec![Directive { cluster_version: 5, rev: 99, ..directive(None) }]);
     for (who, status) in [("eve", 403), ("ben", 200)] {
-        assert_eq!(ask(&api, id(Class::Person, who), "/metrics").await.0, status);
+        assert_eq!(get_text(&api, id(Class::Person, who), "/metrics").await.0, status);
     }
 }
 
 #[tokio::test]
-async fn data_that_may_not_leave_its_region_leaves_by_no_route() {
+async fn no_route_serves_resident_data_to_other_regions() {
     let (api, _folder) = worker().await;
-    let told = Directive { rev: 2, ..directive(Some(EAST)) };
-    api.session.direct(vec![Directive { scope: cold(), ..told.clone() }, told]);
+    let updated = Directive { rev: 2, ..directive(Some(EAST)) };
+    api.session.direct(vec![Directive { scope: cold(), ..updated.clone() }, updated]);
     let west = SpiffeId::new("test.example", "trial", Class::Person, "us-west-2", "ana").unwrap();
-    for path in ABOUT_DATA {
-        assert_eq!(ask(&api, id(Class::Person, "ana"), path).await.0, 200, "{path}");
-        let (status, text) = ask(&api, west.clone(), path).await;
+    for path in DATA_ROUTES {
+        assert_eq!(get_text(&api, id(Class::Person, "ana"), path).await.0, 200, "{path}");
+        let (status, text) = get_text(&api, west.clone(), path).await;
         if ["/v1/journal", "/v1/warm/digest"].iter().any(|counts| path.starts_with(counts)) {
             assert_eq!(status, 200, "counts and hashes may be anywhere: {path}: {text}");
             continue;
@@ -115,31 +119,32 @@ async fn data_that_may_not_leave_its_region_leaves_by_no_route() {
         assert_eq!(status, 403, "{path}: {text}");
         assert!(text.contains("/global stays in us-east-1; you are in us-west-2"), "{text}");
     }
-    assert_eq!(ask(&api, west, "/v1/warm/forks").await, (200, "[]".to_owned()));
+    assert_eq!(get_text(&api, west, "/v1/warm/forks").await, (200, "[]".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn trades_are_read_with_how_they_came_and_what_is_missing() {
+async fn trades_response_includes_origin_and_missing_ids() {
     let (api, _folder) = worker().await;
     let ana = || id(Class::Person, "ana");
-    let (status, text) = ask(&api, ana(), "/v1/hot/trades?symbol=xbt/usd&after=1&limit=1").await;
+    let (status, text) =
+        get_text(&api, ana(), "/v1/hot/trades?symbol=xbt/usd&after=1&limit=1").await;
     let stream: HotStream = serde_json::from_str(&text).unwrap();
     assert_eq!((status, stream.last), (200, Some(4)), "{text}");
     assert_eq!(stream.missing, [IdSpan { first: 3, last: 3 }]);
     let rows: Vec<_> = stream.rows.iter().map(|row| (row.id, row.via.as_str())).collect();
     assert_eq!(rows, [(2, "feed")]);
-    let (status, text) = ask(&api, ana(), "/v1/hot/trades?symbol=ETH/USD").await;
+    let (status, text) = get_text(&api, ana(), "/v1/hot/trades?symbol=ETH/USD").await;
     assert!(status == 400 && text.contains("it follows: BTC/USD"), "{text}");
-    let (_, text) = ask(&api, ana(), "/v1/hot/streams").await;
+    let (_, text) = get_text(&api, ana(), "/v1/hot/streams").await;
     let streams: Vec<HotStream> = serde_json::from_str(&text).unwrap();
     assert_eq!(streams, [HotStream { rows: Vec::new(), ..stream }]);
 }
 
 #[tokio::test]
-async fn a_worker_without_a_session_says_why_it_is_not_ready() {
+async fn readiness_reports_why_there_is_no_session() {
     let (api, _folder) = worker().await;
     api.session.in_trouble("127.0.0.1:7400 was not asked: connection refused".to_owned());
-    let (status, text) = ask(&api, id(Class::Person, "eve"), "/ready").await;
+    let (status, text) = get_text(&api, id(Class::Person, "eve"), "/ready").await;
     assert_eq!(status, 503);
     assert_eq!(
         text,
@@ -148,28 +153,29 @@ async fn a_worker_without_a_session_says_why_it_is_not_ready() {
 }
 
 #[tokio::test]
-async fn a_worker_that_is_taken_for_a_node_says_what_it_is() {
+async fn admin_route_on_a_worker_returns_explanatory_404() {
     let (api, _folder) = worker().await;
-    let (status, text) = ask(&api, id(Class::Person, "ana"), "/v1/status").await;
+    let (status, text) = get_text(&api, id(Class::Person, "ana"), "/v1/status").await;
     assert_eq!(status, 404);
     assert!(text.contains("this is the worker of us-east-1"), "{text}");
 }
 
 #[tokio::test]
-async fn a_client_that_never_ends_its_request_loses_its_connection() {
+async fn unfinished_request_is_disconnected() {
     let (api, _folder) = worker().await;
-    let port = PlainListener::bind(([127, 0, 0, 1], 0).into(), Limits::default()).await.unwrap();
+    let port =
+        PlainListener::bind(([127, 0, 0, 1], 0).into(), ListenerLimits::default()).await.unwrap();
     let mut client = TcpStream::connect(port.addr()).await.unwrap();
     tokio::spawn(serve(port, health(api), CancellationToken::new()));
     client.write_all(b"GET /live HTTP/1.1\r\nhost: w\r\n\r\n").await.unwrap();
-    let mut heard = Vec::new();
-    while !heard.ends_with(b"live\n") {
-        assert_ne!(client.read_buf(&mut heard).await.unwrap(), 0, "closed before the response");
+    let mut received = Vec::new();
+    while !received.ends_with(b"live\n") {
+        assert_ne!(client.read_buf(&mut received).await.unwrap(), 0, "closed before the response");
     }
     client.write_all(b"GET /li").await.unwrap();
     tokio::time::pause(); // From here on, time advances whenever the runtime is idle.
     let hour = Duration::from_secs(3600);
-    let more = tokio::time::timeout(hour, client.read_to_end(&mut heard)).await;
+    let more = tokio::time::timeout(hour, client.read_to_end(&mut received)).await;
     assert_eq!(more.expect("closed within the hour").unwrap(), 0);
 }
 
@@ -185,7 +191,8 @@ async fn a_response_is_not_produced_faster_than_its_client_reads() {
     };
     let routes = Router::new()
         .route("/", axum::routing::get(move || async move { Body::from_stream(chunks()) }));
-    let port = PlainListener::bind(([127, 0, 0, 1], 0).into(), Limits::default()).await.unwrap();
+    let port =
+        PlainListener::bind(([127, 0, 0, 1], 0).into(), ListenerLimits::default()).await.unwrap();
     let mut client = TcpStream::connect(port.addr()).await.unwrap();
     tokio::spawn(serve(port, routes, CancellationToken::new()));
     client.write_all(b"GET / HTTP/1.1\r\nhost: w\r\n\r\n").await.unwrap();
@@ -194,10 +201,10 @@ async fn a_response_is_not_produced_faster_than_its_client_reads() {
 }
 
 #[test]
-fn a_symbol_that_nobody_keeps_lists_those_there_are() {
+fn unknown_symbol_is_rejected_and_aliases_are_accepted() {
     let others = ["BTC/USD", "ETH/USD"].map(|symbol| row(symbol, 1, 10).source);
-    let asked: Symbol = "BTC/UDS".parse().unwrap();
-    let refusal = unknown_symbol(&asked, &others).into_response();
+    let requested: Symbol = "BTC/UDS".parse().unwrap();
+    let refusal = unknown_symbol(&requested, &others).into_response();
     assert_eq!(refusal.status(), StatusCode::BAD_REQUEST);
     for written in ["btc/usd", "XBT/USD", "BTC-USD"] {
         assert_eq!(source(Some("Kraken"), written).ok(), source(None, "BTC/USD").ok(), "{written}");
@@ -253,7 +260,7 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
 }
 
 #[tokio::test]
-async fn a_stream_that_resumes_before_memory_replays_from_the_log_and_announces_gaps() {
+async fn resumed_stream_replays_from_the_log_and_reports_gaps() {
     let (api, _folder) = worker().await;
     let resumed = send(
         &api,
@@ -287,14 +294,14 @@ async fn ids_that_contradict_the_live_sequence_cannot_be_imported() {
 }
 
 #[tokio::test]
-async fn a_resident_symbol_cannot_be_imported_into_a_scope_that_leaves_its_region() {
+async fn resident_symbol_cannot_be_imported_into_a_replicated_scope() {
     let (api, _folder) = worker().await;
-    let told = Directive { rev: 2, ..directive(Some(EAST)) };
-    api.session.direct(vec![Directive { scope: cold(), ..told.clone() }, told]);
+    let updated = Directive { rev: 2, ..directive(Some(EAST)) };
+    api.session.direct(vec![Directive { scope: cold(), ..updated.clone() }, updated]);
     let (venue, symbol) = ("kraken".parse().unwrap(), "BTC/USD".parse().unwrap());
     let rows = Group { venue, symbol, covers: Vec::new(), trades: Vec::new() };
     let status = |scope: &str| {
-        let admitted = super::imports::admit(&api, &scope.parse().unwrap(), &rows);
+        let admitted = super::imports::validate_group(&api, &scope.parse().unwrap(), &rows);
         admitted.err().map(|refusal| refusal.into_response().status().as_u16())
     };
     assert_eq!((status("cold/global"), status("cold/elsewhere")), (None, Some(403)));

@@ -1,20 +1,23 @@
 //! Routes for this region's warm candles, their digest and their cache statistics.
 
-use super::{Api, ROWS, ROWS_MAX, Refusal, Rows, ScopeQuery, WAIT_MAX, asked, problem, source};
+use super::{
+    DEFAULT_ROW_LIMIT, ErrorResponse, ROWS_MAX, ScopeData, ScopeQuery, WAIT_MAX, WorkerApi,
+    parse_query, problem, source,
+};
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
 use crate::query::minutes::{self, ServedMinutes};
 use crate::storage::fenced_log::fence::Sink;
-use crate::tiers::warm::batch::state_word;
+use crate::tiers::warm::batch::state_name;
 use crate::tiers::warm::candle::Candle;
-use crate::tiers::warm::store::Digest;
+use crate::tiers::warm::store::CandleDigest;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderValue;
 use axum::response::{IntoResponse, Response};
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::types::quality::{Doubt, Quality};
+use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles as CandlesAnswer, WarmCache, WarmDigest};
 use cryptorun_platform::net::Peer;
@@ -41,13 +44,13 @@ pub(super) struct CandlesQuery {
 }
 
 pub(super) async fn candles(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<CandlesQuery>, QueryRejection>,
 ) -> Response {
     let answer = async {
-        let q = asked(query)?;
-        let handle = api.handle(&peer, q.scope.as_deref(), q.group.as_deref())?;
+        let q = parse_query(query)?;
+        let handle = api.scope_for_rows(&peer, q.scope.as_deref(), q.group.as_deref())?;
         let candles = handle.candles()?;
         let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
         let at = |text: &Option<String>, default: u64| match text {
@@ -56,14 +59,14 @@ pub(super) async fn candles(
                 .parse::<u64>()
                 .or_else(|_| parse_past_time(text, api.session.reader_time()).map(|at| at.0))
                 .map(|ms| ms.saturating_mul(1000))
-                .map_err(|why| problem(400, "malformed_time", &why)),
+                .map_err(|reason| problem(400, "malformed_time", &reason)),
         };
         let (from, to) = (at(&q.from, 0)?, at(&q.to, i64::MAX.cast_unsigned())?);
         if let Some(min) = q.min_position {
             let wait = Duration::from_millis(q.wait_ms.unwrap_or(0)).min(WAIT_MAX);
-            reached(&handle.sink, min, wait).await?;
+            wait_for_position(&handle.sink, min, wait).await?;
         }
-        let limit = q.limit.unwrap_or(ROWS).min(ROWS_MAX);
+        let limit = q.limit.unwrap_or(DEFAULT_ROW_LIMIT).min(ROWS_MAX);
         let is_local = peer.id.region == api.region.as_str();
         let found = minutes::latest(&api, candles, &source, from..to, limit, is_local).await;
         let ServedMinutes { rows, withheld_us, position, proven_to, others } =
@@ -71,8 +74,9 @@ pub(super) async fn candles(
         if !others.is_empty() {
             return Err(unknown_symbol(&source.symbol, &others));
         }
-        let mut facts = if is_local { api.facts_here(handle) } else { api.facts(handle) };
-        facts.staleness = proven_to.map_or(facts.staleness, |at| api.age(at));
+        let mut provenance =
+            if is_local { api.local_provenance(handle) } else { api.provenance(handle) };
+        provenance.staleness = proven_to.map_or(provenance.staleness, |at| api.age(at));
         if q.max_staleness_ms.is_some() && api.is_quarantined(handle, &api.region) {
             let text = format!(
                 "the clock of {} is quarantined, so the data's age is unknown: read from another region",
@@ -81,31 +85,31 @@ pub(super) async fn candles(
             return Err(problem(409, "clock_in_quarantine", &text));
         }
         if let Some(max) = q.max_staleness_ms
-            && facts.staleness.0 > max
+            && provenance.staleness.0 > max
         {
             let text = format!(
                 "the data is {} old, and the request allows at most {}",
-                facts.staleness,
+                provenance.staleness,
                 Millis(max)
             );
             return Err(problem(409, "too_stale", &text));
         }
         let answer = CandlesAnswer {
             withheld: withheld_us.into_iter().map(|open_us| WallTime(open_us / 1000)).collect(),
-            authority: facts.authority.to_owned(),
-            token: facts.token,
+            authority: provenance.authority.to_owned(),
+            token: provenance.token,
             position,
-            staleness: facts.staleness,
+            staleness: provenance.staleness,
             proven_to,
-            watermark: facts.watermark,
-            rows: rows.iter().map(|(candle, doubt)| shown(candle, *doubt)).collect(),
+            watermark: provenance.watermark,
+            rows: rows.iter().map(|(candle, doubt)| candle_row(candle, *doubt)).collect(),
         };
         let headers = [
-            ("x-cryptorun-authority", facts.authority.to_owned()),
-            ("x-cryptorun-token", facts.token.to_string()),
+            ("x-cryptorun-authority", provenance.authority.to_owned()),
+            ("x-cryptorun-token", provenance.token.to_string()),
             ("x-cryptorun-position", position.to_string()),
-            ("x-cryptorun-staleness-ms", facts.staleness.0.to_string()),
-            ("x-cryptorun-watermark", facts.watermark.to_string()),
+            ("x-cryptorun-staleness-ms", provenance.staleness.0.to_string()),
+            ("x-cryptorun-watermark", provenance.watermark.to_string()),
         ];
         let mut response = Json(answer).into_response();
         for (name, value) in headers {
@@ -115,10 +119,10 @@ pub(super) async fn candles(
         }
         Ok(response)
     };
-    answer.await.unwrap_or_else(Refusal::into_response)
+    answer.await.unwrap_or_else(ErrorResponse::into_response)
 }
 
-async fn reached(sink: &Sink, min: u64, wait: Duration) -> Result<(), Refusal> {
+async fn wait_for_position(sink: &Sink, min: u64, wait: Duration) -> Result<(), ErrorResponse> {
     let mut changes = sink.watch();
     let ready = changes.wait_for(|view| view.end.seq >= min);
     if tokio::time::timeout(wait, ready).await.is_ok() {
@@ -129,17 +133,17 @@ async fn reached(sink: &Sink, min: u64, wait: Duration) -> Result<(), Refusal> {
 }
 
 pub(super) async fn digest(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Query(q): Query<ScopeQuery>,
 ) -> Response {
-    let counted = api.counted(&peer, q.scope.as_deref(), q.group.as_deref());
+    let counted = api.scope_for_metadata(&peer, q.scope.as_deref(), q.group.as_deref());
     let (handle, candles) = match counted.and_then(|handle| Ok((handle, handle.candles()?))) {
         Ok(found) => found,
         Err(refusal) => return refusal.into_response(),
     };
     match candles.digest().await {
-        Ok(Digest { position, hash: digest, rows }) => Json(WarmDigest {
+        Ok(CandleDigest { position, hash: digest, rows }) => Json(WarmDigest {
             scope: handle.sink.scope().clone(),
             region: api.region.clone(),
             position,
@@ -153,28 +157,28 @@ pub(super) async fn digest(
 
 /// Returns each candle cache's recent reads and hits.
 pub(super) async fn cache(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
 ) -> Json<Vec<WarmCache>> {
     let kept = api.handles.iter().filter_map(|(scope, handle)| {
-        let Rows::Candles(candles) = &handle.rows else { return None };
-        api.access.reads(&peer.id, Some(scope)).ok()?;
-        let (_, lately) = candles.cache().reads();
+        let ScopeData::Candles(candles) = &handle.rows else { return None };
+        api.access.check_read(&peer.id, Some(scope)).ok()?;
+        let (_, recent) = candles.cache().reads();
         let (scope, region) = (scope.clone(), api.region.clone());
-        Some(WarmCache { scope, region, reads: lately.all, hits: lately.hits })
+        Some(WarmCache { scope, region, reads: recent.all, hits: recent.hits })
     });
     Json(kept.collect())
 }
 
 /// Returns a 400 error that lists the known symbols. An empty result would look like a quiet market.
-pub(super) fn unknown_symbol(symbol: &Symbol, others: &[Source]) -> Refusal {
+pub(super) fn unknown_symbol(symbol: &Symbol, others: &[Source]) -> ErrorResponse {
     let known: BTreeSet<&str> = others.iter().map(|it| it.symbol.as_str()).collect();
     let known: Vec<&str> = known.into_iter().collect();
     let text = format!("there are no candles of {symbol} here; there are: {}", known.join(", "));
     problem(400, "unknown_symbol", &text)
 }
 
-pub(super) fn shown(candle: &Candle, doubt: Option<Doubt>) -> CandleRow {
+pub(super) fn candle_row(candle: &Candle, doubt: Option<UnprovenReason>) -> CandleRow {
     let price = |mantissa: i64| render(i128::from(mantissa), candle.price_scale);
     CandleRow {
         venue: candle.source.venue.to_string(),
@@ -186,11 +190,11 @@ pub(super) fn shown(candle: &Candle, doubt: Option<Doubt>) -> CandleRow {
         close: price(candle.close),
         volume: render(candle.volume, candle.qty_scale),
         trades: candle.trades,
-        state: state_word(candle.state).to_owned(),
+        state: state_name(candle.state).to_owned(),
         revision: candle.revision,
         complete: doubt.is_none(),
         quality: Some(Quality::of(doubt)),
-        reason: Doubt::reason(doubt).to_owned(),
+        reason: UnprovenReason::reason(doubt).to_owned(),
         clock: match candle.clock {
             ClockState::Ok => None,
             ClockState::Drift => Some("drift".to_owned()),

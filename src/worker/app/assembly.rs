@@ -4,36 +4,36 @@ mod running;
 #[cfg(test)]
 pub(crate) mod testkit;
 
-pub use running::Running;
+pub use running::RunningWorker;
 
-use crate::app::report::Sources;
-use crate::app::run::StartError;
+use crate::app::report::ReportSources;
+use crate::app::run::WorkerError;
 use crate::app::settings::{ScopeSettings, WorkerSettings};
 use crate::ingest::feed::FeedEvent;
-use crate::ingest::history::{Histories, History};
+use crate::ingest::history::{TradeHistory, VenueHistories};
 use crate::ingest::progress;
 use crate::ingest::session::EVENTS_MAX;
 use crate::ingest::settings::VenueSettings;
-use crate::query::worker_state::Shared;
+use crate::query::worker_state::WorkerState;
 use crate::replication::access::{self, Access};
-use crate::replication::peers::{Locate, Regions};
+use crate::replication::peers::{Regions, SetAddress};
 use crate::replication::protocol::{COMPARE_ROWS, COVERAGE, FACTS, TRADES};
 use crate::replication::server::DataService;
 use crate::scope::job::{Job, job};
 use crate::scope::scrubber::Scrubber;
 use crate::scope::validation::RowComparisons;
-use crate::scope::validation::{CheckResults, Schedule};
+use crate::scope::validation::{CheckResults, ValidationSchedule};
 use crate::storage::event_log::{self, EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::removed_scopes;
 use crate::tiers::cold::transfer::{FILES, FileServer};
 use crate::tiers::context::TierSettings;
-use crate::tiers::context::{AssembledScope, ScopeContext};
+use crate::tiers::context::{AssembledScope, TierContext};
 use crate::tiers::coverage::log_scrubber::EventLogScrubber;
-use crate::tiers::coverage::{Coverage, CoverageParts};
-use crate::tiers::handle::{Rows, ScopeHandle};
+use crate::tiers::coverage::{CoverageConfig, CoverageTracker};
+use crate::tiers::handle::{ScopeData, ScopeHandle};
 use crate::tiers::hot::stand_in::StandIn;
-use crate::tiers::hot::{self, Hot, HotParts};
+use crate::tiers::hot::{self, HotTier, HotTierConfig};
 use crate::tiers::store::{self, StoreOptions, TierStore};
 use crate::tiers::venues::{OpenedVenue, Venues};
 use crate::tiers::{cold, warm};
@@ -53,11 +53,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-const QUEUE: &str = "queue";
+const EVENT_LOG_FOLDER: &str = "queue";
 /// How long a venue waits for the cluster's upgrade before a warning is logged.
-const SAY_AFTER: Duration = Duration::from_secs(10);
+const UPGRADE_WARNING_DELAY: Duration = Duration::from_secs(10);
 /// How long a venue with no logged trades waits for another region to report whether its trade ids were reset.
-const BRIEFING_MAX: Duration = Duration::from_secs(2);
+const PEER_FACTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Batches between scheduled validations: five minutes at the default batch interval.
 const VALIDATE_EVERY_BATCHES: u32 = 15;
 
@@ -69,7 +69,7 @@ pub struct Environment {
     pub instance: u32,
     pub stores: StoreOptions,
     pub peers: Arc<dyn Peers>,
-    pub locate: Locate,
+    pub locate: SetAddress,
     pub control: Caller,
     pub venues: Arc<dyn Venues>,
     pub metrics: Metrics,
@@ -77,9 +77,9 @@ pub struct Environment {
 
 /// An assembled worker. [`Worker::start`] runs it.
 pub struct Worker {
-    pub shared: Shared,
+    pub shared: WorkerState,
     #[cfg(test)]
-    reporter: Arc<Sources>,
+    reporter: Arc<ReportSources>,
     scopes: Vec<Job>,
     /// Named background jobs, which are stopped together with the scopes.
     jobs: Vec<(&'static str, Job)>,
@@ -95,7 +95,7 @@ impl Worker {
         settings: &WorkerSettings,
         platform: &Platform,
         environment: Environment,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, WorkerError> {
         let Environment { id, instance, stores, peers, locate, control, venues, metrics } =
             environment;
         let (region, clock) = (&settings.region, &platform.clock);
@@ -108,7 +108,7 @@ impl Worker {
             opened.insert(scope.clone(), store::open_with(platform, &stores, scope, region)?);
         }
         let session = SessionState::new(Arc::clone(clock));
-        match access::kept(&*platform.disk) {
+        match access::load_user_table(&*platform.disk) {
             Ok(people) => people.into_iter().for_each(|people| session.set_people(people)),
             Err(error) => {
                 tracing::warn!(%error, "cannot read the saved user table; the cluster sends it again")
@@ -123,23 +123,23 @@ impl Worker {
         let (events, received) = mpsc::channel(EVENTS_MAX);
         let mut feeds = Vec::new();
         for venue in &settings.venues {
-            let opened = venues.open(venue, &log.resume(venue.venue), events.clone());
-            feeds.push((venue, opened.map_err(StartError::Venue)?));
+            let opened = venues.open(venue, &log.resume_points(venue.venue), events.clone());
+            feeds.push((venue, opened.map_err(WorkerError::Venue)?));
         }
         let connected = || feeds.iter().filter(|(venue, _)| venue.connects);
         let history = connected().map(|(venue, opened)| (venue.venue, Arc::clone(&opened.history)));
-        let history: Arc<dyn History> = Arc::new(Histories(history.collect()));
-        let reporter = Arc::new(Sources {
+        let history: Arc<dyn TradeHistory> = Arc::new(VenueHistories(history.collect()));
+        let reporter = Arc::new(ReportSources {
             clock: Arc::clone(clock),
             spawn: Arc::clone(&platform.spawn),
             session: Arc::clone(&session),
             regions: Arc::clone(&regions),
-            queue: log.clone(),
+            event_log: log.clone(),
             scopes: OnceLock::new(),
             feeds: connected()
                 .map(|(venue, it)| (venue.venue.to_string(), it.feed.report.clone()))
                 .collect(),
-            proving: Arc::default(),
+            is_probing_disk: Arc::default(),
             space,
         });
         let addresses = settings.addresses();
@@ -151,7 +151,7 @@ impl Worker {
             Participant::Worker { addresses, instance },
         );
         let (compared, comparisons) = mpsc::unbounded_channel();
-        let hot = HotParts {
+        let hot = HotTierConfig {
             region: region.clone(),
             platform: platform.clone(),
             regions: Arc::clone(&regions),
@@ -169,12 +169,12 @@ impl Worker {
             conflicts: settings.replication.conflicts.clone(),
             compared,
         };
-        let hot = Hot::open(hot, &log)?;
+        let hot = HotTier::open(hot, &log)?;
 
         let (mut scopes, mut jobs) = (Vec::new(), Vec::new());
         let (mut handles, mut covered) = (BTreeMap::new(), BTreeMap::new());
         for ((id, (sink, store)), own) in opened.iter().zip(settings.scopes.values()) {
-            let context = ScopeContext {
+            let context = TierContext {
                 settings: &tier_settings(settings, own),
                 platform,
                 id,
@@ -200,7 +200,7 @@ impl Worker {
             jobs.extend(more);
             covered.extend(coverage.map(|coverage| (id.clone(), coverage)));
             jobs.extend(validator.clone().map(|validator| {
-                let schedule = Schedule {
+                let schedule = ValidationSchedule {
                     sink: sink.clone(),
                     validator,
                     results: Arc::clone(&context.results),
@@ -212,7 +212,7 @@ impl Worker {
             }));
             let scrubber = Scrubber {
                 sink: sink.clone(),
-                others: context.others(),
+                peers: context.peer_replicas(),
                 validator: validator.clone(),
                 clock: Arc::clone(clock),
                 scrub_every: settings.scrub_every,
@@ -238,7 +238,7 @@ impl Worker {
         };
         jobs.push(job("scrub", |stop| scrubber.run(stop)));
         let handles = Arc::clone(reporter.scopes.get_or_init(|| Arc::new(handles)));
-        let coverage = Coverage::new(CoverageParts {
+        let coverage = CoverageTracker::new(CoverageConfig {
             region: region.clone(),
             worker: id,
             platform: platform.clone(),
@@ -261,7 +261,7 @@ impl Worker {
         let stand_in =
             StandIn { hot: Arc::clone(&hot), venues, settings: settings.venues.clone(), events };
         jobs.push(job("stand-in", |stop| stand_in.run(stop)));
-        let shared = Shared {
+        let shared = WorkerState {
             region: region.clone(),
             platform: platform.clone(),
             session,
@@ -292,11 +292,11 @@ impl Worker {
 
     /// Returns the service that handles other workers' requests on the data port.
     pub fn data_service(&self) -> DataService {
-        let Shared { handles, session, access, platform, hot, coverage, .. } = &self.shared;
+        let WorkerState { handles, session, access, platform, hot, coverage, .. } = &self.shared;
         let sinks = handles.iter().map(|(id, handle)| (id.clone(), handle.sink.clone()));
         let copier = |(id, handle): (&ScopeId, &ScopeHandle)| match &handle.rows {
-            Rows::Tables(replica) => Some((id.clone(), Arc::clone(&replica.copier))),
-            Rows::Candles(_) | Rows::None => None,
+            ScopeData::Tables(replica) => Some((id.clone(), Arc::clone(&replica.copier))),
+            ScopeData::Candles(_) | ScopeData::None => None,
         };
         let validators =
             handles.iter().filter_map(|(id, handle)| Some((id.clone(), handle.validator.clone()?)));
@@ -333,12 +333,12 @@ fn open_log(
     settings: &WorkerSettings,
     platform: &Platform,
     stores: &StoreOptions,
-) -> Result<EventLog, StartError> {
+) -> Result<EventLog, WorkerError> {
     let log = EventLogSettings {
-        bytes_max: settings.queue_bytes,
-        keep: settings.queue_keep,
+        bytes_max: settings.event_log_bytes_max,
+        retention: settings.event_log_retention,
         segment_bytes: stores.segment_bytes.unwrap_or(event_log::SEGMENT_BYTES),
-        ..EventLogSettings::new(QUEUE, stores.owner)
+        ..EventLogSettings::new(EVENT_LOG_FOLDER, stores.owner)
     };
     let (clock, disk) = (Arc::clone(&platform.clock), Arc::clone(&platform.disk));
     let log = EventLog::open(clock, disk, log, Arc::clone(&stores.driver))?;
@@ -346,8 +346,13 @@ fn open_log(
         let is_scope = name.parse().is_ok_and(|scope| settings.scopes.contains_key(&scope));
         is_scope || settings.fanout.iter().any(|fanout| fanout.to.name() == name)
     };
-    removed_scopes::dismiss(&log, platform.disk.as_ref(), &settings.region, configured)
-        .map_err(|source| StartError::Data { path: settings.data.clone(), source })?;
+    removed_scopes::remove_unconfigured_consumers(
+        &log,
+        platform.disk.as_ref(),
+        &settings.region,
+        configured,
+    )
+    .map_err(|source| WorkerError::Data { path: settings.data.clone(), source })?;
     Ok(log)
 }
 
@@ -360,22 +365,25 @@ fn venue_jobs(
     OpenedVenue { feed, run, .. }: OpenedVenue,
     log: &EventLog,
     session: &Arc<SessionState>,
-    coverage: &Arc<Coverage>,
+    coverage: &Arc<CoverageTracker>,
 ) -> impl Iterator<Item = (&'static str, Job)> + use<> {
     let (venue, session, coverage) = (settings.venue, Arc::clone(session), Arc::clone(coverage));
-    let is_new = log.resume(venue).is_empty();
-    let waits = venue.since() > CLUSTER_VERSION_MIN && is_new;
+    let is_new = log.resume_points(venue).is_empty();
+    let waits = venue.min_cluster_version() > CLUSTER_VERSION_MIN && is_new;
     let connect = job("venue", move |stop| async move {
         let upgraded = async {
-            if tokio::time::timeout(SAY_AFTER, session.wait_for_cluster_version(venue.since()))
-                .await
-                .is_err()
+            if tokio::time::timeout(
+                UPGRADE_WARNING_DELAY,
+                session.wait_for_cluster_version(venue.min_cluster_version()),
+            )
+            .await
+            .is_err()
             {
                 tracing::warn!(%venue, "venue disabled until the cluster's upgrade is finalized");
-                session.wait_for_cluster_version(venue.since()).await;
+                session.wait_for_cluster_version(venue.min_cluster_version()).await;
             }
         };
-        let briefed = tokio::time::timeout(BRIEFING_MAX, coverage.briefed());
+        let briefed = tokio::time::timeout(PEER_FACTS_TIMEOUT, coverage.wait_for_peer_facts());
         if is_new && stop.run_until_cancelled(briefed).await.is_none() {
             return;
         }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The file in the data folder that stores the last assignment.
-const FILE: &str = "assignment.json";
+const ASSIGNMENT_FILE: &str = "assignment.json";
 /// Delay between two regions' reloads: long enough to stop, start and subscribe again.
 const RELOAD_STAGGER: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ pub struct KnownAssignment {
 
 impl KnownAssignment {
     /// Builds the state for a new assignment, keeping the previous symbol lists that are still needed.
-    pub fn after(before: Option<&Self>, assignment: Assignment) -> Self {
+    pub fn updated(before: Option<&Self>, assignment: Assignment) -> Self {
         let lists =
             before.into_iter().flat_map(|it| it.earlier.iter().chain(&it.assignment.market.scopes));
         let is_needed = |id: &ScopeId| {
@@ -49,12 +49,12 @@ impl KnownAssignment {
 
     /// Reads the saved assignment. Returns `None` if it is missing or unreadable; the cluster sends it again.
     pub fn load(disk: &dyn Disk) -> Option<Self> {
-        let read = disk.read(Path::new(FILE));
+        let read = disk.read(Path::new(ASSIGNMENT_FILE));
         match read.and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)) {
             Ok(known) => Some(known),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
-                tracing::warn!(%error, file = FILE, "cannot read the saved assignment");
+                tracing::warn!(%error, file = ASSIGNMENT_FILE, "cannot read the saved assignment");
                 None
             }
         }
@@ -63,7 +63,8 @@ impl KnownAssignment {
     async fn save(&self, platform: &Platform) -> io::Result<()> {
         let (disk, (done, result)) = (Arc::clone(&platform.disk), oneshot::channel());
         let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
-        let write = move || drop(done.send(disk::replace(&*disk, Path::new(FILE), &bytes)));
+        let write =
+            move || drop(done.send(disk::replace(&*disk, Path::new(ASSIGNMENT_FILE), &bytes)));
         platform.spawn.blocking(Box::new(write)).await;
         result.await.map_err(io::Error::other)?
     }
@@ -72,7 +73,7 @@ impl KnownAssignment {
 /// Saves each new assignment. Returns when an assignment requires a reload and it is this region's turn.
 ///
 /// `can_start` checks that the worker could start again. Until it succeeds, the worker keeps its current scopes.
-pub(crate) async fn reload_due(
+pub(crate) async fn wait_for_reload(
     settings: &WorkerSettings,
     mut known: Option<KnownAssignment>,
     session: &SessionState,
@@ -88,11 +89,11 @@ pub(crate) async fn reload_due(
         };
         let rank =
             assignment.regions.iter().take_while(|region| **region != settings.region).count();
-        let next = KnownAssignment::after(known.as_ref(), assignment);
+        let next = KnownAssignment::updated(known.as_ref(), assignment);
         if known.as_ref() != Some(&next)
             && let Err(error) = next.save(platform).await
         {
-            tracing::error!(%error, file = FILE, "cannot save the assignment; retrying");
+            tracing::error!(%error, file = ASSIGNMENT_FILE, "cannot save the assignment; retrying");
             tokio::time::sleep(RETRY_AFTER).await;
             continue;
         }

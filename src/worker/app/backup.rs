@@ -11,10 +11,10 @@ mod tests;
 
 pub use repository::Manifest;
 
-use crate::app::run::owner;
+use crate::app::run::owner_tag;
 use crate::app::settings::WorkerSettings;
 use crate::tiers::cold::bucket::BucketSettings;
-use crate::tiers::cold::storage::{DiskStorage, found, host_disk};
+use crate::tiers::cold::storage::{DiskStorage, host_disk, none_if_not_found};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::{self, DiskLock, private};
@@ -30,7 +30,7 @@ pub const CLUSTER_STATE: &str = "cluster.backup";
 /// Name of the file that holds the start time of the last complete backup.
 const LAST_BACKUP: &str = "last-backup";
 /// Subfolder of the data folder for the backup lock and temporary files.
-const WORK: &str = ".backup";
+const WORK_FOLDER: &str = ".backup";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSettings {
@@ -58,14 +58,15 @@ impl Backups {
     /// # Errors
     /// Fails if the destination is unusable or another backup command is running.
     pub fn open(data: &Path, destination: &Destination, id: &SpiffeId) -> io::Result<Self> {
-        let (work, name) = (data.join(WORK), format!("{}.{}.{}", id.cluster, id.region, id.id));
-        private::create_folder(&work).map_err(at(&work))?;
-        let lock = locked(&work.join("lock"), "another backup command is running")?;
+        let (work, name) =
+            (data.join(WORK_FOLDER), format!("{}.{}.{}", id.cluster, id.region, id.id));
+        private::create_folder(&work).map_err(with_path(&work))?;
+        let lock = lock_file(&work.join("lock"), "another backup command is running")?;
         let repository = match destination {
             Destination::Folder(folder) => {
                 // The folder is not created here: a missing folder usually means an unmounted volume.
                 if fs::canonicalize(folder)
-                    .map_err(at(folder))?
+                    .map_err(with_path(folder))?
                     .starts_with(fs::canonicalize(data)?)
                 {
                     return Err(io::Error::other(format!(
@@ -74,14 +75,14 @@ impl Backups {
                     )));
                 }
                 let root = folder.join(name);
-                private::create_folder(&root).map_err(at(&root))?;
+                private::create_folder(&root).map_err(with_path(&root))?;
                 Repository::new(
                     Box::new(DiskStorage::new(host_disk(), root.clone())),
                     root.join(".staged"),
                 )
             }
             Destination::Bucket(bucket) => Repository::new(
-                bucket.open(Path::new(&name), owner(&id.cluster, &id.id))?,
+                bucket.open(Path::new(&name), owner_tag(&id.cluster, &id.id))?,
                 work.join("staged"),
             ),
         };
@@ -98,9 +99,9 @@ impl Backups {
     /// # Errors
     /// Fails if a stale file at that path cannot be removed.
     pub fn cluster_state_file(&self) -> io::Result<PathBuf> {
-        let path = self.data.join(WORK).join(CLUSTER_STATE);
+        let path = self.data.join(WORK_FOLDER).join(CLUSTER_STATE);
         for stale in [path.clone(), path.with_extension("backup.part")] {
-            found(fs::remove_file(&stale)).map_err(at(&stale))?;
+            none_if_not_found(fs::remove_file(&stale)).map_err(with_path(&stale))?;
         }
         Ok(path)
     }
@@ -115,7 +116,8 @@ impl Backups {
         progress: &mut dyn FnMut(&str),
     ) -> io::Result<(Manifest, u64)> {
         let previous = self.repository.begin(now)?;
-        let files = capture::all(&self.data, previous.as_ref(), &mut self.repository, progress)?;
+        let files =
+            capture::capture_folder(&self.data, previous.as_ref(), &mut self.repository, progress)?;
         let manifest = Manifest::new(now, files);
         let new_bytes = self.repository.commit(&manifest)?;
         Ok((manifest, new_bytes))
@@ -156,14 +158,14 @@ pub(crate) fn export_age(metrics: &Metrics, settings: &WorkerSettings, clock: Ar
     });
 }
 
-fn locked(path: &Path, in_use: &str) -> io::Result<Box<dyn DiskLock>> {
+fn lock_file(path: &Path, in_use: &str) -> io::Result<Box<dyn DiskLock>> {
     host_disk().lock(path).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => io::Error::other(in_use.to_owned()),
-        _ => at(path)(error),
+        _ => with_path(path)(error),
     })
 }
 
 /// Returns a function that prefixes an I/O error with `path`.
-fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error + '_ {
+fn with_path(path: &Path) -> impl FnOnce(io::Error) -> io::Error + '_ {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

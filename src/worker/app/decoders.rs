@@ -2,7 +2,7 @@
 
 use crate::app::settings::read_worker_text;
 use crate::ingest::decimal::parse_fixed;
-use crate::ingest::kraken::v1::BookFrame;
+use crate::ingest::kraken::v1::V1BookFrame;
 use crate::ingest::model::{Instrument, PairStatus, Symbol, VenueId};
 use crate::ingest::settings::VenueSettings;
 use crate::ingest::venue::VenueEvent;
@@ -12,7 +12,7 @@ use crate::storage::fenced_log::fork;
 use crate::storage::fenced_log::journal::JournalEntry;
 use crate::storage::fenced_log::log;
 use crate::storage::fenced_log::record::decode_header;
-use crate::tiers::warm::batch::{self, Batch};
+use crate::tiers::warm::batch::{self, CandleBatch};
 use bytes::Bytes;
 use cryptorun_archive::import;
 use cryptorun_platform::decoders::Decoder;
@@ -25,18 +25,18 @@ pub const ALL: &[(&str, Decoder)] = &[
     ("import", read_import),
     ("worker_wire", worker_wire),
     ("kraken", kraken),
-    ("kraken_rest", |bytes| rest(VenueId::Kraken, bytes)),
-    ("binance", |bytes| stream(VenueId::Binance, bytes)),
-    ("binance_rest", |bytes| rest(VenueId::Binance, bytes)),
-    ("coinbase", |bytes| stream(VenueId::Coinbase, bytes)),
-    ("coinbase_rest", |bytes| rest(VenueId::Coinbase, bytes)),
-    ("okx", |bytes| stream(VenueId::Okx, bytes)),
-    ("okx_rest", |bytes| rest(VenueId::Okx, bytes)),
+    ("kraken_rest", |bytes| decode_rest_responses(VenueId::Kraken, bytes)),
+    ("binance", |bytes| decode_stream_frames(VenueId::Binance, bytes)),
+    ("binance_rest", |bytes| decode_rest_responses(VenueId::Binance, bytes)),
+    ("coinbase", |bytes| decode_stream_frames(VenueId::Coinbase, bytes)),
+    ("coinbase_rest", |bytes| decode_rest_responses(VenueId::Coinbase, bytes)),
+    ("okx", |bytes| decode_stream_frames(VenueId::Okx, bytes)),
+    ("okx_rest", |bytes| decode_rest_responses(VenueId::Okx, bytes)),
     ("worker_yaml", worker_yaml),
 ];
 
 fn read_batch(bytes: &[u8]) {
-    if let Ok(batch) = Batch::decode(bytes) {
+    if let Ok(batch) = CandleBatch::decode(bytes) {
         assert_eq!(batch.encode(), bytes, "two encodings of one batch");
         assert_eq!(decode_header(bytes), Ok(batch.header));
     }
@@ -68,58 +68,58 @@ fn batch_log(bytes: &[u8]) {
 }
 
 fn read_fork(bytes: &[u8]) {
-    let _ = fork::read(bytes);
+    let _ = fork::decode_fork_file(bytes);
     let mut whole = bytes.to_vec();
     whole.extend(crc32c::crc32c(bytes).to_le_bytes());
-    let _ = fork::read(&whole);
+    let _ = fork::decode_fork_file(&whole);
 }
 
 fn worker_wire(bytes: &[u8]) {
     let body = Bytes::copy_from_slice(bytes);
-    let _ = protocol::asked::<protocol::PositionRequest>(&body);
-    let _ = protocol::asked::<protocol::FetchRequest>(&body);
-    let _ = protocol::asked::<protocol::TailRequest>(&body);
-    let _ = protocol::asked::<protocol::RowsRequest>(&body);
-    let _ = protocol::answered(&body).and_then(|(_, blocks)| protocol::paged(blocks));
+    let _ = protocol::decode_request::<protocol::PositionRequest>(&body);
+    let _ = protocol::decode_request::<protocol::FetchRequest>(&body);
+    let _ = protocol::decode_request::<protocol::TailRequest>(&body);
+    let _ = protocol::decode_request::<protocol::RowsRequest>(&body);
+    let _ = protocol::decode_response(&body).and_then(|(_, blocks)| protocol::decode_page(blocks));
 }
 
 fn kraken(bytes: &[u8]) {
-    stream(VenueId::Kraken, bytes);
+    decode_stream_frames(VenueId::Kraken, bytes);
     for frame in bytes.split(|byte| *byte == b'\n') {
-        let _ = BookFrame::read(frame);
+        let _ = V1BookFrame::read(frame);
         let _ = std::str::from_utf8(frame).map(|text| parse_fixed(text, 8));
     }
 }
 
 fn btc() -> Instrument {
-    let symbol = Symbol::exact("BTC/USD").unwrap_or_else(|error| panic!("{error}"));
+    let symbol = Symbol::parse_exact("BTC/USD").unwrap_or_else(|error| panic!("{error}"));
     Instrument { symbol, price_scale: 8, qty_scale: 8, status: PairStatus::Trading }
 }
 
 /// Decodes each input line as a WebSocket frame of one venue session.
-fn stream(venue: VenueId, bytes: &[u8]) {
+fn decode_stream_frames(venue: VenueId, bytes: &[u8]) {
     let (mut venue, mut events) = (VenueSettings::of(venue).adapter(), Vec::new());
-    venue.learn(btc());
+    venue.set_instrument(btc());
     for frame in bytes.split(|byte| *byte == b'\n') {
         let _ = venue.decode(frame, &mut events);
         for event in events.drain(..) {
             if let VenueEvent::Instrument(instrument) = event {
-                venue.learn(instrument);
+                venue.set_instrument(instrument);
             }
         }
     }
 }
 
 /// Decodes each input line as a REST response of one venue session.
-fn rest(venue: VenueId, bytes: &[u8]) {
+fn decode_rest_responses(venue: VenueId, bytes: &[u8]) {
     let (mut venue, btc) = (VenueSettings::of(venue).adapter(), btc());
     let symbol = btc.symbol.clone();
-    venue.learn(btc);
+    venue.set_instrument(btc);
     for body in bytes.split(|byte| *byte == b'\n') {
         let _ = venue.decode_trades(&symbol, body);
         let _ = venue.decode_book(&symbol, body);
         let instruments = venue.decode_instruments(&symbol, body).unwrap_or_default();
-        instruments.into_iter().for_each(|instrument| venue.learn(instrument));
+        instruments.into_iter().for_each(|instrument| venue.set_instrument(instrument));
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::ingest::feed::SetAsideCause;
 use crate::query::service_levels::missing_trades;
-use crate::query::worker_state::Shared;
+use crate::query::worker_state::WorkerState;
 use crate::storage::findings::StoredPart;
-use crate::tiers::handle::Rows;
+use crate::tiers::handle::ScopeData;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::metrics::Metrics;
@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Registers a callback that updates the worker's metrics on each scrape.
-pub fn export(worker: &Shared) {
+pub fn export(worker: &WorkerState) {
     let known = worker.clone();
     let metrics = worker.metrics.clone();
     metrics.on_render(move |page| {
@@ -28,13 +28,13 @@ pub fn export(worker: &Shared) {
         };
         for (scope, handle) in known.handles.iter() {
             let (tier, group) = (scope.tier.as_str(), scope.group.as_str());
-            let (facts, view) = (known.facts(handle), handle.sink.view());
+            let (facts, view) = (known.provenance(handle), handle.sink.view());
             if scope.tier != Tier::Hot {
                 let worst = ages.entry((tier, known.primary_region(scope))).or_default();
                 *worst = facts.staleness.max(*worst);
             }
-            page.fenced_writes_total.record([tier, own], view.fenced);
-            let misdated = handle.status.borrow().misdated;
+            page.fenced_writes_total.record([tier, own], view.rejected_writes);
+            let misdated = handle.status.borrow().misdated_rows;
             page.quarantine_total.record([tier, own, "timestamp_skew"], misdated);
             #[expect(clippy::cast_precision_loss, reason = "an epoch is a small number")]
             page.authority_epoch.set([tier, group], facts.token.epoch as f64);
@@ -53,12 +53,12 @@ pub fn export(worker: &Shared) {
                 page.repairs_total.record([own, &scope.to_string(), part.as_str()], repairs);
             }
             match &handle.rows {
-                Rows::Candles(candles) => {
+                ScopeData::Candles(candles) => {
                     let (reads, _) = candles.cache().reads();
                     page.cache_reads_total.record([tier, own, "hit"], reads.hits);
                     page.cache_reads_total.record([tier, own, "miss"], reads.all - reads.hits);
                 }
-                Rows::Tables(replica) => {
+                ScopeData::Tables(replica) => {
                     for table in replica.inventory().values() {
                         lacking(scope.tier, table.missing.max(table.damaged), table.files);
                     }
@@ -66,15 +66,15 @@ pub fn export(worker: &Shared) {
                     page.history_files_total.record([group, own, "damaged"], totals.damaged);
                     page.history_files_total.record([group, own, "repaired"], totals.repaired);
                 }
-                Rows::None => {}
+                ScopeData::None => {}
             }
         }
         for ((tier, source), age) in ages {
             page.replication_lag_seconds.set([tier, own, &source], seconds(age));
         }
-        feeds(&known, page);
-        event_log(&known, page);
-        service_levels(&known, page);
+        export_feeds(&known, page);
+        export_event_log(&known, page);
+        export_service_levels(&known, page);
         for view in known.hot.streams() {
             let venue = view.source.venue.as_str();
             let lag = known.hot.lag(&view.source);
@@ -108,7 +108,7 @@ pub fn export(worker: &Shared) {
     });
 }
 
-fn event_log(worker: &Shared, page: &Metrics) {
+fn export_event_log(worker: &WorkerState, page: &Metrics) {
     let (region, status, skipped) =
         (worker.region.as_str(), worker.log.status(), worker.log.skipped_bytes());
     page.event_log_fill_ratio.set([region], ratio(status.waiting_bytes, status.bytes_max));
@@ -117,14 +117,14 @@ fn event_log(worker: &Shared, page: &Metrics) {
         page.repairs_total
             .record([region, &scope, part.as_str()], worker.log.findings().repairs(part));
     }
-    for (consumer, bytes) in worker.log.needs() {
+    for (consumer, bytes) in worker.log.backlog_bytes() {
         page.event_log_backlog_bytes.set([region, &consumer], ratio(bytes, 1));
         page.event_log_skipped_bytes_total
             .record([region, &consumer], skipped.get(&consumer).copied().unwrap_or(0));
     }
 }
 
-fn service_levels(worker: &Shared, page: &Metrics) {
+fn export_service_levels(worker: &WorkerState, page: &Metrics) {
     let region = worker.region.as_str();
     for sample in worker.service_levels.sample(worker) {
         let labels = [sample.objective.as_str(), region];
@@ -132,12 +132,12 @@ fn service_levels(worker: &Shared, page: &Metrics) {
         sample.last_recovery.inspect(|took| page.slo_recovery_seconds.set(labels, seconds(*took)));
     }
     page.link_lagging.clear();
-    for ((tier, source), is_lagging) in worker.links() {
+    for ((tier, source), is_lagging) in worker.lagging_links() {
         page.link_lagging.set([tier.as_str(), region, &source], f64::from(u8::from(is_lagging)));
     }
 }
 
-fn feeds(worker: &Shared, page: &Metrics) {
+fn export_feeds(worker: &WorkerState, page: &Metrics) {
     let region = worker.region.as_str();
     for (venue, report) in worker.hot.feeds() {
         let labels = [region, venue.as_str()];
@@ -173,17 +173,18 @@ fn ratio(part: u64, all: u64) -> f64 {
     part as f64 / all.max(1) as f64
 }
 
-impl Shared {
+impl WorkerState {
     /// Returns, by tier and source, whether a link's delivery delay exceeds its `lag_threshold_ms`. The source is a
     /// venue for the hot tier, and the holder's region for the other tiers.
-    pub(crate) fn links(&self) -> BTreeMap<(Tier, String), bool> {
+    pub(crate) fn lagging_links(&self) -> BTreeMap<(Tier, String), bool> {
         let (mut links, (active_active, active_passive)) = (BTreeMap::new(), self.lag_thresholds);
         for source in self.hot.sources() {
             *links.entry((Tier::Hot, source.venue.to_string())).or_default() |=
                 Millis::from(self.hot.lag(source)) > active_active;
         }
         for (scope, handle) in self.handles.iter().filter(|(scope, _)| scope.tier != Tier::Hot) {
-            let (source, delivery) = (self.primary_region(scope), handle.status.borrow().delivery);
+            let (source, delivery) =
+                (self.primary_region(scope), handle.status.borrow().delivery_latency);
             if source != self.region.as_str() {
                 *links.entry((scope.tier, source)).or_default() |=
                     delivery.is_some_and(|delay| delay > active_passive);

@@ -22,31 +22,31 @@ use tokio::sync::{oneshot, watch};
 
 /// How long a renewal waits for the disk write probe. The event log keeps timing a slower probe, and reports the disk
 /// as unhealthy if the write does not finish.
-const PROVE_WITHIN: Duration = Duration::from_millis(250);
+const DISK_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long the disk is reported as full after a "no space" error. Writers retry every second.
-const FULL_FOR: Duration = Duration::from_secs(5);
+const DISK_FULL_WINDOW: Duration = Duration::from_secs(5);
 
 /// The worker components from which status reports are built.
-pub struct Sources {
+pub struct ReportSources {
     pub clock: Arc<dyn Clock>,
     pub spawn: Arc<dyn Spawn>,
     pub session: Arc<SessionState>,
     pub regions: Arc<Regions>,
-    pub queue: EventLog,
+    pub event_log: EventLog,
     /// Set after construction, because the scopes need the session client, which needs this struct.
     pub scopes: OnceLock<Arc<BTreeMap<ScopeId, ScopeHandle>>>,
     pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
     /// Whether a disk write probe is in progress.
-    pub proving: Arc<AtomicBool>,
+    pub is_probing_disk: Arc<AtomicBool>,
     pub space: SpaceWatch,
 }
 
 #[async_trait::async_trait]
-impl Reporter for Sources {
+impl Reporter for ReportSources {
     async fn report(&self) -> WorkerReport {
-        self.prove().await;
+        self.probe_disk().await;
         let now = self.clock.boot();
-        let queue = self.queue.status();
+        let queue = self.event_log.status();
         let clock = self.session.clock_offset();
         let feeds =
             self.feeds.iter().map(|(name, feed)| (name.clone(), feed.borrow().summary(now)));
@@ -55,7 +55,7 @@ impl Reporter for Sources {
         for (id, handle) in scopes() {
             reports.insert(id.clone(), self.scope_report(handle, now).await);
         }
-        let is_full = self.space.last_full().is_some_and(|at| now - at < FULL_FOR)
+        let is_full = self.space.last_full().is_some_and(|at| now - at < DISK_FULL_WINDOW)
             || scopes().any(|(_, handle)| handle.sink.view().is_store_full);
         WorkerReport {
             scopes: reports,
@@ -69,61 +69,61 @@ impl Reporter for Sources {
             queue_bytes: queue.waiting_bytes,
             queue_syncs: queue.syncs,
             feeds: feeds.collect(),
-            arrived_ago: self.regions.arrived_ago(),
+            arrived_ago: self.regions.time_since_arrival(),
             reach: self.regions.paths(),
-            fenced: scopes().map(|(id, it)| (id.clone(), it.sink.view().fenced)).collect(),
+            fenced: scopes().map(|(id, it)| (id.clone(), it.sink.view().rejected_writes)).collect(),
         }
     }
 }
 
-impl Sources {
+impl ReportSources {
     async fn scope_report(&self, handle: &ScopeHandle, now: BootTime) -> ScopeReport {
-        let mut report = of(handle, now);
+        let mut report = base_scope_report(handle, now);
         handle.refresh_checks(&self.session, now);
         // Older nodes would reject a promotion because of any failed check.
         if self.session.has_cluster_version(CHECKS_SINCE) {
             handle.results.report(&mut report, &self.session);
         }
         if let Some(validator) = &handle.validator {
-            validator.amend(&mut report).await;
+            validator.extend_report(&mut report).await;
         }
         report
     }
 
     /// Probes the disk with a small write, one probe at a time. A probe runs to completion even after this call times
     /// out.
-    async fn prove(&self) {
-        if self.proving.swap(true, Ordering::Relaxed) {
+    async fn probe_disk(&self) {
+        if self.is_probing_disk.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (queue, proving) = (self.queue.clone(), Arc::clone(&self.proving));
-        let (tell, told) = oneshot::channel();
+        let (queue, proving) = (self.event_log.clone(), Arc::clone(&self.is_probing_disk));
+        let (done_tx, done_rx) = oneshot::channel();
         let proof = Box::pin(async move {
             // A disk failure stops the process elsewhere. Here it only needs to appear in the report.
-            let _ = queue.prove().await;
+            let _ = queue.probe_disk().await;
             proving.store(false, Ordering::Relaxed);
-            let _ = tell.send(());
+            let _ = done_tx.send(());
         });
         drop(self.spawn.spawn("proof", proof));
-        let _ = tokio::time::timeout(PROVE_WITHIN, told).await;
+        let _ = tokio::time::timeout(DISK_PROBE_TIMEOUT, done_rx).await;
     }
 }
 
-fn of(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeReport {
+fn base_scope_report(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeReport {
     let (view, status) = (sink.view(), status.borrow().clone());
-    let visible = sink.visible(status.token);
+    let visible = sink.visible_period(status.token);
     let watermark =
         view.proofs.newest().or(view.last.map(|last| last.watermark)).unwrap_or_default();
     // The state machine treats `input > watermark` as a stall, so only an overdue batch may cause that. The watermark
     // alone is no signal, because it stops whenever the venues are down.
-    let due = status.due.filter(|(token, _)| *token >= view.highest);
+    let due = status.write_deadline.filter(|(token, _)| *token >= view.highest_token);
     let late = due.map_or(0, |(_, due)| Millis::from(now - due).0);
     let sound = if view.degraded.is_none() { Verdict::Yes } else { Verdict::No };
     ScopeReport {
         role: status.role,
         rev: status.rev,
         token: status.token,
-        highest: view.highest,
+        highest: view.highest_token,
         end: view.end,
         rows: view.rows,
         sealed_at: view.last.map(|last| last.sealed_at).unwrap_or_default(),
@@ -136,6 +136,6 @@ fn of(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeRep
         first_visible: visible.map(|(first, _)| first),
         // A former holder keeps reporting its last write after it starts following a newer token.
         last_visible: sink.last_visible(),
-        carried: status.carried,
+        carried: status.last_merge,
     }
 }

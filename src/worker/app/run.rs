@@ -2,9 +2,9 @@
 //!
 //! Shutdown order: scopes seal and release their leases, the session ends, listeners close, files close.
 
-use crate::api::{self, Api};
+use crate::api::{self, WorkerApi};
 use crate::app::assembly::{Environment, Worker};
-use crate::app::assignment::{KnownAssignment, reload_due};
+use crate::app::assignment::{KnownAssignment, wait_for_reload};
 use crate::app::backup;
 use crate::app::settings::{WorkerSettings, read_worker};
 use crate::storage::event_log::EventLogError;
@@ -20,9 +20,9 @@ use cryptorun_platform::disk::DiskLock;
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
 use cryptorun_platform::https::HttpsClient;
 use cryptorun_platform::identity::Class;
-use cryptorun_platform::listener::{Limits, ListenError, MtlsListener, PlainListener};
+use cryptorun_platform::listener::{ListenError, ListenerLimits, MtlsListener, PlainListener};
 use cryptorun_platform::metrics::Metrics;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::systemd;
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore, error_chain};
@@ -35,13 +35,13 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Time allowed at shutdown for sealing, releasing leases and sending the last responses.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long shutdown waits for bucket requests before cancelling them, which leaves time to release the leases.
-const TABLES_WITHIN: Duration = Duration::from_secs(2);
+const TABLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason why a worker cannot start or continue.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum WorkerError {
     #[error("credentials: {0}")]
     Tls(#[from] TlsError),
     #[error(
@@ -57,9 +57,9 @@ pub enum StartError {
     #[error(transparent)]
     Listen(#[from] ListenError),
     #[error(transparent)]
-    Sink(#[from] fence::OpenError),
+    Sink(#[from] fence::SinkOpenError),
     #[error("queue: {}", error_chain(_0))]
-    Queue(#[from] EventLogError),
+    EventLog(#[from] EventLogError),
     #[error("venue: {0}")]
     Venue(String),
     #[error("{0}")]
@@ -69,7 +69,7 @@ pub enum StartError {
     Failed { what: &'static str, why: String },
 }
 
-impl StartError {
+impl WorkerError {
     /// Returns the process exit code, as documented in `docs/cli.md`.
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -81,10 +81,10 @@ impl StartError {
 
 /// The reason for a clean stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stopped {
-    ForGood,
+pub enum WorkerStopReason {
+    ShutdownRequested,
     /// The worker's scopes or symbols have changed, and it must be started again.
-    ForReload,
+    Reload,
 }
 
 /// Runs the worker until a shutdown is requested, a reload is due, or the disk fails.
@@ -96,19 +96,19 @@ pub async fn run(
     settings: WorkerSettings,
     platform: Platform,
     shutdown: Shutdown,
-) -> Result<Stopped, StartError> {
+) -> Result<WorkerStopReason, WorkerError> {
     let tls = TlsStore::load(settings.tls.clone())?;
     let id = tls.id();
     if id.class != Class::Worker || id.region != settings.region.as_str() {
         let region = settings.region.clone();
-        return Err(StartError::Identity { found: id.to_string(), region });
+        return Err(WorkerError::Identity { found: id.to_string(), region });
     }
-    let _lock = claim(&platform, &settings.data)?;
+    let _lock = lock_data_folder(&platform, &settings.data)?;
     let known = KnownAssignment::load(&*platform.disk);
     let settings = settings.assigned(known.as_ref());
     let mut worker = Worker::open(&settings, &platform, environment(&settings, &platform, &tls)?)?;
 
-    let limits = Limits::default();
+    let limits = ListenerLimits::default();
     let anyone = tls.server(Expect::anyone(&id.cluster), Protocol::Http);
     let workers = tls.server(Expect::workers(&id.cluster), Protocol::Framed);
     let api_port = MtlsListener::bind(settings.listen.api, anyone, limits).await?;
@@ -116,9 +116,9 @@ pub async fn run(
     let health_port = PlainListener::bind(settings.listen.health, limits).await?;
 
     let (spawn, ports) = (&platform.spawn, CancellationToken::new());
-    let routes = Api::new(worker.shared.clone(), Arc::clone(&tls));
+    let routes = WorkerApi::new(worker.shared.clone(), Arc::clone(&tls));
     spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
-    let service = Arc::new(worker.data_service().until(ports.clone()));
+    let service = Arc::new(worker.data_service().with_shutdown(ports.clone()));
     let listeners = [
         spawn.spawn("data", Box::pin(serve_framed(data_port, service, ports.clone()))),
         spawn.spawn("api", Box::pin(api::serve(api_port, api::api(routes.clone()), ports.clone()))),
@@ -134,10 +134,10 @@ pub async fn run(
         TlsStore::load(settings.tls).map(drop).map_err(|error| error_chain(&error))
     };
     let ended = tokio::select! {
-        () = shutdown.draining() => Ok(Stopped::ForGood),
-        () = reload_due(&settings, known, &worker.session, &platform, &can_start) => {
+        () = shutdown.draining() => Ok(WorkerStopReason::ShutdownRequested),
+        () = wait_for_reload(&settings, known, &worker.session, &platform, &can_start) => {
             tracing::info!("reloading with new scopes or symbols");
-            Ok(Stopped::ForReload)
+            Ok(WorkerStopReason::Reload)
         }
         failure = running.failure() => Err(failure),
     };
@@ -150,25 +150,29 @@ pub async fn run(
         worker.close().await;
     };
     let tables_closed = async {
-        tokio::time::sleep(TABLES_WITHIN).await;
+        tokio::time::sleep(TABLE_CLOSE_TIMEOUT).await;
         worker.close_tables();
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        ended = tokio::time::timeout(STOP_WITHIN, in_order) => if ended.is_err() {
+        ended = tokio::time::timeout(SHUTDOWN_TIMEOUT, in_order) => if ended.is_err() {
             tracing::warn!("shutdown timed out");
         },
         () = tables_closed => {}
     }
     worker.close_tables();
-    ended.map(|stopped| if shutdown.is_draining() { Stopped::ForGood } else { stopped })
+    ended.map(
+        |stopped| {
+            if shutdown.is_draining() { WorkerStopReason::ShutdownRequested } else { stopped }
+        },
+    )
 }
 
 fn environment(
     settings: &WorkerSettings,
     platform: &Platform,
     tls: &Arc<TlsStore>,
-) -> Result<Environment, StartError> {
+) -> Result<Environment, WorkerError> {
     let id = tls.id();
     let metrics = Metrics::new();
     tls.export(&metrics);
@@ -178,15 +182,15 @@ fn environment(
         tls,
         Expect::workers(&id.cluster),
         BTreeMap::new(),
-        framed::Timing::default(),
+        framed::FramedTiming::default(),
         Arc::clone(&platform.spawn),
         Arc::clone(&platform.random),
     );
     let nodes = HttpsClient::new(tls, Expect::nodes(&id.cluster));
     Ok(Environment {
         stores: StoreOptions {
-            owner: owner(&id.cluster, &id.id),
-            driver: Arc::new(|| Driver::Thread),
+            owner: owner_tag(&id.cluster, &id.id),
+            driver: Arc::new(|| WriterMode::Thread),
             segment_bytes: None,
             data: Some(settings.data.clone()),
             bucket: settings.bucket.clone(),
@@ -195,26 +199,26 @@ fn environment(
         peers: framed.clone(),
         locate: Box::new(move |number, at| framed.set_peer(number, at)),
         control: Caller::new(Arc::new(HttpsControl::new(nodes, settings.control.clone()))),
-        venues: Arc::new(NetworkVenues::new(platform.clone()).map_err(StartError::Venue)?),
-        instance: instance(&settings.data),
+        venues: Arc::new(NetworkVenues::new(platform.clone()).map_err(WorkerError::Venue)?),
+        instance: instance_id(&settings.data),
         id: id.id,
         metrics,
     })
 }
 
 /// Creates the data folder if necessary, and locks it.
-fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartError> {
-    let failed = |source| StartError::Data { path: path.to_owned(), source };
+fn lock_data_folder(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, WorkerError> {
+    let failed = |source| WorkerError::Data { path: path.to_owned(), source };
     platform.disk.create_dir_all(Path::new("")).map_err(failed)?;
     platform.disk.lock(Path::new("lock")).map_err(|source| match source.kind() {
-        io::ErrorKind::WouldBlock => StartError::InUse { path: path.to_owned() },
+        io::ErrorKind::WouldBlock => WorkerError::InUse { path: path.to_owned() },
         _ => failed(source),
     })
 }
 
 /// Returns an id derived from the host's boot id and the lock file's inode. A cloned host or folder gets a different
 /// id.
-fn instance(data: &Path) -> u32 {
+fn instance_id(data: &Path) -> u32 {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let lock = std::fs::metadata(data.join("lock")).map(|file| (file.dev(), file.ino())).ok();
     let Hash([a, b, c, d, ..]) = Hash::of(format!("{kernel} {lock:?}").as_bytes());
@@ -222,7 +226,7 @@ fn instance(data: &Path) -> u32 {
 }
 
 /// Returns the owner tag that marks stored data as belonging to this cluster and worker.
-pub(crate) fn owner(cluster: &str, id: &str) -> Owner {
+pub(crate) fn owner_tag(cluster: &str, id: &str) -> Owner {
     let Hash(hash) = Hash::of(format!("worker {cluster}/{id}").as_bytes());
     let mut tag = [0; 16];
     tag.copy_from_slice(&hash[..16]);

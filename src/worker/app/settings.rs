@@ -23,9 +23,9 @@ use cryptorun_core::model::config::market::SymbolMaps;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::dial::Endpoint;
-use cryptorun_platform::settings::{Problems, Reader, SettingsError, read_symbol_maps};
+use cryptorun_platform::settings::{Reader, SettingsError, SettingsProblems, read_symbol_maps};
 use cryptorun_platform::tls::TlsFiles;
-use services::{Reached, backup, bucket, fanout};
+use services::{HostPort, backup, bucket, fanout};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -40,8 +40,8 @@ const SEAL_EVERY_MAX: Duration = Duration::from_secs(60);
 const COMMIT_EVERY: Duration = Duration::from_secs(180);
 const COMMIT_EVERY_MAX: Duration = Duration::from_secs(240);
 /// Default retention of replaced files, for time-travel reads and for regions that catch up after an outage.
-const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-const KEEP_MIN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const REPLACED_FILE_RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const REPLACED_FILE_RETENTION_MIN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Default file scan interval. New files are copied with their version; the scan finds files lost afterwards.
 const SYNC_EVERY: Duration = Duration::from_secs(300);
 /// Buckets are scanned less often, because they store files redundantly and charge for requests.
@@ -62,7 +62,7 @@ pub struct WorkerSettings {
     pub log_json: bool,
     pub tls: TlsFiles,
     pub data: PathBuf,
-    pub listen: Listen,
+    pub listen: WorkerListeners,
     /// The addresses that this worker advertises to the cluster.
     pub advertise: Advertise,
     /// Addresses of the control nodes' admin APIs, starting with this region's.
@@ -102,14 +102,14 @@ pub struct WorkerSettings {
     pub csv: bool,
     /// Interval between comparisons of trades with another region.
     pub compare_every: Duration,
-    pub queue_bytes: u64,
-    pub queue_keep: Duration,
+    pub event_log_bytes_max: u64,
+    pub event_log_retention: Duration,
     /// Message brokers to which trades are also published.
     pub fanout: Vec<Fanout>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listen {
+pub struct WorkerListeners {
     pub api: SocketAddr,
     pub data: SocketAddr,
     pub health: SocketAddr,
@@ -129,29 +129,29 @@ pub struct PeerAddresses {
 
 /// Reads and validates a settings file, reporting all problems together.
 pub fn read_worker(path: &Path) -> Result<WorkerSettings, SettingsError> {
-    Ok(worker_of(Reader::open(path)?, path)?)
+    Ok(read_worker_from(Reader::open(path)?, path)?)
 }
 
 /// Validates an already opened settings file. Relative paths are resolved against the folder of `path`.
-pub fn worker_of(file: Reader, path: &Path) -> Result<WorkerSettings, Problems> {
+pub fn read_worker_from(file: Reader, path: &Path) -> Result<WorkerSettings, SettingsProblems> {
     let base = path.parent().unwrap_or(Path::new("")).to_owned();
-    file.build(|r| check(r, &base))
+    file.build(|r| parse_settings(r, &base))
 }
 
 /// Parses settings from text. Unlike [`read_worker`], leaves relative paths unresolved.
-pub fn read_worker_text(file: &str, text: &str) -> Result<WorkerSettings, Problems> {
-    Reader::parse(file, text)?.build(|r| check(r, Path::new("")))
+pub fn read_worker_text(file: &str, text: &str) -> Result<WorkerSettings, SettingsProblems> {
+    Reader::parse(file, text)?.build(|r| parse_settings(r, Path::new("")))
 }
 
 /// Builds the settings, recording problems in `r`. Relative paths are resolved against `base`.
-fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
+fn parse_settings(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let from_base = |path: Option<PathBuf>| path.map(|path| base.join(path));
     let region = r.string("region").example("us-east-1").required().map(RegionName::from);
     let tls = r.map("tls");
     let cert = from_base(tls.path("cert").example("worker.pem").required());
     let key = from_base(tls.path("key").example("worker-key.pem").required());
     let ca = from_base(tls.path("ca").example("ca.pem").required());
-    tls.never_empty("crl", "revoked certificates would be accepted");
+    tls.reject_empty("crl", "revoked certificates would be accepted");
     let crl = from_base(tls.path("crl").example("revoked.pem").optional());
     let data = from_base(r.path("data").example("/var/lib/cryptorun/worker").required());
     let (log, log_json) = r.log_settings();
@@ -161,13 +161,13 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         let default = SocketAddr::from(([127, 0, 0, 1], port));
         listen.listen(key).example(&default.to_string()).default(default)
     };
-    let listen_at = Listen {
+    let listen_at = WorkerListeners {
         api: address("api", 7410),
         data: address("data", 7411),
         health: address("health", 7412),
     };
     let advertise = r.map("advertise");
-    let told = |key: &str, listens: SocketAddr| {
+    let advertised_address = |key: &str, listens: SocketAddr| {
         let example = format!("worker.us-east-1.example:{}", listens.port());
         if listens.ip().is_unspecified() && !advertise.has(key) {
             let reason = format!(
@@ -178,11 +178,13 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         }
         advertise.address(key).example(&example).default(listens.to_string())
     };
-    let advertised =
-        Advertise { api: told("api", listen_at.api), data: told("data", listen_at.data) };
+    let advertised = Advertise {
+        api: advertised_address("api", listen_at.api),
+        data: advertised_address("data", listen_at.data),
+    };
 
     let control: Vec<String> =
-        r.parsed_list::<Reached>("control").into_iter().map(|reached| reached.0).collect();
+        r.parsed_list::<HostPort>("control").into_iter().map(|reached| reached.0).collect();
     if control.is_empty() {
         r.problem("control", "names no control node", "[127.0.0.1:7400]");
     }
@@ -222,9 +224,10 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         .duration("keep")
         .example("30d")
         .check(move |keep| {
-            (*keep < KEEP_MIN && !is_trial).then(|| "must be at least 7d".to_owned())
+            (*keep < REPLACED_FILE_RETENTION_MIN && !is_trial)
+                .then(|| "must be at least 7d".to_owned())
         })
-        .default(KEEP);
+        .default(REPLACED_FILE_RETENTION);
     let sync_every = cold
         .duration(cold.key_or_alias("sync_every", "look_every"))
         .example("5m")
@@ -265,8 +268,9 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let backup = backup(&r.map("backup"), base, region.as_ref());
     let compare_every = r.map("hot").duration("compare_every").example("4h").default(COMPARE_EVERY);
     let queue = r.map("queue");
-    let queue_bytes = queue.size("bytes").example("8GiB").default(event_log::BYTES_MAX);
-    let queue_keep = queue.duration("keep").optional().unwrap_or(event_log::KEEP);
+    let event_log_bytes_max = queue.size("bytes").example("8GiB").default(event_log::BYTES_MAX);
+    let event_log_retention =
+        queue.duration("keep").optional().unwrap_or(event_log::DEFAULT_RETENTION);
     let fanout = fanout(r, base, region.as_ref());
 
     let settings = WorkerSettings {
@@ -297,8 +301,8 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         read_group,
         csv,
         compare_every,
-        queue_bytes,
-        queue_keep,
+        event_log_bytes_max,
+        event_log_retention,
         fanout,
     };
     Some(settings.assigned(None))
@@ -365,7 +369,7 @@ impl WorkerSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tiers::cold::bucket::{Credentials, HAS_S3};
+    use crate::tiers::cold::bucket::{BucketCredentials, HAS_S3};
     use cryptorun_fanout::HAS_NATS;
 
     const GOOD: &str = "
@@ -385,7 +389,7 @@ seal_every: 500ms
 ";
 
     #[test]
-    fn a_file_reads_and_what_it_leaves_out_has_a_default() {
+    fn omitted_settings_get_defaults() {
         let read = read_worker_text("worker.yaml", GOOD).unwrap();
         assert_eq!(read.listen.api.port(), 9410);
         assert_eq!(read.listen.data.port(), 7411);
@@ -399,15 +403,15 @@ seal_every: 500ms
     }
 
     #[test]
-    fn readers_of_history_are_promised_a_week_unless_it_is_a_trial() {
+    fn file_retention_is_at_least_a_week_except_in_trials() {
         let with = |cold: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{{cold}}}"));
-        assert_eq!(with("keep: 7d").unwrap().keep, KEEP_MIN);
+        assert_eq!(with("keep: 7d").unwrap().keep, REPLACED_FILE_RETENTION_MIN);
         assert!(with("keep: 6d").unwrap_err().to_string().contains("at least 7d"));
         assert_eq!(with("keep: 20s, commit_every: 1s").unwrap().keep, Duration::from_secs(20));
     }
 
     #[test]
-    fn a_mapped_pair_is_followed_under_the_venues_own_name() {
+    fn mapped_pair_is_subscribed_under_the_venue_symbol() {
         let file = |map: &str| {
             let head = GOOD.split("venues:").next().unwrap();
             let scope = "warm/global: {symbols: [BTC/USD, USDT/USD], venues: [kraken, okx]}";
@@ -425,7 +429,7 @@ seal_every: 500ms
     }
 
     #[test]
-    fn quotes_are_kept_where_a_cold_scope_asks_for_them() {
+    fn only_cold_scopes_can_enable_quotes() {
         let with = |scopes: &str| {
             let scopes = format!("scopes:\n  warm/global: {{symbols: [BTC/USD]}}\n  {scopes}\n");
             read_worker_text(
@@ -441,7 +445,7 @@ seal_every: 500ms
     }
 
     #[test]
-    fn a_server_for_trades_is_named_so_that_it_can_be_reached() {
+    fn nats_url_and_subject_are_validated() {
         let with =
             |nats: &str| read_worker_text("worker.yaml", &format!("{GOOD}nats: {{{nats}}}\n"));
         let problem = |nats: &str| with(nats).unwrap_err().to_string();
@@ -468,7 +472,7 @@ seal_every: 500ms
     }
 
     #[test]
-    fn tables_go_into_a_bucket_where_one_is_named() {
+    fn bucket_settings_are_validated_and_get_defaults() {
         let with =
             |s3: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{s3: {{{s3}}}}}\n"));
         let problem = |s3: &str| with(s3).unwrap_err().to_string();
@@ -484,14 +488,14 @@ seal_every: 500ms
         assert_eq!((read.sync_every, SYNC_EVERY), (SYNC_EVERY_BUCKET, Duration::from_secs(300)));
         let bucket = read.bucket.unwrap();
         assert_eq!((bucket.region.as_str(), bucket.endpoint), ("us-east-1", None));
-        assert_eq!(bucket.credentials, Credentials::File("keys".into()));
+        assert_eq!(bucket.credentials, BucketCredentials::File("keys".into()));
         let of = |s3| with(s3).unwrap().bucket.unwrap().credentials;
-        assert_eq!(of("bucket: history"), Credentials::Environment);
-        assert_eq!(of("bucket: history, credentials: instance"), Credentials::Instance);
+        assert_eq!(of("bucket: history"), BucketCredentials::Environment);
+        assert_eq!(of("bucket: history, credentials: instance"), BucketCredentials::Instance);
     }
 
     #[test]
-    fn every_problem_is_named_at_once() {
+    fn all_problems_are_reported_together() {
         let text = "data: /d\ntls: {cert: c}\nscopes:\n  hot/global: {symbols: [BTC]}\n\
                     seal_every: 2m\nseel: 1\n";
         let problems = read_worker_text("worker.yaml", text).unwrap_err().to_string();

@@ -3,16 +3,16 @@
 //! A longer candle is taken from a table if it is complete there and none of its minutes has been revised since.
 //! Otherwise it is aggregated from its one-minute candles.
 
-use super::ReadError;
-use super::history::History;
-use super::timelines::{self, Summary};
+use super::QueryError;
+use super::history::TableSnapshot;
+use super::timelines::{self, QualitySummary};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
-use crate::tiers::cold::closed::{self, closed_to, row};
-use crate::tiers::hot::Hot;
+use crate::tiers::cold::closed::{self, closed_to, to_table_candle};
+use crate::tiers::hot::HotTier;
 use crate::tiers::quality::Timeline;
 use crate::tiers::warm::candle::{Candle, CandleState};
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::export::IntervalCandle;
 use cryptorun_archive::intervals::Interval;
@@ -27,8 +27,8 @@ use std::sync::OnceLock;
 const MINUTE_US: u64 = 60_000_000;
 
 pub struct CandleReader {
-    warm: Option<Candles>,
-    history: Option<History>,
+    warm: Option<CandleStoreHandle>,
+    history: Option<TableSnapshot>,
     /// The selected sources that the warm tier has.
     pub live: Vec<LiveSource>,
     /// The warm scope's position when the timelines were built. Rows are at least this new.
@@ -36,7 +36,7 @@ pub struct CandleReader {
     /// Whether the warm scope's records carry proofs.
     has_proofs: bool,
     /// By source, the closed minutes that the tables lack or have in an older revision; `None` if too many to list.
-    revised: OnceLock<Option<BTreeMap<Source, IdSet>>>,
+    revised_minutes: OnceLock<Option<BTreeMap<Source, IdSet>>>,
     /// The current time. A candle of a source that is not live counts as closed if it ends by then.
     now_us: u64,
     /// The warm tier may lack minutes before this time.
@@ -55,12 +55,12 @@ pub struct LiveSource {
 impl CandleReader {
     /// Opens a reader. `warm` holds the warm scope's candles and the sources that this worker follows for that scope.
     pub fn open(
-        hot: &Hot,
-        warm: Option<(Candles, BTreeSet<Source>)>,
-        history: Option<History>,
+        hot: &HotTier,
+        warm: Option<(CandleStoreHandle, BTreeSet<Source>)>,
+        history: Option<TableSnapshot>,
         selection: &Selection,
         now: WallTime,
-    ) -> Result<Self, ReadError> {
+    ) -> Result<Self, QueryError> {
         let (mut live, mut position, mut has_proofs) = (Vec::new(), Position::START, false);
         let mut expired_before_us = 0;
         if let Some((candles, followed)) = &warm {
@@ -96,7 +96,7 @@ impl CandleReader {
             live,
             position,
             has_proofs,
-            revised: OnceLock::new(),
+            revised_minutes: OnceLock::new(),
             now_us,
             expired_before_us,
         })
@@ -107,12 +107,12 @@ impl CandleReader {
     }
 
     /// Returns the quality of the selected sources during the selected times.
-    pub fn summary(&self, selection: &Selection) -> Summary {
+    pub fn summary(&self, selection: &Selection) -> QualitySummary {
         let timelines = self.selected(selection).map(|it| (&it.source, &it.timeline));
         let has_others = self.first_times(selection).len() > self.selected(selection).count();
         let summary =
             timelines::summarize(timelines, &selection.times, self.history.as_ref(), has_others);
-        Summary { proven_to: summary.proven_to.filter(|_| self.has_proofs), ..summary }
+        QualitySummary { proven_to: summary.proven_to.filter(|_| self.has_proofs), ..summary }
     }
 
     /// Returns the selected sources of all tiers, each with a time before which it has no candle.
@@ -138,10 +138,10 @@ impl CandleReader {
         &self,
         interval: Interval,
         selection: &Selection,
-    ) -> Result<Vec<IntervalCandle>, ReadError> {
+    ) -> Result<Vec<IntervalCandle>, QueryError> {
         let candles = match interval {
             Interval::Minute => self.minutes(selection)?,
-            _ => self.longer(interval, selection)?,
+            _ => self.read_aggregated(interval, selection)?,
         };
         let mut rows = Vec::with_capacity(candles.len());
         let mut candles = candles.into_iter().peekable();
@@ -159,7 +159,7 @@ impl CandleReader {
                     (&in_tables, self.now_us)
                 }
             };
-            while let Some(candle) = candles.next_if(|it| it.has_source_of(&first)) {
+            while let Some(candle) = candles.next_if(|it| it.has_same_source(&first)) {
                 let times = candle.open_us..candle.open_us + interval.micros();
                 let closed = times.end <= closed_to_us;
                 let doubt = timeline.candle_doubt(times, closed, candle.complete);
@@ -174,7 +174,7 @@ impl CandleReader {
         Ok(rows)
     }
 
-    fn minutes(&self, selection: &Selection) -> Result<Vec<TableCandle>, ReadError> {
+    fn minutes(&self, selection: &Selection) -> Result<Vec<TableCandle>, QueryError> {
         let mut minutes = Vec::new();
         for live in self.selected(selection) {
             minutes.extend(self.warm_minutes(live, selection.times.clone())?.0);
@@ -197,14 +197,14 @@ impl CandleReader {
             Interval::Minute,
             &selection.during(selection.times.start..selection.times.end.min(until)),
         )?;
-        Ok(join(minutes, older))
+        Ok(merge_minutes(minutes, older))
     }
 
-    fn longer(
+    fn read_aggregated(
         &self,
         interval: Interval,
         selection: &Selection,
-    ) -> Result<Vec<TableCandle>, ReadError> {
+    ) -> Result<Vec<TableCandle>, QueryError> {
         let stored = self
             .history
             .as_ref()
@@ -215,7 +215,7 @@ impl CandleReader {
             (Vec::new(), BTreeMap::<u64, (Vec<TableCandle>, Selection)>::new());
         // The intervals that lack a withheld or expired minute.
         let mut partial = BTreeSet::new();
-        let revised = if stored.is_empty() { None } else { self.revised()? };
+        let revised = if stored.is_empty() { None } else { self.revised_minutes()? };
         let is_revised = |source: &Source, open_us: u64| {
             let minutes = IdRange {
                 first: open_us / MINUTE_US,
@@ -274,10 +274,10 @@ impl CandleReader {
         for ((minutes, selection), history) in mixed.into_values().zip(self.history.iter().cycle())
         {
             let sources: BTreeSet<String> =
-                minutes.chunk_by(TableCandle::has_source_of).map(|it| it[0].source()).collect();
+                minutes.chunk_by(TableCandle::has_same_source).map(|it| it[0].source()).collect();
             let sums = series::roll_up(
                 interval,
-                &join(minutes, history.candles(Interval::Minute, &selection)?),
+                &merge_minutes(minutes, history.candles(Interval::Minute, &selection)?),
             );
             summed.extend(sums.into_iter().filter(|it| sources.contains(&it.source())));
         }
@@ -293,16 +293,16 @@ impl CandleReader {
                 .is_ok_and(|at| stored[at].trades > sum.trades)
         };
         summed.retain(|sum| sum.complete || !has_fewer_trades(sum));
-        Ok(prefer(summed, stored))
+        Ok(merge_preferring_first(summed, stored))
     }
 
-    fn revised(&self) -> Result<Option<&BTreeMap<Source, IdSet>>, ReadError> {
+    fn revised_minutes(&self) -> Result<Option<&BTreeMap<Source, IdSet>>, QueryError> {
         let Some((warm, history)) = self.warm.as_ref().zip(self.history.as_ref()) else {
             return Ok(None);
         };
-        if self.revised.get().is_none() {
-            let (batches, is_all) =
-                warm.with(|store| closed::unrecorded(store, &history.warm_records))?;
+        if self.revised_minutes.get().is_none() {
+            let (batches, is_all) = warm
+                .query_blocking(|store| closed::unarchived_batches(store, &history.warm_records))?;
             let mut revised = BTreeMap::<Source, IdSet>::new();
             for row in batches
                 .into_iter()
@@ -311,9 +311,9 @@ impl CandleReader {
             {
                 revised.entry(row.source).or_default().insert(row.open_us / MINUTE_US);
             }
-            self.revised.get_or_init(|| is_all.then_some(revised));
+            self.revised_minutes.get_or_init(|| is_all.then_some(revised));
         }
-        Ok(self.revised.get().and_then(Option::as_ref))
+        Ok(self.revised_minutes.get().and_then(Option::as_ref))
     }
 
     /// Returns a source's warm one-minute candles, and the open times of withheld ones. `complete` is false only for
@@ -322,16 +322,17 @@ impl CandleReader {
         &self,
         live: &LiveSource,
         times: Range<u64>,
-    ) -> Result<(Vec<TableCandle>, Vec<u64>), ReadError> {
+    ) -> Result<(Vec<TableCandle>, Vec<u64>), QueryError> {
         let Some(warm) = self.warm.as_ref().filter(|_| times.end > live.first_us) else {
             return Ok(Default::default());
         };
-        let rows =
-            warm.with(|store| store.candles(&live.source, times.start, times.end, usize::MAX))?;
+        let rows = warm.query_blocking(|store| {
+            store.candles(&live.source, times.start, times.end, usize::MAX)
+        })?;
         let (rows, withheld) = warm.for_reader(rows, &live.source, &live.not_issued, times);
         let flagged = |it: &Candle| TableCandle {
             complete: it.complete || live.timeline.explains(it.open_us),
-            ..row(it)
+            ..to_table_candle(it)
         };
         Ok((rows.iter().map(flagged).collect(), withheld))
     }
@@ -364,21 +365,24 @@ pub fn selects(selection: &Selection, source: &Source) -> bool {
 
 /// Merges warm one-minute candles with the sorted ones from a table. A table's candle replaces an incomplete warm one
 /// if an import has added trades to it or proven it.
-fn join(mut warm: Vec<TableCandle>, table: Vec<TableCandle>) -> Vec<TableCandle> {
+fn merge_minutes(mut warm: Vec<TableCandle>, table: Vec<TableCandle>) -> Vec<TableCandle> {
     warm.retain(|own| {
         let other = table.binary_search_by(|it| it.key().cmp(&own.key())).map(|at| &table[at]);
         own.complete || !other.is_ok_and(|it| (it.trades, it.complete) > (own.trades, false))
     });
-    prefer(warm, table)
+    merge_preferring_first(warm, table)
 }
 
 /// Merges two candle lists by source and time, preferring `first` for duplicates. `second` must be sorted.
-fn prefer(mut first: Vec<TableCandle>, second: Vec<TableCandle>) -> Vec<TableCandle> {
+fn merge_preferring_first(
+    mut first: Vec<TableCandle>,
+    second: Vec<TableCandle>,
+) -> Vec<TableCandle> {
     if first.is_empty() {
         return second;
     }
     first.extend(second);
     first.sort_by(|a, b| a.key().cmp(&b.key()));
-    first.dedup_by(|a, b| a.open_us == b.open_us && a.has_source_of(b));
+    first.dedup_by(|a, b| a.open_us == b.open_us && a.has_same_source(b));
     first
 }

@@ -1,20 +1,20 @@
 //! Computes the latest factors of every live source.
 
-use super::ReadError;
+use super::QueryError;
 use super::candles::{CandleReader, LiveSource};
 use cryptorun_archive::export::IntervalCandle;
 use cryptorun_archive::factors::{self, FactorInput, WINDOW_HOURS};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::scan::Selection;
-use cryptorun_core::types::quality::{Doubt, Quality};
+use cryptorun_core::types::quality::{Quality, UnprovenReason};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
 /// Maximum age of complete factors: one minute, plus the allowed lateness, the longest batch interval and a margin.
 const AS_OF_AGE_MAX: Millis = Millis::secs(150);
 /// How far before the factor window to search for a quiet pair's previous price.
-const EARLIER_US: u64 = 30 * 24 * 3_600_000_000;
+const PRICE_LOOKBACK_US: u64 = 30 * 24 * 3_600_000_000;
 const TRADING: &str = "trading";
 
 /// A source's factors as of one record.
@@ -35,7 +35,8 @@ impl Factors {
     pub fn at(&self, now: WallTime) -> FactorRow {
         let mut row = FactorRow { staleness: now.since(self.proven_to), ..self.row.clone() };
         if now.since(row.as_of) > AS_OF_AGE_MAX {
-            let reason = format!("{}: as_of", Doubt::reason(Some(Doubt::Overdue)));
+            let reason =
+                format!("{}: as_of", UnprovenReason::reason(Some(UnprovenReason::Overdue)));
             row.reason =
                 if row.reason.is_empty() { reason } else { format!("{reason}; {}", row.reason) };
             (row.complete, row.quality) = (false, row.quality.max(Some(Quality::Unknown)));
@@ -49,7 +50,7 @@ impl Factors {
 }
 
 /// Returns the factors by venue and symbol.
-pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, ReadError> {
+pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, QueryError> {
     let mut by_time = BTreeMap::<u64, Vec<&LiveSource>>::new();
     reader
         .live
@@ -76,7 +77,7 @@ pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, ReadError> {
         let earlier = match sources.iter().any(|it| lacks_price(&it)) {
             true => {
                 let before = selection(sources.iter().filter(lacks_price))
-                    .during(start.saturating_sub(EARLIER_US)..start);
+                    .during(start.saturating_sub(PRICE_LOOKBACK_US)..start);
                 last_of_each(&reader.read(Interval::Hour, &before)?).collect()
             }
             false => Vec::new(),
@@ -126,5 +127,5 @@ fn selection<'a>(sources: impl Iterator<Item = &'a &'a LiveSource>) -> Selection
 }
 
 fn last_of_each(rows: &[IntervalCandle]) -> impl Iterator<Item = IntervalCandle> {
-    rows.chunk_by(|a, b| a.candle.has_source_of(&b.candle)).filter_map(|it| it.last().cloned())
+    rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)).filter_map(|it| it.last().cloned())
 }

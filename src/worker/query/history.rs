@@ -1,10 +1,10 @@
 //! A read snapshot of a cold scope's tables at fixed versions.
 
-use super::ReadError;
+use super::QueryError;
 use crate::lock;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::tiers::cold::copier::Copier;
-use crate::tiers::cold::versions::{Entry, IMPORTED_MINUTES, IdsBySource, VersionStore};
+use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry, VersionStore};
 use crate::tiers::cold::{CANDLES, INTERVALS, TRADES};
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::file::FileError;
@@ -12,7 +12,7 @@ use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::merge::InputFile;
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::series;
-use cryptorun_archive::trades::Trade;
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
@@ -30,7 +30,7 @@ pub struct FileCache(Mutex<VecDeque<CachedFile>>);
 type CachedFile = ((Hash, Interval), Arc<Vec<TableCandle>>);
 
 #[derive(Clone)]
-pub struct History {
+pub struct TableSnapshot {
     copier: Arc<Copier>,
     cache: Arc<FileCache>,
     /// The number and time of each table's version.
@@ -50,29 +50,29 @@ pub struct History {
 
 /// Reads the selected trades one row group at a time.
 pub struct TradeChunks {
-    history: History,
+    history: TableSnapshot,
     selection: Selection,
     files: std::vec::IntoIter<DataFile>,
     open: Option<Scanner<InputFile>>,
 }
 
-impl History {
+impl TableSnapshot {
     /// Opens the latest table versions up to record `settled`, or the last ones before `at` if it is given.
     pub fn open(
         copier: Arc<Copier>,
         cache: Arc<FileCache>,
         settled: u64,
         at: Option<WallTime>,
-    ) -> Result<Self, ReadError> {
+    ) -> Result<Self, QueryError> {
         copier.ensure_allowed().map_err(FileError::from)?;
-        copier.versions.with(|store| {
+        copier.versions.run_query_blocking(|store| {
             let mut versions = BTreeMap::new();
             for table in [TRADES, CANDLES, INTERVALS] {
-                let Some(mut last) = store.last_of(table, settled)? else { continue };
+                let Some(mut last) = store.last_up_to_seq(table, settled)? else { continue };
                 if let Some(at) = at {
-                    let since = store.reach(&last, last.version.at)?.since;
+                    let since = store.retained_range(&last, last.version.at)?.since;
                     if at < since {
-                        return Err(ReadError::Expired(since));
+                        return Err(QueryError::Expired(since));
                     }
                     let Some(earlier) = store.last_at(table, last.version.number + 1, at)? else {
                         continue;
@@ -86,14 +86,14 @@ impl History {
                 let next = versions.get(table).map_or(0, |(number, _)| number + 1);
                 store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
             };
-            let ids_of = |table, unsettled: &[Entry]| {
+            let ids_of = |table, unsettled: &[VersionEntry]| {
                 let mut ids = store.ids(table)?;
                 for unsettled in unsettled {
                     unsettled.ids().for_each(|(source, new)| {
                         _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
                     });
                 }
-                Ok::<_, ReadError>(ids)
+                Ok::<_, QueryError>(ids)
             };
             let unsettled_trades = unsettled(store, TRADES)?;
             let ids = ids_of(TRADES, &unsettled_trades)?;
@@ -128,7 +128,7 @@ impl History {
         &self,
         interval: Interval,
         selection: &Selection,
-    ) -> Result<Vec<TableCandle>, ReadError> {
+    ) -> Result<Vec<TableCandle>, QueryError> {
         let mut candles = Vec::new();
         for file in self.files(interval.table(), selection)? {
             let read = |selection: &Selection| {
@@ -140,7 +140,7 @@ impl History {
             }
             let rows = self.cache.get((file.hash, interval), || read(&Selection::everything()))?;
             for of_source in rows
-                .chunk_by(TableCandle::has_source_of)
+                .chunk_by(TableCandle::has_same_source)
                 .filter(|it| selection.has_source(&it[0].venue, &it[0].symbol))
             {
                 candles.extend(
@@ -152,17 +152,20 @@ impl History {
         Ok(candles)
     }
 
-    pub fn trades(&self, selection: Selection) -> Result<TradeChunks, ReadError> {
+    pub fn trades(&self, selection: Selection) -> Result<TradeChunks, QueryError> {
         let files = self.files(TRADES, &selection)?.into_iter();
         Ok(TradeChunks { history: self.clone(), selection, files, open: None })
     }
 
-    fn files(&self, table: &str, selection: &Selection) -> Result<Vec<DataFile>, ReadError> {
+    fn files(&self, table: &str, selection: &Selection) -> Result<Vec<DataFile>, QueryError> {
         let times = &selection.times;
         let Some((_, at)) = self.versions.get(table).filter(|_| !times.is_empty()) else {
             return Ok(Vec::new());
         };
-        let files = self.copier.versions.with(|store| store.files_during(table, *at, times))?;
+        let files = self
+            .copier
+            .versions
+            .run_query_blocking(|store| store.files_during(table, *at, times))?;
         Ok(files.into_iter().filter(|file| selection.may_be_in_file(file)).collect())
     }
 
@@ -172,7 +175,7 @@ impl History {
 }
 
 impl TradeChunks {
-    pub fn next_chunk(&mut self) -> Result<Option<Vec<Trade>>, ReadError> {
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<TableTrade>>, QueryError> {
         loop {
             if let Some(trades) =
                 self.open.as_mut().map(|it| it.trades(&self.selection)).transpose()?.flatten()

@@ -1,6 +1,6 @@
 //! Streams the selected candles in windows of time, and limits the rows of each source.
 
-use super::ReadError;
+use super::QueryError;
 use super::candles::CandleReader;
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::export::IntervalCandle;
@@ -25,12 +25,12 @@ pub struct CandleChunks {
     /// The remaining selection. Its start time advances as windows are read.
     selection: Selection,
     /// The sources that may have further rows.
-    wanted: BTreeMap<String, Wanted>,
+    wanted: BTreeMap<String, RemainingRows>,
     window_us: u64,
 }
 
 #[derive(Clone, Copy)]
-struct Wanted {
+struct RemainingRows {
     from_us: u64,
     rows: u64,
 }
@@ -42,14 +42,15 @@ impl CandleChunks {
         interval: Interval,
         selection: &Selection,
         limit: RowLimit,
-    ) -> Result<Self, ReadError> {
+    ) -> Result<Self, QueryError> {
         let rows = match limit {
             RowLimit::All => u64::MAX,
             RowLimit::First(rows) | RowLimit::Last(rows) => rows,
         };
         let firsts = reader.first_times(selection);
-        let wanted =
-            |(source, first_us)| (source, Wanted { from_us: interval.floor(first_us), rows });
+        let wanted = |(source, first_us)| {
+            (source, RemainingRows { from_us: interval.floor(first_us), rows })
+        };
         let wanted: BTreeMap<_, _> = firsts.into_iter().filter(|_| rows > 0).map(wanted).collect();
         let end = interval.ceil(selection.times.end.min(reader.now_us() + Interval::Hour.micros()));
         let selection = selection.during(interval.ceil(selection.times.start)..end);
@@ -61,7 +62,7 @@ impl CandleChunks {
         Ok(chunks)
     }
 
-    pub fn next_chunk(&mut self) -> Result<Option<Vec<IntervalCandle>>, ReadError> {
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<IntervalCandle>>, QueryError> {
         let Some(first_us) = self.wanted.values().map(|it| it.from_us).min() else {
             return Ok(None);
         };
@@ -75,7 +76,7 @@ impl CandleChunks {
         let mut rows =
             self.reader.read(self.interval, &Selection::of_sources(due).during(start..end))?;
         let mut is_kept = Vec::with_capacity(rows.len());
-        for of_source in rows.chunk_by(|a, b| a.candle.has_source_of(&b.candle)) {
+        for of_source in rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
             let mut wanted = self.wanted.get_mut(&of_source[0].candle.source());
             is_kept.extend(
                 of_source.iter().map(|row| wanted.as_mut().is_some_and(|it| it.take(&row.candle))),
@@ -84,12 +85,12 @@ impl CandleChunks {
         let mut is_kept = is_kept.into_iter();
         rows.retain(|_| is_kept.next().unwrap_or(false));
         self.wanted.retain(|_, it| it.rows > 0);
-        self.window_us = self.grown(self.window_us, self.wanted.len());
+        self.window_us = self.next_window_us(self.window_us, self.wanted.len());
         Ok(Some(rows))
     }
 
     /// For [`RowLimit::Last`], moves each source's start time to the first row to return.
-    fn find_starts(&mut self) -> Result<(), ReadError> {
+    fn find_starts(&mut self) -> Result<(), QueryError> {
         let mut short: BTreeMap<String, u64> =
             self.wanted.iter().map(|(source, it)| (source.clone(), it.rows)).collect();
         let (mut end, mut window_us) = (self.selection.times.end, self.window_us);
@@ -99,7 +100,7 @@ impl CandleChunks {
             let rows = self
                 .reader
                 .read(self.interval, &Selection::of_sources(short.keys()).during(start..end))?;
-            for of_source in rows.chunk_by(|a, b| a.candle.has_source_of(&b.candle)) {
+            for of_source in rows.chunk_by(|a, b| a.candle.has_same_source(&b.candle)) {
                 let source = of_source[0].candle.source();
                 let Some(lacking) = short.get_mut(&source) else { continue };
                 let taken =
@@ -111,19 +112,19 @@ impl CandleChunks {
                 has_rows.insert(source);
             }
             short.retain(|source, lacking| *lacking > 0 && self.wanted[source].from_us < start);
-            (end, window_us) = (start, self.grown(window_us, short.len()));
+            (end, window_us) = (start, self.next_window_us(window_us, short.len()));
         }
         self.wanted.retain(|source, _| has_rows.contains(source));
         Ok(())
     }
 
     /// Returns the next window's length. Windows grow so that sparse sources need few reads.
-    fn grown(&self, window_us: u64, sources: usize) -> u64 {
+    fn next_window_us(&self, window_us: u64, sources: usize) -> u64 {
         window_us.saturating_mul(4).min(intervals_max(sources) * self.interval.micros())
     }
 }
 
-impl Wanted {
+impl RemainingRows {
     fn take(&mut self, candle: &TableCandle) -> bool {
         let is_wanted = candle.open_us >= self.from_us && self.rows > 0;
         self.rows -= u64::from(is_wanted);

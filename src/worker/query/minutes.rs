@@ -2,19 +2,19 @@
 
 use super::timelines;
 use crate::ingest::model::Source;
-use crate::query::worker_state::Shared;
+use crate::query::worker_state::WorkerState;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::warm::candle::{Candle, CandleState};
-use crate::tiers::warm::candles::{Candles, CandlesAt};
+use crate::tiers::warm::candles::{CandleStoreHandle, CandlesAt};
 use cryptorun_core::types::position::Position;
-use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::WallTime;
 use std::ops::Range;
 use std::sync::Arc;
 
 pub struct ServedMinutes {
     /// Each candle with the reason why it is unproven. A candle is `complete` exactly if there is no such reason.
-    pub rows: Vec<(Candle, Option<Doubt>)>,
+    pub rows: Vec<(Candle, Option<UnprovenReason>)>,
     pub withheld_us: Vec<u64>,
     pub position: Position,
     /// `None` if the records carry no proofs.
@@ -25,8 +25,8 @@ pub struct ServedMinutes {
 
 /// Returns the latest `limit` candles that open in `times`. `is_local` adds candles written during isolation.
 pub async fn latest(
-    worker: &Shared,
-    candles: &Candles,
+    worker: &WorkerState,
+    candles: &CandleStoreHandle,
     source: &Source,
     times: Range<u64>,
     limit: usize,
@@ -46,7 +46,7 @@ pub async fn latest(
     };
     let isolated = candles.isolated().freshness().filter(|_| is_local).map(|(proofs, _)| proofs);
     if isolated.is_some() {
-        rows = candles.isolated().over(rows, source, (times.start, times.end), limit);
+        rows = candles.isolated().overlay(rows, source, (times.start, times.end), limit);
     }
     let proofs = isolated.as_deref().unwrap_or(&extents.proofs);
     let from_us =

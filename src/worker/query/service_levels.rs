@@ -1,8 +1,8 @@
 //! The service levels as this worker measures them, with the duration of each breach.
 
 use crate::ingest::model::IdRange;
-use crate::query::worker_state::Shared;
-use crate::tiers::handle::Rows;
+use crate::query::worker_state::WorkerState;
+use crate::tiers::handle::ScopeData;
 use crate::tiers::hot::StreamView;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::slo::{Objective, RecoveryTimer, share};
@@ -23,7 +23,7 @@ pub struct ServiceLevels(Mutex<BTreeMap<Objective, RecoveryTimer>>);
 
 impl ServiceLevels {
     /// Measures every objective that a worker can observe, and advances the breach timers.
-    pub fn sample(&self, worker: &Shared) -> Vec<SloSample> {
+    pub fn sample(&self, worker: &WorkerState) -> Vec<SloSample> {
         let now = Millis(worker.platform.clock.boot().0 / 1_000_000);
         let measured = measure(worker);
         let mut timers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -48,7 +48,7 @@ impl ServiceLevels {
 }
 
 /// Samples until `stop` is cancelled, so that breaches are timed even without API requests.
-pub async fn run(worker: Shared, stop: CancellationToken) {
+pub async fn run(worker: WorkerState, stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(SAMPLE_INTERVAL)).await.is_some() {
         worker.service_levels.sample(&worker);
     }
@@ -62,10 +62,10 @@ pub fn missing_trades(view: &StreamView) -> (u64, u64) {
     (missing, missing + view.count as u64)
 }
 
-fn measure(worker: &Shared) -> Vec<(Objective, u64, String)> {
+fn measure(worker: &WorkerState) -> Vec<(Objective, u64, String)> {
     let mut values = vec![(
         Objective::ClockSkew,
-        worker.session.clock_offset().certain_ms(),
+        worker.session.clock_offset().lower_bound_ms(),
         "worker".to_owned(),
     )];
     for view in worker.hot.streams() {
@@ -83,18 +83,18 @@ fn measure(worker: &Shared) -> Vec<(Objective, u64, String)> {
         let lag = if scope.tier == Tier::Warm { Objective::WarmLag } else { Objective::ColdLag };
         let mut add = |objective, value| values.push((objective, value, scope.to_string()));
         match &handle.rows {
-            Rows::Candles(candles) => {
+            ScopeData::Candles(candles) => {
                 let (_, recent) = candles.cache().reads();
                 (recent.all >= READS_MIN)
                     .then(|| add(Objective::CacheHits, share(recent.hits, recent.all)));
             }
-            Rows::Tables(replica) => {
+            ScopeData::Tables(replica) => {
                 let tables = replica.inventory().into_values();
                 tables.for_each(|it| {
                     add(Objective::Integrity, share(it.missing.max(it.damaged), it.files))
                 });
             }
-            Rows::None => continue,
+            ScopeData::None => continue,
         }
         add(lag, handle.staleness(&worker.session).0);
     }

@@ -1,16 +1,16 @@
 //! Builds the quality timelines of the selected sources, and summarizes them for a response.
 
-use super::history::History;
+use super::history::TableSnapshot;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
 use crate::storage::fenced_log::proofs::Proofs;
-use crate::tiers::hot::Hot;
+use crate::tiers::hot::HotTier;
 use crate::tiers::quality::{Hole, Timeline};
 use crate::tiers::warm::extent::Extent;
-use cryptorun_archive::import::batch::{is_timed, time_of};
+use cryptorun_archive::import::batch::{is_synthetic_id, synthetic_id_time};
 use cryptorun_archive::responses::WithheldMinute;
 use cryptorun_core::model::slo::Objective;
-use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
@@ -19,20 +19,20 @@ const WITHHELD_MAX: usize = 1_000;
 
 /// The combined data quality of all sources in a response.
 #[derive(Default)]
-pub struct Summary {
+pub struct QualitySummary {
     /// The earliest proven time among the sources; `None` if no source is recorded live.
     pub proven_to: Option<WallTime>,
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<UnprovenReason>,
     pub withheld: Vec<WithheldMinute>,
 }
 
 /// Returns the timeline of a source's candles. `damaged_us` are the open times of rows that fail their checksum.
 pub fn of_candles(
-    hot: &Hot,
+    hot: &HotTier,
     source: &Source,
     (extent, proofs): (Option<&Extent>, &Proofs),
     damaged_us: Vec<u64>,
-    history: Option<&History>,
+    history: Option<&TableSnapshot>,
     now: WallTime,
 ) -> Timeline {
     // Records before cluster version 5 have only a watermark, so prove their candles from this region's evidence.
@@ -75,14 +75,14 @@ pub fn of_candles(
     };
     timeline
         .with_withheld(quarantined.chain(damaged_us))
-        .with_imported(files_without_ids(in_tables))
+        .with_imported(idless_import_ranges(in_tables))
 }
 
 /// Returns the timeline of a source's trades in the tables and, if `with_log` is set, later ones in the event log.
 pub fn of_trades(
-    hot: &Hot,
+    hot: &HotTier,
     source: &Source,
-    history: &History,
+    history: &TableSnapshot,
     with_log: bool,
     now: WallTime,
 ) -> Timeline {
@@ -116,30 +116,33 @@ pub fn of_trades(
     Timeline::new(Some(proof), live_from_us, 0, now.since(proof.proven_to) > allowed)
         .with_expired(expired_before, true)
         .with_holes(&holes, &evidence, None)
-        .with_imported(files_without_ids(in_tables))
+        .with_imported(idless_import_ranges(in_tables))
 }
 
 /// Returns the timeline of a source that exists only in the cold tables.
-pub fn of_history(history: &History, source: &str) -> Timeline {
+pub fn of_history(history: &TableSnapshot, source: &str) -> Timeline {
     Timeline::without_live_record()
         .with_expired(history.proofs.expired_before(), true)
         .with_stale(history.stale_minutes.get(source))
-        .with_imported(files_without_ids(history.ids.get(source)))
+        .with_imported(idless_import_ranges(history.ids.get(source)))
 }
 
 /// Summarizes the timelines of a response's live sources. Set `has_others` if it also has table-only sources.
 pub fn summarize<'a>(
     timelines: impl Iterator<Item = (&'a Source, &'a Timeline)> + Clone,
     times: &Range<u64>,
-    history: Option<&History>,
+    history: Option<&TableSnapshot>,
     has_others: bool,
-) -> Summary {
+) -> QualitySummary {
     // Prefer followed sources: an unfollowed one would make every response for all symbols look stale.
     let followed = timelines.clone().filter_map(|(_, it)| it.proof).map(|it| it.proven_to).min();
     let proven_to =
         followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
-    let mut summary =
-        Summary { proven_to, doubt: has_others.then_some(Doubt::Imported), ..Summary::default() };
+    let mut summary = QualitySummary {
+        proven_to,
+        doubt: has_others.then_some(UnprovenReason::Imported),
+        ..QualitySummary::default()
+    };
     for (source, timeline) in timelines {
         let before_live = IdRange {
             first: times.start / MINUTE_US,
@@ -152,11 +155,11 @@ pub fn summarize<'a>(
             it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)
         });
         let doubt = match timeline.doubt(times.clone(), false) {
-            Some(Doubt::NotRecorded) if is_imported => {
-                timeline.live_doubt(times).max(Some(Doubt::Imported))
+            Some(UnprovenReason::NotRecorded) if is_imported => {
+                timeline.live_doubt(times).max(Some(UnprovenReason::Imported))
             }
-            Some(Doubt::Expired) if is_in_tables => {
-                timeline.live_doubt(times).max(Some(Doubt::Archived))
+            Some(UnprovenReason::Expired) if is_in_tables => {
+                timeline.live_doubt(times).max(Some(UnprovenReason::Archived))
             }
             doubt => doubt,
         };
@@ -173,10 +176,12 @@ pub fn summarize<'a>(
     summary
 }
 
-fn files_without_ids(ids: Option<&IdSet>) -> Vec<Range<u64>> {
-    let timed =
-        ids.into_iter().flat_map(|ids| ids.ranges().rev().take_while(|it| is_timed(it.first)));
-    let mut files: Vec<_> = timed.map(|ids| time_of(ids.first)..time_of(ids.last) + 1).collect();
+fn idless_import_ranges(ids: Option<&IdSet>) -> Vec<Range<u64>> {
+    let timed = ids
+        .into_iter()
+        .flat_map(|ids| ids.ranges().rev().take_while(|it| is_synthetic_id(it.first)));
+    let mut files: Vec<_> =
+        timed.map(|ids| synthetic_id_time(ids.first)..synthetic_id_time(ids.last) + 1).collect();
     files.reverse();
     files
 }

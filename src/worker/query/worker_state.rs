@@ -4,9 +4,9 @@ use crate::query::service_levels::ServiceLevels;
 use crate::replication::access::Access;
 use crate::replication::peers::Regions;
 use crate::storage::event_log::EventLog;
-use crate::tiers::coverage::Coverage;
-use crate::tiers::handle::{Rows, ScopeHandle};
-use crate::tiers::hot::Hot;
+use crate::tiers::coverage::CoverageTracker;
+use crate::tiers::handle::{ScopeData, ScopeHandle};
+use crate::tiers::hot::HotTier;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::ScopeId;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// Handles to a running worker's components. Clones share the components.
 #[derive(Clone)]
-pub struct Shared {
+pub struct WorkerState {
     pub region: RegionName,
     pub platform: Platform,
     pub session: Arc<SessionState>,
@@ -27,8 +27,8 @@ pub struct Shared {
     pub access: Arc<Access>,
     pub regions: Arc<Regions>,
     pub log: EventLog,
-    pub hot: Arc<Hot>,
-    pub coverage: Arc<Coverage>,
+    pub hot: Arc<HotTier>,
+    pub coverage: Arc<CoverageTracker>,
     pub service_levels: Arc<ServiceLevels>,
     pub handles: Arc<BTreeMap<ScopeId, ScopeHandle>>,
     pub metrics: Metrics,
@@ -36,7 +36,7 @@ pub struct Shared {
     pub lag_thresholds: (Millis, Millis),
 }
 
-impl Shared {
+impl WorkerState {
     /// Flushes pending writes and closes the scopes' logs and the event log.
     pub async fn close(&self) {
         for handle in self.handles.values() {
@@ -52,7 +52,7 @@ impl Shared {
     /// Closes the cold tables' storage, which cancels pending bucket operations.
     pub fn close_tables(&self) {
         for handle in self.handles.values() {
-            if let Rows::Tables(replica) = &handle.rows {
+            if let ScopeData::Tables(replica) = &handle.rows {
                 replica.copier.folder.close();
             }
         }

@@ -11,7 +11,7 @@
 
 use cryptorun_client::session::state::{KnownPeople, SessionState};
 use cryptorun_core::model::scope::ScopeId;
-use cryptorun_core::model::users::{Actor, OperatorId, Role, line_of};
+use cryptorun_core::model::users::{Actor, OperatorId, Role, lookup_actor};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
@@ -26,15 +26,15 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 /// Relative to the data folder.
-const FILE: &str = "people.json";
-const KEEP_AGAIN: Duration = Duration::from_secs(10);
+const USER_TABLE_FILE: &str = "people.json";
+const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Decides which clients may access this worker's data.
 pub struct Access {
     session: Arc<SessionState>,
     region: RegionName,
     /// Residencies from `worker.yaml`: the region that each scope's data must not leave.
-    homes: BTreeMap<ScopeId, RegionName>,
+    residencies: BTreeMap<ScopeId, RegionName>,
 }
 
 /// The reason why access was denied.
@@ -50,75 +50,83 @@ pub enum Denied {
         "this worker has not received the user table from the cluster yet: {}",
         _0.as_deref().unwrap_or("it has just started")
     )]
-    Unheard(Option<String>),
+    NoUserTable(Option<String>),
     #[error("{0} is not a user: a node's or worker's certificate may only read")]
-    Machine(String),
+    NotAUser(String),
     #[error("{scope} stays in {home}; you are in {from}")]
-    Stays { scope: ScopeId, home: RegionName, from: String },
+    Residency { scope: ScopeId, home: RegionName, from: String },
     #[error("{scope}: the cluster has not sent its residency yet; you are in {from}")]
-    Undirected { scope: ScopeId, from: String },
+    NoDirective { scope: ScopeId, from: String },
 }
 
 impl Access {
     pub fn new(
         session: Arc<SessionState>,
         region: RegionName,
-        homes: BTreeMap<ScopeId, RegionName>,
+        residencies: BTreeMap<ScopeId, RegionName>,
     ) -> Arc<Self> {
-        Arc::new(Self { session, region, homes })
+        Arc::new(Self { session, region, residencies })
     }
 
     /// Checks that a client has the reader role, in general or for one scope.
-    pub fn reads(&self, who: &SpiffeId, scope: Option<&ScopeId>) -> Result<(), Denied> {
-        self.may(who, Role::Reader, scope)
+    pub fn check_read(&self, who: &SpiffeId, scope: Option<&ScopeId>) -> Result<(), Denied> {
+        self.check_role(who, Role::Reader, scope)
     }
 
     /// Checks that a client has at least `role` on this worker.
-    pub fn may(&self, who: &SpiffeId, role: Role, scope: Option<&ScopeId>) -> Result<(), Denied> {
+    pub fn check_role(
+        &self,
+        who: &SpiffeId,
+        role: Role,
+        scope: Option<&ScopeId>,
+    ) -> Result<(), Denied> {
         let who = match who.class {
             Class::Node | Class::Worker if role == Role::Reader => return Ok(()),
-            Class::Node | Class::Worker => return Err(Denied::Machine(who.to_string())),
+            Class::Node | Class::Worker => return Err(Denied::NotAUser(who.to_string())),
             Class::Person => Actor::Person(OperatorId(who.id.clone())),
             Class::Service => Actor::Service(who.id.clone()),
         };
         match self.session.people() {
             Some(known) => {
-                let line = line_of(&known.table.people, &who);
+                let line = lookup_actor(&known.table.people, &who);
                 // As on the nodes, a grant's region limits where the user may act, not what they may read.
                 let region = Some(&self.region).filter(|_| role > Role::Reader);
-                let may = line.is_some_and(|line| line.has(role, scope, region));
+                let may = line.is_some_and(|line| line.has_role(role, scope, region));
                 if may { Ok(()) } else { Err(Denied::Role { who, role }) }
             }
             // Nodes of an older release send no user table, so any user or service with a certificate is allowed.
             None if self.session.answered_ago().is_some() => Ok(()),
-            None => Err(Denied::Unheard(self.session.trouble())),
+            None => Err(Denied::NoUserTable(self.session.trouble())),
         }
     }
 
     /// Checks that a scope's data may be served to region `to`.
-    pub fn leaves(&self, scope: &ScopeId, to: &str) -> Result<(), Denied> {
+    pub fn check_residency(&self, scope: &ScopeId, to: &str) -> Result<(), Denied> {
         let directive = self.session.directive(scope);
         if directive.is_none() && to != self.region.as_str() {
-            return Err(Denied::Undirected { scope: scope.clone(), from: to.to_owned() });
+            return Err(Denied::NoDirective { scope: scope.clone(), from: to.to_owned() });
         }
         let told = directive.and_then(|directive| directive.residency);
-        match told.iter().chain(self.homes.get(scope)).find(|home| home.as_str() != to) {
+        match told.iter().chain(self.residencies.get(scope)).find(|home| home.as_str() != to) {
             Some(home) => {
                 let (scope, home) = (scope.clone(), home.clone());
-                Err(Denied::Stays { scope, home, from: to.to_owned() })
+                Err(Denied::Residency { scope, home, from: to.to_owned() })
             }
             None => Ok(()),
         }
     }
 
     /// Returns the region that a scope's data must stay in.
-    pub fn home(&self, scope: &ScopeId) -> Option<RegionName> {
-        self.session.directive(scope).and_then(|it| it.residency).or(self.homes.get(scope).cloned())
+    pub fn residency(&self, scope: &ScopeId) -> Option<RegionName> {
+        self.session
+            .directive(scope)
+            .and_then(|it| it.residency)
+            .or(self.residencies.get(scope).cloned())
     }
 
     /// Describes each scope whose residency in `worker.yaml` differs from the cluster's. Such a scope's data is served
     /// only where both allow it.
-    pub fn contradictions(&self) -> Vec<String> {
+    pub fn residency_conflicts(&self) -> Vec<String> {
         let differ = |(scope, own): (&ScopeId, &RegionName)| {
             let shown = match self.session.directive(scope)?.residency {
                 Some(told) if told == *own => return None,
@@ -134,15 +142,15 @@ impl Access {
                  worker.yaml"
             ))
         };
-        self.homes.iter().filter_map(differ).collect()
+        self.residencies.iter().filter_map(differ).collect()
     }
 
     /// Logs each residency conflict once, when it appears.
     #[boxed]
-    pub async fn report_contradictions(self: Arc<Self>, stop: CancellationToken) {
+    pub async fn log_residency_conflicts(self: Arc<Self>, stop: CancellationToken) {
         let (mut directives, mut told) = (self.session.watch_directives(), Vec::new());
         loop {
-            let now = self.contradictions();
+            let now = self.residency_conflicts();
             for what in now.iter().filter(|what| !told.contains(*what)) {
                 tracing::warn!(what, "two settings contradict each other");
             }
@@ -153,8 +161,8 @@ impl Access {
 }
 
 /// Loads the user table that an earlier run of this worker saved, if there is one.
-pub fn kept(disk: &dyn Disk) -> io::Result<Option<KnownPeople>> {
-    let path = Path::new(FILE);
+pub fn load_user_table(disk: &dyn Disk) -> io::Result<Option<KnownPeople>> {
+    let path = Path::new(USER_TABLE_FILE);
     if !disk.exists(path)? {
         return Ok(None);
     }
@@ -164,20 +172,26 @@ pub fn kept(disk: &dyn Disk) -> io::Result<Option<KnownPeople>> {
 /// Saves the user table whenever it changes, so that a worker that starts while the cluster is unreachable can still
 /// authorize clients.
 #[boxed]
-pub async fn keep(platform: Platform, session: Arc<SessionState>, stop: CancellationToken) {
+pub async fn persist_user_table(
+    platform: Platform,
+    session: Arc<SessionState>,
+    stop: CancellationToken,
+) {
     let mut told = session.watch_people();
     while let Some(Ok(())) = stop.run_until_cancelled(told.changed()).await {
         let Some(people) = told.borrow_and_update().clone() else { continue };
-        let (disk, (done, heard)) = (Arc::clone(&platform.disk), oneshot::channel());
+        let (disk, (done, saved)) = (Arc::clone(&platform.disk), oneshot::channel());
         let write = move || {
             let text = serde_json::to_vec(&*people).map_err(io::Error::other);
-            drop(done.send(text.and_then(|text| disk::replace(&*disk, Path::new(FILE), &text))));
+            drop(done.send(
+                text.and_then(|text| disk::replace(&*disk, Path::new(USER_TABLE_FILE), &text)),
+            ));
         };
         platform.spawn.blocking(Box::new(write)).await;
-        if let Ok(Err(error)) = heard.await {
-            tracing::warn!(%error, file = FILE, "cannot save the user table; retrying");
+        if let Ok(Err(error)) = saved.await {
+            tracing::warn!(%error, file = USER_TABLE_FILE, "cannot save the user table; retrying");
             told.mark_changed();
-            stop.run_until_cancelled(tokio::time::sleep(KEEP_AGAIN)).await;
+            stop.run_until_cancelled(tokio::time::sleep(SAVE_RETRY_INTERVAL)).await;
         }
     }
 }

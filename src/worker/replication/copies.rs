@@ -9,58 +9,58 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A snapshot expires after this long without a request, and its reader must start over.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough for two other regions and one retry.
-const OPEN_MAX: usize = 3;
+const OPEN_SNAPSHOTS_MAX: usize = 3;
 /// Target size of the rows in one response. The frame limit is 16 MiB.
 const PAGE_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
-pub struct Copies(Mutex<BTreeMap<u64, Open>>);
+pub struct OpenSnapshots(Mutex<BTreeMap<u64, OpenSnapshot>>);
 
-struct Open {
+struct OpenSnapshot {
     copy: RowsCopy,
-    used: BootTime,
+    last_used: BootTime,
 }
 
-impl Copies {
+impl OpenSnapshots {
     /// Returns the next page of an open snapshot, or the first page of a new one, with the page's header.
     pub async fn page(
         &self,
         sink: &Sink,
-        asked: Option<(u64, String)>,
+        cursor: Option<(u64, String)>,
         now: BootTime,
     ) -> Result<(RowsHead, RowsCopy, Vec<Vec<u8>>), String> {
-        self.open().retain(|_, open| now - open.used < IDLE_MAX);
-        let (number, after, copy) = match asked {
+        self.lock_snapshots().retain(|_, open| now - open.last_used < SNAPSHOT_IDLE_TIMEOUT);
+        let (number, after, copy) = match cursor {
             Some((number, after)) => {
-                let mut open = self.open();
+                let mut open = self.lock_snapshots();
                 let known =
                     open.get_mut(&number).ok_or("this copy has expired; start a new one")?;
-                known.used = now;
+                known.last_used = now;
                 (number, Some(after), known.copy.clone())
             }
             None => {
                 let copy = sink.copy_rows().await.map_err(|error| error.to_string())?;
-                let mut open = self.open();
-                if open.len() >= OPEN_MAX {
+                let mut open = self.lock_snapshots();
+                if open.len() >= OPEN_SNAPSHOTS_MAX {
                     return Err("other regions are copying; retry later".to_owned());
                 }
                 let number = open.last_key_value().map_or(1, |(last, _)| last + 1);
-                open.insert(number, Open { copy: copy.clone(), used: now });
+                open.insert(number, OpenSnapshot { copy: copy.clone(), last_used: now });
                 (number, None, copy)
             }
         };
-        let page = sink.page(&copy, after, PAGE_BYTES).await;
+        let page = sink.read_page(&copy, after, PAGE_BYTES).await;
         let page = page.map_err(|error: SinkError| error.to_string())?;
         if page.next.is_none() {
-            self.open().remove(&number);
+            self.lock_snapshots().remove(&number);
         }
         let head = RowsHead { copy: number, at: copy.at, count: copy.count, next: page.next };
         Ok((head, copy, page.rows))
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Open>> {
+    fn lock_snapshots(&self) -> MutexGuard<'_, BTreeMap<u64, OpenSnapshot>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -10,7 +10,7 @@ use crate::replication::protocol::{
 };
 use crate::storage::fenced_log::fence::{Sink, SinkError};
 use crate::storage::fenced_log::log::ChainError;
-use crate::storage::fenced_log::record::{self, Kind};
+use crate::storage::fenced_log::record::{self, BatchKind};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::controller::directive::Directive;
@@ -25,27 +25,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Long-poll durations: for the primary, and for other regions, which may have nothing newer.
-const WAIT_PRIMARY: Duration = Duration::from_millis(2_000);
-const WAIT_OTHER: Duration = Duration::from_millis(300);
+const PRIMARY_LONG_POLL: Duration = Duration::from_millis(2_000);
+const REPLICA_LONG_POLL: Duration = Duration::from_millis(300);
 /// Time allowed for a response beyond the long poll: two intercontinental round trips.
-const ANSWER_WITHIN: Duration = Duration::from_millis(800);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a source is avoided after a timeout, and after another error or a rejected record.
-const AVOID_SILENT: Duration = Duration::from_secs(5);
-const AVOID_REFUSING: Duration = Duration::from_millis(500);
+const BACKOFF_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKOFF_AFTER_ERROR: Duration = Duration::from_millis(500);
 /// Allows for several megabytes over an intercontinental link.
-const PAGE_WITHIN: Duration = Duration::from_secs(10);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay when no source is available.
-const IDLE_FOR: Duration = Duration::from_millis(100);
+const NO_SOURCE_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of one replication request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum FollowStep {
     /// Records were applied. `crosses_epoch` is set if one is a barrier or an epoch start, or if a row copy completed.
-    Applied { count: usize, turning: bool },
+    Applied { count: usize, crosses_epoch: bool },
     /// A row copy has begun or advanced by a page, because the needed records were deleted.
     Copied,
     /// The source had no new records.
-    Level,
+    CaughtUp,
     /// A record's token is not yet known to be granted; the caller should query the cluster.
     NotGranted,
     /// The sink is sealed under a token that is not granted yet, and accepts no records until it is.
@@ -58,7 +58,7 @@ pub enum Step {
 
 /// Copies the files that a tier's records refer to, which are stored outside the log.
 #[async_trait]
-pub trait Blobs: Send + Sync {
+pub trait BlobCopier: Send + Sync {
     /// Copies from region `from` the files that `records` refer to and this region lacks.
     async fn copy(&self, records: &[Bytes], from: &RegionName) -> Result<(), String>;
 }
@@ -67,30 +67,30 @@ pub trait Blobs: Send + Sync {
 pub struct Follower {
     sink: Sink,
     regions: Arc<Regions>,
-    blobs: Option<Arc<dyn Blobs>>,
+    blobs: Option<Arc<dyn BlobCopier>>,
     avoid: BTreeMap<RegionName, BootTime>,
     /// The last directive revision seen. A new one clears `avoid`, because a failed source may have become usable.
     rev: u64,
-    turn: usize,
-    copying: Option<Copying>,
+    round_robin_index: usize,
+    copying: Option<RowCopyProgress>,
     /// The chain end of the last source that responded.
     pub source_end: Position,
 }
 
 /// The progress of a row copy from another region.
 #[derive(Clone)]
-struct Copying {
+struct RowCopyProgress {
     source: RegionName,
     /// The snapshot id and cursor to continue from; `None` before the first page.
-    from: Option<(u64, String)>,
-    staged: u64,
+    cursor: Option<(u64, String)>,
+    staged_rows: u64,
 }
 
 impl Follower {
-    pub fn new(sink: Sink, regions: Arc<Regions>, blobs: Option<Arc<dyn Blobs>>) -> Self {
+    pub fn new(sink: Sink, regions: Arc<Regions>, blobs: Option<Arc<dyn BlobCopier>>) -> Self {
         let source_end = Position::START;
         let (avoid, copying) = (BTreeMap::new(), None);
-        Self { sink, regions, blobs, avoid, rev: 0, turn: 0, copying, source_end }
+        Self { sink, regions, blobs, avoid, rev: 0, round_robin_index: 0, copying, source_end }
     }
 
     async fn copy_blobs(&self, records: &[Bytes], from: &RegionName) -> Result<(), String> {
@@ -101,90 +101,103 @@ impl Follower {
     }
 
     /// Sends one request to the best source and applies the response. Safe to cancel while it waits.
-    pub async fn step(&mut self, directive: &Directive, upstream: Option<&RegionName>) -> Step {
+    pub async fn step(
+        &mut self,
+        directive: &Directive,
+        upstream: Option<&RegionName>,
+    ) -> FollowStep {
         if let Some(copying) = self.copying.clone() {
-            return self.copy(directive, copying).await;
+            return self.copy_next_page(directive, copying).await;
         }
-        let Some(source) = self.choose(directive, upstream) else {
-            tokio::time::sleep(IDLE_FOR).await;
-            return Step::Failed("no other region is reachable".into());
+        let Some(source) = self.choose_source(directive, upstream) else {
+            tokio::time::sleep(NO_SOURCE_DELAY).await;
+            return FollowStep::Failed("no other region is reachable".into());
         };
-        let wait = if Some(&source) == upstream { WAIT_PRIMARY } else { WAIT_OTHER };
+        let wait = if Some(&source) == upstream { PRIMARY_LONG_POLL } else { REPLICA_LONG_POLL };
         let request = FetchRequest {
             scope: self.sink.scope().clone(),
             after: self.sink.view().end,
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(0),
         };
-        let (body, within) = (protocol::ask(&request), wait + ANSWER_WITHIN);
-        let asked = self.regions.ask(self.sink.scope(), &source, FETCH, body, within).await;
-        let silent = matches!(asked, Err(CallError::TimedOut));
-        let asked =
-            asked.map_err(|error| error.to_string()).and_then(|body| protocol::answered(&body));
+        let (body, call_timeout) = (protocol::encode_request(&request), wait + RESPONSE_TIMEOUT);
+        let asked = self.regions.call(self.sink.scope(), &source, FETCH, body, call_timeout).await;
+        let timed_out = matches!(asked, Err(CallError::TimedOut));
+        let asked = asked
+            .map_err(|error| error.to_string())
+            .and_then(|body| protocol::decode_response(&body));
         match asked {
             Ok((head, records)) => {
                 self.source_end = head.end;
                 if let Some(oldest) = head.oldest {
                     let scope = self.sink.scope();
                     tracing::info!(%scope, %source, oldest, "copying rows: the needed records were deleted");
-                    self.copying = Some(Copying { source, from: None, staged: 0 });
-                    return Step::Copied;
+                    self.copying = Some(RowCopyProgress { source, cursor: None, staged_rows: 0 });
+                    return FollowStep::Copied;
                 }
                 let step = match self.copy_blobs(&records, &source).await {
                     Ok(()) => self.apply(&directive.epochs, records).await,
-                    Err(why) => Step::Failed(why),
+                    Err(reason) => FollowStep::Failed(reason),
                 };
-                if matches!(step, Step::Failed(_) | Step::Diverged(_)) {
-                    self.leave(&source, AVOID_REFUSING);
+                if matches!(step, FollowStep::Failed(_) | FollowStep::Diverged(_)) {
+                    self.avoid_source(&source, BACKOFF_AFTER_ERROR);
                 }
                 step
             }
-            Err(why) => {
-                self.leave(&source, if silent { AVOID_SILENT } else { AVOID_REFUSING });
-                Step::Failed(format!("{source}: {why}"))
+            Err(reason) => {
+                self.avoid_source(
+                    &source,
+                    if timed_out { BACKOFF_AFTER_TIMEOUT } else { BACKOFF_AFTER_ERROR },
+                );
+                FollowStep::Failed(format!("{source}: {reason}"))
             }
         }
     }
 
     /// Fetches and stages one page of rows. After the last page, installs all staged rows together.
-    async fn copy(&mut self, directive: &Directive, copying: Copying) -> Step {
-        let Copying { source, from, staged } = copying;
-        let request = RowsRequest { scope: self.sink.scope().clone(), copy: from.clone() };
-        let (scope, asked) = (self.sink.scope(), protocol::ask(&request));
-        let answer = self.regions.ask(scope, &source, ROWS, asked, PAGE_WITHIN).await;
+    async fn copy_next_page(
+        &mut self,
+        directive: &Directive,
+        copying: RowCopyProgress,
+    ) -> FollowStep {
+        let RowCopyProgress { source, cursor, staged_rows } = copying;
+        let request = RowsRequest { scope: self.sink.scope().clone(), copy: cursor.clone() };
+        let (scope, asked) = (self.sink.scope(), protocol::encode_request(&request));
+        let answer = self.regions.call(scope, &source, ROWS, asked, PAGE_TIMEOUT).await;
         let page = answer.map_err(|error| error.to_string());
-        let page = page.and_then(|body| protocol::paged(protocol::answered(&body)?.1));
+        let page = page.and_then(|body| protocol::decode_page(protocol::decode_response(&body)?.1));
         let done = async {
             let (head, last, rows) = page?;
-            let staged = staged + rows.len() as u64;
-            self.sink.stage(rows, from.is_none()).await.map_err(|error| error.to_string())?;
+            let staged_rows = staged_rows + rows.len() as u64;
+            self.sink.stage(rows, cursor.is_none()).await.map_err(|error| error.to_string())?;
             if let Some(next) = head.next {
-                return Ok(Some((head.copy, next, staged)));
+                return Ok(Some((head.copy, next, staged_rows)));
             }
             let epochs = directive.epochs.clone();
-            let taken = self.sink.take_staged(head.at, last, head.count, epochs).await;
+            let taken = self.sink.install_staged(head.at, last, head.count, epochs).await;
             let scope = self.sink.scope();
-            tracing::info!(%scope, %source, rows = staged, at = head.at.seq, "rows copied");
+            tracing::info!(%scope, %source, rows = staged_rows, at = head.at.seq, "rows copied");
             taken.map(|()| None).map_err(|error| error.to_string())
         };
         match done.await {
-            Ok(Some((copy, next, staged))) => {
-                self.copying = Some(Copying { source, from: Some((copy, next)), staged });
-                Step::Copied
+            Ok(Some((copy, next, staged_rows))) => {
+                self.copying =
+                    Some(RowCopyProgress { source, cursor: Some((copy, next)), staged_rows });
+                FollowStep::Copied
             }
             Ok(None) => {
                 self.copying = None;
-                Step::Applied { count: 1, turning: true }
+                FollowStep::Applied { count: 1, crosses_epoch: true }
             }
-            Err(why) => {
+            Err(reason) => {
                 self.copying = None;
-                self.leave(&source, AVOID_REFUSING);
-                Step::Failed(format!("{source}: {why}"))
+                self.avoid_source(&source, BACKOFF_AFTER_ERROR);
+                FollowStep::Failed(format!("{source}: {reason}"))
             }
         }
     }
 
     /// Fetches the records up to `to` from sealed sinks, and adopts them under the reserved token.
-    pub async fn tail(
+    pub async fn fetch_tail(
         &mut self,
         token: Token,
         to: Position,
@@ -195,17 +208,19 @@ impl Follower {
             while self.sink.view().end.seq < to.seq {
                 let after = self.sink.view().end;
                 let request = TailRequest { scope: self.sink.scope().clone(), token, after };
-                let (asked, within) = (protocol::ask(&request), WAIT_PRIMARY + ANSWER_WITHIN);
-                let body = self.regions.ask(self.sink.scope(), source, TAIL, asked, within).await;
+                let (asked, call_timeout) =
+                    (protocol::encode_request(&request), PRIMARY_LONG_POLL + RESPONSE_TIMEOUT);
+                let body =
+                    self.regions.call(self.sink.scope(), source, TAIL, asked, call_timeout).await;
                 let body = body.map_err(|error| error.to_string());
-                let taken = match body.and_then(|body| protocol::answered(&body)) {
+                let taken = match body.and_then(|body| protocol::decode_response(&body)) {
                     Ok((_, records)) => match self.copy_blobs(&records, source).await {
                         Ok(()) => {
                             self.sink.adopt(token, to, records).await.map_err(|e| e.to_string())
                         }
-                        Err(why) => Err(why),
+                        Err(reason) => Err(reason),
                     },
-                    Err(why) => Err(why),
+                    Err(reason) => Err(reason),
                 };
                 match taken {
                     Ok(0) => {
@@ -213,8 +228,8 @@ impl Follower {
                         break;
                     }
                     Ok(_) => {}
-                    Err(why) => {
-                        last = format!("{source}: {why}");
+                    Err(reason) => {
+                        last = format!("{source}: {reason}");
                         break;
                     }
                 }
@@ -230,9 +245,9 @@ impl Follower {
         }
     }
 
-    async fn apply(&self, epochs: &[Epoch], records: Vec<Bytes>) -> Step {
+    async fn apply(&self, epochs: &[Epoch], records: Vec<Bytes>) -> FollowStep {
         if records.is_empty() {
-            return Step::Level;
+            return FollowStep::CaughtUp;
         }
         let headers: Vec<_> =
             records.iter().filter_map(|bytes| record::decode_header(bytes).ok()).collect();
@@ -243,20 +258,25 @@ impl Follower {
                 let new = || headers.iter().filter(|h| (before + 1..=end).contains(&h.seq()));
                 for token in new().map(|header| header.token) {
                     if let Some(epoch) = epochs.iter().find(|epoch| epoch.token == token) {
-                        self.regions.arrived(&epoch.region);
+                        self.regions.record_arrival(&epoch.region);
                     }
                 }
-                let turning = new().any(|h| matches!(h.kind, Kind::Barrier | Kind::EpochStart));
-                if count == 0 { Step::Level } else { Step::Applied { count, turning } }
+                let turning =
+                    new().any(|h| matches!(h.kind, BatchKind::Barrier | BatchKind::EpochStart));
+                if count == 0 {
+                    FollowStep::CaughtUp
+                } else {
+                    FollowStep::Applied { count, crosses_epoch: turning }
+                }
             }
-            Err(SinkError::NotGranted { .. }) => Step::NotGranted,
-            Err(SinkError::Sealed { .. }) => Step::Sealed,
-            Err(SinkError::Chain(ChainError::Diverged { seq })) => Step::Diverged(seq),
-            Err(error) => Step::Failed(error.to_string()),
+            Err(SinkError::NotGranted { .. }) => FollowStep::NotGranted,
+            Err(SinkError::Sealed { .. }) => FollowStep::Sealed,
+            Err(SinkError::Chain(ChainError::Diverged { seq })) => FollowStep::Diverged(seq),
+            Err(error) => FollowStep::Failed(error.to_string()),
         }
     }
 
-    fn choose(
+    fn choose_source(
         &mut self,
         directive: &Directive,
         upstream: Option<&RegionName>,
@@ -273,17 +293,17 @@ impl Follower {
             .map(|peer| &peer.region)
             .filter(|region| {
                 let (is_avoided, scope) = (self.avoid.contains_key(*region), self.sink.scope());
-                !is_avoided && self.regions.reaches(scope, region)
+                !is_avoided && self.regions.is_reachable(scope, region)
             })
             .collect();
         if let Some(up) = upstream.filter(|up| open.contains(up)) {
             return Some(up.clone());
         }
-        self.turn += 1;
-        open.get(self.turn % open.len().max(1)).map(|region| (*region).clone())
+        self.round_robin_index += 1;
+        open.get(self.round_robin_index % open.len().max(1)).map(|region| (*region).clone())
     }
 
-    fn leave(&mut self, source: &RegionName, span: Duration) {
+    fn avoid_source(&mut self, source: &RegionName, span: Duration) {
         self.avoid.insert(source.clone(), self.regions.now() + span);
     }
 }

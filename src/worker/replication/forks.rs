@@ -5,7 +5,7 @@ use crate::replication::protocol::{self, FORKS, ForksRequest};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::record::decode_header;
 use bytes::Bytes;
-use cryptorun_core::model::reconcile::{Forks, digest};
+use cryptorun_core::model::reconcile::{ForksByRegion, digest};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -14,15 +14,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Allows for several megabytes over an intercontinental link.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The forks of all regions that responded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchedForks {
-    pub forks: Forks,
+    pub forks: ForksByRegion,
     pub records: Vec<(RegionName, Bytes)>,
     /// The regions whose forks could not be fetched, each with its error.
-    pub unheard: BTreeMap<RegionName, String>,
+    pub failed_regions: BTreeMap<RegionName, String>,
 }
 
 impl FetchedForks {
@@ -30,19 +30,25 @@ impl FetchedForks {
     ///
     /// # Errors
     /// The digest differs, because the forks have changed or a region did not respond.
-    pub fn of(self, looked_at: Hash) -> Result<Vec<(RegionName, Bytes)>, String> {
-        if digest(&self.forks) == looked_at {
+    pub fn into_reviewed_records(
+        self,
+        reviewed_digest: Hash,
+    ) -> Result<Vec<(RegionName, Bytes)>, String> {
+        if digest(&self.forks) == reviewed_digest {
             return Ok(self.records);
         }
-        let unheard: Vec<String> =
-            self.unheard.iter().map(|(region, why)| format!("{region}: {why}")).collect();
+        let unheard: Vec<String> = self
+            .failed_regions
+            .iter()
+            .map(|(region, reason)| format!("{region}: {reason}"))
+            .collect();
         Err(match unheard.is_empty() {
             true => "the forks have changed since they were reviewed".to_owned(),
             false => unheard.join("; "),
         })
     }
 
-    fn take(&mut self, sink: &Sink, region: &RegionName, records: Vec<Bytes>) {
+    fn add_region(&mut self, sink: &Sink, region: &RegionName, records: Vec<Bytes>) {
         let mut by_token: BTreeMap<Token, Vec<Bytes>> = BTreeMap::new();
         for record in records {
             let Ok(header) = decode_header(&record) else { continue };
@@ -62,17 +68,17 @@ impl FetchedForks {
 pub async fn gather(sink: &Sink, regions: &Regions, others: &[RegionName]) -> FetchedForks {
     let scope = sink.scope();
     let mut gathered = FetchedForks::default();
-    gathered.take(sink, sink.region(), sink.cut_off().await);
+    gathered.add_region(sink, sink.region(), sink.fork_records().await);
     for region in others.iter().filter(|region| *region != sink.region()) {
-        match ask(scope, regions, region).await {
-            Ok(records) => gathered.take(sink, region, records),
-            Err(why) => drop(gathered.unheard.insert(region.clone(), why)),
+        match fetch_fork_records(scope, regions, region).await {
+            Ok(records) => gathered.add_region(sink, region, records),
+            Err(reason) => drop(gathered.failed_regions.insert(region.clone(), reason)),
         }
     }
     gathered
 }
 
-async fn ask(
+async fn fetch_fork_records(
     scope: &ScopeId,
     regions: &Regions,
     region: &RegionName,
@@ -80,9 +86,9 @@ async fn ask(
     let mut records: Vec<Bytes> = Vec::new();
     loop {
         let request = ForksRequest { scope: scope.clone(), skip: records.len() };
-        let asked = protocol::ask(&request);
-        let answer = regions.ask(scope, region, FORKS, asked, ANSWER_WITHIN).await;
-        let (_, more) = protocol::answered(&answer.map_err(|error| error.to_string())?)?;
+        let body = protocol::encode_request(&request);
+        let answer = regions.call(scope, region, FORKS, body, RESPONSE_TIMEOUT).await;
+        let (_, more) = protocol::decode_response(&answer.map_err(|error| error.to_string())?)?;
         if more.is_empty() {
             return Ok(records);
         }

@@ -14,24 +14,24 @@ use cryptorun_core::types::link_stats::{Path, PathMonitor};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::{BootTime, Clock};
-use cryptorun_platform::framed::Target;
+use cryptorun_platform::framed::PeerTarget;
 use cryptorun_platform::net::{CallError, Duplex, Peers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Sets a worker's address in the network layer, or removes it if given `None`.
-pub type Locate = Box<dyn Fn(u64, Option<Target>) + Send + Sync>;
+pub type SetAddress = Box<dyn Fn(u64, Option<PeerTarget>) + Send + Sync>;
 
 /// Set in a worker's number to select its file transfer connection.
-const BULK: u64 = 1 << 63;
+const BULK_CONNECTION_BIT: u64 = 1 << 63;
 
 pub struct Regions {
     pub peers: Arc<dyn Peers>,
     clock: Arc<dyn Clock>,
     /// Overrides of data addresses, keyed by region or by region and worker, such as `us-west-2/w2`.
     overrides: BTreeMap<String, String>,
-    locate: Locate,
+    set_address: SetAddress,
     book: Mutex<AddressBook>,
 }
 
@@ -41,7 +41,7 @@ struct AddressBook {
     /// The number of the worker that serves each scope in each region.
     by_scope: BTreeMap<(ScopeId, RegionName), u64>,
     /// When data from each region's primary last arrived.
-    arrived: BTreeMap<RegionName, BootTime>,
+    last_arrival: BTreeMap<RegionName, BootTime>,
     last_number: u64,
 }
 
@@ -49,13 +49,13 @@ struct Worker {
     region: RegionName,
     /// The worker id in its certificate.
     id: String,
-    watch: PathMonitor,
+    monitor: PathMonitor,
 }
 
 impl AddressBook {
     /// Registers a scope's worker and returns its number, which is assigned on first use. Also returns the number of
     /// the worker that it replaces, if that worker has no scope left and was removed.
-    fn know(&mut self, scope: &ScopeId, peer: &DirectivePeer) -> (u64, Option<u64>) {
+    fn register(&mut self, scope: &ScopeId, peer: &DirectivePeer) -> (u64, Option<u64>) {
         let mut known = self.workers.iter();
         let known = known.find(|(_, it)| it.region == peer.region && it.id == peer.worker);
         let number = known.map_or(self.last_number + 1, |(number, _)| *number);
@@ -63,7 +63,7 @@ impl AddressBook {
         self.workers.entry(number).or_insert_with(|| Worker {
             region: peer.region.clone(),
             id: peer.worker.clone(),
-            watch: PathMonitor::default(),
+            monitor: PathMonitor::default(),
         });
         let before = self.by_scope.insert((scope.clone(), peer.region.clone()), number);
         let gone = before.filter(|before| !self.by_scope.values().any(|it| it == before));
@@ -79,9 +79,9 @@ impl Regions {
         peers: Arc<dyn Peers>,
         clock: Arc<dyn Clock>,
         overrides: BTreeMap<String, String>,
-        locate: Locate,
+        set_address: SetAddress,
     ) -> Arc<Self> {
-        Arc::new(Self { peers, clock, overrides, locate, book: Mutex::default() })
+        Arc::new(Self { peers, clock, overrides, set_address, book: Mutex::default() })
     }
 
     pub fn now(&self) -> BootTime {
@@ -89,26 +89,26 @@ impl Regions {
     }
 
     /// Registers the peers that a directive lists.
-    pub fn learn(&self, directive: &Directive) {
+    pub fn register_peers(&self, directive: &Directive) {
         for peer in &directive.peers {
-            self.know(&directive.scope, peer);
+            self.register(&directive.scope, peer);
         }
     }
 
     /// Registers the worker that serves a scope in a region, and returns its number.
-    pub fn know(&self, scope: &ScopeId, peer: &DirectivePeer) -> u64 {
+    pub fn register(&self, scope: &ScopeId, peer: &DirectivePeer) -> u64 {
         let (region, id) = (peer.region.as_str(), &peer.worker);
         let own = self.overrides.get(&worker_name(region, id));
         let at = own.or(self.overrides.get(region)).unwrap_or(&peer.addresses.data);
-        let (number, gone) = self.book().know(scope, peer);
-        let target = Target::named(at, region, id);
+        let (number, gone) = self.book().register(scope, peer);
+        let target = PeerTarget::named(at, region, id);
         if scope.tier == Tier::Cold {
-            (self.locate)(number | BULK, Some(target.clone()));
+            (self.set_address)(number | BULK_CONNECTION_BIT, Some(target.clone()));
         }
-        (self.locate)(number, Some(target));
+        (self.set_address)(number, Some(target));
         if let Some(gone) = gone {
-            (self.locate)(gone, None);
-            (self.locate)(gone | BULK, None);
+            (self.set_address)(gone, None);
+            (self.set_address)(gone | BULK_CONNECTION_BIT, None);
         }
         number
     }
@@ -117,16 +117,16 @@ impl Regions {
     ///
     /// # Errors
     /// Those of [`Peers::call`], or `Unreachable` if no such worker is known.
-    pub async fn ask(
+    pub async fn call(
         &self,
         scope: &ScopeId,
         region: &RegionName,
         kind: u8,
         body: Bytes,
-        within: Duration,
+        call_timeout: Duration,
     ) -> Result<Bytes, CallError> {
         match self.worker_for(scope, region) {
-            Some(number) => self.peers.call(number, kind, body, within).await,
+            Some(number) => self.peers.call(number, kind, body, call_timeout).await,
             None => Err(CallError::Unreachable),
         }
     }
@@ -135,14 +135,14 @@ impl Regions {
     ///
     /// # Errors
     /// Those of [`Peers::stream`], or `Unreachable` if no such worker is known.
-    pub async fn bulk(
+    pub async fn open_bulk_stream(
         &self,
         scope: &ScopeId,
         region: &RegionName,
         kind: u8,
     ) -> Result<Duplex, CallError> {
         let number = self.worker_for(scope, region).ok_or(CallError::Unreachable)?;
-        self.peers.stream(number | BULK, kind).await
+        self.peers.stream(number | BULK_CONNECTION_BIT, kind).await
     }
 
     fn worker_for(&self, scope: &ScopeId, region: &RegionName) -> Option<u64> {
@@ -150,17 +150,17 @@ impl Regions {
     }
 
     /// Returns the regions with a known worker for a scope.
-    pub fn with_scope(&self, scope: &ScopeId) -> Vec<RegionName> {
+    pub fn regions_of(&self, scope: &ScopeId) -> Vec<RegionName> {
         let book = self.book();
         let all = book.by_scope.keys().filter(|(of, _)| of == scope);
         all.map(|(_, region)| region.clone()).collect()
     }
 
     /// Returns the regions with a known worker for a scope, by ascending round-trip time, with unreachable ones last.
-    pub fn nearest(&self, scope: &ScopeId) -> Vec<RegionName> {
-        let (ways, mut regions) = (self.paths(), self.with_scope(scope));
-        regions.sort_by_key(|region| match ways.get(region) {
-            Some(way) => (way.down_for(), way.usual_us),
+    pub fn nearest_first(&self, scope: &ScopeId) -> Vec<RegionName> {
+        let (links, mut regions) = (self.paths(), self.regions_of(scope));
+        regions.sort_by_key(|region| match links.get(region) {
+            Some(link) => (link.down_for(), link.usual_us),
             None => (Millis::ZERO, u64::MAX),
         });
         regions
@@ -179,59 +179,59 @@ impl Regions {
     }
 
     /// Records that data written by `region`'s primary has arrived, directly or through another region.
-    pub fn arrived(&self, region: &RegionName) {
+    pub fn record_arrival(&self, region: &RegionName) {
         let now = self.clock.boot();
-        self.book().arrived.insert(region.clone(), now);
+        self.book().last_arrival.insert(region.clone(), now);
     }
 
     /// Records the success or failure of a probe that was sent at `sent`.
-    pub fn probed(&self, number: u64, sent: BootTime, answered: bool) {
+    pub fn record_probe(&self, number: u64, sent: BootTime, answered: bool) {
         let now = self.clock.boot();
         if let Some(known) = self.book().workers.get_mut(&number) {
             match answered {
-                true => known.watch.answered(now.millis(), micros(now - sent)),
-                false => known.watch.failed(sent.millis(), now.millis()),
+                true => known.monitor.succeeded(now.millis(), micros(now - sent)),
+                false => known.monitor.failed(sent.millis(), now.millis()),
             }
         }
     }
 
     /// Records that this process was stalled for `span`, so that the time does not count as silence of its peers.
     pub fn record_stall(&self, span: Duration) {
-        let AddressBook { workers, arrived, .. } = &mut *self.book();
-        workers.values_mut().for_each(|known| known.watch.record_stall(span.into()));
-        arrived.values_mut().for_each(|at| *at = *at + span);
+        let AddressBook { workers, last_arrival, .. } = &mut *self.book();
+        workers.values_mut().for_each(|known| known.monitor.record_stall(span.into()));
+        last_arrival.values_mut().for_each(|at| *at = *at + span);
     }
 
     /// Returns whether any worker in a region responds to probes. True if none is known.
     pub fn is_up(&self, region: &RegionName) -> bool {
         let book = self.book();
         let mut own = book.workers.values().filter(|known| known.region == *region).peekable();
-        own.peek().is_none() || own.any(|known| known.watch.is_up())
+        own.peek().is_none() || own.any(|known| known.monitor.is_up())
     }
 
     /// Returns whether the worker for a scope in a region responds to probes. True if none is known.
-    pub fn reaches(&self, scope: &ScopeId, region: &RegionName) -> bool {
+    pub fn is_reachable(&self, scope: &ScopeId, region: &RegionName) -> bool {
         let worker = self.worker_for(scope, region);
         let book = self.book();
-        worker.and_then(|number| book.workers.get(&number)).is_none_or(|it| it.watch.is_up())
+        worker.and_then(|number| book.workers.get(&number)).is_none_or(|it| it.monitor.is_up())
     }
 
-    pub fn arrived_ago(&self) -> BTreeMap<RegionName, Millis> {
+    pub fn time_since_arrival(&self) -> BTreeMap<RegionName, Millis> {
         let now = self.clock.boot();
         let book = self.book();
-        book.arrived.iter().map(|(region, at)| (region.clone(), (now - *at).into())).collect()
+        book.last_arrival.iter().map(|(region, at)| (region.clone(), (now - *at).into())).collect()
     }
 
     /// Returns the link status of each region, based on its most responsive worker.
     pub fn paths(&self) -> BTreeMap<RegionName, Path> {
         let now = self.clock.boot().millis();
-        let mut ways: BTreeMap<RegionName, Path> = BTreeMap::new();
+        let mut links: BTreeMap<RegionName, Path> = BTreeMap::new();
         for known in self.book().workers.values() {
-            let Some(way) = known.watch.path(now) else { continue };
-            let best = ways.entry(known.region.clone());
-            best.and_modify(|known| *known = known.or(way)).or_insert(way);
+            let Some(link) = known.monitor.path(now) else { continue };
+            let best = links.entry(known.region.clone());
+            best.and_modify(|known| *known = known.merge(link)).or_insert(link);
         }
-        ways
+        links
     }
 
     fn book(&self) -> MutexGuard<'_, AddressBook> {
@@ -258,11 +258,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn scopes_of_a_region_are_asked_of_the_workers_that_keep_them() {
+    fn each_scope_is_routed_to_the_worker_that_serves_it() {
         let located = Arc::new(Mutex::new(BTreeMap::new()));
-        let told = Arc::clone(&located);
-        let locate = move |number, at: Option<Target>| {
-            told.lock().unwrap().insert(number, at.map(|at| at.addrs.concat()));
+        let recorded = Arc::clone(&located);
+        let locate = move |number, at: Option<PeerTarget>| {
+            recorded.lock().unwrap().insert(number, at.map(|at| at.addrs.concat()));
         };
         let overrides = [("west/w2", "tunnel:2"), ("south", "tunnel:3")];
         let overrides = overrides.map(|(name, at)| (name.to_owned(), at.to_owned())).into();
@@ -274,22 +274,22 @@ pub(crate) mod tests {
         };
         let scope = |name: &str| name.parse::<ScopeId>().unwrap();
         let (majors, alts) = (scope("warm/majors"), scope("warm/alts"));
-        let first = regions.know(&majors, &peer("west", "w1"));
-        assert_eq!(regions.know(&alts, &peer("west", "w1")), first);
-        let second = regions.know(&alts, &peer("west", "w2"));
+        let first = regions.register(&majors, &peer("west", "w1"));
+        assert_eq!(regions.register(&alts, &peer("west", "w1")), first);
+        let second = regions.register(&alts, &peer("west", "w2"));
         assert_ne!(first, second);
         assert_eq!(regions.worker_for(&alts, &"west".into()), Some(second));
         assert_eq!(regions.worker_for(&majors, &"west".into()), Some(first));
-        let third = regions.know(&alts, &peer("south", "w1"));
-        assert_eq!(regions.with_scope(&alts), ["south".into(), "west".into()]);
+        let third = regions.register(&alts, &peer("south", "w1"));
+        assert_eq!(regions.regions_of(&alts), ["south".into(), "west".into()]);
 
-        regions.know(&majors, &peer("west", "w2"));
+        regions.register(&majors, &peer("west", "w2"));
         assert!(!regions.is_known(first), "it keeps nothing any more");
         let at = |text: &str| Some(text.to_owned());
         let located = located.lock().unwrap();
         let expected = [
             (first, None),
-            (first | BULK, None),
+            (first | BULK_CONNECTION_BIT, None),
             (second, at("tunnel:2")),
             (third, at("tunnel:3")),
         ];

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-const EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A timer that fires more than this late indicates that the whole process was stalled.
-const LATE: Duration = Duration::from_millis(100);
+const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 /// Three intercontinental round trips.
-const ANSWER_WITHIN: Duration = Duration::from_millis(900);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 
 #[boxed]
 pub async fn run(
@@ -36,8 +36,8 @@ pub async fn run(
                 let sent = clock.boot();
                 let peers = Arc::clone(&regions.peers);
                 let answer =
-                    peers.call(number, PING, Bytes::from_static(b"?"), ANSWER_WITHIN).await;
-                regions.probed(number, sent, answer.is_ok());
+                    peers.call(number, PING, Bytes::from_static(b"?"), PROBE_TIMEOUT).await;
+                regions.record_probe(number, sent, answer.is_ok());
                 if answer.is_ok() {
                     let labels = [own.as_str(), region.as_str()];
                     let rtt = (clock.boot() - sent).as_secs_f64();
@@ -46,14 +46,14 @@ pub async fn run(
             });
             drop(platform.spawn.spawn("probe", ping));
         }
-        let rests = platform.clock.boot();
+        let sleep_started = platform.clock.boot();
         tokio::select! {
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(PROBE_INTERVAL) => {}
             () = stop.cancelled() => {}
         }
-        let over = (platform.clock.boot() - rests).saturating_sub(EVERY);
-        if over > LATE {
-            regions.record_stall(over);
+        let overshoot = (platform.clock.boot() - sleep_started).saturating_sub(PROBE_INTERVAL);
+        if overshoot > STALL_THRESHOLD {
+            regions.record_stall(overshoot);
         }
     }
 }

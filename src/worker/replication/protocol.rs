@@ -9,7 +9,7 @@
 //! Requests and response headers are JSON. Records follow as the exact bytes that are hashed. Files that records refer
 //! to are sent in streams (`cold/transfer.rs`).
 
-use crate::storage::fenced_log::record::{Header, Record, decode_header};
+use crate::storage::fenced_log::record::{BatchHeader, BatchRecord, decode_header};
 use bytes::Bytes;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
@@ -35,7 +35,7 @@ pub const COMPARE_ROWS: u8 = 11;
 pub const FACTS: u8 = 12;
 
 /// Size limit for the records in one response. The frame limit is 16 MiB.
-pub const ANSWER_BYTES_MAX: usize = 4 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The longest time that a fetch waits for new records.
 pub const WAIT_MS_MAX: u64 = 5_000;
 
@@ -107,15 +107,15 @@ pub struct SinkHead {
     pub oldest: Option<u64>,
 }
 
-pub fn ask(request: &impl Serialize) -> Bytes {
+pub fn encode_request(request: &impl Serialize) -> Bytes {
     serde_json::to_vec(request).map(Bytes::from).unwrap_or_default()
 }
 
-pub fn asked<T: DeserializeOwned>(body: &Bytes) -> Result<T, String> {
+pub fn decode_request<T: DeserializeOwned>(body: &Bytes) -> Result<T, String> {
     serde_json::from_slice(body).map_err(|error| format!("cannot decode the request: {error}"))
 }
 
-pub fn answer(head: &SinkHead, records: &[Bytes]) -> Bytes {
+pub fn encode_response(head: &SinkHead, records: &[Bytes]) -> Bytes {
     let head = serde_json::to_vec(head).unwrap_or_default();
     let size = 4 + head.len() + records.iter().map(|r| 4 + r.len()).sum::<usize>();
     let mut out = Vec::with_capacity(size);
@@ -126,7 +126,7 @@ pub fn answer(head: &SinkHead, records: &[Bytes]) -> Bytes {
     out.into()
 }
 
-pub fn answered(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), String> {
+pub fn decode_response(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), String> {
     let mut parts = Vec::new();
     let mut at = 0;
     while at < body.len() {
@@ -143,15 +143,20 @@ pub fn answered(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), String> {
     Ok((head, records.to_vec()))
 }
 
-pub fn page(head: &SinkHead, rows: &RowsHead, last: &Header, page: Vec<Vec<u8>>) -> Bytes {
-    let last = Record { header: *last, proofs: Vec::new(), rows: Vec::new() }.encode();
+pub fn encode_page(
+    head: &SinkHead,
+    rows: &RowsHead,
+    last: &BatchHeader,
+    page: Vec<Vec<u8>>,
+) -> Bytes {
+    let last = BatchRecord { header: *last, proofs: Vec::new(), rows: Vec::new() }.encode();
     let rows = serde_json::to_vec(rows).unwrap_or_default();
     let blocks: Vec<Bytes> = [rows, last].into_iter().chain(page).map(Bytes::from).collect();
-    answer(head, &blocks)
+    encode_response(head, &blocks)
 }
 
 /// Decodes a response's blocks as a page of rows.
-pub fn paged(blocks: Vec<Bytes>) -> Result<(RowsHead, Header, Vec<Bytes>), String> {
+pub fn decode_page(blocks: Vec<Bytes>) -> Result<(RowsHead, BatchHeader, Vec<Bytes>), String> {
     let mut blocks = blocks.into_iter();
     let (Some(head), Some(last)) = (blocks.next(), blocks.next()) else {
         return Err("a page of rows without a header".to_owned());
@@ -165,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_reads_back_and_a_broken_one_is_refused() {
+    fn response_round_trips_and_truncated_response_is_rejected() {
         let head = SinkHead {
             region: RegionName::from("us-east-1"),
             end: Position::START,
@@ -176,9 +181,9 @@ mod tests {
             oldest: None,
         };
         let records = vec![Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
-        let body = answer(&head, &records);
-        assert_eq!(answered(&body), Ok((head, records)));
-        assert!(answered(&body.slice(..body.len() - 1)).is_err());
-        assert!(answered(&Bytes::new()).is_err());
+        let body = encode_response(&head, &records);
+        assert_eq!(decode_response(&body), Ok((head, records)));
+        assert!(decode_response(&body.slice(..body.len() - 1)).is_err());
+        assert!(decode_response(&Bytes::new()).is_err());
     }
 }

@@ -4,10 +4,10 @@
 //! served outside that region, even to a listed member. Only a sealed sink serves a tail.
 
 use crate::replication::access::Access;
-use crate::replication::copies::Copies;
+use crate::replication::copies::OpenSnapshots;
 use crate::replication::protocol::{
-    self, ANSWER_BYTES_MAX, FETCH, FORKS, FetchRequest, ForksRequest, PING, POSITION,
-    PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TailRequest, WAIT_MS_MAX,
+    self, FETCH, FORKS, FetchRequest, ForksRequest, PING, POSITION, PositionRequest,
+    RESPONSE_BYTES_MAX, ROWS, RowsRequest, SinkHead, TAIL, TailRequest, WAIT_MS_MAX,
 };
 use crate::storage::fenced_log::fence::{Sink, SinkError, SinkView};
 use async_trait::async_trait;
@@ -47,7 +47,7 @@ pub struct DataService {
     session: Arc<SessionState>,
     access: Arc<Access>,
     clock: Arc<dyn Clock>,
-    copies: Copies,
+    copies: OpenSnapshots,
     calls: BTreeMap<u8, Arc<dyn CallHandler>>,
     streams: BTreeMap<u8, Arc<dyn StreamHandler>>,
     stop: CancellationToken,
@@ -65,7 +65,7 @@ impl DataService {
     }
 
     /// Ends long polls and streams when `stop` is cancelled, so that they do not delay shutdown.
-    pub fn until(self, stop: CancellationToken) -> Self {
+    pub fn with_shutdown(self, stop: CancellationToken) -> Self {
         Self { stop, ..self }
     }
 
@@ -91,47 +91,47 @@ impl DataService {
 
     /// Checks that a scope's data may be sent to a peer's region.
     pub fn authorize(&self, from: &Peer, scope: &ScopeId) -> Result<(), ServiceError> {
-        self.sink(from, scope).map(drop)
+        self.authorized_sink(from, scope).map(drop)
     }
 
-    fn sink(&self, from: &Peer, scope: &ScopeId) -> Result<&Sink, ServiceError> {
+    fn authorized_sink(&self, from: &Peer, scope: &ScopeId) -> Result<&Sink, ServiceError> {
         let sink = self.sinks.get(scope).ok_or_else(|| format!("no sink of {scope} here"))?;
         let directive = self
             .session
             .directive(scope)
             .ok_or_else(|| format!("{scope}: the cluster has not sent its members yet"))?;
-        let keeps = directive.peers.iter().any(|peer| peer.region.as_str() == from.id.region);
-        if !keeps {
+        let is_member = directive.peers.iter().any(|peer| peer.region.as_str() == from.id.region);
+        if !is_member {
             return Err(format!("{scope} is not kept in {}", from.id.region).into());
         }
-        self.access.leaves(scope, &from.id.region).map_err(|denied| denied.to_string())?;
+        self.access.check_residency(scope, &from.id.region).map_err(|denied| denied.to_string())?;
         Ok(sink)
     }
 
     async fn fetch(&self, from: &Peer, body: &Bytes) -> Result<Bytes, ServiceError> {
-        let FetchRequest { scope, after, wait_ms } = protocol::asked(body)?;
-        let sink = self.sink(from, &scope)?;
+        let FetchRequest { scope, after, wait_ms } = protocol::decode_request(body)?;
+        let sink = self.authorized_sink(from, &scope)?;
         if from.id.region != sink.region().as_str() {
-            sink.is_elsewhere(after);
+            sink.record_peer_position(after);
         }
         let mut changes = sink.watch();
         let ready = changes.wait_for(|view| view.end.seq > after.seq);
         let wait = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
         // On timeout, respond without records: the requester still learns this sink's position.
         let _ = self.stop.run_until_cancelled(tokio::time::timeout(wait, ready)).await;
-        self.records(sink, after).await
+        self.respond_with_records(sink, after).await
     }
 
-    async fn records(
+    async fn respond_with_records(
         &self,
         sink: &Sink,
         after: cryptorun_core::types::position::Position,
     ) -> Result<Bytes, ServiceError> {
         let head = |sink: &Sink| self.head(sink, &sink.view());
-        match sink.read(after, ANSWER_BYTES_MAX).await {
-            Ok(records) => Ok(protocol::answer(&head(sink), &records.unwrap_or_default())),
+        match sink.read(after, RESPONSE_BYTES_MAX).await {
+            Ok(records) => Ok(protocol::encode_response(&head(sink), &records.unwrap_or_default())),
             Err(SinkError::TooOld { oldest }) => {
-                Ok(protocol::answer(&SinkHead { oldest: Some(oldest), ..head(sink) }, &[]))
+                Ok(protocol::encode_response(&SinkHead { oldest: Some(oldest), ..head(sink) }, &[]))
             }
             Err(error) => Err(error.to_string().into()),
         }
@@ -143,7 +143,7 @@ impl DataService {
             end: view.end,
             rows: view.rows,
             sealed_at: view.last.map(|header| header.sealed_at).unwrap_or_default(),
-            highest: view.highest,
+            highest: view.highest_token,
             wall: self.clock.wall(),
             oldest: None,
         }
@@ -159,37 +159,39 @@ impl Service for DataService {
         match kind {
             PING => Ok(body),
             POSITION => {
-                let PositionRequest { scope } = protocol::asked(&body)?;
-                let sink = self.sink(from, &scope)?;
-                Ok(protocol::answer(&self.head(sink, &sink.view()), &[]))
+                let PositionRequest { scope } = protocol::decode_request(&body)?;
+                let sink = self.authorized_sink(from, &scope)?;
+                Ok(protocol::encode_response(&self.head(sink, &sink.view()), &[]))
             }
             FETCH => self.fetch(from, &body).await,
             TAIL => {
-                let TailRequest { scope, token, after } = protocol::asked(&body)?;
-                let sink = self.sink(from, &scope)?;
+                let TailRequest { scope, token, after } = protocol::decode_request(&body)?;
+                let sink = self.authorized_sink(from, &scope)?;
                 match sink.view().sealed {
-                    Some(sealed) if sealed.token == token => self.records(sink, after).await,
+                    Some(sealed) if sealed.token == token => {
+                        self.respond_with_records(sink, after).await
+                    }
                     _ => Err(format!("{scope} is not sealed under {token} here").into()),
                 }
             }
             FORKS => {
-                let ForksRequest { scope, skip } = protocol::asked(&body)?;
-                let sink = self.sink(from, &scope)?;
+                let ForksRequest { scope, skip } = protocol::decode_request(&body)?;
+                let sink = self.authorized_sink(from, &scope)?;
                 let mut size = 0;
                 let fits = |record: &Bytes| {
                     size += record.len();
-                    size <= ANSWER_BYTES_MAX || size == record.len()
+                    size <= RESPONSE_BYTES_MAX || size == record.len()
                 };
-                let all = sink.cut_off().await.into_iter().skip(skip);
+                let all = sink.fork_records().await.into_iter().skip(skip);
                 let records: Vec<Bytes> = all.take_while(fits).collect();
-                Ok(protocol::answer(&self.head(sink, &sink.view()), &records))
+                Ok(protocol::encode_response(&self.head(sink, &sink.view()), &records))
             }
             ROWS => {
-                let RowsRequest { scope, copy } = protocol::asked(&body)?;
-                let sink = self.sink(from, &scope)?;
+                let RowsRequest { scope, copy } = protocol::decode_request(&body)?;
+                let sink = self.authorized_sink(from, &scope)?;
                 let now = self.clock.boot();
                 let (head, copy, rows) = self.copies.page(sink, copy, now).await?;
-                Ok(protocol::page(&self.head(sink, &sink.view()), &head, &copy.last, rows))
+                Ok(protocol::encode_page(&self.head(sink, &sink.view()), &head, &copy.last, rows))
             }
             other => match self.calls.get(&other) {
                 Some(handler) => handler.handle_call(self, from, kind, &body).await,

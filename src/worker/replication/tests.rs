@@ -1,13 +1,13 @@
 //! Tests of replication between two regions, without a network.
 
-use super::follower::{Follower, Step};
+use super::follower::{FollowStep, Follower};
 use super::peers::Regions;
 use super::peers::tests::peer;
 use super::protocol::{self, FETCH, FetchRequest, WAIT_MS_MAX};
 use super::server::DataService;
 use crate::replication::access::Access;
 use crate::replication::access::tests::{directive, id, session};
-use crate::storage::fenced_log::fence::tests::{Host, Kept, with_a_past};
+use crate::storage::fenced_log::fence::tests::{CandleSink, Host, sink_with_history};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::controller::directive::Directive;
@@ -24,10 +24,10 @@ const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
 
 /// A transport that calls the other region's service directly.
-struct Direct(DataService);
+struct InProcessPeers(DataService);
 
 #[async_trait]
-impl Peers for Direct {
+impl Peers for InProcessPeers {
     async fn call(&self, _: u64, kind: u8, body: Bytes, _: Duration) -> Result<Bytes, CallError> {
         let west = SpiffeId::new("test.example", "trial", Class::Worker, WEST, "w").unwrap();
         let answer = self.0.call(&Peer::named(([127, 0, 0, 1], 1).into(), west), kind, body).await;
@@ -40,43 +40,44 @@ impl Peers for Direct {
 }
 
 /// Returns the west's peer directory, connected to an east service that shuts down on `stop`.
-fn regions(host: &Host, east: &Kept, stop: &CancellationToken) -> Arc<Regions> {
+fn regions(host: &Host, east: &CandleSink, stop: &CancellationToken) -> Arc<Regions> {
     let known = session();
     known.direct(vec![Directive { peers: vec![peer(WEST)], ..directive(None) }]);
     let access = Access::new(Arc::clone(&known), EAST.into(), BTreeMap::new());
     let sinks = BTreeMap::from([(east.scope().clone(), east.sink.clone())]);
-    let service = DataService::new(sinks, known, access, host.clock.clone()).until(stop.clone());
-    let (way, locate) = (Arc::new(Direct(service)), Box::new(|_, _| {}));
-    let regions = Regions::new(way, host.clock.clone(), BTreeMap::new(), locate);
-    regions.know(east.scope(), &peer(EAST));
+    let service =
+        DataService::new(sinks, known, access, host.clock.clone()).with_shutdown(stop.clone());
+    let (transport, locate) = (Arc::new(InProcessPeers(service)), Box::new(|_, _| {}));
+    let regions = Regions::new(transport, host.clock.clone(), BTreeMap::new(), locate);
+    regions.register(east.scope(), &peer(EAST));
     regions
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_who_waits_for_records_holds_up_a_worker_that_ends() {
+async fn long_poll_does_not_delay_shutdown() {
     let (host, stop) = (Host::new(EAST), CancellationToken::new());
     let east = host.open().unwrap();
     let (regions, scope) = (regions(&host, &east, &stop), east.scope().clone());
     let (after, wait_ms) = (east.view().end, WAIT_MS_MAX);
-    let body = protocol::ask(&FetchRequest { scope: scope.clone(), after, wait_ms });
+    let body = protocol::encode_request(&FetchRequest { scope: scope.clone(), after, wait_ms });
     let (to, within) = (EAST.into(), Duration::from_secs(9));
-    let asked = regions.ask(&scope, &to, FETCH, body, within);
+    let fetch = regions.call(&scope, &to, FETCH, body, within);
     let (begun, ends_after) = (Instant::now(), Duration::from_secs(1));
     let end = async {
         tokio::time::sleep(ends_after).await;
         stop.cancel();
     };
-    tokio::join!(asked, end).0.unwrap();
+    tokio::join!(fetch, end).0.unwrap();
     assert_eq!(begun.elapsed(), ends_after);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_region_that_lacks_records_which_are_gone_gets_all_rows_and_follows_from_there() {
+async fn follower_copies_all_rows_when_needed_records_were_deleted() {
     assert_eq!(id(Class::Worker, "w").region, EAST);
     let east_host = Host::new(EAST);
-    let (east, epoch) = with_a_past(&east_host, EAST, 700).await;
+    let (east, epoch) = sink_with_history(&east_host, EAST, 700).await;
     let regions = regions(&east_host, &east, &CancellationToken::new());
-    let told =
+    let west_directive =
         Directive { peers: vec![peer(EAST)], epochs: vec![epoch.clone()], ..directive(None) };
     // A follower that is killed after this many steps must still catch up after its restart.
     for killed_after in 0..3 {
@@ -87,7 +88,7 @@ async fn a_region_that_lacks_records_which_are_gone_gets_all_rows_and_follows_fr
         west.acknowledge(vec![epoch.clone()]).await.unwrap();
         let mut follower = Follower::new(west.sink.clone(), Arc::clone(&regions), None);
         for _ in 0..killed_after {
-            follower.step(&told, Some(&EAST.into())).await;
+            follower.step(&west_directive, Some(&EAST.into())).await;
         }
         drop((west, follower));
         host.crash(Keep::Everything);
@@ -95,12 +96,12 @@ async fn a_region_that_lacks_records_which_are_gone_gets_all_rows_and_follows_fr
         follower = Follower::new(west.sink.clone(), Arc::clone(&regions), None);
         let mut steps = Vec::new();
         while west.view().end != east.view().end {
-            steps.push(follower.step(&told, Some(&EAST.into())).await);
+            steps.push(follower.step(&west_directive, Some(&EAST.into())).await);
             assert!(steps.len() < 20, "{steps:?}");
         }
-        let copied = steps.contains(&Step::Copied);
+        let copied = steps.contains(&FollowStep::Copied);
         assert!(copied || killed_after == 2, "{steps:?}");
-        let digest = |kept: &Kept| kept.candles.clone();
+        let digest = |kept: &CandleSink| kept.candles.clone();
         let (here, there) = (digest(&west).digest().await, digest(&east).digest().await);
         assert_eq!(here.unwrap(), there.unwrap());
     }

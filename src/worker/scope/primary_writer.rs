@@ -9,10 +9,12 @@
 //! 1. Every write carries the token that the epoch began with, and checks the lease just before and just after.
 //! 2. Once a handover or release has been sent, nothing more is written unless the cluster refused it.
 
-use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError, next_input, take_input};
-use crate::scope::{ScopeParts, Status};
+use crate::scope::tier::{
+    ForkMergeResult, PendingWrite, TierError, TierWriter, next_input, process_input,
+};
+use crate::scope::{ScopeContext, ScopeWorkerStatus};
 use crate::storage::fenced_log::fence::SinkError;
-use crate::storage::fenced_log::record::{Header, Kind, Record};
+use crate::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
 use cryptorun_client::session::client::ReleaseOutcome;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};
@@ -31,7 +33,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 /// How long the scope stays reserved for this worker after it releases the lease in a planned shutdown.
-const KEEP_FOR: Millis = Millis::secs(60);
+const RESERVE_AFTER_RELEASE: Millis = Millis::secs(60);
 /// How long to wait before resuming after a barrier that an earlier run of the writer left.
 const RESUME_AFTER: Duration = Duration::from_secs(30);
 /// How often the lease and the directive are checked without a notification, because a deadline may have passed.
@@ -41,9 +43,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, PartialEq, Eq)]
 pub enum EpochEnd {
     /// The lease expired or was revoked.
-    RunOut,
+    LeaseLost,
     /// The directive no longer lets this worker write.
-    Directed,
+    DirectiveChanged,
     /// The sink has seen a higher token.
     Fenced,
     HandedOver,
@@ -52,103 +54,113 @@ pub enum EpochEnd {
     Failed(String),
 }
 
-pub struct PrimaryWriter<'a, T: Tier> {
-    parts: &'a ScopeParts,
+pub struct PrimaryWriter<'a, T: TierWriter> {
+    context: &'a ScopeContext,
     tier: &'a mut T,
     token: Token,
     opened_at: WallTime,
-    drained: Option<Drained>,
+    drained: Option<DrainState>,
     /// The promotion whose drain has ended with a resume, by timeout or by directive. That drain is not started again.
-    given_up: Option<PromotionId>,
+    abandoned_drain: Option<PromotionId>,
     /// Forks that are being fetched for a merge.
-    gathering: Option<Gathering<T::Forked>>,
+    fork_fetch: Option<ForkFetch<T::ForkData>>,
 }
 
 /// A merge order, and the receiver for its forks, which are fetched in the background.
-type Gathering<F> = (Order, oneshot::Receiver<Result<Option<F>, String>>);
+type ForkFetch<F> = (Order, oneshot::Receiver<Result<Option<F>, String>>);
 
-struct Drained {
+struct DrainState {
     barrier: Position,
     resume_at: BootTime,
     promotion: Option<PromotionId>,
 }
 
-impl<'a, T: Tier> PrimaryWriter<'a, T> {
-    pub fn new(parts: &'a ScopeParts, tier: &'a mut T, token: Token) -> Self {
-        let opened_at = parts.platform.clock.wall();
-        Self { parts, tier, token, opened_at, drained: None, given_up: None, gathering: None }
+impl<'a, T: TierWriter> PrimaryWriter<'a, T> {
+    pub fn new(context: &'a ScopeContext, tier: &'a mut T, token: Token) -> Self {
+        let opened_at = context.platform.clock.wall();
+        Self {
+            context,
+            tier,
+            token,
+            opened_at,
+            drained: None,
+            abandoned_drain: None,
+            fork_fetch: None,
+        }
     }
 
     pub async fn run(mut self, stop: &CancellationToken) -> EpochEnd {
-        let end = match self.go(stop).await {
+        let end = match self.write_loop(stop).await {
             Ok(end) => end,
-            Err(error) => ended_by(error),
+            Err(error) => epoch_end_for(error),
         };
-        if matches!(end, EpochEnd::RunOut | EpochEnd::Fenced) {
-            self.keep_in_flight().await;
+        if matches!(end, EpochEnd::LeaseLost | EpochEnd::Fenced) {
+            self.fork_pending_rows().await;
         }
         self.tier.end();
         // After a failure the batch stays due, so that a writer that keeps failing is seen as stalled.
         if !matches!(end, EpochEnd::Failed(_)) {
-            self.parts.status.send_modify(|status| status.due = None);
+            self.context.status.send_modify(|status| status.write_deadline = None);
         }
-        let scope = self.parts.sink.scope();
+        let scope = self.context.sink.scope();
         if !matches!(end, EpochEnd::Failed(_)) {
             tracing::warn!(%scope, token = %self.token, ?end, "writing ended");
         }
         end
     }
 
-    async fn go(&mut self, stop: &CancellationToken) -> Result<EpochEnd, TierError> {
-        let (scope, token) = (self.parts.sink.scope().clone(), self.token);
-        let mut directives = self.parts.session.watch_directives();
-        let mut changes = self.parts.session.watch_changes();
-        let due = self.next_due();
-        self.parts.status.send_modify(|status| {
-            status.due = status.due.filter(|(of, _)| *of == token).or(Some(due));
+    async fn write_loop(&mut self, stop: &CancellationToken) -> Result<EpochEnd, TierError> {
+        let (scope, token) = (self.context.sink.scope().clone(), self.token);
+        let mut directives = self.context.session.watch_directives();
+        let mut changes = self.context.session.watch_changes();
+        let due = self.next_write_deadline();
+        self.context.status.send_modify(|status| {
+            status.write_deadline =
+                status.write_deadline.filter(|(of, _)| *of == token).or(Some(due));
         });
-        if self.parts.sink.view().last.is_none_or(|last| last.token != token) {
-            self.write(Kind::EpochStart, PendingWrite::default()).await?;
-        } else if self.last_kind() == Some(Kind::Barrier) {
+        if self.context.sink.view().last.is_none_or(|last| last.token != token) {
+            self.write(BatchKind::EpochStart, PendingWrite::default()).await?;
+        } else if self.last_kind() == Some(BatchKind::Barrier) {
             // The directive, checked below, decides whether the writer resumes or hands over.
-            self.parts.status.send_modify(|status| status.due = None);
-            self.drained = Some(Drained {
-                barrier: self.parts.sink.view().end,
-                resume_at: self.parts.platform.clock.boot() + RESUME_AFTER,
+            self.context.status.send_modify(|status| status.write_deadline = None);
+            self.drained = Some(DrainState {
+                barrier: self.context.sink.view().end,
+                resume_at: self.context.platform.clock.boot() + RESUME_AFTER,
                 promotion: None,
             });
         }
-        if self.parts.status.borrow().failing.is_none() {
+        if self.context.status.borrow().write_failure.is_none() {
             tracing::info!(%scope, %token, "writing begins");
         }
-        self.say(Role::Primary);
+        self.report_role(Role::Primary);
         self.tier.begin().await?;
-        let mut tick = tokio::time::interval(self.parts.seal_every);
+        let mut tick = tokio::time::interval(self.context.seal_every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let import_waiting = self.tier.upkeep().map(|it| it.import_waiting()).unwrap_or_default();
+        let import_waiting =
+            self.tier.maintenance().map(|it| it.import_waiting()).unwrap_or_default();
         loop {
-            if let Some(end) = self.look().await? {
+            if let Some(end) = self.check_lease_and_directive().await? {
                 return Ok(end);
             }
             tokio::select! {
                 () = stop.cancelled() => return self.release().await,
                 input = next_input(self.tier), if self.drained.is_none() => {
-                    take_input(self.tier, input?).await?;
+                    process_input(self.tier, input?).await?;
                 }
                 _ = tick.tick() => {
                     self.seal_batch().await?;
-                    self.tidy().await?;
-                    if self.parts.status.send_if_modified(|it| it.failing.take().is_some()) {
+                    self.run_maintenance().await?;
+                    if self.context.status.send_if_modified(|it| it.write_failure.take().is_some()) {
                         tracing::info!(%scope, "writing works again");
                     }
                 }
                 () = import_waiting.notified(), if self.drained.is_none() => {
-                    let Some(upkeep) = self.tier.upkeep() else { continue };
+                    let Some(upkeep) = self.tier.maintenance() else { continue };
                     let ready = upkeep.import(token).await?;
-                    self.write_beside(ready).await?;
+                    self.write_extra_batch(ready).await?;
                 }
-                (order, found) = gathered(&mut self.gathering), if self.drained.is_none() => {
-                    self.gathering = None;
+                (order, found) = wait_for_forks(&mut self.fork_fetch), if self.drained.is_none() => {
+                    self.fork_fetch = None;
                     self.merge_forks(order, found).await?;
                 }
                 _ = directives.changed() => {}
@@ -159,74 +171,74 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     }
 
     /// Checks the lease, the directive and the drain deadline, and acts on them. Returns `Some` if the epoch ends.
-    async fn look(&mut self) -> Result<Option<EpochEnd>, TierError> {
-        let parts = self.parts;
+    async fn check_lease_and_directive(&mut self) -> Result<Option<EpochEnd>, TierError> {
+        let parts = self.context;
         if parts.session.holds(parts.sink.scope()).is_none_or(|held| held.token != self.token) {
-            return Ok(Some(EpochEnd::RunOut));
+            return Ok(Some(EpochEnd::LeaseLost));
         }
         let Some(directive) = parts.session.directive(parts.sink.scope()) else {
             return Ok(None);
         };
         let newer = directive.epochs.last().is_some_and(|epoch| epoch.token > self.token);
         parts.set_rev(directive.rev);
-        match self.wanted(&directive) {
-            _ if newer => return Ok(Some(EpochEnd::Directed)),
-            Wanted::Write => {
+        match self.action_for(&directive) {
+            _ if newer => return Ok(Some(EpochEnd::DirectiveChanged)),
+            WriterAction::Write => {
                 self.resume_if_due(true).await?;
                 if let Some(order) = directive.reconcile {
-                    self.gather(order, &directive);
+                    self.start_fork_fetch(order, &directive);
                 }
             }
-            Wanted::Drain { promotion, deadline } => {
-                if self.drained.is_none() && self.given_up != Some(promotion) {
+            WriterAction::Drain { promotion, deadline } => {
+                if self.drained.is_none() && self.abandoned_drain != Some(promotion) {
                     self.drain(Some(promotion), deadline).await?;
                 }
                 self.resume_if_due(false).await?;
             }
-            Wanted::HandOver(over) => return Ok(Some(hand_over(parts, &over).await)),
-            Wanted::Stop => return Ok(Some(EpochEnd::Directed)),
+            WriterAction::HandOver(over) => return Ok(Some(hand_over(parts, &over).await)),
+            WriterAction::Stop => return Ok(Some(EpochEnd::DirectiveChanged)),
         }
         Ok(None)
     }
 
-    fn wanted(&self, directive: &Directive) -> Wanted {
+    fn action_for(&self, directive: &Directive) -> WriterAction {
         match &directive.want {
-            Want::Primary { token, .. } if *token == self.token => Wanted::Write,
+            Want::Primary { token, .. } if *token == self.token => WriterAction::Write,
             // The directive predates this grant; the lease alone permits writing.
             Want::Primary { token, .. } | Want::Replica { token, .. } if *token < self.token => {
-                Wanted::Write
+                WriterAction::Write
             }
             Want::Drain { token, deadline, promotion } if *token == self.token => {
-                Wanted::Drain { promotion: *promotion, deadline: *deadline }
+                WriterAction::Drain { promotion: *promotion, deadline: *deadline }
             }
-            Want::HandOver(over) if over.token == self.token => Wanted::HandOver(*over),
-            Want::Seal { token } if *token <= self.token => Wanted::Write,
-            _ => Wanted::Stop,
+            Want::HandOver(over) if over.token == self.token => WriterAction::HandOver(*over),
+            Want::Seal { token } if *token <= self.token => WriterAction::Write,
+            _ => WriterAction::Stop,
         }
     }
 
     /// Starts fetching the forks in the background, once per order.
-    fn gather(&mut self, order: Order, directive: &Directive) {
-        let carried = self.parts.status.borrow().carried.as_ref().map(|carried| carried.order);
-        let known = self.gathering.as_ref().map(|(order, _)| order.id).or(carried);
+    fn start_fork_fetch(&mut self, order: Order, directive: &Directive) {
+        let carried = self.context.status.borrow().last_merge.as_ref().map(|carried| carried.order);
+        let known = self.fork_fetch.as_ref().map(|(order, _)| order.id).or(carried);
         if known.is_some_and(|known| known >= order.id) {
             return;
         }
         let others = directive.peers.iter().map(|peer| peer.region.clone()).collect();
-        let found = self.tier.forks().map(|forks| forks.gather(self.parts, others, order.forks));
-        let (tell, told) = oneshot::channel();
+        let found = self.tier.forks().map(|forks| forks.gather(self.context, others, order.forks));
+        let (sender, told) = oneshot::channel();
         let gather = Box::pin(async move {
-            let _ = tell.send(OptionFuture::from(found).await.transpose());
+            let _ = sender.send(OptionFuture::from(found).await.transpose());
         });
-        drop(self.parts.platform.spawn.spawn("forks", gather));
-        self.gathering = Some((order, told));
+        drop(self.context.platform.spawn.spawn("forks", gather));
+        self.fork_fetch = Some((order, told));
     }
 
     /// Writes the fork rows that the chain lacks, then reports the result.
     async fn merge_forks(
         &mut self,
         order: Order,
-        found: Result<Option<T::Forked>, String>,
+        found: Result<Option<T::ForkData>, String>,
     ) -> Result<(), TierError> {
         let end = match found {
             Err(why) => ReconcileEnd::Failed { why },
@@ -237,14 +249,14 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
                     None => ForkMergeResult::default(),
                 };
                 self.seal_batch().await?;
-                let at = self.parts.sink.view().end;
+                let at = self.context.sink.view().end;
                 ReconcileEnd::Settled { fates, trades, at }
             }
         };
-        tracing::info!(scope = %self.parts.sink.scope(), %end, "forks reconciled");
+        tracing::info!(scope = %self.context.sink.scope(), %end, "forks reconciled");
         let carried = Some(ReconcileResult { order: order.id, end });
-        self.parts.status.send_modify(|status| status.carried = carried);
-        self.parts.session.renew_now();
+        self.context.status.send_modify(|status| status.last_merge = carried);
+        self.context.session.renew_now();
         Ok(())
     }
 
@@ -255,7 +267,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         loop {
             self.drain_input().await?;
             let ready = self.tier.drain(self.watermark(), self.token).await?;
-            let kind = if ready.count == 0 { Kind::Heartbeat } else { Kind::Data };
+            let kind = if ready.count == 0 { BatchKind::Heartbeat } else { BatchKind::Data };
             self.write(kind, ready).await?;
             if !self.has_backlog() {
                 return Ok(());
@@ -274,18 +286,18 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         self.tier.reader().is_some_and(|reader| reader.has_backlog())
     }
 
-    async fn tidy(&mut self) -> Result<(), TierError> {
-        let Some(upkeep) = self.tier.upkeep().filter(|_| self.drained.is_none()) else {
+    async fn run_maintenance(&mut self) -> Result<(), TierError> {
+        let Some(upkeep) = self.tier.maintenance().filter(|_| self.drained.is_none()) else {
             return Ok(());
         };
-        let ready = upkeep.tidy(self.token).await?;
-        self.write_beside(ready).await
+        let ready = upkeep.next_maintenance_write(self.token).await?;
+        self.write_extra_batch(ready).await
     }
 
     /// Writes a data record outside the batch interval, if it has any rows.
-    async fn write_beside(&mut self, ready: PendingWrite) -> Result<(), TierError> {
+    async fn write_extra_batch(&mut self, ready: PendingWrite) -> Result<(), TierError> {
         if ready.count > 0 {
-            self.write(Kind::Data, ready).await?;
+            self.write(BatchKind::Data, ready).await?;
         }
         Ok(())
     }
@@ -302,22 +314,22 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
             self.seal_batch().await?;
         }
         let ready = self.tier.drain(self.watermark(), self.token).await?;
-        self.write(Kind::Barrier, ready).await?;
-        let barrier = self.parts.sink.view().end;
-        let resume_at = self.parts.platform.clock.boot() + deadline.to_duration();
-        self.drained = Some(Drained { barrier, resume_at, promotion });
-        tracing::info!(scope = %self.parts.sink.scope(), seq = barrier.seq, "barrier sealed");
-        self.say(Role::Primary);
+        self.write(BatchKind::Barrier, ready).await?;
+        let barrier = self.context.sink.view().end;
+        let resume_at = self.context.platform.clock.boot() + deadline.to_duration();
+        self.drained = Some(DrainState { barrier, resume_at, promotion });
+        tracing::info!(scope = %self.context.sink.scope(), seq = barrier.seq, "barrier sealed");
+        self.report_role(Role::Primary);
         Ok(())
     }
 
     /// Resumes writing after a barrier, if the directive says so or the drain's deadline has passed.
     async fn resume_if_due(&mut self, told: bool) -> Result<(), TierError> {
-        let now = self.parts.platform.clock.boot();
+        let now = self.context.platform.clock.boot();
         if self.drained.as_ref().is_some_and(|drained| told || now >= drained.resume_at) {
-            self.write(Kind::Reopen, PendingWrite::default()).await?;
-            self.given_up = self.drained.take().and_then(|drained| drained.promotion);
-            self.say(Role::Primary);
+            self.write(BatchKind::Reopen, PendingWrite::default()).await?;
+            self.abandoned_drain = self.drained.take().and_then(|drained| drained.promotion);
+            self.report_role(Role::Primary);
         }
         Ok(())
     }
@@ -325,103 +337,110 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     /// Drains and releases the lease for a planned shutdown. The scope stays reserved for `RESERVE_AFTER_RELEASE`.
     async fn release(&mut self) -> Result<EpochEnd, TierError> {
         if self.drained.is_none() {
-            self.drain(None, KEEP_FOR).await?;
+            self.drain(None, RESERVE_AFTER_RELEASE).await?;
         }
-        let parts = self.parts;
+        let parts = self.context;
         let end = parts.sink.view().end;
-        parts.client.release(parts.sink.scope(), self.token, end, Some(KEEP_FOR)).await;
+        parts
+            .client
+            .release(parts.sink.scope(), self.token, end, Some(RESERVE_AFTER_RELEASE))
+            .await;
         Ok(EpochEnd::Released)
     }
 
     /// Saves the rows that were pending when the lease ended in a fork, where they are counted but never visible. Their
     /// events remain in the event log.
-    async fn keep_in_flight(&mut self) {
+    async fn fork_pending_rows(&mut self) {
         let before = self.watermark();
-        let ready = self.tier.reader().and_then(|it| it.in_flight(before)).unwrap_or_default();
+        let ready = self.tier.reader().and_then(|it| it.pending_rows(before)).unwrap_or_default();
         if ready.count == 0 || self.drained.is_some() {
             return;
         }
-        let make = self.record(Kind::Data, ready);
-        let kept = self.parts.sink.fork_late_write(self.token, make).await;
+        let make = self.record_builder(BatchKind::Data, ready);
+        let kept = self.context.sink.fork_late_write(self.token, make).await;
         if let Err(error) = kept {
             tracing::warn!(%error, "writes in flight were discarded");
         }
     }
 
-    async fn write(&mut self, kind: Kind, ready: PendingWrite) -> Result<(), TierError> {
-        let parts = self.parts;
-        let lives = parts.session.lease_check(parts.sink.scope(), self.token);
-        let (upto, count) = (ready.upto, u64::from(ready.count));
-        parts.sink.write(self.token, self.record(kind, ready), lives).await?;
+    async fn write(&mut self, kind: BatchKind, ready: PendingWrite) -> Result<(), TierError> {
+        let parts = self.context;
+        let is_lease_valid = parts.session.lease_check(parts.sink.scope(), self.token);
+        let (upto, count) = (ready.acknowledge_up_to, u64::from(ready.count));
+        parts.sink.write(self.token, self.record_builder(kind, ready), is_lease_valid).await?;
         if let Some(reader) = self.tier.reader().filter(|_| count > 0) {
-            reader.written(upto);
+            reader.acknowledge_written(upto);
         }
         let clock = parts.session.clock_state(parts.sink.scope(), parts.sink.region());
         let misdated = clock == ClockState::Quarantined;
         self.opened_at = parts.platform.clock.wall();
-        let due = (kind != Kind::Barrier).then(|| self.next_due());
+        let due = (kind != BatchKind::Barrier).then(|| self.next_write_deadline());
         parts.status.send_modify(|status| {
-            status.due = due;
-            status.misdated += if misdated { count } else { 0 };
+            status.write_deadline = due;
+            status.misdated_rows += if misdated { count } else { 0 };
         });
         Ok(())
     }
 
-    fn record(
+    fn record_builder(
         &self,
-        kind: Kind,
+        kind: BatchKind,
         ready: PendingWrite,
-    ) -> impl FnOnce(Position) -> Record + Send + use<T> {
+    ) -> impl FnOnce(Position) -> BatchRecord + Send + use<T> {
         let (token, opened_at) = (self.token, self.opened_at);
         let (sealed_at, watermark) =
-            (self.parts.platform.clock.wall(), ready.watermark.max(self.watermark()));
+            (self.context.platform.clock.wall(), ready.watermark.max(self.watermark()));
         let PendingWrite { rows, count, proofs, .. } = ready;
-        let proofs = match proofs.filter(|_| self.parts.session.has_cluster_version(PROOFS_SINCE)) {
+        let proofs = match proofs.filter(|_| self.context.session.has_cluster_version(PROOFS_SINCE))
+        {
             Some(proofs) => proofs.encode(),
-            None => self.parts.sink.view().proofs.encode(),
+            None => self.context.sink.view().proofs.encode(),
         };
         move |prev| {
-            let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
-            Record { header, proofs, rows }
+            let header =
+                BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
+            BatchRecord { header, proofs, rows }
         }
     }
 
     fn watermark(&self) -> WallTime {
-        self.parts.sink.view().last.map(|last| last.watermark).unwrap_or_default()
+        self.context.sink.view().last.map(|last| last.watermark).unwrap_or_default()
     }
 
-    fn last_kind(&self) -> Option<Kind> {
-        self.parts.sink.view().last.map(|last| last.kind)
+    fn last_kind(&self) -> Option<BatchKind> {
+        self.context.sink.view().last.map(|last| last.kind)
     }
 
     /// Returns the deadline for the next write, two batch intervals from now. A writer that misses it counts as
     /// stalled.
-    fn next_due(&self) -> (Token, BootTime) {
-        (self.token, self.parts.platform.clock.boot() + self.parts.seal_every * 2)
+    fn next_write_deadline(&self) -> (Token, BootTime) {
+        (self.token, self.context.platform.clock.boot() + self.context.seal_every * 2)
     }
 
     /// Updates the reported status, and triggers a renewal to send it immediately.
-    fn say(&self, role: Role) {
+    fn report_role(&self, role: Role) {
         let barrier = self.drained.as_ref().map(|drained| drained.barrier);
         let token = self.token;
-        self.parts.status.send_modify(|status| {
-            *status = Status { role, token, barrier, ..status.clone() };
+        self.context.status.send_modify(|status| {
+            *status = ScopeWorkerStatus { role, token, barrier, ..status.clone() };
         });
-        self.parts.session.renew_now();
+        self.context.session.renew_now();
     }
 }
 
-async fn hand_over(parts: &ScopeParts, over: &HandOver) -> EpochEnd {
+async fn hand_over(parts: &ScopeContext, over: &HandOver) -> EpochEnd {
     match parts.hand_over(over).await {
         Some(ReleaseOutcome::Committed | ReleaseOutcome::Unknown) => EpochEnd::HandedOver,
         // `None`: the barrier is no longer the chain's end, or the lease is not held. `Refused`: the next renewal lists
         // the lease again if it is still valid, and a new run of the writer resumes.
-        None | Some(ReleaseOutcome::Refused(_)) => EpochEnd::Directed,
+        None | Some(ReleaseOutcome::Refused(_)) => EpochEnd::DirectiveChanged,
     }
 }
 
 /// Waits for the background fetch of forks. Never returns if there is none.
-async fn gathered<F>(gathering: &mut Option<Gathering<F>>) -> (Order, Result<Option<F>, String>) {
+async fn wait_for_forks<F>(
+    gathering: &mut Option<ForkFetch<F>>,
+) -> (Order, Result<Option<F>, String>) {
     match gathering {
         Some((order, found)) => {
             (*order, found.await.unwrap_or_else(|_| Err("the worker is stopping".to_owned())))
@@ -430,16 +449,16 @@ async fn gathered<F>(gathering: &mut Option<Gathering<F>>) -> (Order, Result<Opt
     }
 }
 
-enum Wanted {
+enum WriterAction {
     Write,
     Drain { promotion: PromotionId, deadline: Millis },
     HandOver(HandOver),
     Stop,
 }
 
-fn ended_by(error: TierError) -> EpochEnd {
+fn epoch_end_for(error: TierError) -> EpochEnd {
     match error {
-        TierError::Sink(SinkError::Late { .. }) => EpochEnd::RunOut,
+        TierError::Sink(SinkError::Late { .. }) => EpochEnd::LeaseLost,
         TierError::Sink(SinkError::Fenced { .. } | SinkError::Sealed { .. }) => EpochEnd::Fenced,
         other => EpochEnd::Failed(other.to_string()),
     }

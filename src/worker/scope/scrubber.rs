@@ -3,9 +3,9 @@
 //! A store is repaired from its own rows if they allow it. Otherwise it is rebuilt from the log, from another region,
 //! or, if no other region keeps the scope, from the rows that can still be read.
 
-use crate::ingest::pace::doubled;
+use crate::ingest::pace::exponential_delay;
 use crate::replication::protocol::{self, ROWS, RowsRequest};
-use crate::scope::validation::{Others, Validator};
+use crate::scope::validation::{PeerRegions, Validator};
 use crate::storage::fenced_log::fence::{Sink, SinkError};
 use crate::storage::fenced_log::store::StoreFault;
 use crate::storage::findings::StoredPart;
@@ -25,7 +25,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Scrubber {
     pub sink: Sink,
-    pub others: Others,
+    pub peers: PeerRegions,
     pub validator: Option<Arc<dyn Validator>>,
     pub clock: Arc<dyn Clock>,
     pub scrub_every: Duration,
@@ -34,12 +34,14 @@ pub struct Scrubber {
 impl Scrubber {
     #[boxed]
     pub async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(async { tokio::join!(self.keep_scrubbing(), self.keep_stored()) })
-            .await;
+        stop.run_until_cancelled(async {
+            tokio::join!(self.scrub_loop(), self.retry_rejected_records())
+        })
+        .await;
     }
 
     /// Retries the records that the store rejected. A replica would otherwise retry only when the next record arrives.
-    async fn keep_stored(&self) {
+    async fn retry_rejected_records(&self) {
         let mut view = self.sink.watch();
         while view.wait_for(|view| view.degraded.is_some()).await.is_ok() {
             sleep(RETRY_INTERVAL).await;
@@ -47,7 +49,7 @@ impl Scrubber {
         }
     }
 
-    async fn keep_scrubbing(&self) {
+    async fn scrub_loop(&self) {
         let (findings, mut view, mut retries) = (self.sink.findings(), self.sink.watch(), 0);
         let is_damaged = || {
             let parts = [StoredPart::Store, StoredPart::BatchLog, StoredPart::Fork];
@@ -56,7 +58,7 @@ impl Scrubber {
         loop {
             let begun = self.clock.boot();
             for error in
-                [self.sink.scrub_log().await.err().map(text), self.scrub_store().await.err()]
+                [self.sink.scrub_log().await.err().map(error_text), self.scrub_store().await.err()]
             {
                 error.inspect(
                     |error| tracing::warn!(scope = %self.sink.scope(), error, "the scrub failed"),
@@ -67,7 +69,7 @@ impl Scrubber {
             // A store may reject records because of damage that no read has detected.
             let is_rejecting = || self.sink.store_failure().is_some();
             if is_damaged() {
-                sleep(doubled(RETRY_INTERVAL, retries, RETRY_INTERVAL_MAX)).await;
+                sleep(exponential_delay(RETRY_INTERVAL, retries, RETRY_INTERVAL_MAX)).await;
                 retries = retries.saturating_add(1);
                 continue;
             }
@@ -86,7 +88,7 @@ impl Scrubber {
     async fn scrub_store(&self) -> Result<(), String> {
         let findings = self.sink.findings();
         let was_reported = findings.damage(StoredPart::Store).is_some();
-        let Some(mut fault) = self.sink.examine_store().await.map_err(text)? else {
+        let Some(mut fault) = self.sink.examine_store().await.map_err(error_text)? else {
             // Rebuild if the connection in use has reported damage that a fresh connection does not detect.
             return if was_reported { self.rebuild().await } else { Ok(()) };
         };
@@ -94,7 +96,7 @@ impl Scrubber {
         if let (StoreFault::Tables(_), Some(validator)) = (&fault, &self.validator)
             && validator.restore_rows().await
         {
-            match self.sink.examine_store().await.map_err(text)? {
+            match self.sink.examine_store().await.map_err(error_text)? {
                 Some(remaining) => fault = remaining,
                 None => {
                     findings.repaired(StoredPart::Store, "restored rows from the tables");
@@ -104,7 +106,7 @@ impl Scrubber {
         }
         match self.sink.repair_store(fault).await {
             Err(SinkError::Store(error)) if error.is_damage() => self.rebuild().await,
-            repaired => repaired.map_err(text),
+            repaired => repaired.map_err(error_text),
         }
     }
 
@@ -115,46 +117,47 @@ impl Scrubber {
     }
 
     async fn rebuild_from_any_source(&self) -> Result<(), String> {
-        let replacement = self.sink.replace_store().await.map_err(text)?;
+        let replacement = self.sink.replace_store().await.map_err(error_text)?;
         let Err(error) = replacement.finish("rebuilt from the log".to_owned()).await else {
             return Ok(());
         };
-        let mut causes = vec![text(error)];
-        for region in self.others.reachable() {
+        let mut causes = vec![error_text(error)];
+        for region in self.peers.reachable() {
             match self.copy_from(&region).await {
                 Ok(()) => return Ok(()),
                 Err(error) => causes.push(format!("{region}: {error}")),
             }
         }
-        if self.others.count() != Some(0) {
+        if self.peers.count() != Some(0) {
             return Err(format!("no other region has supplied the store: {}", causes.join("; ")));
         }
-        let replacement = self.sink.replace_store().await.map_err(text)?;
-        replacement.salvage().await.map_err(text)?;
-        replacement.finish("rebuilt from its readable rows".to_owned()).await.map_err(text)
+        let replacement = self.sink.replace_store().await.map_err(error_text)?;
+        replacement.salvage().await.map_err(error_text)?;
+        replacement.finish("rebuilt from its readable rows".to_owned()).await.map_err(error_text)
     }
 
     async fn copy_from(&self, region: &RegionName) -> Result<(), String> {
         let (scope, mut copy) = (self.sink.scope(), None);
-        let replacement = self.sink.replace_store().await.map_err(text)?;
+        let replacement = self.sink.replace_store().await.map_err(error_text)?;
         let at = loop {
             let is_first = copy.is_none();
-            let request = protocol::ask(&RowsRequest { scope: scope.clone(), copy });
-            let page = self.others.regions.ask(scope, region, ROWS, request, COPY_TIMEOUT).await;
-            let (head, _, rows) = protocol::paged(protocol::answered(&page.map_err(text)?)?.1)?;
-            replacement.stage(rows, is_first).await.map_err(text)?;
+            let request = protocol::encode_request(&RowsRequest { scope: scope.clone(), copy });
+            let page = self.peers.regions.call(scope, region, ROWS, request, COPY_TIMEOUT).await;
+            let (head, _, rows) =
+                protocol::decode_page(protocol::decode_response(&page.map_err(error_text)?)?.1)?;
+            replacement.stage(rows, is_first).await.map_err(error_text)?;
             match head.next {
                 Some(cursor) => copy = Some((head.copy, cursor)),
                 None => break head.at,
             }
         };
-        replacement.take_staged(at).await.map_err(text)?;
+        replacement.install_staged(at).await.map_err(error_text)?;
         let mut view = self.sink.watch();
         drop(timeout(COPY_TIMEOUT, view.wait_for(|view| view.end.seq >= at.seq)).await);
-        replacement.finish(format!("copied from {region}")).await.map_err(text)
+        replacement.finish(format!("copied from {region}")).await.map_err(error_text)
     }
 }
 
-fn text(error: impl ToString) -> String {
+fn error_text(error: impl ToString) -> String {
     error.to_string()
 }

@@ -1,7 +1,7 @@
 //! The interface between a scope and its tier: the rows to write while this worker holds the lease, and the handling of
 //! input while it does not.
 
-use crate::scope::ScopeParts;
+use crate::scope::ScopeContext;
 use crate::scope::refill::Refill;
 use crate::storage::event_log::LoggedEvent;
 use crate::storage::fenced_log::fence::SinkError;
@@ -39,7 +39,7 @@ pub struct PendingWrite {
     /// `None` keeps the previous record's proofs.
     pub proofs: Option<Arc<Proofs>>,
     /// The event log position to acknowledge once the rows are visible.
-    pub upto: LogOffset,
+    pub acknowledge_up_to: LogOffset,
 }
 
 /// The outcome of merging fork rows.
@@ -52,7 +52,7 @@ pub struct ForkMergeResult {
 
 impl ForkMergeResult {
     /// Counts a fork row as merged if it supplied `gained` missing events, or as a duplicate if it supplied none.
-    pub fn add(&mut self, gained: u64) {
+    pub fn count_row(&mut self, gained: u64) {
         self.gained += gained;
         self.fates += match gained {
             0 => Fates { duplicate: 1, ..Fates::default() },
@@ -63,9 +63,9 @@ impl ForkMergeResult {
 
 /// The operations that every tier provides while it holds a lease. Optional capabilities are separate traits.
 #[async_trait]
-pub trait Tier: Send + 'static {
+pub trait TierWriter: Send + 'static {
     /// The fork data that [`ForkMerger::gather`] fetches.
-    type Forked: Send + 'static;
+    type ForkData: Send + 'static;
 
     /// Begins an epoch: loads the stored state, and rewinds to the first unacknowledged event.
     async fn begin(&mut self) -> Result<(), TierError> {
@@ -79,7 +79,7 @@ pub trait Tier: Send + 'static {
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError>;
 
     /// Serves this region's readers without a lease, until the cluster is reachable again.
-    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
+    async fn run_isolated(&mut self, parts: &ScopeContext, stop: &CancellationToken) {
         stop.run_until_cancelled(parts.session.heard()).await;
     }
 
@@ -87,11 +87,11 @@ pub trait Tier: Send + 'static {
         None
     }
 
-    fn forks(&mut self) -> Option<&mut dyn ForkMerger<Self::Forked>> {
+    fn forks(&mut self) -> Option<&mut dyn ForkMerger<Self::ForkData>> {
         None
     }
 
-    fn upkeep(&mut self) -> Option<&mut dyn Upkeep> {
+    fn maintenance(&mut self) -> Option<&mut dyn Maintenance> {
         None
     }
 }
@@ -108,7 +108,7 @@ pub trait EventReader: Send {
     /// Waits for input. Safe to cancel while it waits; the result must be passed to [`EventReader::process`].
     async fn next(&mut self) -> Result<Input, TierError>;
 
-    async fn take(&mut self, input: Input) -> Result<(), TierError>;
+    async fn process(&mut self, input: Input) -> Result<(), TierError>;
 
     /// Processes all events that are currently in the event log.
     async fn drain_input(&mut self) -> Result<(), TierError>;
@@ -117,13 +117,13 @@ pub trait EventReader: Send {
     fn has_backlog(&self) -> bool;
 
     /// Returns the rows that an expired lease leaves unwritten, unless the event log is enough to restore them.
-    fn in_flight(&mut self, before: WallTime) -> Option<PendingWrite>;
+    fn pending_rows(&mut self, before: WallTime) -> Option<PendingWrite>;
 
     /// Acknowledges the events up to `upto`, whose rows are now visible.
-    fn written(&mut self, upto: LogOffset);
+    fn acknowledge_written(&mut self, upto: LogOffset);
 
     /// Acknowledges the events whose trades are now in the replicated chain.
-    async fn followed(&mut self) -> Result<(), TierError>;
+    async fn acknowledge_replicated(&mut self) -> Result<(), TierError>;
 }
 
 /// A tier whose forks hold rows that can be merged back.
@@ -132,9 +132,9 @@ pub trait ForkMerger<F>: Send {
     /// Fetches the forks of this region and of `others`. Fails unless they still have the digest that was reviewed.
     fn gather(
         &self,
-        parts: &ScopeParts,
+        parts: &ScopeContext,
         others: Vec<RegionName>,
-        looked_at: Hash,
+        reviewed_digest: Hash,
     ) -> BoxFuture<'static, Result<F, String>>;
 
     /// Merges the fork data that the chain lacks. The next [`TierWriter::drain`] returns the resulting rows.
@@ -144,9 +144,9 @@ pub trait ForkMerger<F>: Send {
 /// A tier that also writes maintenance and import records. These are never part of a barrier, because other regions may
 /// need a long time to copy the files that they refer to.
 #[async_trait]
-pub trait Upkeep: Send {
+pub trait Maintenance: Send {
     /// Returns the next compaction, correction or removal of a lost file.
-    async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError>;
+    async fn next_maintenance_write(&mut self, token: Token) -> Result<PendingWrite, TierError>;
 
     /// Returns the notifier that fires when an import is waiting.
     fn import_waiting(&self) -> Arc<Notify>;
@@ -156,7 +156,7 @@ pub trait Upkeep: Send {
 }
 
 /// Waits for a tier's input. Never returns for a tier that reads no events.
-pub async fn next_input(tier: &mut impl Tier) -> Result<Input, TierError> {
+pub async fn next_input(tier: &mut impl TierWriter) -> Result<Input, TierError> {
     match tier.reader() {
         Some(reader) => reader.next().await,
         None => std::future::pending().await,
@@ -164,9 +164,9 @@ pub async fn next_input(tier: &mut impl Tier) -> Result<Input, TierError> {
 }
 
 /// Passes the result of [`next_input`] to the tier.
-pub async fn take_input(tier: &mut impl Tier, input: Input) -> Result<(), TierError> {
+pub async fn process_input(tier: &mut impl TierWriter, input: Input) -> Result<(), TierError> {
     match tier.reader() {
-        Some(reader) => reader.take(input).await,
+        Some(reader) => reader.process(input).await,
         None => Ok(()),
     }
 }

@@ -16,7 +16,7 @@ use crate::storage::findings::Findings;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::model::checks::{Check, CheckResult, STORAGE_CHECKS_SINCE, Validated};
+use cryptorun_core::model::checks::{Check, CheckResult, STORAGE_CHECKS_SINCE, ValidationProgress};
 use cryptorun_core::model::report::ScopeReport;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;
@@ -41,7 +41,7 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const QUICK_RETRIES: u32 = 30;
 /// A worker that starts this soon after a fork merge also enables enhanced alerting.
 const RECENT_MERGE: Millis = Millis::mins(5);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The checks of one tier's copy.
 #[async_trait]
@@ -59,13 +59,13 @@ pub trait Validator: Send + Sync + 'static {
     }
 
     /// Waits until a read or a scan detects damage.
-    async fn damage_found(&self);
+    async fn wait_for_damage(&self);
 
     /// Responds to another region's [`PeerRegions::compare`].
-    async fn answer(&self, request: &[u8]) -> Result<Bytes, String>;
+    async fn handle_comparison(&self, request: &[u8]) -> Result<Bytes, String>;
 
     /// Adds tier-specific fields to a report.
-    async fn amend(&self, report: &mut ScopeReport);
+    async fn extend_report(&self, report: &mut ScopeReport);
 }
 
 /// The latest results of one scope's checks.
@@ -81,7 +81,7 @@ struct Results {
     latest: BTreeMap<Check, CheckResult>,
     /// Failures that have not been reported yet. A failure that is repaired immediately must still reach the audit log.
     unreported: BTreeMap<Check, CheckResult>,
-    validated: Option<Validated>,
+    validated: Option<ValidationProgress>,
     /// Checks that fail while their findings have unrepaired damage.
     watched: Vec<(Check, Findings)>,
     enhanced: Option<EnhancedAlerting>,
@@ -141,7 +141,7 @@ impl CheckResults {
                 results.insert(*check, result.clone());
             }
         }
-        results.retain(|check, _| session.has_cluster_version(check.since()));
+        results.retain(|check, _| session.has_cluster_version(check.min_cluster_version()));
         results.iter().for_each(|(check, result)| report.set_check(*check, result));
         if session.has_cluster_version(STORAGE_CHECKS_SINCE)
             && state.enhanced.is_some_and(EnhancedAlerting::is_escalated)
@@ -170,7 +170,7 @@ impl CheckResults {
         let is_failing =
             self.latest().iter().any(|(check, it)| check.is_about_integrity() && it.is_failure());
         let enhanced = self.state().enhanced;
-        self.set_enhanced(enhanced.and_then(|it| it.after(is_compared, is_failing)));
+        self.set_enhanced(enhanced.and_then(|it| it.after_validation(is_compared, is_failing)));
     }
 
     fn has_damage(&self) -> bool {
@@ -195,7 +195,7 @@ fn error_label(check: Check) -> Option<&'static str> {
 }
 
 /// Runs a validator's checks and scrubs until it is stopped.
-pub struct Schedule {
+pub struct ValidationSchedule {
     pub sink: Sink,
     pub validator: Arc<dyn Validator>,
     pub results: Arc<CheckResults>,
@@ -205,10 +205,10 @@ pub struct Schedule {
     pub scrub_every: Duration,
 }
 
-impl Schedule {
+impl ValidationSchedule {
     #[boxed]
     pub async fn run(self, stop: CancellationToken) {
-        self.results.state().validated = Some(Validated::default());
+        self.results.state().validated = Some(ValidationProgress::default());
         let scrub = async {
             loop {
                 let next = Instant::now() + self.scrub_every;
@@ -216,20 +216,21 @@ impl Schedule {
                 sleep_until(next).await;
             }
         };
-        stop.run_until_cancelled(async { tokio::join!(self.keep_validating(), scrub) }).await;
+        stop.run_until_cancelled(async { tokio::join!(self.validation_loop(), scrub) }).await;
     }
 
-    async fn keep_validating(&self) {
-        let (mut validated, mut retries) = (Validated::default(), 0);
+    async fn validation_loop(&self) {
+        let (mut validated, mut retries) = (ValidationProgress::default(), 0);
         let mut directives = self.session.watch_directives();
-        let asked =
+        let requested_round =
             || self.session.directive(&self.results.scope).and_then(|it| it.validate).unwrap_or(0);
-        let mut divergence = Divergence::of(&self.sink);
+        let mut divergence = DivergenceDetector::of(&self.sink);
         loop {
-            let round = asked().max(validated.round);
+            let round = requested_round().max(validated.round);
             let is_compared = self.validator.validate().await;
             let is_current = !self.session.is_cut_off() && (validated.is_current || is_compared);
-            let before = std::mem::replace(&mut validated, Validated { round, is_current });
+            let before =
+                std::mem::replace(&mut validated, ValidationProgress { round, is_current });
             self.results.state().validated = Some(validated);
             self.results.count_validation(is_current && is_compared);
             if validated != before {
@@ -237,13 +238,13 @@ impl Schedule {
             }
             retries = if is_current && !self.results.has_damage() { 0 } else { retries + 1 };
             let due = Instant::now() + self.interval(retries);
-            while asked() <= round && Instant::now() < due {
+            while requested_round() <= round && Instant::now() < due {
                 tokio::select! {
                     _ = directives.changed() => {}
                     () = sleep_until(due.min(Instant::now() + RETRY_INTERVAL)) => {}
-                    () = self.validator.damage_found() => break,
+                    () = self.validator.wait_for_damage() => break,
                 }
-                if divergence.has_ended(&self.sink, &self.session) {
+                if divergence.needs_enhanced_alerting(&self.sink, &self.session) {
                     self.results.set_enhanced(Some(EnhancedAlerting::default()));
                     break;
                 }
@@ -269,20 +270,20 @@ impl Schedule {
 }
 
 /// Detects events after which a copy may differ from other regions' copies.
-struct Divergence {
+struct DivergenceDetector {
     was_cut_off: bool,
     fork_bytes: u64,
     merged_at: Option<WallTime>,
 }
 
-impl Divergence {
+impl DivergenceDetector {
     fn of(sink: &Sink) -> Self {
         let fork_bytes = sink.view().forks.iter().map(|fork| fork.bytes).sum();
         Self { was_cut_off: false, fork_bytes, merged_at: None }
     }
 
     /// Returns whether the region has rejoined, stored a fork or learned of a merge since the last call.
-    fn has_ended(&mut self, sink: &Sink, session: &SessionState) -> bool {
+    fn needs_enhanced_alerting(&mut self, sink: &Sink, session: &SessionState) -> bool {
         if session.is_cut_off() {
             // A starting worker that has never reached the cluster does not count as having been cut off.
             self.was_cut_off |= session.answered_ago().is_some();
@@ -300,7 +301,7 @@ impl Divergence {
 }
 
 /// The other member regions of a scope.
-pub struct Others {
+pub struct PeerRegions {
     pub scope: ScopeId,
     pub region: RegionName,
     pub regions: Arc<Regions>,
@@ -308,19 +309,20 @@ pub struct Others {
 }
 
 /// Another region's response to a row comparison.
-pub enum Answer<T> {
+pub enum ComparisonResponse<T> {
     /// The region is at the same position, so its rows should be equal.
     Comparable(T),
     OtherPosition,
-    Silent,
+    NoResponse,
 }
 
-impl Others {
+impl PeerRegions {
     /// Returns the regions that are currently reachable, nearest first.
     pub fn reachable(&self) -> Vec<RegionName> {
-        let mut regions = self.regions.nearest(&self.scope);
-        regions
-            .retain(|region| *region != self.region && self.regions.reaches(&self.scope, region));
+        let mut regions = self.regions.nearest_first(&self.scope);
+        regions.retain(|region| {
+            *region != self.region && self.regions.is_reachable(&self.scope, region)
+        });
         regions
     }
 
@@ -340,19 +342,19 @@ impl Others {
     }
 
     /// Sends a request to a region's [`Validator::handle_comparison`], which returns its position and a `T`.
-    pub async fn ask<T: DeserializeOwned>(
+    pub async fn compare<T: DeserializeOwned>(
         &self,
         region: &RegionName,
         request: &impl Serialize,
         at: Position,
-    ) -> Answer<T> {
+    ) -> ComparisonResponse<T> {
         let body = encode(&(&self.scope, encode(request).to_vec()));
         let answer =
-            self.regions.ask(&self.scope, region, COMPARE_ROWS, body, ANSWER_TIMEOUT).await;
+            self.regions.call(&self.scope, region, COMPARE_ROWS, body, RESPONSE_TIMEOUT).await;
         match answer.ok().and_then(|body| decode::<(Position, T)>(&body).ok()) {
-            Some((position, answer)) if position == at => Answer::Comparable(answer),
-            Some(_) => Answer::OtherPosition,
-            None => Answer::Silent,
+            Some((position, answer)) if position == at => ComparisonResponse::Comparable(answer),
+            Some(_) => ComparisonResponse::OtherPosition,
+            None => ComparisonResponse::NoResponse,
         }
     }
 }
@@ -372,6 +374,6 @@ impl CallHandler for RowComparisons {
         let (scope, request): (ScopeId, Vec<u8>) = decode(body)?;
         port.authorize(from, &scope)?;
         let validator = self.0.get(&scope).ok_or_else(|| format!("{scope} has no rows"))?;
-        Ok(validator.answer(&request).await?)
+        Ok(validator.handle_comparison(&request).await?)
     }
 }

@@ -41,19 +41,19 @@ use cryptorun_core::model::report::DiskState;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::{Disk, SyncMode, is_full};
 use cryptorun_platform::segments::{
-    Driver, Log, LogOffset, OpenError, Owner, ReadError, Record, Replay, Restate, Settings,
-    mend_closed,
+    LogOffset, Owner, Replay, SegmentOpenError, SegmentReadError, SegmentRecord, SegmentStartHook,
+    SegmentedLog, Settings, WriterMode, repair_closed_log,
 };
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-pub use self::codec::CodecError;
+pub use self::codec::EventCodecError;
 pub use self::consumer::Consumer;
 use self::segments::SegmentStarts;
 use self::state::LogSummary;
 use self::status::Status;
-pub use self::status::{FillLevel, QueueStatus};
-pub use self::tail::{LoggedTrade, Tail};
+pub use self::status::{EventLogStatus, FillLevel};
+pub use self::tail::{LoggedTrade, TradeTail};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::{Source, Trade, VenueId};
 use crate::ingest::sequence::{ResumePoint, ResumePoints};
@@ -68,14 +68,14 @@ pub const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// How long fully acknowledged events are retained, for readers and for regions that were offline. They never occupy
 /// more than half of the size limit.
-pub const KEEP: Duration = Duration::from_secs(24 * 60 * 60);
+pub const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The first cluster version in which trades are stored with their provenance, because no older binary needs to open
 /// the log.
-pub const VIA_SINCE: u32 = 3;
+pub const PROVENANCE_SINCE: u32 = 3;
 
 /// Interval between attempts to reopen the log on a full disk.
-const FULL_RETRY: Duration = Duration::from_secs(1);
+const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Chunk size for sequential reads.
 const READ_BYTES: usize = 1 << 20;
@@ -86,7 +86,7 @@ const BATCH_EVENTS: usize = 1_024;
 /// Minimum interval between appends at low volume. One sync per event, with the wakeups that it causes, would use ten
 /// times the CPU of everything else. An event after an idle period is not delayed. The interval is shorter than that
 /// between two reads of a venue's socket, so the events of one read are stored immediately.
-const APPEND_EVERY: Duration = Duration::from_millis(10);
+const MIN_APPEND_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
 pub struct EventLogSettings {
@@ -94,7 +94,7 @@ pub struct EventLogSettings {
     pub owner: Owner,
     pub bytes_max: u64,
     pub segment_bytes: u64,
-    pub keep: Duration,
+    pub retention: Duration,
     pub sync: SyncMode,
 }
 
@@ -105,23 +105,23 @@ impl EventLogSettings {
             owner,
             bytes_max: BYTES_MAX,
             segment_bytes: SEGMENT_BYTES,
-            keep: KEEP,
+            retention: DEFAULT_RETENTION,
             sync: SyncMode::default(),
         }
     }
 }
 
 /// Creates a driver each time the log is opened.
-pub type MakeDriver = Arc<dyn Fn() -> Driver + Send + Sync>;
+pub type MakeDriver = Arc<dyn Fn() -> WriterMode + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EventLogError {
     #[error("cannot open the event log")]
-    Open(#[from] OpenError),
+    Open(#[from] SegmentOpenError),
     #[error("the event log has an undecodable record at segment {} offset {}", at.segment, at.offset)]
-    Record { at: LogOffset, source: CodecError },
+    Record { at: LogOffset, source: EventCodecError },
     #[error("cannot read the event log")]
-    Read(#[from] ReadError),
+    Read(#[from] SegmentReadError),
     #[error("the event log's disk failed; the process must stop")]
     Failed(#[source] io::Error),
     #[error("the event log has deleted the requested events")]
@@ -141,16 +141,16 @@ struct Inner {
     disk: Arc<dyn Disk>,
     settings: EventLogSettings,
     driver: MakeDriver,
-    log: Mutex<Log>,
+    log: Mutex<SegmentedLog>,
     summary: Arc<Mutex<LogSummary>>,
-    starts: Mutex<SegmentStarts>,
+    segment_starts: Mutex<SegmentStarts>,
     /// Whether trades are stored with their provenance, which older binaries cannot read.
-    keeps_via: AtomicBool,
+    stores_provenance: AtomicBool,
     status: Mutex<Status>,
     /// Notified when there are new events to read.
-    grown: Notify,
+    events_appended: Notify,
     /// Notified when space may have been freed.
-    shrunk: Notify,
+    space_freed: Notify,
     findings: Findings,
     /// Set if damage may have destroyed trades that the coverage record still lists.
     has_lost_events: AtomicBool,
@@ -175,9 +175,9 @@ impl EventLog {
         let mut recovered = LogSummary::default();
         let (mut damage, mut starts, findings) =
             (None, SegmentStarts::default(), Findings::default());
-        let visit = |record: Record| match recovered.take(&record) {
-            Ok(()) if record.kind == codec::SMALL => {
-                starts.begin(record.at.segment, &recovered.resume);
+        let visit = |record: SegmentRecord| match recovered.apply_record(&record) {
+            Ok(()) if record.kind == codec::SUMMARY => {
+                starts.record_start(record.at.segment, &recovered.resume);
             }
             Ok(()) => {}
             Err(source) => {
@@ -198,7 +198,7 @@ impl EventLog {
             disk: DiskState::Ok,
             syncs: 0,
             synced_at: None,
-            syncing: None,
+            sync_pending_since: None,
             level: FillLevel::Ok,
             skipped_bytes: BTreeMap::new(),
         };
@@ -209,11 +209,11 @@ impl EventLog {
             driver,
             log: Mutex::new(log),
             summary,
-            starts: Mutex::new(starts),
-            keeps_via: AtomicBool::new(false),
+            segment_starts: Mutex::new(starts),
+            stores_provenance: AtomicBool::new(false),
             status: Mutex::new(status),
-            grown: Notify::new(),
-            shrunk: Notify::new(),
+            events_appended: Notify::new(),
+            space_freed: Notify::new(),
             findings,
             has_lost_events: AtomicBool::new(has_lost_events),
         };
@@ -221,12 +221,15 @@ impl EventLog {
     }
 
     /// Returns the resume point of every source that the log has ever seen.
-    pub fn resume_all(&self) -> BTreeMap<Source, ResumePoint> {
+    pub fn all_resume_points(&self) -> BTreeMap<Source, ResumePoint> {
         lock(&self.inner.summary).resume.clone()
     }
 
     /// Visits the events of the two newest segments, which include a full segment unless only one exists. Blocks.
-    pub fn newest(&self, mut see: impl FnMut(FeedEvent)) -> Result<(), EventLogError> {
+    pub fn for_each_recent_event(
+        &self,
+        mut on_event: impl FnMut(FeedEvent),
+    ) -> Result<(), EventLogError> {
         let log = self.inner.log();
         let segment = log.end().segment.saturating_sub(1).max(log.first_segment());
         let mut at = LogOffset { segment, offset: 0 };
@@ -236,13 +239,13 @@ impl EventLog {
                 return Ok(());
             }
             at = next;
-            events.into_iter().for_each(&mut see);
+            events.into_iter().for_each(&mut on_event);
         }
     }
 
     /// Returns the offset from which to read a source's trades from `id` onward, as far as they are retained.
-    pub fn holding(&self, source: &Source, id: u64) -> LogOffset {
-        let segment = lock(&self.inner.starts).holding(source, id);
+    pub fn start_offset_for(&self, source: &Source, id: u64) -> LogOffset {
+        let segment = lock(&self.inner.segment_starts).start_segment_for(source, id);
         LogOffset { segment: segment.max(self.inner.log().first_segment()), offset: 0 }
     }
 
@@ -263,7 +266,7 @@ impl EventLog {
         let at = LogOffset { segment, offset: 0 };
         let mut before = LogSummary::default();
         for record in self.inner.read(at, 1)? {
-            before.take(&record).map_err(|source| EventLogError::Record { at, source })?;
+            before.apply_record(&record).map_err(|source| EventLogError::Record { at, source })?;
         }
         Ok(before.resume.into_iter().map(|(source, resume)| (source, resume.last.id)).collect())
     }
@@ -275,18 +278,18 @@ impl EventLog {
         let next = records.last().map_or(from, |last| last.next);
         let mut events = Vec::with_capacity(records.len());
         for record in &records {
-            events.extend(event_in(record)?);
+            events.extend(decode_event(record)?);
         }
         Ok((events, next))
     }
 
     /// Stores trades with their provenance from now on. Call only once no older binary needs to open the log.
     pub fn enable_provenance(&self) {
-        self.inner.keeps_via.store(true, Ordering::Relaxed);
+        self.inner.stores_provenance.store(true, Ordering::Relaxed);
     }
 
     /// Returns the resume point of each of a venue's symbols that the log has ever seen.
-    pub fn resume(&self, venue: VenueId) -> ResumePoints {
+    pub fn resume_points(&self, venue: VenueId) -> ResumePoints {
         let summary = lock(&self.inner.summary);
         let of_venue = summary.resume.iter().filter(|(source, _)| source.venue == venue);
         of_venue.map(|(source, resume)| (source.symbol.clone(), resume.clone())).collect()
@@ -297,33 +300,33 @@ impl EventLog {
     pub async fn append(&self, events: &[FeedEvent]) -> Result<u64, EventLogError> {
         let mut stored = 0;
         for batch in events.chunks(BATCH_EVENTS) {
-            self.room().await;
+            self.wait_below_size_limit().await;
             loop {
-                self.space().await;
-                let begun = self.inner.syncing();
-                match self.append_and_say(batch).await {
+                self.wait_for_disk_space().await;
+                let begun = self.inner.record_sync_start();
+                match self.append_reporting_full_disk(batch).await {
                     Ok(bytes) => {
-                        self.inner.synced(begun);
+                        self.inner.record_sync_success(begun);
                         stored += bytes;
                         break;
                     }
                     Err(error) if is_full(&error) => {
-                        self.inner.disk_is(DiskState::Full, Some(&error));
+                        self.inner.set_disk_state(DiskState::Full, Some(&error));
                         self.reopen().await?;
                     }
                     Err(error) => {
-                        self.inner.disk_is(DiskState::Failed, Some(&error));
+                        self.inner.set_disk_state(DiskState::Failed, Some(&error));
                         return Err(EventLogError::Failed(error));
                     }
                 }
             }
             let segment = self.inner.log().current_segment();
             let mut summary = lock(&self.inner.summary);
-            lock(&self.inner.starts).begin(segment, &summary.resume);
-            batch.iter().for_each(|event| summary.note(event));
+            lock(&self.inner.segment_starts).record_start(segment, &summary.resume);
+            batch.iter().for_each(|event| summary.apply_event(event));
             drop(summary);
-            self.inner.grown.notify_waiters();
-            self.inner.say_level();
+            self.inner.events_appended.notify_waiters();
+            self.inner.log_level_change();
         }
         Ok(stored)
     }
@@ -331,24 +334,24 @@ impl EventLog {
     /// Checks that the disk accepts writes by syncing a small record. Called for each renewal. Fails without writing on
     /// a full disk, where the rest of the segment is reserved for acknowledgements, which free space.
     #[boxed]
-    pub async fn prove(&self) -> Result<(), EventLogError> {
+    pub async fn probe_disk(&self) -> Result<(), EventLogError> {
         let log = self.inner.log();
-        if let Some(short) = log.no_space() {
-            let error = short.to_io();
-            self.inner.disk_is(DiskState::Full, Some(&error));
+        if let Some(shortage) = log.no_space() {
+            let error = shortage.to_io();
+            self.inner.set_disk_state(DiskState::Full, Some(&error));
             return Err(EventLogError::Failed(error));
         }
-        let begun = self.inner.syncing();
+        let begun = self.inner.record_sync_start();
         let body = begun.0.to_le_bytes();
-        match log.append_durable(codec::PROOF, &body).await {
+        match log.append_durable(codec::DISK_PROBE, &body).await {
             Ok(_) => {
-                self.inner.synced(begun);
+                self.inner.record_sync_success(begun);
                 Ok(())
             }
             Err(error) => {
                 let full = is_full(&error);
                 let state = if full { DiskState::Full } else { DiskState::Failed };
-                self.inner.disk_is(state, Some(&error));
+                self.inner.set_disk_state(state, Some(&error));
                 Err(EventLogError::Failed(error))
             }
         }
@@ -365,7 +368,7 @@ impl EventLog {
     }
 
     /// Returns each consumer's unacknowledged bytes. The largest backlog determines how much space can be freed.
-    pub fn needs(&self) -> BTreeMap<String, u64> {
+    pub fn backlog_bytes(&self) -> BTreeMap<String, u64> {
         let summary = lock(&self.inner.summary);
         let log = self.inner.log();
         let needs = summary.acknowledged.iter();
@@ -373,10 +376,10 @@ impl EventLog {
     }
 
     /// Removes a consumer permanently, so that it no longer prevents the deletion of events.
-    pub fn dismiss(&self, name: &str) {
+    pub fn remove_consumer(&self, name: &str) {
         lock(&self.inner.summary).acknowledged.remove(name);
         // The removal becomes durable with the summary at the start of the next segment.
-        self.inner.delete_acknowledged(self.inner.settings.keep);
+        self.inner.delete_acknowledged(self.inner.settings.retention);
     }
 
     /// Flushes pending writes and releases the directory.
@@ -389,7 +392,7 @@ impl EventLog {
         let log = self.inner.log();
         log.wait_for_capacity().await;
         let mut bytes = 0;
-        let via = self.inner.keeps_via.load(Ordering::Relaxed);
+        let via = self.inner.stores_provenance.load(Ordering::Relaxed);
         for event in batch {
             let Some(kind) = codec::kind_of(event, via) else { continue };
             let write = |to: &mut Vec<u8>| {
@@ -402,15 +405,15 @@ impl EventLog {
         Ok(bytes)
     }
 
-    async fn room(&self) {
+    async fn wait_below_size_limit(&self) {
         loop {
-            let shrunk = self.inner.shrunk.notified();
-            let (waiting, _) = self.inner.waiting();
+            let shrunk = self.inner.space_freed.notified();
+            let (waiting, _) = self.inner.backlog();
             if FillLevel::of(waiting, self.inner.settings.bytes_max) < FillLevel::Full {
                 return;
             }
-            self.inner.say_level();
-            if self.inner.pass_over() {
+            self.inner.log_level_change();
+            if self.inner.skip_lagging_consumers() {
                 continue;
             }
             shrunk.await;
@@ -418,19 +421,19 @@ impl EventLog {
     }
 
     /// Reports a full disk, deletes acknowledged segments, and waits until there is space.
-    async fn space(&self) {
+    async fn wait_for_disk_space(&self) {
         let log = self.inner.log();
-        if let Some(short) = log.no_space() {
-            self.inner.disk_is(DiskState::Full, Some(&short.to_io()));
+        if let Some(shortage) = log.no_space() {
+            self.inner.set_disk_state(DiskState::Full, Some(&shortage.to_io()));
             self.inner.delete_acknowledged(Duration::ZERO);
-            drop(log.space().wait_for(Option::is_none).await);
+            drop(log.watch_no_space().wait_for(Option::is_none).await);
         }
     }
 
     /// Appends a batch. If the disk fills up meanwhile, the append waits inside the segment log, so the condition is
     /// reported here.
-    async fn append_and_say(&self, batch: &[FeedEvent]) -> io::Result<u64> {
-        let mut space = self.inner.log().space();
+    async fn append_reporting_full_disk(&self, batch: &[FeedEvent]) -> io::Result<u64> {
+        let mut space = self.inner.log().watch_no_space();
         let mut append = std::pin::pin!(self.try_append(batch));
         tokio::select! {
             biased;
@@ -438,7 +441,7 @@ impl EventLog {
             short = space.wait_for(Option::is_some) => {
                 let short = short.ok().and_then(|short| short.clone());
                 let error = short.map(|short| short.to_io());
-                self.inner.disk_is(DiskState::Full, error.as_ref());
+                self.inner.set_disk_state(DiskState::Full, error.as_ref());
                 self.inner.delete_acknowledged(Duration::ZERO);
             }
         }
@@ -449,16 +452,16 @@ impl EventLog {
     async fn reopen(&self) -> Result<(), EventLogError> {
         let _ = self.inner.log().close().await; // Its error is the reason for reopening.
         loop {
-            tokio::time::sleep(FULL_RETRY).await;
+            tokio::time::sleep(FULL_DISK_RETRY_INTERVAL).await;
             let inner = &self.inner;
             let Inner { disk, settings, driver, summary, findings, .. } = &**inner;
             match open_log(disk, settings, driver, summary, findings, |_| {}) {
                 Ok(log) => {
                     *lock(&inner.log) = log;
-                    inner.grown.notify_waiters(); // The failed batch may have reached the disk.
+                    inner.events_appended.notify_waiters(); // The failed batch may have reached the disk.
                     return Ok(());
                 }
-                Err(OpenError::Full { .. }) => {}
+                Err(SegmentOpenError::Full { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -478,15 +481,15 @@ pub fn trades_of<'a>(
 
 /// Appends a feed's events to the log until the feed ends. Calls `stored` with each batch and its size once it is
 /// durable.
-pub async fn fill(
-    queue: &EventLog,
+pub async fn append_feed(
+    event_log: &EventLog,
     events: &mut mpsc::Receiver<FeedEvent>,
     stored: impl Fn(&[FeedEvent], u64),
 ) -> Result<(), EventLogError> {
     let mut batch = Vec::with_capacity(BATCH_EVENTS);
     while events.recv_many(&mut batch, BATCH_EVENTS).await > 0 {
-        let next = Instant::now() + APPEND_EVERY;
-        let bytes = queue.append(&batch).await?;
+        let next = Instant::now() + MIN_APPEND_INTERVAL;
+        let bytes = event_log.append(&batch).await?;
         stored(&batch, bytes);
         if batch.len() < BATCH_EVENTS {
             tokio::time::sleep_until(next).await;
@@ -497,13 +500,13 @@ pub async fn fill(
 }
 
 impl Inner {
-    fn log(&self) -> Log {
+    fn log(&self) -> SegmentedLog {
         lock(&self.log).clone()
     }
 }
 
 /// Decodes a record's event. Returns `None` for the log's internal records.
-fn event_in(record: &Record) -> Result<Option<FeedEvent>, EventLogError> {
+fn decode_event(record: &SegmentRecord) -> Result<Option<FeedEvent>, EventLogError> {
     let event = codec::read_event(record.kind, record.version, &record.body);
     event.map_err(|source| EventLogError::Record { at: record.at, source })
 }
@@ -516,13 +519,13 @@ fn open_log(
     driver: &MakeDriver,
     summary: &Arc<Mutex<LogSummary>>,
     findings: &Findings,
-    mut visit: impl FnMut(Record),
-) -> Result<Log, OpenError> {
+    mut visit: impl FnMut(SegmentRecord),
+) -> Result<SegmentedLog, SegmentOpenError> {
     let summary = Arc::clone(summary);
-    let restate: Restate = Arc::new(move |batch| {
+    let restate: SegmentStartHook = Arc::new(move |batch| {
         let mut body = Vec::new();
         codec::write_summary(&lock(&summary), &mut body);
-        batch.push(codec::SMALL, &body);
+        batch.push(codec::SUMMARY, &body);
     });
     let log_settings = Settings {
         segment_bytes: settings.segment_bytes,
@@ -535,10 +538,12 @@ fn open_log(
     };
     loop {
         let dir = &settings.dir;
-        match Log::open_with(disk.clone(), dir, log_settings.clone(), driver(), &mut visit) {
+        match SegmentedLog::open_with(disk.clone(), dir, log_settings.clone(), driver(), &mut visit)
+        {
             Ok(log) => return Ok(log),
             Err(error) => {
-                let mended = mend_closed(disk.as_ref(), dir, &log_settings, damage::FILLER, error)?;
+                let mended =
+                    repair_closed_log(disk.as_ref(), dir, &log_settings, damage::FILLER, error)?;
                 mended.iter().for_each(|mended| findings.found(StoredPart::EventLog, mended));
             }
         }

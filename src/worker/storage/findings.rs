@@ -66,10 +66,10 @@ pub struct Findings {
 #[derive(Default)]
 struct State {
     /// The cause of each part's unrepaired damage.
-    open: BTreeMap<StoredPart, String>,
+    unrepaired: BTreeMap<StoredPart, String>,
     /// Damage that no check has reported yet. Even if repaired immediately, it must fail the check once to reach the
     /// audit log.
-    unseen: Option<String>,
+    unreported: Option<String>,
     repairs: BTreeMap<StoredPart, u64>,
 }
 
@@ -77,35 +77,35 @@ impl Findings {
     /// Records damage, unless the part is already known to be damaged. `cause` should name the file.
     pub fn found(&self, part: StoredPart, cause: impl ToString) {
         let mut state = lock(&self.state);
-        if let Entry::Vacant(entry) = state.open.entry(part) {
+        if let Entry::Vacant(entry) = state.unrepaired.entry(part) {
             let cause = cause.to_string();
             tracing::warn!(part = part.as_str(), cause, "stored data is damaged");
             entry.insert(cause.clone());
-            state.unseen = Some(cause);
+            state.unreported = Some(cause);
             self.found.notify_one();
         }
     }
 
     /// Records that a part's damage is repaired, and how.
     pub fn repaired(&self, part: StoredPart, how: &str) {
-        let cause = lock(&self.state).open.remove(&part);
+        let cause = lock(&self.state).unrepaired.remove(&part);
         tracing::warn!(part = part.as_str(), cause, how, "stored data repaired");
-        self.count(part, 1);
+        self.count_repairs(part, 1);
     }
 
     /// Counts repairs that have their own check and log line.
-    pub fn count(&self, part: StoredPart, repairs: u64) {
+    pub fn count_repairs(&self, part: StoredPart, repairs: u64) {
         *lock(&self.state).repairs.entry(part).or_default() += repairs;
     }
 
     /// Withdraws a finding whose damage has gone without a repair.
     pub fn dismiss(&self, part: StoredPart) {
-        lock(&self.state).open.remove(&part);
+        lock(&self.state).unrepaired.remove(&part);
     }
 
     /// Returns the cause of a part's unrepaired damage.
     pub fn damage(&self, part: StoredPart) -> Option<String> {
-        lock(&self.state).open.get(&part).cloned()
+        lock(&self.state).unrepaired.get(&part).cloned()
     }
 
     /// Returns the number of repairs since the start.
@@ -116,8 +116,9 @@ impl Findings {
     /// Returns a failure with every cause while damage is unrepaired, and once for damage that was repaired since the last call.
     pub fn take_result(&self) -> CheckResult {
         let mut state = lock(&self.state);
-        let unseen = state.unseen.take();
-        let open = state.open.values().cloned().reduce(|all, cause| format!("{all}; {cause}"));
+        let unseen = state.unreported.take();
+        let open =
+            state.unrepaired.values().cloned().reduce(|all, cause| format!("{all}; {cause}"));
         open.or(unseen).map_or(CheckResult::Pass, CheckResult::Fail)
     }
 

@@ -4,7 +4,7 @@
 //! because the data that it last served exists only in the event log.
 
 use crate::storage::event_log::EventLog;
-use crate::storage::fenced_log::fork::Forks;
+use crate::storage::fenced_log::fork::ForkStore;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::disk::Disk;
@@ -17,13 +17,13 @@ pub fn folder(scope: &ScopeId) -> PathBuf {
 }
 
 /// Removes every consumer that is not `configured`, unless its scope was writing in isolation.
-pub fn dismiss(
-    queue: &EventLog,
+pub fn remove_unconfigured_consumers(
+    log: &EventLog,
     disk: &dyn Disk,
     region: &RegionName,
     configured: impl Fn(&str) -> bool,
 ) -> io::Result<()> {
-    for (name, bytes) in queue.needs() {
+    for (name, bytes) in log.backlog_bytes() {
         if configured(&name) {
             continue;
         }
@@ -38,7 +38,7 @@ pub fn dismiss(
             );
             continue;
         }
-        queue.dismiss(&name);
+        log.remove_consumer(&name);
         tracing::info!(name, bytes, "consumer removed from the event log: no longer configured");
     }
     Ok(())
@@ -47,14 +47,14 @@ pub fn dismiss(
 fn is_isolated(disk: &dyn Disk, region: &RegionName, scope: &ScopeId) -> io::Result<bool> {
     let forks = folder(scope).join("forks");
     Ok(disk.exists(Path::new(&forks))?
-        && Forks::open(disk, &forks, scope, region, &Default::default())?.isolated().1)
+        && ForkStore::open(disk, &forks, scope, region, &Default::default())?.isolated_chain().1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::storage::event_log::EventLogSettings;
-    use crate::storage::fenced_log::record::Kind;
+    use crate::storage::fenced_log::record::BatchKind;
     use crate::tiers::warm::batch::tests::batch;
     use bytes::Bytes;
     use cryptorun_core::types::position::Position;
@@ -62,41 +62,44 @@ mod tests {
     use cryptorun_core::types::token::Token;
     use cryptorun_platform::clock::ManualClock;
     use cryptorun_platform::disk::SimDisk;
-    use cryptorun_platform::segments::{Driver, Owner};
+    use cryptorun_platform::segments::{Owner, WriterMode};
     use cryptorun_platform::spawn::TokioSpawn;
     use std::sync::Arc;
     use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
-    async fn a_scope_that_left_the_settings_holds_the_queue_only_while_it_was_writing_in_isolation()
-    {
+    async fn removed_scope_keeps_its_consumer_only_if_writing_in_isolation() {
         let disk = SimDisk::new();
-        let driver = || Driver::Task {
+        let driver = || WriterMode::Task {
             spawn: Arc::new(TokioSpawn),
             sync_delay: Arc::new(|| Duration::ZERO),
         };
         let (clock, region) = (Arc::new(ManualClock::new(WallTime(0))), RegionName::from("eu"));
         let settings = EventLogSettings::new("queue", Owner([7; 16]));
-        let queue =
+        let log =
             EventLog::open(clock, Arc::new(disk.clone()), settings, Arc::new(driver)).unwrap();
         for name in ["warm/apart", "warm/ended", "warm/global", "warm/old"] {
-            queue.consumer(name).unwrap();
+            log.consumer(name).unwrap();
         }
         for (name, kinds) in [
-            ("warm/apart", &[Kind::EpochStart][..]),
-            ("warm/ended", &[Kind::EpochStart, Kind::Barrier]),
+            ("warm/apart", &[BatchKind::EpochStart][..]),
+            ("warm/ended", &[BatchKind::EpochStart, BatchKind::Barrier]),
         ] {
             let scope = name.parse().unwrap();
             let dir = folder(&scope).join("forks");
-            let mut forks = Forks::open(&disk, &dir, &scope, &region, &Default::default()).unwrap();
+            let mut forks =
+                ForkStore::open(&disk, &dir, &scope, &region, &Default::default()).unwrap();
             let mut end = Position::START;
             for kind in kinds {
                 let record = Bytes::from(batch(Token::NONE, end, *kind, vec![]).encode());
-                forks.keep(&disk, Token::NONE, &[record]).unwrap();
-                end = forks.isolated().0;
+                forks.save(&disk, Token::NONE, &[record]).unwrap();
+                end = forks.isolated_chain().0;
             }
         }
-        dismiss(&queue, &disk, &region, |name| name == "warm/global").unwrap();
-        assert_eq!(queue.needs().into_keys().collect::<Vec<_>>(), ["warm/apart", "warm/global"]);
+        remove_unconfigured_consumers(&log, &disk, &region, |name| name == "warm/global").unwrap();
+        assert_eq!(
+            log.backlog_bytes().into_keys().collect::<Vec<_>>(),
+            ["warm/apart", "warm/global"]
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// A scrub sleeps this many times as long as it worked, which limits it to half a percent of a core.
-const SCRUB_REST: u32 = 200;
+const SCRUB_SLEEP_FACTOR: u32 = 200;
 
 /// The longest interval between two scrubs of files on this host. `scrub_every` is longer with a bucket.
 pub const LOCAL_SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
@@ -16,5 +16,5 @@ pub async fn rest_after(work: Duration) {
 
 /// Returns how long a scrub sleeps after `work`.
 pub fn rest_for(work: Duration) -> Duration {
-    (work * SCRUB_REST).max(Duration::from_millis(10))
+    (work * SCRUB_SLEEP_FACTOR).max(Duration::from_millis(10))
 }

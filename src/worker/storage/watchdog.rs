@@ -5,7 +5,7 @@ use cryptorun_platform::disk::Disk;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const FOLDERS_EVERY: Duration = Duration::from_secs(1);
+const FOLDER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns whether a folder of log segments is missing or empty. Writes to its open files would still succeed.
 pub fn is_gone(disk: &dyn Disk, folder: &Path) -> bool {
@@ -16,12 +16,12 @@ pub fn is_gone(disk: &dyn Disk, folder: &Path) -> bool {
 }
 
 /// Waits until one of `folders` is missing or empty, and returns its path.
-pub async fn vanished(platform: &Platform, folders: &[PathBuf]) -> PathBuf {
+pub async fn wait_for_missing_folder(platform: &Platform, folders: &[PathBuf]) -> PathBuf {
     loop {
-        tokio::time::sleep(FOLDERS_EVERY).await;
+        tokio::time::sleep(FOLDER_POLL_INTERVAL).await;
         if let Some(folder) = folders.iter().find(|folder| is_gone(platform.disk.as_ref(), folder))
         {
-            return platform.disk.show(folder);
+            return platform.disk.display_path(folder);
         }
     }
 }

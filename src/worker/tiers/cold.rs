@@ -56,7 +56,7 @@ const PARQUET_TABLES: [&str; 4] = [TRADES, CANDLES, INTERVALS, QUOTES];
 
 /// Returns the sequence number of the last record that a second region also has. If the scope has only one member,
 /// returns that of the last local record.
-pub(crate) fn settled(sink: &Sink, session: &SessionState) -> u64 {
+pub(crate) fn last_replicated_seq(sink: &Sink, session: &SessionState) -> u64 {
     let (view, directive) = (sink.view(), session.directive(sink.scope()));
     // The scope's members are unknown until a directive arrives, so assume that there are others.
     let alone = directive.is_some_and(|directive| !directive.has_other_members(sink.region()));
@@ -64,14 +64,14 @@ pub(crate) fn settled(sink: &Sink, session: &SessionState) -> u64 {
 }
 
 /// Returns the UTC date of `at` as used in partition names, such as `2026-01-10`.
-fn day(at: WallTime) -> String {
+fn partition_date(at: WallTime) -> String {
     let mut day = at.to_string();
     day.truncate(10);
     day
 }
 
 /// Converts a decimal to the tables' fixed scale, truncating extra digits.
-fn in_tables(mantissa: i128, scale: u8) -> i128 {
+fn to_table_scale(mantissa: i128, scale: u8) -> i128 {
     let finer = 10_i128.checked_pow(scale.saturating_sub(SCALE).into());
     let cut = finer.map_or(0, |finer| mantissa / finer);
     rescale(cut, scale.min(SCALE), SCALE).unwrap_or_default()

@@ -1,19 +1,19 @@
 //! The inputs and outputs of the functions that assemble a tier for a scope.
 
 use super::symbol_map::SymbolMap;
-use crate::ingest::history::History;
+use crate::ingest::history::TradeHistory;
 use crate::ingest::model::Source;
-use crate::replication::follower::Blobs;
+use crate::replication::follower::BlobCopier;
 use crate::replication::peers::Regions;
 use crate::scope::job::Job;
-use crate::scope::tier::Tier;
-use crate::scope::validation::{CheckResults, Others, Validator};
-use crate::scope::{ScopeParts, ScopeWorker, Status};
+use crate::scope::tier::TierWriter;
+use crate::scope::validation::{CheckResults, PeerRegions, Validator};
+use crate::scope::{ScopeContext, ScopeWorker, ScopeWorkerStatus};
 use crate::storage::event_log::EventLog;
 use crate::storage::fenced_log::fence::Sink;
 use crate::tiers::coverage::CoveredScope;
-use crate::tiers::handle::Rows;
-use crate::tiers::hot::Hot;
+use crate::tiers::handle::ScopeData;
+use crate::tiers::hot::HotTier;
 use crate::tiers::quality::Prover;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::state::SessionState;
@@ -47,7 +47,7 @@ pub(crate) struct TierSettings {
     pub bucket_region: Option<String>,
 }
 
-pub(crate) struct ScopeContext<'a> {
+pub(crate) struct TierContext<'a> {
     pub settings: &'a TierSettings,
     pub platform: &'a Platform,
     pub id: &'a ScopeId,
@@ -57,29 +57,33 @@ pub(crate) struct ScopeContext<'a> {
     pub client: &'a Arc<SessionClient>,
     pub regions: &'a Arc<Regions>,
     pub log: &'a EventLog,
-    pub hot: &'a Arc<Hot>,
-    pub history: &'a Arc<dyn History>,
-    pub status: watch::Sender<Status>,
+    pub hot: &'a Arc<HotTier>,
+    pub history: &'a Arc<dyn TradeHistory>,
+    pub status: watch::Sender<ScopeWorkerStatus>,
     pub results: Arc<CheckResults>,
 }
 
 pub(crate) struct AssembledScope {
     /// The job that carries out the scope's directives.
     pub scope: Job,
-    pub rows: Rows,
+    pub rows: ScopeData,
     pub validator: Option<Arc<dyn Validator>>,
     pub coverage: Option<CoveredScope>,
     pub jobs: Vec<(&'static str, Job)>,
 }
 
-impl ScopeContext<'_> {
+impl TierContext<'_> {
     /// Creates the prover that computes the scope's proofs while this worker is the holder.
     pub fn prover(&self) -> Prover {
         Prover::new(Arc::clone(self.hot.ledger()), Arc::clone(self.session), self.sink.clone())
     }
 
-    pub fn parts(&self, seal_every: Duration, blobs: Option<Arc<dyn Blobs>>) -> ScopeParts {
-        ScopeParts {
+    pub fn scope_parts(
+        &self,
+        seal_every: Duration,
+        blobs: Option<Arc<dyn BlobCopier>>,
+    ) -> ScopeContext {
+        ScopeContext {
             platform: self.platform.clone(),
             sink: self.sink.clone(),
             session: Arc::clone(self.session),
@@ -91,9 +95,14 @@ impl ScopeContext<'_> {
         }
     }
 
-    pub fn others(&self) -> Others {
+    pub fn peer_replicas(&self) -> PeerRegions {
         let (regions, session) = (Arc::clone(self.regions), Arc::clone(self.session));
-        Others { scope: self.id.clone(), region: self.settings.region.clone(), regions, session }
+        PeerRegions {
+            scope: self.id.clone(),
+            region: self.settings.region.clone(),
+            regions,
+            session,
+        }
     }
 
     /// Returns how long a trade may take to reach a tier that writes every `interval`, capped at the tier's lag target.
@@ -103,6 +112,6 @@ impl ScopeContext<'_> {
     }
 }
 
-pub(crate) fn scope_job<T: Tier>(parts: ScopeParts, tier: T) -> Job {
+pub(crate) fn scope_job<T: TierWriter>(parts: ScopeContext, tier: T) -> Job {
     Box::new(|stop| ScopeWorker::new(parts, tier).run(stop))
 }

@@ -19,7 +19,7 @@ mod tests;
 pub use ledger::Ledger;
 
 use crate::ingest::feed::FeedEvent;
-use crate::ingest::history::History;
+use crate::ingest::history::TradeHistory;
 use crate::ingest::ids::IdSet;
 use crate::ingest::ids::SourceIds;
 use crate::ingest::model::{IdRange, Source};
@@ -30,7 +30,7 @@ use crate::scope::refill::Refill;
 use crate::scope::validation::CheckResults;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::hot::Hot;
+use crate::tiers::hot::HotTier;
 use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::{Check, CheckResult};
@@ -84,30 +84,30 @@ pub struct CoveredScope {
     pub results: Arc<CheckResults>,
 }
 
-pub struct CoverageParts {
+pub struct CoverageConfig {
     pub region: RegionName,
     pub worker: String,
     pub platform: Platform,
     pub session: Arc<SessionState>,
     pub regions: Arc<Regions>,
-    pub hot: Arc<Hot>,
-    pub history: Arc<dyn History>,
+    pub hot: Arc<HotTier>,
+    pub history: Arc<dyn TradeHistory>,
     /// Sends recovered trades to the event log.
     pub events: mpsc::Sender<FeedEvent>,
     pub scopes: BTreeMap<ScopeId, CoveredScope>,
 }
 
-pub struct Coverage {
-    parts: CoverageParts,
+pub struct CoverageTracker {
+    parts: CoverageConfig,
     ledger: Arc<Ledger>,
     due: Mutex<BTreeMap<ScopeId, DueIds>>,
     /// When summaries were last exchanged with each worker.
-    exchanged: Mutex<BTreeMap<(RegionName, u64), BootTime>>,
+    last_exchange: Mutex<BTreeMap<(RegionName, u64), BootTime>>,
     /// Triggers an immediate summary exchange with every other worker.
     exchange_now: Notify,
     started: Instant,
     /// Whether venue facts have been received from at least one other region.
-    is_briefed: watch::Sender<bool>,
+    has_peer_facts: watch::Sender<bool>,
 }
 
 /// The ids of each source that a scope should hold by now.
@@ -119,25 +119,25 @@ struct DueIds {
 }
 
 /// The expected, missing and lost trade ids of one source in one scope.
-struct Standing {
+struct IdCoverage {
     source: Source,
     expected: Option<IdRange>,
     holes: IdSet,
     lost: IdSet,
 }
 
-impl Coverage {
-    pub fn new(parts: CoverageParts) -> Arc<Self> {
+impl CoverageTracker {
+    pub fn new(parts: CoverageConfig) -> Arc<Self> {
         let ledger = Arc::clone(parts.hot.ledger());
-        let (due, exchanged, exchange_now, is_briefed) = Default::default();
+        let (due, last_exchange, exchange_now, has_peer_facts) = Default::default();
         Arc::new(Self {
             parts,
             ledger,
             due,
-            exchanged,
+            last_exchange,
             exchange_now,
             started: Instant::now(),
-            is_briefed,
+            has_peer_facts,
         })
     }
 
@@ -146,11 +146,11 @@ impl Coverage {
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let all = async {
             tokio::join!(
-                self.keep_checking(),
-                self.keep_exchanging(),
-                self.keep_exchanging_facts(),
-                self.keep_repairing(),
-                self.keep_saving()
+                self.check_loop(),
+                self.summary_exchange_loop(),
+                self.facts_exchange_loop(),
+                self.repair_loop(),
+                self.save_loop()
             )
         };
         stop.run_until_cancelled(all).await;
@@ -166,10 +166,10 @@ impl Coverage {
     pub async fn report(&self) -> Result<Vec<(Source, SourceCoverage)>, StoreError> {
         let mut rows = Vec::new();
         let hot = self.hot_scope();
-        rows.extend(self.log_standings().into_iter().map(|it| self.describe(&hot, it)));
+        rows.extend(self.log_coverage().into_iter().map(|it| self.describe(&hot, it)));
         for (id, scope) in &self.parts.scopes {
-            let standings = self.tier_standings(id, scope).await?;
-            rows.extend(standings.into_iter().map(|it| self.describe(id, it)));
+            let coverages = self.tier_coverage(id, scope).await?;
+            rows.extend(coverages.into_iter().map(|it| self.describe(id, it)));
         }
         Ok(rows)
     }
@@ -179,7 +179,7 @@ impl Coverage {
         self.ledger.conflicts()
     }
 
-    async fn keep_checking(&self) {
+    async fn check_loop(&self) {
         let graces = self.parts.scopes.values().map(|scope| scope.grace / 2);
         let interval = graces.fold(CHECK_INTERVAL_MAX, Duration::min);
         let (mut checked, mut starts) = (None, BTreeMap::new());
@@ -193,9 +193,9 @@ impl Coverage {
             }
             let now = self.parts.platform.clock.boot();
             let known = self.ledger.advance(now);
-            self.advance(&self.hot_scope(), HOT_GRACE, now, &known);
+            self.advance_due_ids(&self.hot_scope(), HOT_GRACE, now, &known);
             for (id, scope) in &self.parts.scopes {
-                self.advance(id, scope.grace, now, &known);
+                self.advance_due_ids(id, scope.grace, now, &known);
             }
             if checked.is_none_or(|at| now - at >= interval) {
                 checked = Some(now);
@@ -207,7 +207,7 @@ impl Coverage {
         }
     }
 
-    fn advance(
+    fn advance_due_ids(
         &self,
         id: &ScopeId,
         grace: Duration,
@@ -224,18 +224,18 @@ impl Coverage {
 
     /// Evaluates a scope's `coverage` check. Ignores holes that the event log also has, which the hot tier reports.
     async fn check(&self, id: &ScopeId, scope: &CoveredScope) -> CheckResult {
-        let standings = match self.tier_standings(id, scope).await {
-            Ok(standings) => standings,
+        let coverages = match self.tier_coverage(id, scope).await {
+            Ok(coverages) => coverages,
             Err(error) => return CheckResult::Inconclusive(error.to_string()),
         };
-        let own = |it: &Standing| it.holes.without(&self.ledger.missing(&it.source)).count();
-        let holes: Vec<(u64, &Source)> = standings.iter().map(|it| (own(it), &it.source)).collect();
+        let own = |it: &IdCoverage| it.holes.without(&self.ledger.missing(&it.source)).count();
+        let holes: Vec<(u64, &Source)> = coverages.iter().map(|it| (own(it), &it.source)).collect();
         match holes.iter().max() {
             Some((1.., worst)) => {
                 let trades = rows_of(Tier::Hot, holes.iter().map(|(count, _)| count).sum());
                 CheckResult::Fail(format!("{trades} missing, most of {worst}"))
             }
-            _ if standings.iter().any(|it| it.expected.is_some()) => CheckResult::Pass,
+            _ if coverages.iter().any(|it| it.expected.is_some()) => CheckResult::Pass,
             _ => CheckResult::Inconclusive("no trade is due yet".to_owned()),
         }
     }
@@ -244,21 +244,21 @@ impl Coverage {
         lock(&self.due).get(id)?.due.get(source).copied()
     }
 
-    fn log_standings(&self) -> Vec<Standing> {
+    fn log_coverage(&self) -> Vec<IdCoverage> {
         let scope = self.hot_scope();
         let standing = |source: &Source| {
             let first = self.ledger.first_in_log(source);
             let last = self.due_ids(&scope, source).map(|due| due.last);
-            self.standing(source, first.zip(last), &self.ledger.received(source))
+            self.id_coverage(source, first.zip(last), &self.ledger.received(source))
         };
         self.parts.hot.sources().iter().map(standing).collect()
     }
 
-    async fn tier_standings(
+    async fn tier_coverage(
         &self,
         id: &ScopeId,
         scope: &CoveredScope,
-    ) -> Result<Vec<Standing>, StoreError> {
+    ) -> Result<Vec<IdCoverage>, StoreError> {
         let (stored, none) = (scope.store.stored_ids().await?, IdSet::new());
         let expired_before = scope.sink.view().proofs.expired_before();
         let standing = |source: &Source| {
@@ -268,15 +268,20 @@ impl Coverage {
                 let expired = self.ledger.last_expired(source, stored, expired_before);
                 Some((expired.map_or(first, |last| first.max(last + 1)), due.last))
             });
-            self.standing(source, expected, stored)
+            self.id_coverage(source, expected, stored)
         };
         Ok(scope.sources.iter().map(standing).collect())
     }
 
-    fn standing(&self, source: &Source, expected: Option<(u64, u64)>, stored: &IdSet) -> Standing {
+    fn id_coverage(
+        &self,
+        source: &Source,
+        expected: Option<(u64, u64)>,
+        stored: &IdSet,
+    ) -> IdCoverage {
         let expected = expected.filter(|(first, due)| first <= due);
-        let expected =
-            expected.map(|(first, due)| IdRange { first, last: self.settled(source, due, stored) });
+        let expected = expected
+            .map(|(first, due)| IdRange { first, last: self.contiguous_end(source, due, stored) });
         let missing: IdSet = expected.into_iter().flat_map(|it| stored.missing_in(it)).collect();
         let (missing, lost) = match missing.is_empty() {
             true => Default::default(),
@@ -285,11 +290,11 @@ impl Coverage {
                 missing.within(&self.ledger.lost(source)),
             ),
         };
-        Standing { source: source.clone(), expected, holes: missing.without(&lost), lost }
+        IdCoverage { source: source.clone(), expected, holes: missing.without(&lost), lost }
     }
 
     /// Returns the id before the first hole after `due`, so that trades count as covered as soon as they are stored.
-    fn settled(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
+    fn contiguous_end(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
         let Some(last) = stored.last().filter(|last| *last > due) else { return due };
         let missing: IdSet =
             stored.missing_in(IdRange { first: due + 1, last }).into_iter().collect();
@@ -298,8 +303,8 @@ impl Coverage {
         holes.first().map_or(last, |hole| hole - 1)
     }
 
-    fn describe(&self, scope: &ScopeId, standing: Standing) -> (Source, SourceCoverage) {
-        let Standing { source, expected, holes, lost } = standing;
+    fn describe(&self, scope: &ScopeId, standing: IdCoverage) -> (Source, SourceCoverage) {
+        let IdCoverage { source, expected, holes, lost } = standing;
         let now = self.parts.session.reader_time();
         let last_trade =
             WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
@@ -351,7 +356,7 @@ impl Coverage {
         (source, coverage)
     }
 
-    async fn keep_saving(&self) {
+    async fn save_loop(&self) {
         loop {
             sleep(SAVE_INTERVAL).await;
             self.save().await;

@@ -10,12 +10,12 @@ use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::model::{Source, Symbol, Trade};
 use crate::replication::access::Denied;
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent};
-use crate::tiers::hot::{self, Hot};
+use crate::tiers::hot::{self, HotTier};
 use async_trait::async_trait;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::HotTrade;
-use cryptorun_fanout::{Broker, Message, Target};
+use cryptorun_fanout::{Broker, BrokerMessage, BrokerTarget};
 use cryptorun_platform::metrics::Metrics;
 use serde::Serialize;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fanout {
     /// The broker to publish to. Its name is also the consumer's name in the event log.
-    pub to: Target,
+    pub to: BrokerTarget,
     /// The broker's region. Trades that residency does not allow there are skipped.
     pub region: RegionName,
 }
@@ -47,7 +47,7 @@ impl Fanout {
     pub async fn run(
         self,
         log: Consumer,
-        hot: Arc<Hot>,
+        hot: Arc<HotTier>,
         metrics: Metrics,
         stop: CancellationToken,
     ) {
@@ -64,13 +64,13 @@ trait Connector: Sync {
 }
 
 #[async_trait]
-impl Connector for Target {
+impl Connector for BrokerTarget {
     fn name(&self) -> &'static str {
-        Target::name(self)
+        BrokerTarget::name(self)
     }
 
     async fn connect(&self) -> Result<Arc<dyn Broker>, String> {
-        Target::connect(self).await
+        BrokerTarget::connect(self).await
     }
 }
 
@@ -78,20 +78,20 @@ impl Connector for Target {
 trait Origin: Sync {
     fn region(&self) -> &RegionName;
     fn token(&self) -> Option<Token>;
-    fn leaves(&self, source: &Source, to: &str) -> Result<(), Denied>;
+    fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied>;
 }
 
-impl Origin for Hot {
+impl Origin for HotTier {
     fn region(&self) -> &RegionName {
-        Hot::region(self)
+        HotTier::region(self)
     }
 
     fn token(&self) -> Option<Token> {
-        Hot::token(self)
+        HotTier::token(self)
     }
 
-    fn leaves(&self, source: &Source, to: &str) -> Result<(), Denied> {
-        Hot::leaves(self, source, to)
+    fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied> {
+        HotTier::check_residency(self, source, to)
     }
 }
 
@@ -207,14 +207,14 @@ impl<'a> Publisher<'a> {
     ///
     /// # Errors
     /// Fails if a trade's residency is not known yet, because the trade can be neither sent nor skipped.
-    fn messages(&self, events: &[LoggedEvent]) -> Result<Vec<Message>, Denied> {
+    fn messages(&self, events: &[LoggedEvent]) -> Result<Vec<BrokerMessage>, Denied> {
         let (region, token) = (self.origin.region(), self.origin.token());
         let mut messages = Vec::with_capacity(events.len());
         for logged in events {
             let FeedEvent::Trade(trade, via) = &logged.event else { continue };
-            match self.origin.leaves(&trade.source, self.broker_region.as_str()) {
+            match self.origin.check_residency(&trade.source, self.broker_region.as_str()) {
                 Ok(()) => messages.push(message(trade, via, region, token)),
-                Err(Denied::Stays { .. }) => {}
+                Err(Denied::Residency { .. }) => {}
                 Err(unknown) => return Err(unknown),
             }
         }
@@ -223,14 +223,14 @@ impl<'a> Publisher<'a> {
 }
 
 #[derive(Serialize)]
-struct Published<'a> {
+struct MessageBody<'a> {
     venue: &'a str,
     symbol: &'a Symbol,
     #[serde(flatten)]
     trade: HotTrade,
 }
 
-fn message(trade: &Trade, via: &Via, region: &RegionName, token: Option<Token>) -> Message {
+fn message(trade: &Trade, via: &Via, region: &RegionName, token: Option<Token>) -> BrokerMessage {
     let Source { venue, symbol } = &trade.source;
     let mut headers =
         vec![("Cryptorun-Region", region.to_string()), ("Cryptorun-Via", via.to_string())];
@@ -239,8 +239,8 @@ fn message(trade: &Trade, via: &Via, region: &RegionName, token: Option<Token>) 
         format!("{venue}:{symbol}:{}", trade.id),
         format!("{venue}.{}-{}", symbol.base(), symbol.quote()),
     );
-    let trade = hot::shown(trade, via);
+    let trade = hot::to_api(trade, via);
     // Serializing this type cannot fail.
-    let body = serde_json::to_vec(&Published { venue: venue.as_str(), symbol, trade });
-    Message { id, subject, headers, body: body.unwrap_or_default().into() }
+    let body = serde_json::to_vec(&MessageBody { venue: venue.as_str(), symbol, trade });
+    BrokerMessage { id, subject, headers, body: body.unwrap_or_default().into() }
 }

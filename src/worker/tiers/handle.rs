@@ -1,10 +1,10 @@
 //! The handle through which reports, the API and the metrics read one scope's state.
 
-use crate::scope::Status;
+use crate::scope::ScopeWorkerStatus;
 use crate::scope::validation::{CheckResults, Validator};
 use crate::storage::fenced_log::fence::Sink;
 use crate::tiers::cold::replica::TableReplica;
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::scope::Tier;
@@ -21,16 +21,16 @@ const READ_ONLY_AFTER: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub struct ScopeHandle {
     pub sink: Sink,
-    pub rows: Rows,
-    pub status: watch::Receiver<Status>,
+    pub rows: ScopeData,
+    pub status: watch::Receiver<ScopeWorkerStatus>,
     pub results: Arc<CheckResults>,
     pub validator: Option<Arc<dyn Validator>>,
 }
 
 /// The data that a scope serves to readers.
 #[derive(Clone)]
-pub enum Rows {
-    Candles(Candles),
+pub enum ScopeData {
+    Candles(CandleStoreHandle),
     Tables(Arc<TableReplica>),
     None,
 }
@@ -38,8 +38,8 @@ pub enum Rows {
 impl ScopeHandle {
     /// Returns why the holder cannot write, if it cannot.
     pub fn read_only(&self, now: BootTime) -> Option<String> {
-        let (since, why) = self.status.borrow().failing.clone()?;
-        (now - since >= READ_ONLY_AFTER).then_some(why)
+        let (since, reason) = self.status.borrow().write_failure.clone()?;
+        (now - since >= READ_ONLY_AFTER).then_some(reason)
     }
 
     /// Returns how far this replica is behind the market: the age of its most recently proven source. One quiet or

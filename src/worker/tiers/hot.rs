@@ -30,13 +30,15 @@ pub mod stand_in;
 mod tests;
 
 pub use cascade::UNCERTAIN_US;
-pub use quotes::{Changes, SourcedQuote};
+pub use quotes::{HotChanges, SourcedQuote};
 pub use recent::ReceivedTrade;
-pub use reconcile::{CompareProgress, Comparison, ConflictPolicy, EVERY as COMPARE_EVERY, Run};
+pub use reconcile::{
+    CompareProgress, Comparison, ComparisonRun, ConflictPolicy, EVERY as COMPARE_EVERY,
+};
 
 use crate::ingest::decimal::render;
-use crate::ingest::feed::{FeedEvent, FeedReport, Phase, Via};
-use crate::ingest::history::History;
+use crate::ingest::feed::{ConnectionPhase, FeedEvent, FeedReport, Via};
+use crate::ingest::history::TradeHistory;
 use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
@@ -63,7 +65,7 @@ use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::{Duplex, Peer};
 use lag::LagTracker;
-use message::{SourceState, State};
+use message::{LinkState, SourceState};
 use recent::RecentTrades;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -74,7 +76,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Time allowed beyond the one-way network delay for a region to announce a trade. It covers a later read of the
 /// venue's socket and one announcement interval.
-const GRACE: Duration = Duration::from_millis(200);
+const ANNOUNCE_GRACE: Duration = Duration::from_millis(200);
 /// Assumed delay to a region whose round-trip time has not been measured yet.
 const DEFAULT_ONE_WAY_DELAY: Duration = Duration::from_millis(100);
 /// How often to check for changes, such as new regions in the cluster's directives.
@@ -82,11 +84,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Upper bound of the reconnect delay, which doubles after each failed attempt.
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(30);
 /// A link that stayed up this long resets the reconnect backoff.
-const LASTED: Duration = Duration::from_secs(10);
+const STABLE_LINK_DURATION: Duration = Duration::from_secs(10);
 
 /// This region's live trades and quotes, and their replication to other regions.
-pub struct Hot {
-    parts: HotParts,
+pub struct HotTier {
+    parts: HotTierConfig,
     /// The sources of all scopes.
     sources: BTreeSet<Source>,
     /// Supplies the trades that have been evicted from memory.
@@ -100,15 +102,15 @@ pub struct Hot {
     conflict_found: Notify,
     recent: Mutex<RecentTrades>,
     lags: Mutex<LagTracker>,
-    told_quotes: Mutex<quotes::PeerQuotes>,
+    peer_quotes: Mutex<quotes::PeerQuotes>,
     traffic: Mutex<Traffic>,
-    leads: Mutex<cascade::PreferredVenues>,
+    preferred_venues: Mutex<cascade::PreferredVenues>,
     comparisons: reconcile::Comparisons,
     /// The offset after the newest trade in memory. Subscribers are woken when trades or peer quotes arrive.
     end: watch::Sender<u64>,
 }
 
-pub struct HotParts {
+pub struct HotTierConfig {
     pub region: RegionName,
     pub platform: Platform,
     pub regions: Arc<Regions>,
@@ -119,7 +121,7 @@ pub struct HotParts {
     pub feeds: BTreeMap<VenueId, Feed>,
     pub symbol_map: Arc<SymbolMap>,
     /// Client for the venues' trade history and pair lists.
-    pub history: Arc<dyn History>,
+    pub history: Arc<dyn TradeHistory>,
     /// Time between anti-entropy comparisons of the regions' event logs.
     pub compare_every: Duration,
     pub conflicts: ConflictPolicy,
@@ -151,7 +153,7 @@ pub struct Traffic {
 }
 
 /// Converts a trade to the form that the API returns.
-pub fn shown(trade: &Trade, via: &Via) -> HotTrade {
+pub fn to_api(trade: &Trade, via: &Via) -> HotTrade {
     HotTrade {
         id: trade.id,
         at: WallTime(trade.at_us / 1000),
@@ -164,7 +166,7 @@ pub fn shown(trade: &Trade, via: &Via) -> HotTrade {
 
 impl Conflict {
     /// Converts this to the form that the API returns.
-    pub fn shown(&self) -> TradeConflict {
+    pub fn to_api(&self) -> TradeConflict {
         let decided_by = match self.decided_by {
             Decider::ManualReview => "manual_review",
             Decider::Timestamp => "timestamp_wins",
@@ -174,28 +176,28 @@ impl Conflict {
         TradeConflict {
             venue: self.kept.source.venue.to_string(),
             symbol: self.kept.source.symbol.to_string(),
-            kept: shown(&self.kept, &Via::Log),
-            other: shown(&self.other, &Via::Log),
+            kept: to_api(&self.kept, &Via::Log),
+            other: to_api(&self.other, &Via::Log),
             decided_by: decided_by.to_owned(),
         }
     }
 }
 
-impl Hot {
+impl HotTier {
     /// Opens the hot tier and loads the event log's newest events into memory. Blocks.
-    pub fn open(parts: HotParts, queue: &EventLog) -> Result<Arc<Self>, EventLogError> {
-        let mut recent = RecentTrades::new(queue.resume_all());
-        let ledger = Ledger::open(parts.platform.disk.as_ref(), queue)?;
+    pub fn open(parts: HotTierConfig, event_log: &EventLog) -> Result<Arc<Self>, EventLogError> {
+        let mut recent = RecentTrades::new(event_log.all_resume_points());
+        let ledger = Ledger::open(parts.platform.disk.as_ref(), event_log)?;
         let now = parts.platform.clock.boot();
-        queue.newest(|event| {
-            recent.take(&event, now);
-            ledger.take(&[event]);
+        event_log.for_each_recent_event(|event| {
+            recent.apply(&event, now);
+            ledger.record_events(&[event]);
         })?;
-        Ok(Self::new(parts, Some(queue.clone()), recent, ledger))
+        Ok(Self::new(parts, Some(event_log.clone()), recent, ledger))
     }
 
     fn new(
-        parts: HotParts,
+        parts: HotTierConfig,
         log: Option<EventLog>,
         recent: RecentTrades,
         ledger: Ledger,
@@ -212,9 +214,9 @@ impl Hot {
             conflict_found: Notify::new(),
             recent: Mutex::new(recent),
             lags: Mutex::default(),
-            told_quotes: Mutex::default(),
+            peer_quotes: Mutex::default(),
             traffic: Mutex::default(),
-            leads: Mutex::default(),
+            preferred_venues: Mutex::default(),
             comparisons: reconcile::Comparisons::default(),
             end,
         })
@@ -222,7 +224,7 @@ impl Hot {
 
     /// Creates a hot tier with no trades and no event log.
     #[cfg(test)]
-    pub(crate) fn empty(parts: HotParts) -> Arc<Self> {
+    pub(crate) fn empty(parts: HotTierConfig) -> Arc<Self> {
         Self::new(parts, None, RecentTrades::default(), Ledger::default())
     }
 
@@ -231,9 +233,9 @@ impl Hot {
         let now = self.now();
         // The facts about a new id series precede its first trade, and the ledger relies on that order.
         for run in events.split_inclusive(|event| matches!(event, FeedEvent::Evidence { .. })) {
-            self.ledger.take(run);
+            self.ledger.record_events(run);
             if let Some(FeedEvent::Evidence { source, fact }) = run.last() {
-                self.take_fact(source, *fact);
+                self.record_fact(source, *fact);
             }
         }
         let watermarks = events.iter().filter_map(|event| match event {
@@ -243,7 +245,7 @@ impl Hot {
         watermarks.max().inspect(|newest| self.parts.session.observe_venue_time(*newest));
         let end = {
             let mut recent = self.recent();
-            events.iter().for_each(|event| recent.take(event, now));
+            events.iter().for_each(|event| recent.apply(event, now));
             self.lags().update(&recent, now);
             recent.end()
         };
@@ -251,19 +253,19 @@ impl Hot {
     }
 
     /// Counts bytes written to the event log.
-    pub fn stored(&self, bytes: u64) {
-        self.count().stored += bytes;
+    pub fn count_stored_bytes(&self, bytes: u64) {
+        self.lock_traffic().stored += bytes;
     }
 
-    fn sent(&self, to: &RegionName, bytes: usize) {
-        *self.count().sent.entry(to.clone()).or_default() += bytes as u64;
+    fn count_sent_bytes(&self, to: &RegionName, bytes: usize) {
+        *self.lock_traffic().sent.entry(to.clone()).or_default() += bytes as u64;
     }
 
     pub fn traffic(&self) -> Traffic {
-        self.count().clone()
+        self.lock_traffic().clone()
     }
 
-    fn count(&self) -> MutexGuard<'_, Traffic> {
+    fn lock_traffic(&self) -> MutexGuard<'_, Traffic> {
         self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -305,26 +307,35 @@ impl Hot {
     }
 
     /// Like [`Self::read`] after an id, but also reads evicted trades from the event log.
-    pub async fn read_past(&self, source: &Source, after: u64, limit: usize) -> Option<StreamView> {
+    pub async fn read_with_evicted(
+        &self,
+        source: &Source,
+        after: u64,
+        limit: usize,
+    ) -> Option<StreamView> {
         let mut view = self.read(source, Some(after), limit)?;
-        view.trades.extend(self.past(source, after, limit).await);
-        view.trades.sort_by_key(|heard| heard.trade.id);
-        view.trades.dedup_by_key(|heard| heard.trade.id);
+        view.trades.extend(self.read_evicted(source, after, limit).await);
+        view.trades.sort_by_key(|received| received.trade.id);
+        view.trades.dedup_by_key(|received| received.trade.id);
         view.trades.truncate(limit);
         Some(view)
     }
 
     /// Returns a source's trades from an offset on, in order of arrival, and the offset to continue at. `None` if
     /// memory no longer reaches back to `from`.
-    pub fn arrived(&self, source: &Source, from: u64) -> Option<(Vec<ReceivedTrade>, u64)> {
+    pub fn trades_from_offset(
+        &self,
+        source: &Source,
+        from: u64,
+    ) -> Option<(Vec<ReceivedTrade>, u64)> {
         let recent = self.recent();
         let new = (from..recent.end()).filter_map(|offset| recent.get(offset));
-        let new = new.filter(|heard| heard.trade.source == *source).cloned();
+        let new = new.filter(|received| received.trade.source == *source).cloned();
         (from >= recent.first()).then(|| (new.collect(), recent.end()))
     }
 
     /// Returns the offset after trade `id` if that trade is in memory. Without an id, returns the end offset.
-    pub fn behind(&self, source: &Source, id: Option<u64>) -> Option<u64> {
+    pub fn offset_after(&self, source: &Source, id: Option<u64>) -> Option<u64> {
         let recent = self.recent();
         id.map_or(Some(recent.end()), |id| recent.offset(source, id).map(|offset| offset + 1))
     }
@@ -336,10 +347,10 @@ impl Hot {
     }
 
     /// Starts timing the lag of the ids that another region has announced.
-    fn announced(&self, gained: &[(Source, IdRange)]) {
+    fn on_announced(&self, gained: &[(Source, IdRange)]) {
         let (recent, now) = (self.recent(), self.now());
         let mut lags = self.lags();
-        gained.iter().for_each(|(source, ids)| lags.announced(source, *ids, &recent, now));
+        gained.iter().for_each(|(source, ids)| lags.on_announced(source, *ids, &recent, now));
     }
 
     /// Returns the pairs that each venue currently lists.
@@ -365,7 +376,7 @@ impl Hot {
                 if region > self.parts.region && known.insert(number) {
                     for venue in self.parts.feeds.keys() {
                         let hot = Arc::clone(&self);
-                        let link = hot.link(*venue, region.clone(), number, stop.clone());
+                        let link = hot.maintain_link(*venue, region.clone(), number, stop.clone());
                         drop(self.parts.platform.spawn.spawn("hot", Box::pin(link)));
                     }
                 }
@@ -390,76 +401,77 @@ impl Hot {
 
     /// Serves a replication or comparison stream that another region opened.
     #[boxed]
-    pub async fn answer(&self, stream: u8, region: &RegionName, duplex: Duplex) {
+    pub async fn accept_stream(&self, stream: u8, region: &RegionName, duplex: Duplex) {
         match message::venue_of(stream) {
             Some(venue) if self.parts.feeds.contains_key(&venue) => {
                 link::run(self, venue, region, duplex).await;
             }
-            None if stream == message::COMPARE => self.answer_comparison(region, duplex).await,
+            None if stream == message::COMPARE => self.accept_comparison(region, duplex).await,
             _ => {}
         }
     }
 
-    async fn link(
+    async fn maintain_link(
         self: Arc<Self>,
         venue: VenueId,
         region: RegionName,
         number: u64,
         stop: CancellationToken,
     ) {
-        let stream = message::stream_about(venue);
-        let mut again = POLL_INTERVAL;
+        let stream = message::venue_stream_kind(venue);
+        let mut backoff = POLL_INTERVAL;
         while self.parts.regions.is_known(number) {
             let begun = self.now();
-            let spoken = async {
+            let connection = async {
                 if let Ok(duplex) = self.parts.regions.peers.stream(number, stream).await {
                     link::run(&self, venue, &region, duplex).await;
                 }
             };
-            if stop.run_until_cancelled(spoken).await.is_none() {
+            if stop.run_until_cancelled(connection).await.is_none() {
                 return;
             }
-            again = if self.now() - begun > LASTED {
+            backoff = if self.now() - begun > STABLE_LINK_DURATION {
                 POLL_INTERVAL
             } else {
-                (again * 2).min(MAX_RECONNECT_BACKOFF)
+                (backoff * 2).min(MAX_RECONNECT_BACKOFF)
             };
-            if stop.run_until_cancelled(tokio::time::sleep(again)).await.is_none() {
+            if stop.run_until_cancelled(tokio::time::sleep(backoff)).await.is_none() {
                 return;
             }
         }
     }
 
     /// Passes another region's update to the venue's feed, which stores the missing trades like its own.
-    async fn told(&self, venue: VenueId, region: &RegionName, update: Update) {
+    async fn send_to_feed(&self, venue: VenueId, region: &RegionName, update: Update) {
         if let Some(feed) = self.parts.feeds.get(&venue) {
             drop(feed.updates.send(RegionUpdate { region: region.clone(), update }).await);
         }
     }
 
     /// Builds the `State` message about a venue for `region`, and returns it with the end offset that it covers.
-    fn state_for(&self, venue: VenueId, region: &RegionName) -> (State, u64) {
-        let (after, first) = self.push_after(venue, region);
+    fn state_for(&self, venue: VenueId, region: &RegionName) -> (LinkState, u64) {
+        let (after, first) = self.push_delay(venue, region);
         let after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
         let recent = self.recent();
         let sources = self.sources_for(venue, region);
         let held =
             |source: &Source| SourceState { source: source.clone(), ids: recent.held(source) };
-        (State { after_ms, first, sources: sources.map(held).collect() }, recent.end())
+        (LinkState { after_ms, first, sources: sources.map(held).collect() }, recent.end())
     }
 
     /// Returns how long `region` should wait for our announcement before it pushes a trade, and whether it is the first
     /// region to push. The standby region, or else the nearest, pushes first; each further one waits an extra turn.
-    fn push_after(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
-        let ways = self.parts.regions.paths();
+    fn push_delay(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
+        let paths = self.parts.regions.paths();
         let one_way = |to: &RegionName| {
-            ways.get(to)
-                .map_or(DEFAULT_ONE_WAY_DELAY, |way| Duration::from_micros(way.usual_us / 2))
+            paths
+                .get(to)
+                .map_or(DEFAULT_ONE_WAY_DELAY, |path| Duration::from_micros(path.usual_us / 2))
         };
-        let (own, word) = (one_way(region), one_way(region) + GRACE);
-        let served = self.served_by();
+        let (own, announce_delay) = (one_way(region), one_way(region) + ANNOUNCE_GRACE);
+        let served = self.serving_region();
         let stands_in = |other: &RegionName| served.as_ref() == Some(other);
-        let nearer = ways.keys().filter(|other| {
+        let nearer = paths.keys().filter(|other| {
             *other != region
                 && self.parts.regions.is_up(other)
                 && (!stands_in(other), one_way(other), *other) < (!stands_in(region), own, region)
@@ -468,11 +480,11 @@ impl Hot {
         let feed = self.parts.feeds.get(&venue);
         let is_live = feed.is_some_and(|feed| {
             let report = feed.report.borrow();
-            report.live && report.phase == Phase::Live
+            report.live && report.phase == ConnectionPhase::Live
         });
-        let hears = is_live && !stands_in(region);
-        let first = if hears { word } else { Duration::ZERO };
-        (first + word.saturating_mul(turns), turns == 0)
+        let uses_own_feed = is_live && !stands_in(region);
+        let first = if uses_own_feed { announce_delay } else { Duration::ZERO };
+        (first + announce_delay.saturating_mul(turns), turns == 0)
     }
 
     pub fn region(&self) -> &RegionName {
@@ -496,7 +508,7 @@ impl Hot {
     }
 
     /// Returns the region whose feed is served here, or `None` unless this worker is a replica of the hot scope.
-    fn served_by(&self) -> Option<RegionName> {
+    fn serving_region(&self) -> Option<RegionName> {
         match self.parts.session.directive(&self.scope())?.want {
             Want::Replica { upstream, .. } => upstream,
             _ => None,
@@ -506,13 +518,17 @@ impl Hot {
     /// Returns a venue's sources that residency allows in `region`.
     fn sources_for(&self, venue: VenueId, region: &RegionName) -> impl Iterator<Item = &Source> {
         let sources = self.sources.iter();
-        let leaves = |source: &Source| self.leaves(source, region.as_str()).is_ok();
+        let leaves = |source: &Source| self.check_residency(source, region.as_str()).is_ok();
         sources.filter(move |source| source.venue == venue && leaves(source))
     }
 
     /// Returns the source that serves a symbol at a venue, according to the configured symbol map.
-    pub fn resolve(&self, asked: Source) -> Source {
-        if self.sources.contains(&asked) { asked } else { self.parts.symbol_map.resolve(asked) }
+    pub fn resolve(&self, requested: Source) -> Source {
+        if self.sources.contains(&requested) {
+            requested
+        } else {
+            self.parts.symbol_map.resolve(requested)
+        }
     }
 
     /// Returns the state of each venue's feed.
@@ -535,8 +551,8 @@ impl Hot {
 }
 
 #[async_trait]
-impl StreamHandler for Hot {
+impl StreamHandler for HotTier {
     async fn handle_stream(&self, _: &DataService, from: &Peer, kind: u8, duplex: Duplex) {
-        self.answer(kind, &from.id.region.as_str().into(), duplex).await;
+        self.accept_stream(kind, &from.id.region.as_str().into(), duplex).await;
     }
 }

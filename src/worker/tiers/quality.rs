@@ -16,17 +16,17 @@ use crate::ingest::feed::Latest;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::ingest::sequence::TradeMark;
-use crate::storage::fenced_log::proofs::Proof;
+use crate::storage::fenced_log::proofs::SourceProof;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
 /// A time further ahead of the cluster's time is ignored: proofs never move back, so one wrong timestamp would hide
 /// every later outage.
-const AHEAD_MAX: Millis = Millis::secs(10);
+const FUTURE_TOLERANCE: Millis = Millis::secs(10);
 
 /// This region's knowledge of one source's trade ids, independent of any tier.
 #[derive(Clone, Debug, Default)]
-pub struct Evidence {
+pub struct IdEvidence {
     pub not_issued: IdSet,
     pub lost: IdSet,
     pub latest: Option<Latest>,
@@ -34,7 +34,7 @@ pub struct Evidence {
     pub times_us: BTreeMap<u64, u64>,
 }
 
-impl Evidence {
+impl IdEvidence {
     /// Extends a proof as far as the `held` ids continue it. `newest` is the last held trade, if its time is known.
     ///
     /// The time of a proof without an id may be just the start of recording or a watermark, which proves nothing about
@@ -42,33 +42,34 @@ impl Evidence {
     /// precede the first known live trade, the time is capped at the newest held trade.
     pub fn extend(
         &self,
-        proof: Proof,
+        proof: SourceProof,
         held: &IdSet,
         newest: Option<TradeMark>,
         now: WallTime,
-    ) -> Proof {
-        let last_id = self.reach(proof.last_id, held);
-        let answer = self.latest.filter(|latest| match latest.last_id {
+    ) -> SourceProof {
+        let last_id = self.contiguous_end(proof.last_id, held);
+        let venue_latest = self.latest.filter(|latest| match latest.last_id {
             Some(_) => latest.last_id <= last_id,
             None => last_id.is_none() && self.times_us.is_empty(),
         });
         let known =
             last_id.and_then(|id| self.times_us.range(..=id).next_back()).map(|(_, at_us)| *at_us);
         let linked = newest.filter(|it| Some(it.id) <= last_id).map(|it| it.at_us);
-        let times = [answer.map(|it| it.to_us), known, linked].into_iter().flatten();
-        let shown = times.filter(|at_us| is_plausible(*at_us, now)).max();
-        let proven_to = match (proof.last_id, shown.map(|at_us| WallTime(at_us / 1000))) {
+        let times = [venue_latest.map(|it| it.to_us), known, linked].into_iter().flatten();
+        let evidence_to = times.filter(|at_us| is_plausible(*at_us, now)).max();
+        let proven_to = match (proof.last_id, evidence_to.map(|at_us| WallTime(at_us / 1000))) {
             (None, None) => {
                 let held_to = newest.map_or(proof.proven_to, |it| WallTime(it.at_us / 1000));
-                return Proof { proven_to: proof.proven_to.min(held_to), ..proof };
+                return SourceProof { proven_to: proof.proven_to.min(held_to), ..proof };
             }
-            (None, Some(shown)) if last_id.is_some() => shown,
-            (_, shown) => proof.proven_to.max(shown.unwrap_or_default()),
+            (None, Some(evidence_to)) if last_id.is_some() => evidence_to,
+            (_, evidence_to) => proof.proven_to.max(evidence_to.unwrap_or_default()),
         };
-        Proof {
+        SourceProof {
             last_id,
             proven_to,
-            is_halted: answer.map_or(proof.is_halted, |it| it.is_halted && it.last_id == last_id),
+            is_halted: venue_latest
+                .map_or(proof.is_halted, |it| it.is_halted && it.last_id == last_id),
             ..proof
         }
     }
@@ -81,7 +82,7 @@ impl Evidence {
 
     /// Returns the last id of the contiguous run that follows `from`, or that starts at the first live id if `from` is
     /// `None`. Skipped and lost ids do not break a run.
-    fn reach(&self, from: Option<u64>, held: &IdSet) -> Option<u64> {
+    fn contiguous_end(&self, from: Option<u64>, held: &IdSet) -> Option<u64> {
         let mut settled = self.live(held);
         let first_live = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
         let Some(next) = from.map(|id| id.saturating_add(1).max(first_live)).or(settled.first())
@@ -96,7 +97,7 @@ impl Evidence {
 
 /// Returns whether a venue timestamp is at most [`FUTURE_TOLERANCE`] ahead of `now`.
 pub fn is_plausible(at_us: u64, now: WallTime) -> bool {
-    at_us / 1000 <= now.0.saturating_add(AHEAD_MAX.0)
+    at_us / 1000 <= now.0.saturating_add(FUTURE_TOLERANCE.0)
 }
 
 /// Returns whether a candle with the trades in `ids` has every trade of its interval, which ends at `end_us`.

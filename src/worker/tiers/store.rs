@@ -1,21 +1,21 @@
 //! Opens a scope's storage on this host: its sink, and the tier's store to which the sink applies records.
 
 use crate::storage::event_log::MakeDriver;
-use crate::storage::fenced_log::fence::{self, OpenError, Sink, SinkLocation};
+use crate::storage::fenced_log::fence::{self, Sink, SinkConfig, SinkOpenError};
 use crate::storage::fenced_log::sqlite;
 use crate::storage::fenced_log::store::StoreError;
 use crate::storage::removed_scopes;
 use crate::tiers::cold::bucket::BucketSettings;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::versions::{self, Versions};
+use crate::tiers::cold::versions::{self, SharedVersionStore};
 use crate::tiers::hot;
-use crate::tiers::hot::scope::Chain;
+use crate::tiers::hot::scope::HotScopeStore;
 use crate::tiers::warm::batch;
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use std::sync::Arc;
 /// The store to which a sink's records are applied.
 #[derive(Clone)]
 pub enum TierStore {
-    Candles(Candles),
-    Tables(Versions, Arc<Folder>),
+    Candles(CandleStoreHandle),
+    Tables(SharedVersionStore, Arc<Folder>),
     /// A hot scope, which stores no rows.
     Feed,
 }
@@ -51,10 +51,10 @@ pub fn open(
     scope: &ScopeId,
     region: &RegionName,
     owner: Owner,
-) -> Result<(Sink, TierStore), OpenError> {
+) -> Result<(Sink, TierStore), SinkOpenError> {
     let options = StoreOptions {
         owner,
-        driver: Arc::new(|| Driver::Thread),
+        driver: Arc::new(|| WriterMode::Thread),
         segment_bytes: None,
         data: Some(data.to_owned()),
         bucket: bucket.cloned(),
@@ -69,24 +69,25 @@ pub fn open_with(
     options: &StoreOptions,
     scope: &ScopeId,
     region: &RegionName,
-) -> Result<(Sink, TierStore), OpenError> {
+) -> Result<(Sink, TierStore), SinkOpenError> {
     let dir = removed_scopes::folder(scope);
     let folder = options.data.as_ref().map(|data| data.join(&dir));
-    let unusable_at = |path: PathBuf, source: io::Error| OpenError::Store {
+    let unusable_at = |path: PathBuf, source: io::Error| SinkOpenError::Store {
         scope: scope.clone(),
         source: StoreError::Unusable { path, source: Box::new(source) },
     };
-    let unusable = |source| unusable_at(platform.disk.show(&dir), source);
-    let damaged = |source| OpenError::Store { scope: scope.clone(), source };
+    let unusable = |source| unusable_at(platform.disk.display_path(&dir), source);
+    let damaged = |source| SinkOpenError::Store { scope: scope.clone(), source };
     let database = |name| {
-        let file = folder.as_ref().map(|folder| sqlite::prepare(folder, name));
+        let file = folder.as_ref().map(|folder| sqlite::prepare_database_file(folder, name));
         file.transpose().map_err(unusable)
     };
     platform.disk.create_dir_all(&dir).map_err(unusable)?;
-    let (store, check, kept) = match scope.tier {
+    let (store, validate_record, tier_store) = match scope.tier {
         Tier::Cold => {
             let file = database("versions.sqlite")?;
-            let versions = Versions::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
+            let versions =
+                SharedVersionStore::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
             let tables = match (&options.bucket, &folder) {
                 (None, _) => match &options.read_group {
                     Some(group) => Folder::shared(platform.disk.clone(), dir.clone(), group),
@@ -98,32 +99,36 @@ pub fn open_with(
                         .map_err(|source| unusable_at(bucket.address(&dir).into(), source))?;
                     // Use an absolute staging path: a relative one would be resolved against the platform disk's root.
                     let folder = std::path::absolute(folder).map_err(unusable)?;
-                    Folder::over(&folder, opened).map(|it| it.staging_on(platform.disk.clone()))
+                    Folder::with_storage(&folder, opened)
+                        .map(|it| it.with_staging_disk(platform.disk.clone()))
                 }
                 (Some(_), None) => {
                     Err(io::Error::other("a bucket requires a data folder to stage uploads in"))
                 }
             };
-            let kept = TierStore::Tables(versions.clone(), Arc::new(tables.map_err(unusable)?));
-            (versions.store(), versions::check as fence::RecordValidator, kept)
+            let tier_store =
+                TierStore::Tables(versions.clone(), Arc::new(tables.map_err(unusable)?));
+            (versions.store(), versions::validate_record as fence::RecordValidator, tier_store)
         }
         Tier::App => {
             return Err(unusable(io::Error::other("a worker cannot serve an application scope")));
         }
         Tier::Hot => {
             let file = database("chain.sqlite")?;
-            let chain = Chain::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
+            let chain = HotScopeStore::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
             (chain.store(), hot::scope::check as fence::RecordValidator, TierStore::Feed)
         }
         Tier::Warm => {
             let file = database("candles.sqlite")?;
-            let candles = Candles::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
+            let candles =
+                CandleStoreHandle::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
             (candles.store(), batch::check as fence::RecordValidator, TierStore::Candles(candles))
         }
     };
     let segment_bytes = options.segment_bytes.unwrap_or(fence::SEGMENT_BYTES);
-    let place = SinkLocation { dir: &dir, store, check, owner: options.owner, segment_bytes };
-    Ok((Sink::open(platform, place, scope, region, (options.driver)())?, kept))
+    let place =
+        SinkConfig { dir: &dir, store, validate_record, owner: options.owner, segment_bytes };
+    Ok((Sink::open(platform, place, scope, region, (options.driver)())?, tier_store))
 }
 
 #[cfg(test)]
@@ -133,11 +138,11 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn candles_and_what_sqlite_keeps_beside_them_are_closed_to_others() {
+    fn candle_database_files_are_private_to_the_owner() {
         let folder = tempfile::tempdir().unwrap();
         // Create the file with default permissions first, then open it through `prepare`.
         drop(CandleStore::open(&folder.path().join("candles.sqlite")).unwrap());
-        let file = sqlite::prepare(folder.path(), "candles.sqlite").unwrap();
+        let file = sqlite::prepare_database_file(folder.path(), "candles.sqlite").unwrap();
         let _open = CandleStore::open(&file).unwrap();
         let files: Vec<_> = folder.path().read_dir().unwrap().map(Result::unwrap).collect();
         assert_eq!(files.len(), 3, "{files:?}");

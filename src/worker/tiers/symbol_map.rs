@@ -22,7 +22,7 @@ impl SymbolMap {
         let mut all = Self::default();
         for venue in VenueId::ALL {
             for (from, to) in maps.get(venue.as_str()).into_iter().flatten() {
-                match (Symbol::exact(from), Symbol::exact(to)) {
+                match (Symbol::parse_exact(from), Symbol::parse_exact(to)) {
                     (Ok(symbol), Ok(to)) => drop(all.pairs.insert(Source { venue, symbol }, to)),
                     _ => drop(all.quote_currencies.insert((venue, from.clone()), to.clone())),
                 }
@@ -32,21 +32,22 @@ impl SymbolMap {
     }
 
     /// Returns the source that serves a symbol at a venue. A pair's entry overrides its currency's.
-    pub fn resolve(&self, asked: Source) -> Source {
+    pub fn resolve(&self, requested: Source) -> Source {
         let by_currency = || {
-            let quote =
-                self.quote_currencies.get(&(asked.venue, asked.symbol.quote().to_owned()))?;
-            Symbol::exact(&format!("{}/{quote}", asked.symbol.base())).ok()
+            let quote = self
+                .quote_currencies
+                .get(&(requested.venue, requested.symbol.quote().to_owned()))?;
+            Symbol::parse_exact(&format!("{}/{quote}", requested.symbol.base())).ok()
         };
-        let symbol = self.pairs.get(&asked).cloned().or_else(by_currency);
-        symbol.map_or_else(|| asked.clone(), |symbol| Source { symbol, ..asked })
+        let symbol = self.pairs.get(&requested).cloned().or_else(by_currency);
+        symbol.map_or_else(|| requested.clone(), |symbol| Source { symbol, ..requested })
     }
 
     /// Resolves a configured symbol and remembers its name for [`SymbolMap::configured`].
-    pub fn follow(&mut self, asked: Source) -> Source {
-        let source = self.resolve(asked.clone());
-        if source != asked {
-            self.configured.insert(source.clone(), asked.symbol);
+    pub fn follow(&mut self, requested: Source) -> Source {
+        let source = self.resolve(requested.clone());
+        if source != requested {
+            self.configured.insert(source.clone(), requested.symbol);
         }
         source
     }

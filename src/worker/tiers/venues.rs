@@ -2,7 +2,7 @@
 
 use crate::ingest::connections::Connections;
 use crate::ingest::feed::FeedEvent;
-use crate::ingest::history::History;
+use crate::ingest::history::TradeHistory;
 use crate::ingest::sequence::ResumePoints;
 use crate::ingest::session::{Feed, READ_EVERY};
 use crate::ingest::settings::VenueSettings;
@@ -29,7 +29,7 @@ pub trait Venues: Send + Sync + 'static {
 
 pub struct OpenedVenue {
     pub feed: Feed,
-    pub history: Arc<dyn History>,
+    pub history: Arc<dyn TradeHistory>,
     pub run: Job,
 }
 
@@ -43,7 +43,8 @@ pub struct NetworkVenues {
 impl NetworkVenues {
     /// Fails if the system's CA certificates or the proxy settings are unusable.
     pub fn new(platform: Platform) -> Result<Self, String> {
-        let dial = Arc::new(TcpDial::new().map_err(|error| error.to_string())?.every(READ_EVERY));
+        let dial =
+            Arc::new(TcpDial::new().map_err(|error| error.to_string())?.poll_interval(READ_EVERY));
         let web = Arc::new(WebClient::new().map_err(|error| error.to_string())?);
         Ok(Self { platform, dial, web })
     }

@@ -17,10 +17,10 @@ pub mod store;
 pub mod validator;
 
 use crate::storage::event_log::EventLogError;
-use crate::tiers::context::{AssembledScope, ScopeContext, scope_job};
+use crate::tiers::context::{AssembledScope, TierContext, scope_job};
 use crate::tiers::coverage::{CoveredScope, REFILLS_MAX};
-use crate::tiers::handle::Rows;
-use candles::Candles;
+use crate::tiers::handle::ScopeData;
+use candles::CandleStoreHandle;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::model::checks::CHECKS_SINCE;
 use cryptorun_core::model::slo::Objective;
@@ -31,10 +31,10 @@ use tokio::sync::mpsc;
 use validator::CandleValidator;
 
 pub(crate) fn assemble(
-    context: &ScopeContext<'_>,
-    candles: &Candles,
+    context: &TierContext<'_>,
+    candles: &CandleStoreHandle,
 ) -> Result<AssembledScope, EventLogError> {
-    let ScopeContext { settings, id, sources, .. } = context;
+    let TierContext { settings, id, sources, .. } = context;
     let (session, scope, region) =
         (Arc::clone(context.session), (*id).clone(), settings.region.clone());
     // Older releases cannot decode a row with a clock flag.
@@ -60,15 +60,15 @@ pub(crate) fn assemble(
     let validator = CandleValidator::new(
         platform,
         candles.clone(),
-        context.others(),
+        context.peer_replicas(),
         hot,
         followed,
         Arc::clone(&results),
     );
     let grace = context.grace(settings.seal_every, Objective::WarmLag);
     Ok(AssembledScope {
-        scope: scope_job(context.parts(settings.seal_every, None), feeder),
-        rows: Rows::Candles(candles.clone()),
+        scope: scope_job(context.scope_parts(settings.seal_every, None), feeder),
+        rows: ScopeData::Candles(candles.clone()),
         validator: Some(Arc::new(validator)),
         coverage: Some(CoveredScope {
             sources: (*sources).clone(),

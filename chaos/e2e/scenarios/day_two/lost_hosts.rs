@@ -1,53 +1,64 @@
 //! Every host loses its disks, and the cluster and its data come back from one region's backup.
 
-use super::Book;
+use super::RunbookRunner;
 use crate::Arguments;
-use crate::judge::case;
+use crate::judge::run_case;
 use crate::verdict::Verdicts;
-use crate::world::{LEVEL_WITHIN, Trouble, Wish, World, page};
+use crate::world::{LabConfig, RECOVERY_TIMEOUT, ScenarioError, World, fetch_page};
 use cryptorun_lab::protocol::ProcessState;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 const NAME: &str = "lost-hosts";
-const TEXT: &str = include_str!("../../../../docs/runbooks/lost-hosts.md");
+const RUNBOOK: &str = include_str!("../../../../docs/runbooks/lost-hosts.md");
 /// The number of imported trades. No venue has them, so only the backup can restore them.
-const IMPORTED: u64 = 500;
+const IMPORTED_TRADES: u64 = 500;
 /// Time between the backup and the loss. Trades from this period must be fetched from the venue again.
 const AFTER_BACKUP: Duration = Duration::from_secs(25);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let wish = Wish { tables: true, ..Wish::default() };
-    case(&wish, &format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+    let config = LabConfig { tables: true, ..LabConfig::default() };
+    run_case(&config, &format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
         let (folder, site) = (&world.lab.folder, world.site("us-east-1")?);
-        let book = Book::new(NAME, TEXT)
-            .with_path("WORKER_CONFIG", &folder.join(format!("{}.yaml", site.worker_process())))
-            .with_path("STATE", &folder.join(site.worker_process()).join("cluster.backup"))
+        let book = RunbookRunner::new(NAME, RUNBOOK)
+            .with_path(
+                "WORKER_CONFIG",
+                &folder.join(format!("{}.yaml", site.worker_process_name())),
+            )
+            .with_path("STATE", &folder.join(site.worker_process_name()).join("cluster.backup"))
             .with_path("FOLDER", &folder.join("vault"));
         std::fs::create_dir(folder.join("vault"))?;
-        let file = world.recorded_trades(IMPORTED)?.display().to_string();
+        let file = world.write_trades_csv(IMPORTED_TRADES)?.display().to_string();
         world
-            .types(world.ana(), &["cold", "import", &file, "--source", "kraken:SOL/USD"], &[0])
+            .run_cli(world.ana(), &["cold", "import", &file, "--source", "kraken:SOL/USD"], &[0])
             .await?;
-        let saved = trades(world).await?;
+        let saved = export_trades(world).await?;
         book.follow("Back up a region", world, verdicts).await?;
-        let metrics = page(site.worker_health, "/metrics").await.map_err(Trouble::new)?;
+        let metrics =
+            fetch_page(site.worker_health, "/metrics").await.map_err(ScenarioError::new)?;
         verdicts.check(
             "the backup's age is exported",
             metrics.contains("cryptorun_backup_age_seconds{"),
             "",
         );
         tokio::time::sleep(AFTER_BACKUP).await;
-        let before = without_times(&trades(world).await?);
+        let before = without_times(&export_trades(world).await?);
 
-        let processes =
-            world.lab.sites.iter().flat_map(|it| [it.worker_process(), it.node_process()]);
+        let processes = world
+            .lab
+            .sites
+            .iter()
+            .flat_map(|it| [it.worker_process_name(), it.node_process_name()]);
         for process in processes.clone() {
             world.lose_disk(&process).await?;
         }
         for process in processes {
             world.lab.supervisor.start_again(&process)?;
-            world.lab.supervisor.until(&process, |it| it.state == ProcessState::Running).await?;
+            world
+                .lab
+                .supervisor
+                .wait_until(&process, |it| it.state == ProcessState::Running)
+                .await?;
         }
         book.follow("Procedure", world, verdicts).await?;
         let book =
@@ -55,7 +66,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         book.follow("A scope without a restored copy", world, verdicts).await?;
         book.follow("Verification", world, verdicts).await?;
         let compare = async |world: &World| {
-            let after = trades(world).await.map_err(|it| it.to_string())?;
+            let after = export_trades(world).await.map_err(|it| it.to_string())?;
             let refetched = without_times(&after);
             let missing: Vec<&String> =
                 saved.difference(&after).chain(before.difference(&refetched)).collect();
@@ -66,11 +77,11 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
                 }
             }
         };
-        world.until("every trade from before the loss", LEVEL_WITHIN, compare).await?;
-        let text = format!("{} trades, {IMPORTED} of them imported", before.len());
+        world.wait_for("every trade from before the loss", RECOVERY_TIMEOUT, compare).await?;
+        let text = format!("{} trades, {IMPORTED_TRADES} of them imported", before.len());
         verdicts.check(
             "every trade from before the loss is restored",
-            before.len() as u64 > IMPORTED,
+            before.len() as u64 > IMPORTED_TRADES,
             text,
         );
         Ok(())
@@ -79,9 +90,9 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
 }
 
 /// Returns every stored trade as a line of CSV.
-async fn trades(world: &World) -> Result<BTreeSet<String>, Trouble> {
-    let said = world.types(world.ana(), &["cold", "export"], &[0]).await?;
-    Ok(said.out.lines().skip(1).map(str::to_owned).collect())
+async fn export_trades(world: &World) -> Result<BTreeSet<String>, ScenarioError> {
+    let output = world.run_cli(world.ana(), &["cold", "export"], &[0]).await?;
+    Ok(output.stdout.lines().skip(1).map(str::to_owned).collect())
 }
 
 /// Removes the timestamp columns. Kraken's history rounds times, so they may differ in a refetched trade.

@@ -1,17 +1,17 @@
 //! Follows the runbooks for a feed that fails in one region and for a lost copy of a scope.
 
-use super::Book;
+use super::RunbookRunner;
 use crate::Arguments;
 use crate::judge;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, Wish, World};
+use crate::world::{LabConfig, ScenarioError, World};
 use cryptorun_core::machine::diagnose::{Class, Diagnosis};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::REGIONS;
 use cryptorun_lab::demo::stages::scope_of;
 use cryptorun_lab::http;
-use cryptorun_lab::protocol::{VenueFault, VenueFaultAnswer};
+use cryptorun_lab::protocol::{VenueFault, VenueFaultResponse};
 use std::time::Duration;
 
 const FEED_FAILS: &str = include_str!("../../../../docs/runbooks/feed-fails.md");
@@ -20,29 +20,29 @@ const LOST_COPY: &str = include_str!("../../../../docs/runbooks/lost-copy.md");
 const HOME: &str = REGIONS[0];
 const TARGET: &str = REGIONS[1];
 /// Long enough to follow the runbook while the feed is still stalled.
-const DEAF_FOR: Millis = Millis::secs(60);
-const SAID_WITHIN: Millis = Millis::secs(50);
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const STALL_DURATION: Millis = Millis::secs(60);
+const DIAGNOSIS_TIMEOUT: Millis = Millis::secs(50);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let wish = Wish { feeds: true, ..Wish::default() };
-    judge::case(&wish, "day-two playbooks", arguments, verdicts, async |world, verdicts| {
-        deaf(world, verdicts).await?;
-        let data = world.lab.folder.join(world.site(HOME)?.worker_process());
-        let book = Book::new("lost-copy", LOST_COPY).with_path("WORKER_DATA", &data);
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+    let config = LabConfig { feeds: true, ..LabConfig::default() };
+    judge::run_case(&config, "day-two playbooks", arguments, verdicts, async |world, verdicts| {
+        stall_holder_feed(world, verdicts).await?;
+        let data = world.lab.folder.join(world.site(HOME)?.worker_process_name());
+        let book = RunbookRunner::new("lost-copy", LOST_COPY).with_path("WORKER_DATA", &data);
         book.follow("Procedure", world, verdicts).await?;
         book.follow("Verification", world, verdicts).await
     })
     .await
 }
 
-async fn deaf(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let control = world.lab.venue_control.ok_or_else(|| Trouble::new("no venue"))?;
-    let fault = VenueFault::Stall { ms: DEAF_FOR.0, client: Some(HOME.to_owned()) };
-    let _: VenueFaultAnswer = http::post(control, "/fault", &fault, ANSWER_WITHIN).await?;
+async fn stall_holder_feed(world: &World, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
+    let control = world.lab.venue_control.ok_or_else(|| ScenarioError::new("no venue"))?;
+    let fault = VenueFault::Stall { ms: STALL_DURATION.0, client: Some(HOME.to_owned()) };
+    let _: VenueFaultResponse = http::post(control, "/fault", &fault, REQUEST_TIMEOUT).await?;
     world
-        .until("the diagnosis of the stalled feed", SAID_WITHIN, async |world| {
-            let status = world.status().await.map_err(|trouble| trouble.to_string())?;
+        .wait_for("the diagnosis of the stalled feed", DIAGNOSIS_TIMEOUT, async |world| {
+            let status = world.status().await.map_err(|error| error.to_string())?;
             let deaf = |found: &Diagnosis| {
                 found.confirmed && matches!(found.class, Class::ProviderDegradedLocal { .. })
             };
@@ -51,15 +51,15 @@ async fn deaf(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         .await?;
     let feed = ScopeId::new(Tier::Hot, HOME);
     world
-        .until("the failover to another region's feed", SAID_WITHIN, async |world| {
-            let status = world.status().await.map_err(|trouble| trouble.to_string())?;
+        .wait_for("the failover to another region's feed", DIAGNOSIS_TIMEOUT, async |world| {
+            let status = world.status().await.map_err(|error| error.to_string())?;
             let feed = scope_of(&status, &feed);
             let holder = feed.and_then(|scope| scope.holder.as_ref());
             Ok(holder.filter(|holder| holder.as_str() != HOME).map(drop))
         })
         .await?;
     let next = format!("P-{}", world.promotions().await?.len() + 1);
-    let book = Book::new("feed-fails", FEED_FAILS)
+    let book = RunbookRunner::new("feed-fails", FEED_FAILS)
         .with("DEAF", HOME)
         .with("TARGET", TARGET)
         .with("PROMOTION", next);

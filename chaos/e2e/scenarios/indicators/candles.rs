@@ -1,9 +1,9 @@
 //! Faults of the warm tier, most of them made by editing a running worker's SQLite file.
 
-use super::trial::{PATIENCE, Trial};
+use super::trial::{HANG_TIMEOUT, Trial};
 use crate::candle_check::{MINUTE_MS, minute};
 use crate::reader::Reader;
-use crate::world::Trouble;
+use crate::world::ScenarioError;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::CandleRow;
 use cryptorun_lab::demo::layout::Site;
@@ -16,97 +16,102 @@ const ROW_KEY: &str =
     "venue = (SELECT min(venue) FROM candle) AND symbol = 'BTC/USD' AND open_us = ?1";
 /// Byte offset of open, high, low and close in a stored row, after the venue, the symbol, two times and two scales.
 const PRICES_OFFSET: usize = 2 + SYMBOL.len() + 16 + 2;
-const CLOSE: usize = 3;
+const CLOSE_INDEX: usize = 3;
 const CACHE_MISSES: usize = 200;
 
 /// A closed candle before it was edited.
 pub struct EditedCandle {
-    served: CandleRow,
+    as_served: CandleRow,
     stored: Vec<u8>,
 }
 
 /// Multiplies a replica's close by ten without updating the checksum, and switches over to that replica.
-pub async fn edit_and_switch_over(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+pub async fn edit_and_switch_over(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
     let mut row = choose_candle(trial).await?;
     let checksum = checksum(&row);
-    scale_price(&mut row, CLOSE, 10);
-    write(trial, trial.replica, &row, checksum)?;
+    scale_price(&mut row, CLOSE_INDEX, 10);
+    write_row(trial, trial.replica, &row, checksum)?;
     trial.promote_replica("switchover").await?;
-    let (original, served) =
-        (&edited(trial)?.served, served(trial, trial.replica).await.map_err(Trouble::new)?);
+    let (original, served) = (
+        &edited_candle(trial)?.as_served,
+        served_candle(trial, trial.replica).await.map_err(ScenarioError::new)?,
+    );
     let is_safe = served.as_ref().is_none_or(|served| served == original);
     trial.verdicts.check("the new holder does not serve the edit", is_safe, format!("{served:?}"));
     Ok(())
 }
 
-pub async fn truncate(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+pub async fn truncate(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
     let row = choose_candle(trial).await?;
-    write(trial, trial.replica, &row[..PRICES_OFFSET], checksum(&row))
+    write_row(trial, trial.replica, &row[..PRICES_OFFSET], checksum(&row))
 }
 
-pub async fn forge_in_replica(trial: &mut Trial<'_>) -> Result<(), Trouble> {
-    let row = doubled(choose_candle(trial).await?);
-    write(trial, trial.replica, &row, checksum(&row))
+pub async fn forge_in_replica(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+    let row = double_prices(choose_candle(trial).await?);
+    write_row(trial, trial.replica, &row, checksum(&row))
 }
 
 /// Forges the same candle in every copy, so that only the trades, the cache and the other venues contradict it.
-pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
     choose_candle(trial).await?;
     // Venues are compared on their newest closed minute, which must last until the next scheduled validation.
     trial.wait_for_second(10..20).await;
-    let row = doubled(choose_candle(trial).await?);
-    trial.world.lab.sites.iter().try_for_each(|site| write(trial, site, &row, checksum(&row)))
+    let row = double_prices(choose_candle(trial).await?);
+    trial.world.lab.sites.iter().try_for_each(|site| write_row(trial, site, &row, checksum(&row)))
 }
 
-pub async fn undo_everywhere(trial: &mut Trial<'_>) -> Result<(), Trouble> {
-    let row = &edited(trial)?.stored;
-    trial.world.lab.sites.iter().try_for_each(|site| write(trial, site, row, checksum(row)))
+pub async fn undo_everywhere(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+    let row = &edited_candle(trial)?.stored;
+    trial.world.lab.sites.iter().try_for_each(|site| write_row(trial, site, row, checksum(row)))
 }
 
-pub async fn is_restored(trial: &mut Trial<'_>) -> Result<(), Trouble> {
-    let original = edited(trial)?.served.clone();
+pub async fn check_restored(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+    let original = edited_candle(trial)?.as_served.clone();
     for site in &trial.world.lab.sites {
-        let (stored, served) =
-            (read(trial, site, &original)?, served(trial, site).await.map_err(Trouble::new)?);
-        let is_original = served.as_ref() == Some(&original) && stored == edited(trial)?.stored;
+        let (stored, served) = (
+            read_row(trial, site, &original)?,
+            served_candle(trial, site).await.map_err(ScenarioError::new)?,
+        );
+        let is_original =
+            served.as_ref() == Some(&original) && stored == edited_candle(trial)?.stored;
         let evidence = format!("{} serves the close {:?}", site.name, served.map(|row| row.close));
         trial.verdicts.check("the original candle is restored", is_original, evidence);
     }
     Ok(())
 }
 
-pub async fn reject_inserts(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+pub async fn reject_inserts(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
     let trigger =
         "CREATE TRIGGER fault BEFORE INSERT ON candle BEGIN SELECT RAISE(ABORT, 'injected'); END";
-    Ok(open(trial, trial.replica)?.execute_batch(trigger)?)
+    Ok(open_store(trial, trial.replica)?.execute_batch(trigger)?)
 }
 
-pub async fn accept_inserts(trial: &mut Trial<'_>) -> Result<(), Trouble> {
-    Ok(open(trial, trial.replica)?.execute_batch("DROP TRIGGER fault")?)
+pub async fn accept_inserts(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+    Ok(open_store(trial, trial.replica)?.execute_batch("DROP TRIGGER fault")?)
 }
 
 /// Causes cache misses. A new store fits into the cache, so only a symbol without candles is read from disk every time.
-pub async fn read_absent_symbol(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+pub async fn read_absent_symbol(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
     let reader = Reader::new(trial.world, trial.replica.name)?;
     for _ in 0..CACHE_MISSES {
         if reader.rows("XRP/USD", 1).await.is_ok_and(|rows| !rows.is_empty()) {
-            return Err(Trouble::new("the lab has candles of XRP/USD"));
+            return Err(ScenarioError::new("the lab has candles of XRP/USD"));
         }
     }
     Ok(())
 }
 
-pub async fn read_recent(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+pub async fn read_recent(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
     let reader = Reader::new(trial.world, trial.replica.name)?;
     for _ in 0..CACHE_MISSES * 15 {
-        reader.rows(SYMBOL, 1).await.map_err(Trouble::new)?;
+        reader.rows(SYMBOL, 1).await.map_err(ScenarioError::new)?;
     }
     Ok(())
 }
 
 /// Deletes a running replica's data, and checks that the worker exits, although its open files still accept writes.
-pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
-    let (world, process) = (trial.world, trial.replica.worker_process());
+pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
+    let (world, process) = (trial.world, trial.replica.worker_process_name());
     let status = || world.lab.supervisor.status().into_iter().find(|it| it.name == process);
     let starts = status().map(|it| it.starts);
     world.lab.supervisor.freeze(&process)?;
@@ -115,8 +120,11 @@ pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     world.lab.supervisor.thaw(&process)?;
     emptied?;
     let restarted = async |_: &_| Ok(status().filter(|it| Some(it.starts) > starts));
-    let end =
-        world.until("the worker's exit", PATIENCE, restarted).await?.last_end.unwrap_or_default();
+    let end = world
+        .wait_for("the worker's exit", HANG_TIMEOUT, restarted)
+        .await?
+        .last_end
+        .unwrap_or_default();
     let is_explained = world.log_of(&process).contains("is gone; start the worker again");
     trial.verdicts.check(
         "the worker exits and logs the cause",
@@ -127,17 +135,17 @@ pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
 }
 
 /// Wipes the holder's disk in the middle of a minute, so that the new disk lacks the first trades of the open candle.
-pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result<(), ScenarioError> {
     choose_candle(trial).await?;
     trial.candle = None;
     trial.wait_for_second(20..35).await;
-    trial.world.lose_disk(&trial.holder.worker_process()).await?;
+    trial.world.lose_disk(&trial.holder.worker_process_name()).await?;
     trial.start_worker(trial.holder)
 }
 
 /// Waits until the previous minute is closed in every region, reads it through each cache, and returns its bytes.
-async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>, Trouble> {
-    let closed = trial.world.until("a closed candle", PATIENCE, async |world| {
+async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>, ScenarioError> {
+    let closed = trial.world.wait_for("a closed candle", HANG_TIMEOUT, async |world| {
         let (previous, mut found) = (minute(SystemClock.wall()) - 1, None);
         for site in &world.lab.sites {
             let rows =
@@ -150,39 +158,44 @@ async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>, Trouble> {
         }
         Ok(found.filter(|_| previous > minute(world.ready_at)))
     });
-    let served = closed.await?;
-    let stored = read(trial, trial.replica, &served)?;
-    trial.candle = Some(EditedCandle { served, stored: stored.clone() });
+    let as_served = closed.await?;
+    let stored = read_row(trial, trial.replica, &as_served)?;
+    trial.candle = Some(EditedCandle { as_served, stored: stored.clone() });
     Ok(stored)
 }
 
-fn edited<'a>(trial: &'a Trial<'_>) -> Result<&'a EditedCandle, Trouble> {
-    trial.candle.as_ref().ok_or_else(|| Trouble::new("no candle was edited"))
+fn edited_candle<'a>(trial: &'a Trial<'_>) -> Result<&'a EditedCandle, ScenarioError> {
+    trial.candle.as_ref().ok_or_else(|| ScenarioError::new("no candle was edited"))
 }
 
-async fn served(trial: &Trial<'_>, site: &Site) -> Result<Option<CandleRow>, String> {
-    let open_time = edited(trial).map_err(|it| it.to_string())?.served.open_time;
+async fn served_candle(trial: &Trial<'_>, site: &Site) -> Result<Option<CandleRow>, String> {
+    let open_time = edited_candle(trial).map_err(|it| it.to_string())?.as_served.open_time;
     let rows =
         Reader::new(trial.world, site.name).map_err(|it| it.to_string())?.rows(SYMBOL, 20).await?;
     Ok(rows.into_iter().find(|row| row.open_time == open_time))
 }
 
-fn open(trial: &Trial<'_>, site: &Site) -> rusqlite::Result<Connection> {
+fn open_store(trial: &Trial<'_>, site: &Site) -> rusqlite::Result<Connection> {
     Connection::open(trial.scope_folder(site).join("candles.sqlite"))
 }
 
-fn read(trial: &Trial<'_>, site: &Site, candle: &CandleRow) -> rusqlite::Result<Vec<u8>> {
+fn read_row(trial: &Trial<'_>, site: &Site, candle: &CandleRow) -> rusqlite::Result<Vec<u8>> {
     let select = format!("SELECT row FROM candle WHERE {ROW_KEY}");
-    open(trial, site)?.query_row(&select, [open_us(candle)], |row| row.get(0))
+    open_store(trial, site)?.query_row(&select, [open_us(candle)], |row| row.get(0))
 }
 
-fn write(trial: &Trial<'_>, site: &Site, row: &[u8], checksum: i64) -> Result<(), Trouble> {
+fn write_row(
+    trial: &Trial<'_>,
+    site: &Site,
+    row: &[u8],
+    checksum: i64,
+) -> Result<(), ScenarioError> {
     let update = format!("UPDATE candle SET row = ?2, sum = ?3 WHERE {ROW_KEY}");
-    match open(trial, site)?
-        .execute(&update, params![open_us(&edited(trial)?.served), row, checksum])?
+    match open_store(trial, site)?
+        .execute(&update, params![open_us(&edited_candle(trial)?.as_served), row, checksum])?
     {
         1 => Ok(()),
-        count => Err(Trouble::new(format!("{count} rows edited in {}", site.name))),
+        count => Err(ScenarioError::new(format!("{count} rows edited in {}", site.name))),
     }
 }
 
@@ -196,8 +209,8 @@ fn checksum(row: &[u8]) -> i64 {
 }
 
 /// Doubles all prices and the quote volume (stored after the volume), so that the candle stays self-consistent.
-fn doubled(mut row: Vec<u8>) -> Vec<u8> {
-    (0..=CLOSE).for_each(|index| scale_price(&mut row, index, 2));
+fn double_prices(mut row: Vec<u8>) -> Vec<u8> {
+    (0..=CLOSE_INDEX).for_each(|index| scale_price(&mut row, index, 2));
     let at = PRICES_OFFSET + 4 * 8 + 16;
     let quote_volume = i128::from_le_bytes(std::array::from_fn(|byte| row[at + byte]));
     row[at..at + 16].copy_from_slice(&(quote_volume * 2).to_le_bytes());

@@ -1,7 +1,7 @@
 //! Reads health indicators as an operator would: from commands, the audit log and metrics pages.
 
 use super::trial::Trial;
-use crate::world::page;
+use crate::world::fetch_page;
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::slo::Objective;
@@ -69,9 +69,9 @@ impl Indicator {
                 let evidence = format!("{before}, then {now}");
                 Ok(if now > before { Reading::Red(evidence) } else { Reading::Green(evidence) })
             }
-            Self::Command(words) => {
-                let output = trial.world.ana().types(words).await.map_err(|it| it.to_string())?;
-                let text = format!("{}{}", output.out, output.err);
+            Self::Command(args) => {
+                let output = trial.world.ana().run_cli(args).await.map_err(|it| it.to_string())?;
+                let text = format!("{}{}", output.stdout, output.stderr);
                 let last = text.lines().last().unwrap_or_default();
                 match output.code {
                     0 => Ok(Reading::Green("exit 0".to_owned())),
@@ -91,7 +91,7 @@ impl Indicator {
         // Damage that is repaired immediately shows only in the audit log.
         let Self::Fails(check) = self else { return Err(evidence) };
         let prefix = format!("{check} in {}:", trial.watched.name);
-        trial.audited("check_failed", &prefix).await.map_err(|_| evidence)
+        trial.find_audit_entry("check_failed", &prefix).await.map_err(|_| evidence)
     }
 }
 
@@ -102,14 +102,14 @@ impl fmt::Display for Indicator {
             Self::Breach(objective) => write!(f, "breach of {}", objective.as_str()),
             Self::Fails(check) => write!(f, "check {check}"),
             Self::Errors(label) => write!(f, "check=\"{label}\""),
-            Self::Command(words) => write!(f, "`{}`", words.join(" ")),
+            Self::Command(args) => write!(f, "`{}`", args.join(" ")),
         }
     }
 }
 
 /// Returns the watched worker's error counts by label. Fails if the labels differ from [`ERROR_LABELS`].
 pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>, String> {
-    let page = page(trial.watched.worker_health, "/metrics").await?;
+    let page = fetch_page(trial.watched.worker_health, "/metrics").await?;
     let sample = |line: &str| {
         let (label, count) =
             line.strip_prefix(ERRORS_TOTAL)?.strip_prefix("{check=\"")?.split_once("\"} ")?;
@@ -126,8 +126,8 @@ pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>, St
 
 async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading, String> {
     let output =
-        trial.world.ana().types(&["slo", "-o", "json"]).await.map_err(|it| it.to_string())?;
-    let rows: Vec<Value> = serde_json::from_str(&output.out).map_err(|_| output.err)?;
+        trial.world.ana().run_cli(&["slo", "-o", "json"]).await.map_err(|it| it.to_string())?;
+    let rows: Vec<Value> = serde_json::from_str(&output.stdout).map_err(|_| output.stderr)?;
     let row =
         rows.iter().find(|row| row["objective"] == objective.as_str()).ok_or("no such row")?;
     let (value, unit) =
@@ -141,7 +141,7 @@ async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading, St
 }
 
 async fn read_breach(trial: &Trial<'_>, objective: Objective) -> Result<Reading, String> {
-    let page = page(trial.watched.worker_health, "/metrics").await?;
+    let page = fetch_page(trial.watched.worker_health, "/metrics").await?;
     let series = format!("cryptorun_slo_breach_seconds{{objective=\"{}\",", objective.as_str());
     let sample =
         page.lines().find(|line| line.starts_with(&series)).ok_or("no such series")?.to_owned();
@@ -151,7 +151,7 @@ async fn read_breach(trial: &Trial<'_>, objective: Objective) -> Result<Reading,
 async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading, String> {
     let (scope, site) = (&trial.scope, trial.watched);
     let copies: Vec<ScopeChecks> =
-        trial.world.ana().of_worker(&site.worker_api.to_string(), "/v1/data/checks").await?;
+        trial.world.ana().get_from_worker(&site.worker_api.to_string(), "/v1/data/checks").await?;
     let mut statuses =
         copies.into_iter().filter(|copy| copy.scope == *scope).flat_map(|copy| copy.checks);
     let status = statuses
@@ -162,7 +162,7 @@ async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading, String> 
         "cryptorun_check_failing{{tier=\"{tier}\",group=\"{group}\",region=\"{region}\",check=\"{check}\"}} {}",
         u8::from(status.verdict == Verdict::No)
     );
-    if !page(site.worker_health, "/metrics").await?.lines().any(|line| line == gauge) {
+    if !fetch_page(site.worker_health, "/metrics").await?.lines().any(|line| line == gauge) {
         return Err(format!("the metrics page lacks {gauge}"));
     }
     Ok(match status.verdict {

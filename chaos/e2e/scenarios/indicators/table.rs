@@ -3,14 +3,14 @@
 use super::indicator::Indicator::{self, Breach, Command, Errors, Fails, Slo};
 use super::trial::Trial;
 use super::{candles, network, tables};
-use crate::world::Trouble;
+use crate::world::ScenarioError;
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::slo::Objective;
 use cryptorun_core::types::time::Millis;
 use futures_util::future::LocalBoxFuture;
 
-pub type Step = for<'a, 'b> fn(&'a mut Trial<'b>) -> LocalBoxFuture<'a, Result<(), Trouble>>;
+pub type Step = for<'a, 'b> fn(&'a mut Trial<'b>) -> LocalBoxFuture<'a, Result<(), ScenarioError>>;
 
 macro_rules! step {
     ($function:path) => {
@@ -137,21 +137,21 @@ pub const ROWS: &[Row] = &[
         name: "edited replica, then a switchover to it",
         indicators: &[Fails(Check::Structure), Errors("corrupt")],
         inject: step!(candles::edit_and_switch_over),
-        verify: step!(candles::is_restored),
+        verify: step!(candles::check_restored),
         ..WARM
     },
     Row {
         name: "truncated row",
         indicators: &[Fails(Check::Schema), Errors("schema")],
         inject: step!(candles::truncate),
-        verify: step!(candles::is_restored),
+        verify: step!(candles::check_restored),
         ..WARM
     },
     Row {
         name: "plausible wrong row in one copy",
         indicators: &[Fails(Check::Digest), Errors("digest")],
         inject: step!(candles::forge_in_replica),
-        verify: step!(candles::is_restored),
+        verify: step!(candles::check_restored),
         ..WARM
     },
     Row {
@@ -219,7 +219,7 @@ pub const ROWS: &[Row] = &[
         ],
         inject: step!(candles::forge_everywhere),
         remove: step!(candles::undo_everywhere),
-        verify: step!(candles::is_restored),
+        verify: step!(candles::check_restored),
         all_venues: true,
         ..WARM
     },

@@ -3,12 +3,12 @@
 use super::candles::EditedCandle;
 use super::indicator::{Indicator, Reading, error_counts};
 use super::table::{Role, Row, Step};
-use crate::candle_check::{counted_once, minute};
-use crate::random_faults::time_shim::Bends;
+use crate::candle_check::{check_trades_counted_once, minute};
+use crate::random_faults::time_shim::TimeShim;
 use crate::reader::Reader;
 use crate::stored;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, World, now, since};
+use crate::world::{ScenarioError, World, now, since};
 use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -20,13 +20,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// A generous timeout whose only purpose is to detect a hang.
-pub const PATIENCE: Millis = Millis::secs(150);
+pub const HANG_TIMEOUT: Millis = Millis::secs(150);
 /// Pause between indicator readings, because most readings start a process.
 const READING_INTERVAL: Duration = Duration::from_millis(700);
 
 pub struct Trial<'a> {
     pub world: &'a World,
-    pub bends: &'a Bends,
+    pub shim: &'a TimeShim,
     pub verdicts: &'a mut Verdicts,
     pub scope: ScopeId,
     /// The holder when the row began. `replica` is never the third region, whose `warm/eu` has no other copy.
@@ -44,18 +44,18 @@ pub struct Trial<'a> {
 impl<'a> Trial<'a> {
     pub async fn run(
         world: &'a World,
-        bends: &'a Bends,
+        shim: &'a TimeShim,
         row: &Row,
         verdicts: &'a mut Verdicts,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ScenarioError> {
         let scope = ScopeId::new(row.tier.max(Tier::Warm), "global");
-        let before = world.before().await?;
+        let before = world.baseline().await?;
         let holder = world.site(&before.holder(&scope).unwrap_or_default())?;
         let replica = world.lab.sites.iter().find(|site| site.name != holder.name);
-        let replica = replica.ok_or_else(|| Trouble::new("there is no replica"))?;
+        let replica = replica.ok_or_else(|| ScenarioError::new("there is no replica"))?;
         let mut trial = Self {
             world,
-            bends,
+            shim,
             verdicts,
             scope,
             holder,
@@ -67,7 +67,7 @@ impl<'a> Trial<'a> {
             error_counts: BTreeMap::new(),
             candle: None,
             file: PathBuf::new(),
-            audit_start: before.audit,
+            audit_start: before.audit_seq,
         };
         trial.expect_not_red("is silent", row, true).await?;
         trial.audit_start = world.audit_end().await?;
@@ -80,7 +80,7 @@ impl<'a> Trial<'a> {
         trial.compare_with_venue(row.tier).await
     }
 
-    async fn step(&mut self, step: Option<Step>) -> Result<(), Trouble> {
+    async fn step(&mut self, step: Option<Step>) -> Result<(), ScenarioError> {
         match step {
             Some(step) => step(self).await,
             None => Ok(()),
@@ -106,37 +106,37 @@ impl<'a> Trial<'a> {
     /// Waits until each indicator is green, in the row's order. A counter is green once it stops increasing.
     async fn expect_not_red(
         &mut self,
-        what: &str,
+        expectation: &str,
         row: &Row,
         may_be_unknown: bool,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ScenarioError> {
         for indicator in row.indicators {
             let begun = now();
             let (is_green, evidence) = loop {
                 if let Indicator::Errors(_) = indicator {
-                    self.error_counts = error_counts(self).await.map_err(Trouble::new)?;
+                    self.error_counts = error_counts(self).await.map_err(ScenarioError::new)?;
                     tokio::time::sleep(READING_INTERVAL * 4).await;
                 }
                 match indicator.read(self).await {
                     Ok(Reading::Green(evidence)) => break (true, evidence),
                     Ok(Reading::Unknown(evidence)) if may_be_unknown => break (true, evidence),
                     Ok(Reading::Red(seen) | Reading::Unknown(seen)) | Err(seen)
-                        if since(begun) > PATIENCE =>
+                        if since(begun) > HANG_TIMEOUT =>
                     {
                         break (false, seen);
                     }
                     _ => tokio::time::sleep(READING_INTERVAL).await,
                 }
             };
-            self.verdicts.check(&format!("{indicator} {what}"), is_green, evidence);
+            self.verdicts.check(&format!("{indicator} {expectation}"), is_green, evidence);
         }
         Ok(())
     }
 
     /// Compares all regions' tables with the venue since the lab started, and for a warm row their candles too.
-    async fn compare_with_venue(&mut self, tier: Tier) -> Result<(), Trouble> {
+    async fn compare_with_venue(&mut self, tier: Tier) -> Result<(), ScenarioError> {
         let (world, end) = (self.world, SystemClock.wall());
-        stored::judge_tables(world, &(world.ready_at..end), self.verdicts).await?;
+        stored::check_tables(world, &(world.ready_at..end), self.verdicts).await?;
         if tier != Tier::Warm {
             return Ok(());
         }
@@ -147,34 +147,34 @@ impl<'a> Trial<'a> {
             let read = async |region: &str, count| {
                 Reader::new(world, region).map_err(|it| it.to_string())?.rows(symbol, count).await
             };
-            counted_once(world, symbol, first..=last, read, self.verdicts).await?;
+            check_trades_counted_once(world, symbol, first..=last, read, self.verdicts).await?;
         }
         Ok(())
     }
 
     /// Approves all waiting promotions until every scope has a writer and is in sync.
-    pub async fn settle(&self) -> Result<(), Trouble> {
-        let before = self.world.before().await?;
-        let settled = self.world.until("all scopes in sync", PATIENCE, async |world| {
-            for asked in world.ana().promotions().await? {
-                if asked.promotion.state == State::Waiting {
-                    for who in [&world.people.ben, &world.people.eve] {
+    pub async fn settle(&self) -> Result<(), ScenarioError> {
+        let before = self.world.baseline().await?;
+        let settled = self.world.wait_for("all scopes in sync", HANG_TIMEOUT, async |world| {
+            for request in world.ana().promotions().await? {
+                if request.promotion.state == State::Waiting {
+                    for user in [&world.users.ben, &world.users.eve] {
                         world
-                            .approve(who, asked.promotion.id)
+                            .approve(user, request.promotion.id)
                             .await
                             .map_err(|it| it.to_string())?;
                     }
                 }
             }
-            world.look(&before).await.map(Some)
+            world.check_healthy(&before).await.map(Some)
         });
         settled.await.map(drop)
     }
 
     /// Moves the scope to the replica by `switchover` or `failover`. Reuses a promotion that is already open.
-    pub async fn promote_replica(&mut self, verb: &str) -> Result<(), Trouble> {
+    pub async fn promote_replica(&mut self, verb: &str) -> Result<(), ScenarioError> {
         let (world, tier, target) = (self.world, self.scope.tier.as_str(), self.replica.name);
-        let words = [
+        let args = [
             "replication",
             verb,
             "--tier",
@@ -185,22 +185,22 @@ impl<'a> Trial<'a> {
             "--reason",
             "scenario",
         ];
-        let opened = world.until(verb, PATIENCE, async |world| {
+        let opened = world.wait_for(verb, HANG_TIMEOUT, async |world| {
             let all = world.ana().promotions().await?.into_iter().map(|it| it.promotion);
             if let Some(open) = all.filter(|it| it.scope == self.scope).find(|it| it.is_open()) {
                 return Ok(Some(open.id));
             }
-            let output = world.ana().types(&words).await.map_err(|it| it.to_string())?;
+            let output = world.ana().run_cli(&args).await.map_err(|it| it.to_string())?;
             tokio::time::sleep(READING_INTERVAL).await;
-            Err(format!("exit {}: {}{}", output.code, output.out, output.err))
+            Err(format!("exit {}: {}{}", output.code, output.stdout, output.stderr))
         });
         let id = opened.await?;
-        for who in [&world.people.ben, &world.people.eve] {
+        for user in [&world.users.ben, &world.users.eve] {
             if world.promotion(id).await?.promotion.state == State::Waiting {
-                world.approve(who, id).await?;
+                world.approve(user, id).await?;
             }
         }
-        let ended = world.ended(id, PATIENCE).await?.promotion;
+        let ended = world.wait_for_promotion_end(id, HANG_TIMEOUT).await?.promotion;
         let evidence = format!("{id} to {}: {:?}", ended.to, ended.state);
         self.verdicts.check(
             &format!("the {verb} is done"),
@@ -211,29 +211,32 @@ impl<'a> Trial<'a> {
     }
 
     /// Returns the scope's first audit entry since the row began that has `action` and whose detail contains `text`.
-    pub async fn audited(&self, action: &str, text: &str) -> Result<String, String> {
-        let entries = self.world.audited(self.audit_start).await.map_err(|it| it.to_string())?;
+    pub async fn find_audit_entry(&self, action: &str, text: &str) -> Result<String, String> {
+        let entries =
+            self.world.audit_entries_after(self.audit_start).await.map_err(|it| it.to_string())?;
         let mut of_scope = entries.into_iter().filter(|it| it.subject == self.scope.to_string());
         let entry = of_scope.find(|it| it.action == action && it.detail.contains(text));
         let entry = entry.ok_or_else(|| format!("no `{action}` entry mentions {text}"))?;
         Ok(format!("{} {}: {}", entry.actor, entry.action, entry.detail))
     }
 
-    pub async fn stop_worker(&self, site: &Site, signal: KillSignal) -> Result<(), Trouble> {
-        let (supervisor, process) = (&self.world.lab.supervisor, site.worker_process());
+    pub async fn stop_worker(&self, site: &Site, signal: KillSignal) -> Result<(), ScenarioError> {
+        let (supervisor, process) = (&self.world.lab.supervisor, site.worker_process_name());
         supervisor.kill(&process, signal, true)?;
-        supervisor.until(&process, |it: &ProcessStatus| it.state == ProcessState::Down).await?;
+        supervisor
+            .wait_until(&process, |it: &ProcessStatus| it.state == ProcessState::Down)
+            .await?;
         Ok(())
     }
 
-    pub fn start_worker(&self, site: &Site) -> Result<(), Trouble> {
-        Ok(self.world.lab.supervisor.start_again(&site.worker_process()).map(drop)?)
+    pub fn start_worker(&self, site: &Site) -> Result<(), ScenarioError> {
+        Ok(self.world.lab.supervisor.start_again(&site.worker_process_name()).map(drop)?)
     }
 
     /// Returns the folder of the row's scope in a region's data folder.
     pub fn scope_folder(&self, site: &Site) -> PathBuf {
         let folder = format!("{}-{}", self.scope.tier.as_str(), self.scope.group.as_str());
-        self.world.lab.folder.join(site.worker_process()).join(folder)
+        self.world.lab.folder.join(site.worker_process_name()).join(folder)
     }
 
     /// Waits until the current second of the minute is within `seconds`.

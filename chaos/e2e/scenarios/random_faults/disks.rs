@@ -2,7 +2,7 @@
 //!
 //! The mounts belong to the test's own mount namespace, and disappear with it.
 
-use crate::world::Trouble;
+use crate::world::ScenarioError;
 use cryptorun_lab::demo::layout::{Lab, Site};
 use rustix::fs::statvfs;
 use std::io::Write;
@@ -11,8 +11,8 @@ use std::process::Command;
 
 /// Enough for a few minutes of data, including preallocated segments.
 const SIZE: &str = "size=512m";
-const PIECE: usize = 1 << 20;
-const FILLER: &str = "filler";
+const CHUNK_BYTES: usize = 1 << 20;
+const FILLER_FILE: &str = "filler";
 
 pub struct Disks {
     pub node: Disk,
@@ -22,42 +22,42 @@ pub struct Disks {
 pub struct Disk {
     pub site: Site,
     pub process: String,
-    at: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl Disks {
     /// Mounts the disks. Call this before the lab starts.
-    pub fn mount(lab: &Lab, node: &Site, worker: &Site) -> Result<Self, Trouble> {
-        let mount = |site: &Site, process: String| -> Result<Disk, Trouble> {
-            let at = lab.folder.join(&process);
-            std::fs::create_dir_all(&at)?;
-            run("mount", &["-t", "tmpfs", "-o", SIZE, "none"], &at)?;
-            Ok(Disk { site: site.clone(), process, at })
+    pub fn mount(lab: &Lab, node: &Site, worker: &Site) -> Result<Self, ScenarioError> {
+        let mount = |site: &Site, process: String| -> Result<Disk, ScenarioError> {
+            let mount_point = lab.folder.join(&process);
+            std::fs::create_dir_all(&mount_point)?;
+            run_command("mount", &["-t", "tmpfs", "-o", SIZE, "none"], &mount_point)?;
+            Ok(Disk { site: site.clone(), process, mount_point })
         };
         Ok(Self {
-            node: mount(node, node.node_process())?,
-            worker: mount(worker, worker.worker_process())?,
+            node: mount(node, node.node_process_name())?,
+            worker: mount(worker, worker.worker_process_name())?,
         })
     }
 
     /// Unmounts lazily, so that the lab's folder can be deleted while processes still have files open.
-    pub fn unmount(&self) -> Result<(), Trouble> {
-        run("umount", &["-l"], &self.node.at)?;
-        run("umount", &["-l"], &self.worker.at)
+    pub fn unmount(&self) -> Result<(), ScenarioError> {
+        run_command("umount", &["-l"], &self.node.mount_point)?;
+        run_command("umount", &["-l"], &self.worker.mount_point)
     }
 }
 
 impl Disk {
     /// Writes a filler file until the disk is full.
-    pub fn fill(&self) -> Result<(), Trouble> {
-        let mut filler = std::fs::File::create(self.at.join(FILLER))?;
-        let piece = vec![0; PIECE];
-        let mut piece = &piece[..];
-        while !piece.is_empty() {
-            match filler.write(piece) {
+    pub fn fill(&self) -> Result<(), ScenarioError> {
+        let mut filler = std::fs::File::create(self.mount_point.join(FILLER_FILE))?;
+        let chunk = vec![0; CHUNK_BYTES];
+        let mut chunk = &chunk[..];
+        while !chunk.is_empty() {
+            match filler.write(chunk) {
                 Ok(_) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
-                    piece = &piece[..piece.len() / 2];
+                    chunk = &chunk[..chunk.len() / 2];
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -65,21 +65,21 @@ impl Disk {
         Ok(())
     }
 
-    pub fn clear(&self) -> Result<(), Trouble> {
-        Ok(std::fs::remove_file(self.at.join(FILLER))?)
+    pub fn clear(&self) -> Result<(), ScenarioError> {
+        Ok(std::fs::remove_file(self.mount_point.join(FILLER_FILE))?)
     }
 
-    pub fn free_bytes(&self) -> Result<u64, Trouble> {
-        let disk = statvfs(&self.at)?;
+    pub fn free_bytes(&self) -> Result<u64, ScenarioError> {
+        let disk = statvfs(&self.mount_point)?;
         Ok(disk.f_bavail * disk.f_frsize)
     }
 }
 
-fn run(program: &str, words: &[&str], at: &Path) -> Result<(), Trouble> {
-    let output = Command::new(program).args(words).arg(at).output()?;
+fn run_command(program: &str, args: &[&str], at: &Path) -> Result<(), ScenarioError> {
+    let output = Command::new(program).args(args).arg(at).output()?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(Trouble::new(format!("{program} {}: {}", at.display(), said.trim())))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(ScenarioError::new(format!("{program} {}: {}", at.display(), stderr.trim())))
 }

@@ -1,49 +1,55 @@
 //! The checks at the end of a random-fault run.
 
-use super::Counts;
-use super::approvers::Asked;
-use super::clients::Told;
+use super::InjectionCounts;
+use super::approvers::ControllerRequests;
+use super::clients::ClientLog;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, World};
+use crate::world::{ScenarioError, World};
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::Millis;
-use cryptorun_lab::demo::stages::warm;
+use cryptorun_lab::demo::stages::warm_scope;
 use cryptorun_linearizability::wgl::{self, Verdict};
 use serde::Deserialize;
 
 /// How long to wait for open promotions to be approved and to finish.
-const ENDS_WITHIN: Millis = Millis::secs(120);
+const PROMOTION_TIMEOUT: Millis = Millis::secs(120);
 /// How long to poll for a moment when all sinks are at the same position. The primary keeps writing meanwhile.
-const CAUGHT_WITHIN: Millis = Millis::secs(60);
+const SAME_POSITION_TIMEOUT: Millis = Millis::secs(60);
 
-pub fn effective(counts: &Counts, verdicts: &mut Verdicts) {
-    let never: Vec<&str> = counts
+pub fn check_faults_effective(counts: &InjectionCounts, verdicts: &mut Verdicts) {
+    let ineffective: Vec<&str> = counts
         .iter()
         .filter(|(_, count)| count.effective == 0)
         .map(|(kind, _)| kind.name())
         .collect();
-    let text = match never.is_empty() {
+    let text = match ineffective.is_empty() {
         true => format!("{} kinds", counts.len()),
-        false => format!("never: {}", never.join(", ")),
+        false => format!("never: {}", ineffective.join(", ")),
     };
-    verdicts.check("every fault kind had an effect", never.is_empty() && !counts.is_empty(), text);
+    verdicts.check(
+        "every fault kind had an effect",
+        ineffective.is_empty() && !counts.is_empty(),
+        text,
+    );
 }
 
-pub fn answers(told: &Told, verdicts: &mut Verdicts) {
-    let (lost, refused) = (told.lost(), told.refused());
+pub fn check_acknowledged_writes(client_log: &ClientLog, verdicts: &mut Verdicts) {
+    let (lost, refused) = (client_log.lost(), client_log.refused());
     let text = match lost.first() {
-        None => format!("{} acknowledged writes, each on three nodes", told.looked_up()),
-        Some(first) => format!("{} of {} are missing: {first}", lost.len(), told.looked_up()),
+        None => format!("{} acknowledged writes, each on three nodes", client_log.verified()),
+        Some(first) => format!("{} of {} are missing: {first}", lost.len(), client_log.verified()),
     };
-    let holds = lost.is_empty() && told.looked_up() > 0 && told.looked_up() == told.writes.get();
+    let holds = lost.is_empty()
+        && client_log.verified() > 0
+        && client_log.verified() == client_log.writes.get();
     verdicts.check("no acknowledged write is lost", holds, text);
     let text = match refused.first() {
         None => format!(
             "{} writes, {} reads; {} retries, {} outcomes unknown",
-            told.writes.get(),
-            told.reads.get(),
-            told.asked_again.get(),
-            told.unknown.get(),
+            client_log.writes.get(),
+            client_log.reads.get(),
+            client_log.retries.get(),
+            client_log.unknown_outcomes.get(),
         ),
         Some(first) => format!("{} requests were refused: {first}", refused.len()),
     };
@@ -51,8 +57,8 @@ pub fn answers(told: &Told, verdicts: &mut Verdicts) {
 }
 
 /// Checks that the clients' history is linearizable.
-pub fn linearizable(told: &Told, verdicts: &mut Verdicts) {
-    let history = told.history();
+pub fn check_linearizable(client_log: &ClientLog, verdicts: &mut Verdicts) {
+    let history = client_log.history();
     let verdict = wgl::check(&history);
     let open = history.iter().filter(|operation| operation.returned.is_none()).count();
     let gave_up = u32::from(verdict == Verdict::GaveUp);
@@ -61,35 +67,35 @@ pub fn linearizable(told: &Told, verdicts: &mut Verdicts) {
     verdicts.check("histories are linearizable", holds, text);
 }
 
-pub async fn promotions(
+pub async fn check_promotions(
     world: &World,
-    asked: &Asked,
+    requests: &ControllerRequests,
     verdicts: &mut Verdicts,
-) -> Result<(), Trouble> {
-    let asked = asked.all();
-    let wrong: Vec<&str> =
-        asked.values().filter(|c| c.away.is_none()).map(|c| c.line.as_str()).collect();
-    for cause in asked.values() {
-        let why = cause.away.as_deref().unwrap_or("THE HOLDER WAS AVAILABLE");
-        verdicts.note(format!("the controller requested {}: {why}", cause.line));
+) -> Result<(), ScenarioError> {
+    let requests = requests.all();
+    let unjustified: Vec<&str> =
+        requests.values().filter(|c| c.outage.is_none()).map(|c| c.description.as_str()).collect();
+    for cause in requests.values() {
+        let reason = cause.outage.as_deref().unwrap_or("THE HOLDER WAS AVAILABLE");
+        verdicts.note(format!("the controller requested {}: {reason}", cause.description));
     }
-    let text = match wrong.is_empty() {
-        true => format!("the controller made {} requests, all justified", asked.len()),
-        false => format!("requested while the holder was available: {}", wrong.join("; ")),
+    let text = match unjustified.is_empty() {
+        true => format!("the controller made {} requests, all justified", requests.len()),
+        false => format!("requested while the holder was available: {}", unjustified.join("; ")),
     };
-    verdicts.check("no false promotion", wrong.is_empty(), text);
+    verdicts.check("no false promotion", unjustified.is_empty(), text);
     let ended = world
-        .until("the end of every promotion", ENDS_WITHIN, async |world| {
+        .wait_for("the end of every promotion", PROMOTION_TIMEOUT, async |world| {
             let all = world.ana().promotions().await?;
             let open: Vec<String> = all
                 .iter()
                 .filter(|p| p.promotion.is_open())
-                .map(|p| format!("{} at {:?}", p.promotion.id, p.promotion.current()))
+                .map(|p| format!("{} at {:?}", p.promotion.id, p.promotion.current_step()))
                 .collect();
             if open.is_empty() { Ok(Some(all.len())) } else { Err(open.join(", ")) }
         })
         .await;
-    if let Some(count) = verdicts.result("every promotion ended", ended) {
+    if let Some(count) = verdicts.ok_or_fail("every promotion ended", ended) {
         verdicts.check("every promotion ended", true, format!("{count} promotions"));
     }
     Ok(())
@@ -103,19 +109,22 @@ struct Digest {
 }
 
 /// Checks that all sinks, at the same position, have the same chain hash and the same digest of visible rows.
-pub async fn one_chain(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn check_chains_match(
+    world: &World,
+    verdicts: &mut Verdicts,
+) -> Result<(), ScenarioError> {
     let name = "all regions have the same chain";
     let found = world
-        .until("the sinks at one position", CAUGHT_WITHIN, async |world| {
+        .wait_for("the sinks at one position", SAME_POSITION_TIMEOUT, async |world| {
             let mut found = Vec::new();
             for site in &world.lab.sites {
-                let path = format!("/v1/warm/digest?scope={}", warm());
+                let path = format!("/v1/warm/digest?scope={}", warm_scope());
                 let worker = site.worker_api.to_string();
-                found.push(world.ana().of_worker::<Digest>(&worker, &path).await?);
+                found.push(world.ana().get_from_worker::<Digest>(&worker, &path).await?);
             }
             let seqs: Vec<u64> = found.iter().map(|digest| digest.position.seq).collect();
-            let level = seqs.iter().all(|seq| *seq == seqs[0]);
-            if level { Ok(Some(found)) } else { Err(format!("at {seqs:?}")) }
+            let is_aligned = seqs.iter().all(|seq| *seq == seqs[0]);
+            if is_aligned { Ok(Some(found)) } else { Err(format!("at {seqs:?}")) }
         })
         .await?;
     let same = found.iter().all(|d| {

@@ -4,21 +4,21 @@
 //! Spans are polled continuously, because a killed worker loses its own. After an expired lease the gap must be at
 //! least the guard interval. After a released lease the next holder may start at once, but must not overlap.
 
-use super::time_shim::Bends;
+use super::time_shim::TimeShim;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, World, now, warm_eu};
+use crate::world::{ScenarioError, World, now, warm_eu};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::{Millis, Timing};
 use cryptorun_core::types::token::Token;
 use cryptorun_lab::demo::layout::Site;
-use cryptorun_lab::demo::stages::warm;
+use cryptorun_lab::demo::stages::warm_scope;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A period in which a worker believed that it held a lease, as returned by `GET /v1/beliefs`.
 #[derive(Clone, Debug, Deserialize)]
@@ -30,42 +30,42 @@ struct LeaseSpan {
 }
 
 #[derive(Default)]
-pub struct Holders {
+pub struct LeaseObserver {
     /// The reported spans, keyed by region, scope and start time.
-    seen: RefCell<BTreeMap<(String, ScopeId, u64), LeaseSpan>>,
-    ends: RefCell<Vec<End>>,
+    spans: RefCell<BTreeMap<(String, ScopeId, u64), LeaseSpan>>,
+    exits: RefCell<Vec<WorkerExit>>,
 }
 
 /// The exit of a worker's process.
-struct End {
+struct WorkerExit {
     region: String,
     at_ns: u64,
     /// Whether the worker was stopped by SIGTERM. It then released its leases at an unknown time.
-    orderly: bool,
+    graceful: bool,
 }
 
-impl Holders {
+impl LeaseObserver {
     /// Converts all recorded spans from the workers' skewed clocks to real time.
-    pub fn right(&self, bends: &Bends) {
-        let mut seen = self.seen.borrow_mut();
+    pub fn convert_to_true_time(&self, shim: &TimeShim) {
+        let mut seen = self.spans.borrow_mut();
         for ((region, _, _), belief) in seen.iter_mut() {
             let process = format!("worker-{region}");
-            belief.from_boot_ns = bends.true_time(&process, belief.from_boot_ns);
-            belief.until_boot_ns = bends.true_time(&process, belief.until_boot_ns);
+            belief.from_boot_ns = shim.true_time(&process, belief.from_boot_ns);
+            belief.until_boot_ns = shim.true_time(&process, belief.until_boot_ns);
         }
     }
 
     /// Records that a region's worker has just been killed or told to stop.
-    pub fn ended(&self, region: &str, orderly: bool) {
-        let end = End { region: region.to_owned(), at_ns: now().0, orderly };
-        self.ends.borrow_mut().push(end);
+    pub fn record_exit(&self, region: &str, graceful: bool) {
+        let end = WorkerExit { region: region.to_owned(), at_ns: now().0, graceful };
+        self.exits.borrow_mut().push(end);
     }
 
-    async fn ask(&self, world: &World, site: &Site) -> Result<(), String> {
+    async fn poll_worker(&self, world: &World, site: &Site) -> Result<(), String> {
         let worker = site.worker_api.to_string();
-        let told: Vec<LeaseSpan> = world.ana().of_worker(&worker, "/v1/beliefs").await?;
-        let mut seen = self.seen.borrow_mut();
-        for belief in told {
+        let reported: Vec<LeaseSpan> = world.ana().get_from_worker(&worker, "/v1/beliefs").await?;
+        let mut seen = self.spans.borrow_mut();
+        for belief in reported {
             let key = (site.name.to_owned(), belief.scope.clone(), belief.from_boot_ns);
             seen.insert(key, belief);
         }
@@ -75,8 +75,8 @@ impl Holders {
     async fn watch_one(&self, world: &World, site: &Site, over: &Cell<bool>) {
         while !over.get() {
             // Ignore errors: the worker may be frozen, isolated or dead, and the next poll retries.
-            let _ = self.ask(world, site).await;
-            tokio::time::sleep(EVERY).await;
+            let _ = self.poll_worker(world, site).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -88,17 +88,17 @@ impl Holders {
     /// Returns the start and end of each token's lease, as its holder saw it. The end is `None` if it is unknown.
     fn epochs(&self, scope: &ScopeId) -> BTreeMap<Token, (u64, Option<u64>)> {
         let mut epochs: BTreeMap<Token, (u64, Option<u64>)> = BTreeMap::new();
-        for ((region, _, _), belief) in self.seen.borrow().iter() {
+        for ((region, _, _), belief) in self.spans.borrow().iter() {
             if belief.scope != *scope {
                 continue;
             }
-            let ends = self.ends.borrow();
+            let ends = self.exits.borrow();
             let ended = ends.iter().find(|end| {
                 end.region == *region
                     && (belief.from_boot_ns..belief.until_boot_ns).contains(&end.at_ns)
             });
             let until = match ended {
-                Some(end) if end.orderly => None,
+                Some(end) if end.graceful => None,
                 Some(end) => Some(end.at_ns),
                 None => Some(belief.until_boot_ns),
             };
@@ -110,13 +110,21 @@ impl Holders {
     }
 
     /// Checks the smallest gap between consecutive holders, separately for expired and for released leases.
-    pub async fn judge(&self, world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-        let told = self.seen.borrow().len();
-        verdicts.check("workers report their lease spans", told > 0, format!("{told} spans"));
+    pub async fn check_gaps(
+        &self,
+        world: &World,
+        verdicts: &mut Verdicts,
+    ) -> Result<(), ScenarioError> {
+        let reported = self.spans.borrow().len();
+        verdicts.check(
+            "workers report their lease spans",
+            reported > 0,
+            format!("{reported} spans"),
+        );
         let guard = Timing::of(world.options.profile()).guard;
-        let audited = world.audited(0).await?;
-        let (mut ran_out, mut let_go, mut unknown) = (Vec::new(), Vec::new(), 0);
-        for scope in [warm(), warm_eu()] {
+        let audited = world.audit_entries_after(0).await?;
+        let (mut expired, mut released, mut unknown) = (Vec::new(), Vec::new(), 0);
+        for scope in [warm_scope(), warm_eu()] {
             let name = scope.to_string();
             let over: BTreeSet<&str> = audited
                 .iter()
@@ -134,13 +142,23 @@ impl Holders {
                 let gap = i128::from(*from) - i128::from(*until);
                 let line = format!("{scope} {token} -> {next}");
                 match over.contains(token.to_string().as_str()) {
-                    true => ran_out.push((gap, line)),
-                    false => let_go.push((gap, line)),
+                    true => expired.push((gap, line)),
+                    false => released.push((gap, line)),
                 }
             }
         }
-        judge(verdicts, "an expired lease is followed by the guard interval", &ran_out, guard);
-        judge(verdicts, "a released lease never overlaps the next", &let_go, Millis::ZERO);
+        check_smallest_gap(
+            verdicts,
+            "an expired lease is followed by the guard interval",
+            &expired,
+            guard,
+        );
+        check_smallest_gap(
+            verdicts,
+            "a released lease never overlaps the next",
+            &released,
+            Millis::ZERO,
+        );
         verdicts.note(format!(
             "{unknown} lease ends are unknown because the worker stopped gracefully"
         ));
@@ -148,52 +166,62 @@ impl Holders {
     }
 }
 
-fn judge(verdicts: &mut Verdicts, name: &str, gaps: &[(i128, String)], least: Millis) {
+fn check_smallest_gap(
+    verdicts: &mut Verdicts,
+    name: &str,
+    gaps: &[(i128, String)],
+    minimum: Millis,
+) {
     let Some((smallest, line)) = gaps.iter().min() else {
         verdicts.note(format!("{name}: no such lease in this run"));
         return;
     };
     let text = format!(
-        "smallest of {} gaps in true time {}.{:03} ms ({line}), at least {least} required",
+        "smallest of {} gaps in true time {}.{:03} ms ({line}), at least {minimum} required",
         gaps.len(),
         smallest / 1_000_000,
         (smallest / 1000 % 1000).abs(),
     );
-    verdicts.check(name, *smallest >= i128::from(least.0) * 1_000_000, text);
+    verdicts.check(name, *smallest >= i128::from(minimum.0) * 1_000_000, text);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn belief(holders: &Holders, region: &str, epoch: u64, from: u64, until: u64) {
+    fn add_span(holders: &LeaseObserver, region: &str, epoch: u64, from: u64, until: u64) {
         let token = Token { incarnation: 0, epoch };
-        let belief = LeaseSpan { scope: warm(), token, from_boot_ns: from, until_boot_ns: until };
-        holders.seen.borrow_mut().insert((region.to_owned(), warm(), from), belief);
+        let belief =
+            LeaseSpan { scope: warm_scope(), token, from_boot_ns: from, until_boot_ns: until };
+        holders.spans.borrow_mut().insert((region.to_owned(), warm_scope(), from), belief);
     }
 
     #[test]
-    fn a_killed_process_held_until_it_ended_and_one_told_to_stop_until_nobody_knows() {
-        let holders = Holders::default();
-        belief(&holders, "a", 1, 10, 100);
-        belief(&holders, "b", 2, 120, 220);
-        belief(&holders, "c", 3, 300, 400);
-        for (region, at_ns, orderly) in [("a", 50, false), ("c", 350, true), ("b", 500, false)] {
-            holders.ends.borrow_mut().push(End { region: region.to_owned(), at_ns, orderly });
+    fn epoch_end_is_kill_time_or_unknown_after_sigterm() {
+        let holders = LeaseObserver::default();
+        add_span(&holders, "a", 1, 10, 100);
+        add_span(&holders, "b", 2, 120, 220);
+        add_span(&holders, "c", 3, 300, 400);
+        for (region, at_ns, graceful) in [("a", 50, false), ("c", 350, true), ("b", 500, false)] {
+            holders.exits.borrow_mut().push(WorkerExit {
+                region: region.to_owned(),
+                at_ns,
+                graceful,
+            });
         }
-        let epochs: Vec<_> = holders.epochs(&warm()).into_values().collect();
+        let epochs: Vec<_> = holders.epochs(&warm_scope()).into_values().collect();
         assert_eq!(epochs, [(10, Some(50)), (120, Some(220)), (300, None)]);
     }
 
     #[test]
-    fn a_gap_below_what_is_required_is_a_failure() {
+    fn gap_below_the_minimum_fails() {
         let gap = |nanos: i128| [(nanos, "a -> b".to_owned()), (900_000_000, "b -> c".to_owned())];
-        for (smallest, least, failures) in
+        for (smallest, minimum, failures) in
             [(500_000_000, 500, 0), (499_999_999, 500, 1), (0, 0, 0), (-1, 0, 1)]
         {
             let mut verdicts = Verdicts::default();
-            judge(&mut verdicts, "a gap", &gap(smallest), Millis(least));
-            assert_eq!(verdicts.count().1, failures, "{smallest} ns of {least} ms");
+            check_smallest_gap(&mut verdicts, "a gap", &gap(smallest), Millis(minimum));
+            assert_eq!(verdicts.count().1, failures, "{smallest} ns of {minimum} ms");
         }
     }
 }

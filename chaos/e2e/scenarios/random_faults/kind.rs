@@ -1,7 +1,7 @@
 //! The kinds of fault that the `chaos` scenario injects.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FaultKind {
     KillNode,
     KillLeader,
     KillWorker,
@@ -14,15 +14,15 @@ pub enum Kind {
     FlapLink,
     SlowLink,
     LossyLink,
-    NodeFromPeers,
-    WorkerFromNodes,
+    CutNodeFromPeers,
+    CutWorkerFromNodes,
     UnplugRegion,
     TransferLeader,
     Switchover,
-    RestartInOrder,
+    RollingRestart,
     LoseRegion,
     ShiftWallClock,
-    BendClock,
+    DriftClock,
     SlowSyncs,
     FillNodeDisk,
     FillWorkerDisk,
@@ -30,7 +30,7 @@ pub enum Kind {
 
 /// A host capability that a fault kind requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum Requirement {
     Nothing,
     /// A network namespace for each region, and a mount namespace.
     Namespaces,
@@ -38,7 +38,7 @@ pub enum Needs {
     Compiler,
 }
 
-impl Kind {
+impl FaultKind {
     pub const ALL: [Self; 24] = [
         Self::KillNode,
         Self::KillLeader,
@@ -52,15 +52,15 @@ impl Kind {
         Self::FlapLink,
         Self::SlowLink,
         Self::LossyLink,
-        Self::NodeFromPeers,
-        Self::WorkerFromNodes,
+        Self::CutNodeFromPeers,
+        Self::CutWorkerFromNodes,
         Self::UnplugRegion,
         Self::TransferLeader,
         Self::Switchover,
-        Self::RestartInOrder,
+        Self::RollingRestart,
         Self::LoseRegion,
         Self::ShiftWallClock,
-        Self::BendClock,
+        Self::DriftClock,
         Self::SlowSyncs,
         Self::FillNodeDisk,
         Self::FillWorkerDisk,
@@ -80,29 +80,30 @@ impl Kind {
             Self::FlapLink => "flap a link",
             Self::SlowLink => "slow a link",
             Self::LossyLink => "lose packets of a link",
-            Self::NodeFromPeers => "cut a node from its peers only",
-            Self::WorkerFromNodes => "cut a worker from all nodes only",
+            Self::CutNodeFromPeers => "cut a node from its peers only",
+            Self::CutWorkerFromNodes => "cut a worker from all nodes only",
             Self::UnplugRegion => "pull a region's cable",
             Self::TransferLeader => "transfer leadership",
             Self::Switchover => "switch over",
-            Self::RestartInOrder => "restart all in order",
+            Self::RollingRestart => "restart all in order",
             Self::LoseRegion => "lose a region until it is replaced",
             Self::ShiftWallClock => "shift a wall clock",
-            Self::BendClock => "bend a clock's rate",
+            Self::DriftClock => "change a clock's rate",
             Self::SlowSyncs => "slow a process's syncs",
             Self::FillNodeDisk => "fill a node's disk",
             Self::FillWorkerDisk => "fill a worker's disk",
         }
     }
 
-    pub fn needs(self) -> Needs {
+    pub fn requirement(self) -> Requirement {
         match self {
-            Self::LossyLink | Self::NodeFromPeers | Self::WorkerFromNodes | Self::UnplugRegion => {
-                Needs::Namespaces
-            }
-            Self::FillNodeDisk | Self::FillWorkerDisk => Needs::Namespaces,
-            Self::ShiftWallClock | Self::BendClock | Self::SlowSyncs => Needs::Compiler,
-            _ => Needs::Nothing,
+            Self::LossyLink
+            | Self::CutNodeFromPeers
+            | Self::CutWorkerFromNodes
+            | Self::UnplugRegion => Requirement::Namespaces,
+            Self::FillNodeDisk | Self::FillWorkerDisk => Requirement::Namespaces,
+            Self::ShiftWallClock | Self::DriftClock | Self::SlowSyncs => Requirement::Compiler,
+            _ => Requirement::Nothing,
         }
     }
 }

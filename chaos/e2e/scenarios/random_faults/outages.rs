@@ -6,38 +6,39 @@ use cryptorun_platform::clock::BootTime;
 use std::cell::RefCell;
 
 /// How long an ended outage still justifies a promotion request, which may have been in flight.
-const ON_ITS_WAY: Millis = Millis::secs(3);
+const GRACE_PERIOD: Millis = Millis::secs(3);
 
 #[derive(Default)]
-pub struct Truth(RefCell<Vec<Away>>);
+pub struct OutageLog(RefCell<Vec<Outage>>);
 
-struct Away {
+struct Outage {
     region: String,
-    why: &'static str,
+    cause: &'static str,
     since: BootTime,
     until: Option<BootTime>,
 }
 
-impl Truth {
+impl OutageLog {
     /// Records that a region's worker is unavailable from this moment.
-    pub fn away(&self, region: &str, why: &'static str) {
-        let away = Away { region: region.to_owned(), why, since: now(), until: None };
-        self.0.borrow_mut().push(away);
+    pub fn begin(&self, region: &str, cause: &'static str) {
+        let outage = Outage { region: region.to_owned(), cause, since: now(), until: None };
+        self.0.borrow_mut().push(outage);
     }
 
     /// Ends all open outages. Call this once the cluster has recovered.
-    pub fn all_back(&self) {
-        for away in self.0.borrow_mut().iter_mut().filter(|away| away.until.is_none()) {
-            away.until = Some(now());
+    pub fn end_all(&self) {
+        for outage in self.0.borrow_mut().iter_mut().filter(|outage| outage.until.is_none()) {
+            outage.until = Some(now());
         }
     }
 
     /// Returns the cause and age of the region's current or just-ended outage, if there is one.
-    pub fn why_away(&self, region: &str) -> Option<String> {
+    pub fn recent_outage(&self, region: &str) -> Option<String> {
         let known = self.0.borrow();
-        let stands = |away: &&Away| away.until.is_none_or(|until| since(until) < ON_ITS_WAY);
-        let found = known.iter().rev().filter(|away| away.region == region).find(stands)?;
-        Some(format!("{} since {}", found.why, since(found.since)))
+        let is_recent =
+            |outage: &&Outage| outage.until.is_none_or(|until| since(until) < GRACE_PERIOD);
+        let found = known.iter().rev().filter(|outage| outage.region == region).find(is_recent)?;
+        Some(format!("{} since {}", found.cause, since(found.since)))
     }
 }
 
@@ -46,16 +47,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_is_away_may_be_replaced() {
-        let truth = Truth::default();
-        assert_eq!(truth.why_away("a"), None);
-        truth.away("a", "kill -9 a worker");
-        assert!(truth.why_away("a").is_some_and(|why| why.starts_with("kill -9 a worker since")));
-        assert_eq!(truth.why_away("b"), None);
+    fn outage_is_reported_per_region_until_grace_period_ends() {
+        let outages = OutageLog::default();
+        assert_eq!(outages.recent_outage("a"), None);
+        outages.begin("a", "kill -9 a worker");
+        assert!(
+            outages.recent_outage("a").is_some_and(|why| why.starts_with("kill -9 a worker since"))
+        );
+        assert_eq!(outages.recent_outage("b"), None);
         // An ended outage still counts during the grace period, but not after it.
-        truth.all_back();
-        assert!(truth.why_away("a").is_some());
-        truth.0.borrow_mut()[0].until = Some(BootTime(1));
-        assert_eq!(truth.why_away("a"), None);
+        outages.end_all();
+        assert!(outages.recent_outage("a").is_some());
+        outages.0.borrow_mut()[0].until = Some(BootTime(1));
+        assert_eq!(outages.recent_outage("a"), None);
     }
 }

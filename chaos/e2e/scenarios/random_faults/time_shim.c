@@ -1,4 +1,4 @@
-/* Clocks and syncs of one process, bent from outside through a shared page (bend.rs). Preloaded, so
+/* Clocks and syncs of one process, distorted from outside through a shared page (time_shim.rs). Preloaded, so
  * the program under test is the one that ships. MONOTONIC_RAW is bent as well: what is wrong is the
  * oscillator, which no process can notice. */
 #define _GNU_SOURCE

@@ -4,7 +4,7 @@
 //! Like a real clock, a clock keeps the time that it gained or lost after its rate is corrected. The timestamps of such
 //! a process must be converted to real time before they are compared.
 
-use crate::world::{Trouble, now};
+use crate::world::{ScenarioError, now};
 use cryptorun_lab::demo::layout::Lab;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,26 +16,26 @@ use std::rc::Rc;
 
 const SOURCE: &str = include_str!("time_shim.c");
 /// The environment variable that gives the library the path of a process's page.
-const VARIABLE: &str = "CRYPTORUN_BEND";
+const PAGE_ENV_VAR: &str = "CRYPTORUN_BEND";
 const PAGE_BYTES: u64 = 4096;
 
 /// Byte offsets and sizes in `struct page` of `time_shim.c`.
-const SETTINGS: u64 = 8;
+const SETTINGS_OFFSET: u64 = 8;
 const SETTING_BYTES: u64 = 32;
-const SYNC_US: u64 = 72;
-const READS: u64 = 80;
-const SYNCS: u64 = 88;
+const SYNC_DELAY_OFFSET: u64 = 72;
+const READ_COUNT_OFFSET: u64 = 80;
+const SYNC_COUNT_OFFSET: u64 = 88;
 
 /// A clock's offset at the real time `anchor_ns`, and its drift rate from then on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Setting {
+struct ClockSetting {
     anchor_ns: i64,
     shift_ns: i64,
     ppm: i64,
     wall_ns: i64,
 }
 
-impl Setting {
+impl ClockSetting {
     fn shift_at(&self, true_ns: i64) -> i64 {
         let since = i128::from(true_ns - self.anchor_ns);
         let gained = since * i128::from(self.ppm) / 1_000_000;
@@ -51,20 +51,21 @@ impl Setting {
 }
 
 /// The compiled shim library, and the control pages of a lab's processes.
-pub struct Bends {
+pub struct TimeShim {
     library: PathBuf,
     folder: PathBuf,
-    settings: RefCell<BTreeMap<String, Vec<Setting>>>,
+    settings: RefCell<BTreeMap<String, Vec<ClockSetting>>>,
 }
 
-impl Bends {
+impl TimeShim {
     /// Builds the shim for this run. If that fails, reports the dependent faults as skipped and returns `None`.
-    pub fn of_this_run() -> Option<Rc<Self>> {
-        let folder = std::env::temp_dir().join(format!("cryptorun-bends-{}", std::process::id()));
+    pub fn build_or_skip() -> Option<Rc<Self>> {
+        let folder =
+            std::env::temp_dir().join(format!("cryptorun-time-shim-{}", std::process::id()));
         match Self::build(&folder) {
-            Ok(bends) => Some(Rc::new(bends)),
-            Err(why) => {
-                crate::verdict::skip(format!("faults that need a C compiler: {why}"));
+            Ok(shim) => Some(Rc::new(shim)),
+            Err(error) => {
+                crate::verdict::skip(format!("faults that need a C compiler: {error}"));
                 None
             }
         }
@@ -72,18 +73,18 @@ impl Bends {
 
     /// Compiles the library in `folder`. Fails if there is no working C compiler.
     fn build(folder: &Path) -> Result<Self, String> {
-        let cannot = |error: std::io::Error| error.to_string();
-        std::fs::create_dir_all(folder).map_err(cannot)?;
-        let (source, library) = (folder.join("bend.c"), folder.join("bend.so"));
-        std::fs::write(&source, SOURCE).map_err(cannot)?;
-        let words = ["-O2", "-shared", "-fPIC", "-o"];
-        let built = Command::new("cc").args(words).arg(&library).arg(&source).arg("-ldl").output();
+        let to_message = |error: std::io::Error| error.to_string();
+        std::fs::create_dir_all(folder).map_err(to_message)?;
+        let (source, library) = (folder.join("time_shim.c"), folder.join("time_shim.so"));
+        std::fs::write(&source, SOURCE).map_err(to_message)?;
+        let args = ["-O2", "-shared", "-fPIC", "-o"];
+        let built = Command::new("cc").args(args).arg(&library).arg(&source).arg("-ldl").output();
         let built = built.map_err(|error| format!("no C compiler: {error}"))?;
         if !built.status.success() {
             return Err(String::from_utf8_lossy(&built.stderr).into_owned());
         }
-        let library = library.canonicalize().map_err(cannot)?;
-        let folder = folder.canonicalize().map_err(cannot)?;
+        let library = library.canonicalize().map_err(to_message)?;
+        let folder = folder.canonicalize().map_err(to_message)?;
         Ok(Self { library, folder, settings: RefCell::default() })
     }
 
@@ -93,13 +94,13 @@ impl Bends {
     }
 
     /// Configures every node and worker to preload the library. Call this before the lab starts.
-    pub fn equip(&self, lab: &mut Lab) -> Result<(), Trouble> {
+    pub fn preload_into(&self, lab: &mut Lab) -> Result<(), ScenarioError> {
         for site in lab.sites.clone() {
-            for name in [site.node_process(), site.worker_process()] {
+            for name in [site.node_process_name(), site.worker_process_name()] {
                 let page = self.page(&name);
                 File::create(&page)?.set_len(PAGE_BYTES)?;
                 let preload = ("LD_PRELOAD".to_owned(), self.library.display().to_string());
-                let variable = (VARIABLE.to_owned(), page.display().to_string());
+                let variable = (PAGE_ENV_VAR.to_owned(), page.display().to_string());
                 lab.add_environment(&name, [preload, variable]);
             }
         }
@@ -110,21 +111,21 @@ impl Bends {
         self.folder.join(format!("{process}.page"))
     }
 
-    fn open(&self, process: &str) -> Result<File, Trouble> {
+    fn open(&self, process: &str) -> Result<File, ScenarioError> {
         Ok(OpenOptions::new().read(true).write(true).open(self.page(process))?)
     }
 
     /// Makes a process's clocks run fast by `ppm`, and sets its wall clock ahead by `wall_ms`.
-    pub fn clock(&self, process: &str, ppm: i64, wall_ms: i64) -> Result<(), Trouble> {
+    pub fn set_clock(&self, process: &str, ppm: i64, wall_ms: i64) -> Result<(), ScenarioError> {
         let mut all = self.settings.borrow_mut();
         let settings = all.entry(process.to_owned()).or_default();
         let anchor_ns = i64::try_from(now().0).unwrap_or(i64::MAX);
         let shift_ns = settings.last().map_or(0, |setting| setting.shift_at(anchor_ns));
-        let setting = Setting { anchor_ns, shift_ns, ppm, wall_ns: wall_ms * 1_000_000 };
+        let setting = ClockSetting { anchor_ns, shift_ns, ppm, wall_ns: wall_ms * 1_000_000 };
         let page = self.open(process)?;
         // Write the inactive slot first and then switch to it, so that the process never reads a partial setting.
         let next = settings.len() as u64 + 1;
-        let at = SETTINGS + next % 2 * SETTING_BYTES;
+        let at = SETTINGS_OFFSET + next % 2 * SETTING_BYTES;
         let numbers = [setting.anchor_ns, setting.shift_ns, setting.ppm, setting.wall_ns];
         let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
         page.write_all_at(&bytes, at)?;
@@ -142,20 +143,20 @@ impl Bends {
     }
 
     /// Delays every sync of a process by `by_ms`.
-    pub fn slow_syncs(&self, process: &str, by_ms: u64) -> Result<(), Trouble> {
-        Ok(self.open(process)?.write_all_at(&(by_ms * 1000).to_ne_bytes(), SYNC_US)?)
+    pub fn slow_syncs(&self, process: &str, by_ms: u64) -> Result<(), ScenarioError> {
+        Ok(self.open(process)?.write_all_at(&(by_ms * 1000).to_ne_bytes(), SYNC_DELAY_OFFSET)?)
     }
 
-    pub fn slowed(&self, process: &str) -> Result<u64, Trouble> {
-        self.counter(process, SYNCS)
+    pub fn delayed_syncs(&self, process: &str) -> Result<u64, ScenarioError> {
+        self.counter(process, SYNC_COUNT_OFFSET)
     }
 
     /// Returns how often a process has read a clock through the shim.
-    pub fn reads(&self, process: &str) -> Result<u64, Trouble> {
-        self.counter(process, READS)
+    pub fn clock_reads(&self, process: &str) -> Result<u64, ScenarioError> {
+        self.counter(process, READ_COUNT_OFFSET)
     }
 
-    fn counter(&self, process: &str, at: u64) -> Result<u64, Trouble> {
+    fn counter(&self, process: &str, at: u64) -> Result<u64, ScenarioError> {
         let mut bytes = [0; 8];
         self.open(process)?.read_exact_at(&mut bytes, at)?;
         Ok(u64::from_ne_bytes(bytes))
@@ -175,25 +176,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_bent_clock_showed_is_brought_back_to_true_time() {
+    fn drifting_clock_readings_convert_to_true_time() {
         let second = 1_000_000_000;
-        let fast = Setting { anchor_ns: 100 * second, shift_ns: 0, ppm: 9000, wall_ns: 0 };
+        let fast = ClockSetting { anchor_ns: 100 * second, shift_ns: 0, ppm: 9000, wall_ns: 0 };
         let at = 120 * second;
-        let right = Setting { anchor_ns: at, shift_ns: fast.shift_at(at), ppm: 0, wall_ns: 0 };
+        let right = ClockSetting { anchor_ns: at, shift_ns: fast.shift_at(at), ppm: 0, wall_ns: 0 };
         assert_eq!(right.shift_ns, 180_000_000, "20 s at 0.9 %");
-        let bends = Bends {
+        let shim = TimeShim {
             library: PathBuf::new(),
             folder: PathBuf::new(),
             settings: RefCell::new([("w".to_owned(), vec![fast, right])].into()),
         };
-        let shown = |s: &Setting, at: i64| u64::try_from(at + s.shift_at(at)).unwrap();
+        let shown = |s: &ClockSetting, at: i64| u64::try_from(at + s.shift_at(at)).unwrap();
         for moment in [100 * second, 110 * second] {
-            assert_eq!(bends.true_time("w", shown(&fast, moment)), moment as u64);
+            assert_eq!(shim.true_time("w", shown(&fast, moment)), moment as u64);
         }
         for moment in [at, 500 * second] {
-            assert_eq!(bends.true_time("w", shown(&right, moment)), moment as u64);
+            assert_eq!(shim.true_time("w", shown(&right, moment)), moment as u64);
         }
-        assert_eq!(bends.true_time("w", 50), 50, "before the drift began");
-        assert_eq!(bends.true_time("other", 50), 50);
+        assert_eq!(shim.true_time("w", 50), 50, "before the drift began");
+        assert_eq!(shim.true_time("other", 50), 50);
     }
 }

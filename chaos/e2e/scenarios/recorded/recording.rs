@@ -3,7 +3,7 @@
 //! Prices, quantities, ids and checksums stay as recorded. Kraken v1 and Coinbase Exchange frames are wrapped as Kraken
 //! v2 and Advanced Trade frames. Timestamps become placeholders that the replay fills in.
 
-use crate::world::Trouble;
+use crate::world::ScenarioError;
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
 use cryptorun_lab::protocol::VenueChannel::{self, Book, Trade};
@@ -14,8 +14,8 @@ use std::io::Read;
 use std::path::Path;
 
 /// Placeholders for a frame's timestamp, in milliseconds and in RFC 3339 format.
-pub const MILLIS: &str = "7777777777777";
-pub const RFC3339: &str = "@time";
+pub const MILLIS_PLACEHOLDER: &str = "7777777777777";
+pub const RFC3339_PLACEHOLDER: &str = "@time";
 
 pub struct Recording {
     pub exchange: Exchange,
@@ -61,7 +61,7 @@ pub struct Samples<'a>(pub &'a Path);
 
 impl Samples<'_> {
     /// Loads the Kraken recording of ten pairs at depth 1000.
-    pub fn kraken_deep(&self) -> Result<Recording, Trouble> {
+    pub fn kraken_deep(&self) -> Result<Recording, ScenarioError> {
         let frames = self.received("KRAKEN.ws.50.0.gz")?;
         let mut kraken = KrakenBooks::default();
         frames.iter().try_for_each(|(at, frame)| kraken.add_v1(*at, frame, None))?;
@@ -69,7 +69,7 @@ impl Samples<'_> {
     }
 
     /// Loads the Kraken recordings at depth 10: BTC/USD in both protocol versions, and three pairs with edge cases.
-    pub fn kraken_shallow(&self) -> Result<Recording, Trouble> {
+    pub fn kraken_shallow(&self) -> Result<Recording, ScenarioError> {
         let mut kraken = KrakenBooks::default();
         let text = self.read("python-kraken-sdk/orderbook-v2.json.gz")?;
         let file: BTreeMap<&str, &RawValue> = serde_json::from_str(&text)?;
@@ -80,7 +80,7 @@ impl Samples<'_> {
             if let Some(time) =
                 serde_json::from_str::<Value>(&text)?["data"][0]["timestamp"].as_str()
             {
-                text = text.replace(time, RFC3339);
+                text = text.replace(time, RFC3339_PLACEHOLDER);
             }
             kraken
                 .frames
@@ -100,7 +100,7 @@ impl Samples<'_> {
         Ok(kraken.finish())
     }
 
-    pub fn binance(&self, name: &str, books: &str) -> Result<Recording, Trouble> {
+    pub fn binance(&self, name: &str, books: &str) -> Result<Recording, ScenarioError> {
         let (_, listing) = self.responses(&format!("{name}.instruments.trimmed"))?.remove(0);
         let mut recording = Recording::new(Binance, listing.to_string());
         let symbol =
@@ -118,7 +118,7 @@ impl Samples<'_> {
                 _ => continue,
             };
             for key in keys {
-                data[key] = MILLIS.parse::<u64>()?.into();
+                data[key] = MILLIS_PLACEHOLDER.parse::<u64>()?.into();
             }
             let (pair, rows) = (
                 text(&data["s"]).to_owned(),
@@ -131,7 +131,7 @@ impl Samples<'_> {
         Ok(recording)
     }
 
-    pub fn coinbase(&self) -> Result<Recording, Trouble> {
+    pub fn coinbase(&self) -> Result<Recording, ScenarioError> {
         let (_, listing) = self.responses("COINBASE.instruments.trimmed")?.remove(0);
         let mut recording = Recording::new(Coinbase, listing.to_string());
         recording.symbols =
@@ -156,7 +156,7 @@ impl Samples<'_> {
                     book("update", at, changes.collect())
                 }
                 "match" | "last_match" => {
-                    let row = json!({ "trade_id": frame["trade_id"], "product_id": pair, "time": RFC3339,
+                    let row = json!({ "trade_id": frame["trade_id"], "product_id": pair, "time": RFC3339_PLACEHOLDER,
                         "price": frame["price"], "size": frame["size"], "side": frame["side"] });
                     let event = json!({ "type": "update", "trades": [row] });
                     Frame { rows: vec![row], ..Frame::new(pair, Trade, at, event.to_string()) }
@@ -168,7 +168,7 @@ impl Samples<'_> {
     }
 
     /// Loads an OKX recording. Derivatives are renamed to spot pairs: `UNI-USD-SWAP` becomes `UNISWAP-USD`.
-    pub fn okx(&self, frames: &str, instruments: &str) -> Result<Recording, Trouble> {
+    pub fn okx(&self, frames: &str, instruments: &str) -> Result<Recording, ScenarioError> {
         let names = |id: &Value| {
             let parts: Vec<&str> = text(id).split('-').chain(["", ""]).collect();
             (format!("{}{}", parts[0], parts[2]), parts[1].to_owned())
@@ -197,7 +197,7 @@ impl Samples<'_> {
                 .as_array_mut()
                 .into_iter()
                 .flatten()
-                .for_each(|it| it["ts"] = MILLIS.into());
+                .for_each(|it| it["ts"] = MILLIS_PLACEHOLDER.into());
             let rows = items(&frame["data"]).filter(|_| channel == Trade).cloned().collect();
             let at = if frame["action"] == "snapshot" { 0.0 } else { at };
             let has_checksum = channel == Book;
@@ -211,7 +211,7 @@ impl Samples<'_> {
     }
 
     /// Returns the received frames of a cryptofeed file, each with its relative position from 0 to 1.
-    fn received(&self, name: &str) -> Result<Vec<(f64, Value)>, Trouble> {
+    fn received(&self, name: &str) -> Result<Vec<(f64, Value)>, ScenarioError> {
         let frame = |line: &str| {
             let (time, text) = line.split_once(": ")?;
             Some((time.parse::<f64>().ok()?, serde_json::from_str(text).ok()?))
@@ -219,25 +219,29 @@ impl Samples<'_> {
         let text = self.read(&format!("cryptofeed/{name}"))?;
         let frames: Vec<(f64, Value)> = text.lines().filter_map(frame).collect();
         let (Some(&(first, _)), Some(&(last, _))) = (frames.first(), frames.last()) else {
-            return Err(Trouble::new(format!("{name} has no frames")));
+            return Err(ScenarioError::new(format!("{name} has no frames")));
         };
         Ok(frames.into_iter().map(|(at, frame)| ((at - first) / (last - first), frame)).collect())
     }
 
     /// Returns the URLs and bodies of a cryptofeed file's REST responses. Fails if there are none.
-    fn responses(&self, name: &str) -> Result<Vec<(String, Value)>, Trouble> {
+    fn responses(&self, name: &str) -> Result<Vec<(String, Value)>, ScenarioError> {
         let response = |line: &str| {
             let (url, rest) = line.split_once(" -> ")?;
             Some((url.to_owned(), serde_json::from_str(rest.split_once(": ")?.1).ok()?))
         };
         let all: Vec<_> =
             self.read(&format!("cryptofeed/{name}"))?.lines().filter_map(response).collect();
-        if all.is_empty() { Err(Trouble::new(format!("{name} has no responses"))) } else { Ok(all) }
+        if all.is_empty() {
+            Err(ScenarioError::new(format!("{name} has no responses")))
+        } else {
+            Ok(all)
+        }
     }
 
-    fn read(&self, name: &str) -> Result<String, Trouble> {
+    fn read(&self, name: &str) -> Result<String, ScenarioError> {
         let path = self.0.join(name);
-        let failed = |error| Trouble::new(format!("cannot read {}: {error}", path.display()));
+        let failed = |error| ScenarioError::new(format!("cannot read {}: {error}", path.display()));
         let (mut file, mut text) = (std::fs::File::open(&path).map_err(failed)?, String::new());
         match name.ends_with(".gz") {
             true => flate2::read::GzDecoder::new(file).read_to_string(&mut text),
@@ -256,7 +260,7 @@ struct KrakenBooks {
 }
 
 impl KrakenBooks {
-    fn add_v1(&mut self, at: f64, frame: &Value, name: Option<&str>) -> Result<(), Trouble> {
+    fn add_v1(&mut self, at: f64, frame: &Value, name: Option<&str>) -> Result<(), ScenarioError> {
         let Some([_, parts @ .., _, pair]) = frame.as_array().map(Vec::as_slice) else {
             return Ok(());
         };
@@ -282,7 +286,7 @@ impl KrakenBooks {
         };
         let (bids, asks) = (side(["bs", "b"]), side(["as", "a"]));
         let data = format!(
-            r#"{{"symbol":"{symbol}","bids":[{bids}],"asks":[{asks}]{field},"timestamp":"{RFC3339}"}}"#
+            r#"{{"symbol":"{symbol}","bids":[{bids}],"asks":[{asks}]{field},"timestamp":"{RFC3339_PLACEHOLDER}"}}"#
         );
         let text = format!(r#"{{"channel":"book","type":"{kind}","data":[{data}]}}"#);
         self.frames.push(Frame {

@@ -3,8 +3,8 @@
 //! Every recording is stretched to the same length, and all regions receive it at the same times. A
 //! subscription starts with all earlier frames of its pair.
 
-use super::recording::{Frame, MILLIS, RFC3339, Recording, items, text};
-use crate::world::Trouble;
+use super::recording::{Frame, MILLIS_PLACEHOLDER, RFC3339_PLACEHOLDER, Recording, items, text};
+use crate::world::ScenarioError;
 use axum::extract::{Query, State};
 use axum::http::Uri;
 use cryptorun_core::types::time::{Millis, WallTime};
@@ -24,9 +24,9 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::{Request, Response};
 
 /// Time for the lab to start before playback begins.
-const STARTS_AFTER: Millis = Millis::secs(10);
+const START_DELAY: Millis = Millis::secs(10);
 /// The playback time of every recording: six batches of the warm tier.
-const LENGTH: Millis = Millis::secs(120);
+const PLAYBACK_DURATION: Millis = Millis::secs(120);
 const TICK: Duration = Duration::from_millis(20);
 const TICKS_PER_HEARTBEAT: u64 = 50;
 
@@ -41,7 +41,9 @@ pub struct Replay {
 
 impl Replay {
     /// Starts the WebSocket and REST servers, which run until the returned set is dropped.
-    pub async fn serve(recordings: Vec<Recording>) -> Result<(Arc<Self>, JoinSet<()>), Trouble> {
+    pub async fn serve(
+        recordings: Vec<Recording>,
+    ) -> Result<(Arc<Self>, JoinSet<()>), ScenarioError> {
         let (sockets, requests) =
             (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
         let (websocket, rest, loaded) =
@@ -53,14 +55,14 @@ impl Replay {
         servers.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = sockets.accept().await {
-                connections.spawn(connection(Arc::clone(&shared), stream));
+                connections.spawn(serve_connection(Arc::clone(&shared), stream));
             }
         });
         Ok((replay, servers))
     }
 
     pub fn time_left(&self) -> Millis {
-        (self.loaded + STARTS_AFTER + LENGTH).since(SystemClock.wall())
+        (self.loaded + START_DELAY + PLAYBACK_DURATION).since(SystemClock.wall())
     }
 
     /// Returns how many frames with a checksum a client was sent more than once.
@@ -84,20 +86,22 @@ impl Replay {
     fn due(&self, frame: &Frame) -> WallTime {
         match frame.at {
             0.0 => self.loaded,
-            at => self.loaded + STARTS_AFTER + Millis((at * LENGTH.0 as f64) as u64),
+            at => self.loaded + START_DELAY + Millis((at * PLAYBACK_DURATION.0 as f64) as u64),
         }
     }
 
-    fn stamped(&self, frame: &Frame, text: &str) -> String {
+    fn fill_timestamps(&self, frame: &Frame, text: &str) -> String {
         let ms = self.due(frame).0;
-        text.replace(MILLIS, &ms.to_string()).replace(RFC3339, &rfc3339(ms * 1_000))
+        text.replace(MILLIS_PLACEHOLDER, &ms.to_string())
+            .replace(RFC3339_PLACEHOLDER, &rfc3339(ms * 1_000))
     }
 
     /// Returns a pair's trades so far, joined by commas.
     fn rows(&self, exchange: Exchange, pair: &str) -> String {
         let frames = self.recording(exchange).into_iter().flat_map(|it| &it.frames);
         let past = frames.filter(|it| it.pair == pair && self.due(it) <= SystemClock.wall());
-        let rows = past.flat_map(|it| it.rows.iter().map(|row| self.stamped(it, &row.to_string())));
+        let rows = past
+            .flat_map(|it| it.rows.iter().map(|row| self.fill_timestamps(it, &row.to_string())));
         rows.collect::<Vec<_>>().join(",")
     }
 }
@@ -107,7 +111,7 @@ async fn respond(
     Query(query): Query<BTreeMap<String, String>>,
     uri: Uri,
 ) -> String {
-    let asked = |key: &str| query.get(key).map_or("", String::as_str);
+    let param = |key: &str| query.get(key).map_or("", String::as_str);
     let listing =
         |exchange| replay.recording(exchange).map(|it| it.listing.clone()).unwrap_or_default();
     match uri.path() {
@@ -115,21 +119,21 @@ async fn respond(
             json!({ "error": [], "result": { "PAIR": [], "last": "0" } }).to_string()
         }
         "/api/v3/exchangeInfo" => listing(Binance),
-        "/api/v3/aggTrades" => format!("[{}]", replay.rows(Binance, asked("symbol"))),
+        "/api/v3/aggTrades" => format!("[{}]", replay.rows(Binance, param("symbol"))),
         "/api/v3/depth" => {
-            let book = replay.recording(Binance).and_then(|it| it.books.get(asked("symbol")));
+            let book = replay.recording(Binance).and_then(|it| it.books.get(param("symbol")));
             book.map(Value::to_string).unwrap_or_default()
         }
         "/products" => listing(Coinbase),
         "/api/v5/public/instruments" => listing(Okx),
         "/api/v5/market/trades" => {
-            format!(r#"{{"code":"0","data":[{}]}}"#, replay.rows(Okx, asked("instId")))
+            format!(r#"{{"code":"0","data":[{}]}}"#, replay.rows(Okx, param("instId")))
         }
         path => format!("[{}]", replay.rows(Coinbase, path.split('/').nth(2).unwrap_or_default())),
     }
 }
 
-async fn connection(replay: Arc<Replay>, stream: TcpStream) -> Option<()> {
+async fn serve_connection(replay: Arc<Replay>, stream: TcpStream) -> Option<()> {
     let mut uri = Uri::default();
     #[allow(clippy::result_large_err)] // The callback's signature is required by tungstenite.
     let read_uri = |request: &Request, response: Response| {
@@ -156,7 +160,7 @@ async fn connection(replay: Arc<Replay>, stream: TcpStream) -> Option<()> {
         subscriber.send_due(now);
         count += u64::from(request.is_none());
         match request {
-            Some(request) => subscriber.request(request.to_text().ok()?, now),
+            Some(request) => subscriber.handle_request(request.to_text().ok()?, now),
             None if count.is_multiple_of(TICKS_PER_HEARTBEAT) => subscriber.heartbeat(now),
             None => {}
         }
@@ -193,10 +197,12 @@ impl Subscriber<'_> {
         }
         due.sort_unstable();
         for (index, frame) in due.into_iter().map(|index| (index, &recording.frames[index])) {
-            let text = replay.stamped(frame, &frame.text);
+            let text = replay.fill_timestamps(frame, &frame.text);
             match (recording.exchange, frame.channel) {
-                (Coinbase, Book) => self.numbered("l2_data", &text, replay.due(frame)),
-                (Coinbase, Trade) => self.numbered("market_trades", &text, replay.due(frame)),
+                (Coinbase, Book) => self.push_coinbase_frame("l2_data", &text, replay.due(frame)),
+                (Coinbase, Trade) => {
+                    self.push_coinbase_frame("market_trades", &text, replay.due(frame))
+                }
                 _ => self.out.push(text),
             }
             if frame.has_checksum {
@@ -209,12 +215,12 @@ impl Subscriber<'_> {
     fn heartbeat(&mut self, now: WallTime) {
         match self.recording.exchange {
             Kraken => self.out.push(json!({ "channel": "heartbeat" }).to_string()),
-            Coinbase => self.numbered("heartbeats", "{}", now),
+            Coinbase => self.push_coinbase_frame("heartbeats", "{}", now),
             Binance | Okx => {}
         }
     }
 
-    fn request(&mut self, request: &str, now: WallTime) {
+    fn handle_request(&mut self, request: &str, now: WallTime) {
         let Ok(request) = serde_json::from_str::<Value>(request) else {
             return self.out.push("pong".to_owned()); // OKX's ping is not JSON.
         };
@@ -229,7 +235,11 @@ impl Subscriber<'_> {
             }
             Kraken => {
                 for pair in items(&params["symbol"]) {
-                    self.set(params["channel"] == "book", text(pair), method == "subscribe");
+                    self.set_subscription(
+                        params["channel"] == "book",
+                        text(pair),
+                        method == "subscribe",
+                    );
                     let result = json!({ "channel": params["channel"], "symbol": pair });
                     self.out.push(
                         json!({ "method": method, "success": true, "result": result }).to_string(),
@@ -238,13 +248,17 @@ impl Subscriber<'_> {
             }
             Binance => {
                 for (pair, kind) in items(params).filter_map(|it| text(it).split_once('@')) {
-                    self.set(kind != "aggTrade", &pair.to_uppercase(), method == "SUBSCRIBE");
+                    self.set_subscription(
+                        kind != "aggTrade",
+                        &pair.to_uppercase(),
+                        method == "SUBSCRIBE",
+                    );
                 }
                 self.out.push(json!({ "result": null, "id": request["id"] }).to_string());
             }
             Coinbase => {
                 for pair in items(&request["product_ids"]) {
-                    self.set(
+                    self.set_subscription(
                         request["channel"] == "level2",
                         text(pair),
                         request["type"] == "subscribe",
@@ -255,11 +269,11 @@ impl Subscriber<'_> {
                 };
                 let all =
                     json!({ "subscriptions": { "level2": of(Book), "market_trades": of(Trade) } });
-                self.numbered("subscriptions", &all.to_string(), now);
+                self.push_coinbase_frame("subscriptions", &all.to_string(), now);
             }
             Okx => {
                 for arg in items(&request["args"]) {
-                    self.set(
+                    self.set_subscription(
                         arg["channel"] == "books",
                         text(&arg["instId"]),
                         request["op"] == "subscribe",
@@ -270,7 +284,7 @@ impl Subscriber<'_> {
         }
     }
 
-    fn set(&mut self, is_book: bool, pair: &str, is_subscribed: bool) {
+    fn set_subscription(&mut self, is_book: bool, pair: &str, is_subscribed: bool) {
         let key = (if is_book { Book } else { Trade }, pair.to_owned());
         match is_subscribed {
             true => self.next.insert(key, 0),
@@ -278,7 +292,7 @@ impl Subscriber<'_> {
         };
     }
 
-    fn numbered(&mut self, channel: &str, event: &str, at: WallTime) {
+    fn push_coinbase_frame(&mut self, channel: &str, event: &str, at: WallTime) {
         let (time, number) = (rfc3339(at.0 * 1_000), self.sequence);
         self.sequence += 1;
         self.out.push(format!(

@@ -5,13 +5,13 @@ use super::Soak;
 use crate::Arguments;
 use crate::stored;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, cold};
+use crate::world::{ScenarioError, cold};
 use cryptorun_core::model::plan::Step;
 use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State};
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::time::{Millis, WallTime};
-use cryptorun_lab::demo::stages::{scope_of, warm};
+use cryptorun_lab::demo::stages::{scope_of, warm_scope};
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::clock::{Clock, SystemClock};
 
@@ -20,34 +20,34 @@ const PRIMARY: &str = "us-east-1";
 const KILLED_AFTER: Millis = Millis::secs(230);
 const DOWN_FOR: Millis = Millis::mins(3);
 /// The time allowed for a failover, in addition to the detection time.
-const MARGIN: Millis = Millis::secs(15);
-const CALM_WITHIN: Millis = Millis::mins(12);
+const FAILOVER_MARGIN: Millis = Millis::secs(15);
+const ALERTS_CLEAR_TIMEOUT: Millis = Millis::mins(12);
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     Soak::run("soak-failover", arguments, verdicts, async |soak, verdicts| {
         let (world, mut watch) = (&soak.world, soak.watch().await?);
-        watch.during(arguments.span.unwrap_or(KILLED_AFTER)).await;
-        watch.judge_silence(verdicts);
+        watch.sample_for(arguments.span.unwrap_or(KILLED_AFTER)).await;
+        watch.check_no_alarms(verdicts);
 
         verdicts.part(format!("{PRIMARY} killed"));
         let (killed_at, mut watch) = (SystemClock.wall(), soak.watch().await?);
         world.lab.supervisor.kill(PRIMARY, KillSignal::Kill, true)?;
-        watch.during(DOWN_FOR).await;
+        watch.sample_for(DOWN_FOR).await;
         world.lab.supervisor.start_again(PRIMARY)?;
-        let is_calm = watch.until_calm(CALM_WITHIN).await;
+        let is_calm = watch.wait_until_clear(ALERTS_CLEAR_TIMEOUT).await;
         let after = Millis(watch.elapsed().0 - DOWN_FOR.0);
         verdicts.note(format!("alerts: {:?}", watch.alerts.keys()));
         let evidence = format!("{after} after the region's restart; firing: {:?}", watch.firing);
         verdicts.check("every alert and diagnosis clears", is_calm, evidence);
 
         let span = soak.begun..SystemClock.wall();
-        stored::judge_event_logs(&soak.world, &span, verdicts).await?;
-        stored::judge_tables(&soak.world, &span, verdicts).await?;
+        stored::check_event_logs(&soak.world, &span, verdicts).await?;
+        stored::check_tables(&soak.world, &span, verdicts).await?;
         let promotions = world.promotions().await?.into_iter().map(|it| it.promotion);
         let promotions: Vec<Promotion> = promotions.collect();
-        let limit = Millis(world.options.detection().0 + MARGIN.0);
-        for scope in [warm(), cold()] {
-            judge_failover(&scope, &promotions, (killed_at, limit), verdicts);
+        let limit = Millis(world.options.detection().0 + FAILOVER_MARGIN.0);
+        for scope in [warm_scope(), cold()] {
+            check_failover(&scope, &promotions, (killed_at, limit), verdicts);
         }
         let (feed, status) = (ScopeId::new(Tier::Hot, PRIMARY), world.status().await?);
         let holder = scope_of(&status, &feed).and_then(|scope| scope.holder.as_ref());
@@ -62,7 +62,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     .await
 }
 
-fn judge_failover(
+fn check_failover(
     scope: &ScopeId,
     promotions: &[Promotion],
     (killed_at, limit): (WallTime, Millis),

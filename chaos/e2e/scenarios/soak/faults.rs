@@ -2,11 +2,11 @@
 //! lease may move, and other pairs must be unaffected.
 
 use super::Soak;
-use super::watch::{Sightings, listed};
+use super::watch::{Sightings, format_sightings};
 use crate::Arguments;
 use crate::stored;
 use crate::verdict::Verdicts;
-use crate::world::Trouble;
+use crate::world::ScenarioError;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::HotQuote;
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
@@ -15,17 +15,17 @@ use cryptorun_platform::clock::{Clock, SystemClock};
 use std::collections::BTreeSet;
 
 /// Long enough for one poll of the venue's trade list, one scrape, and an alert rule's `for` period.
-const LONG: u64 = 170_000;
-const SHORT: u64 = 70_000;
+const LONG_FAULT_MS: u64 = 170_000;
+const SHORT_FAULT_MS: u64 = 70_000;
 /// An excluded pair is retried within five minutes, and `CryptorunTradesLost` also fires for five minutes.
-const CALM_WITHIN: Millis = Millis::mins(7);
+const ALERTS_CLEAR_TIMEOUT: Millis = Millis::mins(7);
 
 struct Case {
     name: &'static str,
     faults: Vec<VenueFault>,
     /// An additional fault, and the delay after which it is injected.
-    later: Option<(Millis, VenueFault)>,
-    lasts: Millis,
+    delayed_fault: Option<(Millis, VenueFault)>,
+    duration: Millis,
     /// The expected alert, in the format of [`super::prometheus::Prometheus::firing`].
     alert: Option<&'static str>,
     /// Other alerts that fire legitimately in some runs.
@@ -34,14 +34,14 @@ struct Case {
     affected: Vec<(Exchange, Option<&'static str>)>,
 }
 
-pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), ScenarioError> {
     Soak::run("soak-faults", arguments, verdicts, async |soak, verdicts| {
-        for case in cases().iter().filter(|case| arguments.wants(case.name)) {
+        for case in cases().iter().filter(|case| arguments.selects(case.name)) {
             verdicts.part(case.name);
-            play(soak, case, verdicts).await?;
+            run_fault_case(soak, case, verdicts).await?;
         }
         verdicts.part("all faults");
-        stored::judge_tables(&soak.world, &(soak.begun..SystemClock.wall()), verdicts).await
+        stored::check_tables(&soak.world, &(soak.begun..SystemClock.wall()), verdicts).await
     })
     .await
 }
@@ -50,8 +50,8 @@ fn cases() -> Vec<Case> {
     let case = |name, ms, alert, faults, affected| Case {
         name,
         faults,
-        later: None,
-        lasts: Millis(ms),
+        delayed_fault: None,
+        duration: Millis(ms),
         alert,
         may_fire: &[],
         affected,
@@ -61,9 +61,9 @@ fn cases() -> Vec<Case> {
     let of_pair = |name, venue, symbol, kind, alert| {
         case(
             name,
-            LONG,
+            LONG_FAULT_MS,
             Some(alert),
-            vec![pair(venue, symbol, kind, LONG)],
+            vec![pair(venue, symbol, kind, LONG_FAULT_MS)],
             vec![(venue, Some(symbol))],
         )
     };
@@ -80,17 +80,18 @@ fn cases() -> Vec<Case> {
     let limited = |name, ban| {
         // Every region loses the same trades, so each region needs the REST API immediately.
         let drop = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
-        let mut faults = vec![VenueFault::RateLimit { venue: Binance, ms: LONG, ban }];
+        let mut faults = vec![VenueFault::RateLimit { venue: Binance, ms: LONG_FAULT_MS, ban }];
         faults.extend(each("binance").map(drop));
         // The gap stays open until the rate limit ends, and its relative size depends on the affected pair.
         let may_fire = &["CryptorunGaps", "CryptorunGapsCritical", "CryptorunRecoveryOverdue"];
         let alert = Some("CryptorunVenueRateLimit binance");
-        Case { may_fire, ..case(name, LONG, alert, faults, vec![(Binance, None)]) }
+        Case { may_fire, ..case(name, LONG_FAULT_MS, alert, faults, vec![(Binance, None)]) }
     };
-    let mut refused = vec![pair(Kraken, "ETH/USD", PairFault::Refuse, LONG)];
+    let mut refused = vec![pair(Kraken, "ETH/USD", PairFault::Refuse, LONG_FAULT_MS)];
     refused.extend(each("kraken").map(|client| VenueFault::Disconnect { client }));
-    let ticks = Exchange::ALL.map(|venue| pair(venue, "ETH/USD", PairFault::TickSize, SHORT / 2));
-    let stall = VenueFault::Stall { ms: LONG, client: Some("us-west-2/kraken".into()) };
+    let ticks =
+        Exchange::ALL.map(|venue| pair(venue, "ETH/USD", PairFault::TickSize, SHORT_FAULT_MS / 2));
+    let stall = VenueFault::Stall { ms: LONG_FAULT_MS, client: Some("us-west-2/kraken".into()) };
     let skip = |venue, ids| VenueFault::SkipIds { venue, symbol: "BTC/USD".into(), ids };
     let at_all = |symbol, kind, ms| Exchange::ALL.map(|venue| pair(venue, symbol, kind, ms)).into();
     let mut late = vec![VenueFault::LateAcks { venue: Kraken, ms: 20_000, delay_ms: 12_000 }];
@@ -102,48 +103,63 @@ fn cases() -> Vec<Case> {
         region: region.map(str::to_owned),
         rest_only,
     };
-    let unheard = vec![
+    let missed_trades = vec![
         block(Okx, 503, 15_000, None, true),
         pair(Okx, "ETH/USD", PairFault::SilentTrades, 15_000),
     ];
     vec![
         case(
             "silent trades",
-            LONG,
+            LONG_FAULT_MS,
             None,
-            at_all("C002/USD", PairFault::SilentTrades, LONG),
+            at_all("C002/USD", PairFault::SilentTrades, LONG_FAULT_MS),
             vec![],
         ),
         case(
             "skipped ids",
-            LONG,
+            LONG_FAULT_MS,
             None,
             vec![skip(Coinbase, 1), skip(Okx, 150), skip(Kraken, 1_500), skip(Binance, 1_500)],
             vec![],
         ),
-        case("restarted ids", LONG, None, at_all("C003/USD", PairFault::RestartIds, 0), vec![]),
-        case("late acknowledgements", LONG, None, late, vec![(Kraken, None)]),
+        case(
+            "restarted ids",
+            LONG_FAULT_MS,
+            None,
+            at_all("C003/USD", PairFault::RestartIds, 0),
+            vec![],
+        ),
+        case("late acknowledgements", LONG_FAULT_MS, None, late, vec![(Kraken, None)]),
         case(
             "refused region",
-            LONG,
+            LONG_FAULT_MS,
             Some("CryptorunTicketDiagnosis provider_degraded_local"),
-            vec![block(Binance, 451, LONG, Some("eu-west-1"), false)],
+            vec![block(Binance, 451, LONG_FAULT_MS, Some("eu-west-1"), false)],
             vec![(Binance, None)],
         ),
         Case {
-            later: Some((Millis::secs(6), pair(Okx, "ETH/USD", PairFault::ForgetHistory, 0))),
-            ..case("forgotten history", SHORT, Some("CryptorunTradesLost okx"), unheard, vec![])
+            delayed_fault: Some((
+                Millis::secs(6),
+                pair(Okx, "ETH/USD", PairFault::ForgetHistory, 0),
+            )),
+            ..case(
+                "forgotten history",
+                SHORT_FAULT_MS,
+                Some("CryptorunTradesLost okx"),
+                missed_trades,
+                vec![],
+            )
         },
         case(
             "no trades at OKX",
-            LONG,
+            LONG_FAULT_MS,
             None,
-            vec![VenueFault::Quiet { venue: Okx, ms: LONG }],
+            vec![VenueFault::Quiet { venue: Okx, ms: LONG_FAULT_MS }],
             vec![],
         ),
         case(
             "tick size",
-            SHORT,
+            SHORT_FAULT_MS,
             None,
             ticks.into(),
             Exchange::ALL.map(|it| (it, Some("ETH/USD"))).into(),
@@ -171,7 +187,7 @@ fn cases() -> Vec<Case> {
         ),
         case(
             "refused pair",
-            LONG,
+            LONG_FAULT_MS,
             Some("CryptorunPairSetAside kraken refused"),
             refused,
             vec![(Kraken, None)],
@@ -182,14 +198,14 @@ fn cases() -> Vec<Case> {
         maintenance("maintenance at Coinbase", Coinbase),
         case(
             "silent connection in one region",
-            LONG,
+            LONG_FAULT_MS,
             Some("CryptorunTicketDiagnosis provider_degraded_local"),
             vec![stall],
             vec![(Kraken, None)],
         ),
         case(
             "unreadable row",
-            SHORT,
+            SHORT_FAULT_MS,
             Some("CryptorunTradesLost binance"),
             vec![pair(Binance, "BTC/USD", PairFault::BadRow, 0)],
             vec![],
@@ -197,17 +213,21 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-async fn play(soak: &Soak, case: &Case, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+async fn run_fault_case(
+    soak: &Soak,
+    case: &Case,
+    verdicts: &mut Verdicts,
+) -> Result<(), ScenarioError> {
     let (begun, mut watch) = (SystemClock.wall(), soak.watch().await?);
     let (halted, mut stale) = (stale_quotes(soak).await?, Sightings::new());
     for fault in &case.faults {
-        soak.venue.fault(fault).await?;
+        soak.venue.inject_fault(fault).await?;
     }
-    if let Some((after, fault)) = &case.later {
+    if let Some((after, fault)) = &case.delayed_fault {
         tokio::time::sleep(after.to_duration()).await;
-        soak.venue.fault(fault).await?;
+        soak.venue.inject_fault(fault).await?;
     }
-    while watch.elapsed() < case.lasts {
+    while watch.elapsed() < case.duration {
         watch.sample().await;
         let is_affected = |(venue, symbol): &(String, String)| {
             let is = |(at, pair): &(Exchange, Option<&str>)| {
@@ -220,35 +240,40 @@ async fn play(soak: &Soak, case: &Case, verdicts: &mut Verdicts) -> Result<(), T
             stale.entry(format!("{} {}", source.0, source.1)).or_insert(first);
         }
     }
-    let has_ended = watch.until_calm(CALM_WITHIN).await;
+    let has_ended = watch.wait_until_clear(ALERTS_CLEAR_TIMEOUT).await;
     if let (Some(alert), Some(_)) = (case.alert, &soak.prometheus) {
         let first = watch.alerts.get(alert);
         let evidence = format!("{alert} {}", first.map_or("never fired", String::as_str));
         verdicts.check("the expected alert fires", first.is_some(), evidence);
     }
     let samples = format!("{} samples", watch.samples);
-    let others =
-        listed(&watch.alerts, |name| Some(name) != case.alert && !case.may_fire.contains(&name));
-    verdicts.none("no other alert fires", others, &samples);
-    let after = Millis(watch.elapsed().0 - case.lasts.0);
+    let others = format_sightings(&watch.alerts, |name| {
+        Some(name) != case.alert && !case.may_fire.contains(&name)
+    });
+    verdicts.check_empty("no other alert fires", others, &samples);
+    let after = Millis(watch.elapsed().0 - case.duration.0);
     let evidence = format!("{after} after the fault's end; firing: {:?}", watch.firing);
     verdicts.check("every alert and diagnosis clears", has_ended, evidence);
-    let moved = listed(&watch.moved, |scope| !scope.starts_with("hot/"));
-    verdicts.none("no warm or cold lease moves", moved, &samples);
-    verdicts.none("other pairs keep their quotes", listed(&stale, |_| true), &samples);
-    stored::judge_event_logs(&soak.world, &(begun..SystemClock.wall()), verdicts).await
+    let moved = format_sightings(&watch.moved, |scope| !scope.starts_with("hot/"));
+    verdicts.check_empty("no warm or cold lease moves", moved, &samples);
+    verdicts.check_empty(
+        "other pairs keep their quotes",
+        format_sightings(&stale, |_| true),
+        &samples,
+    );
+    stored::check_event_logs(&soak.world, &(begun..SystemClock.wall()), verdicts).await
 }
 
 /// Returns the venues and symbols whose quote is stale in some region.
-async fn stale_quotes(soak: &Soak) -> Result<BTreeSet<(String, String)>, Trouble> {
+async fn stale_quotes(soak: &Soak) -> Result<BTreeSet<(String, String)>, ScenarioError> {
     let mut stale = BTreeSet::new();
     for site in &soak.world.lab.sites {
         let quotes = soak
             .world
             .ana()
-            .of_worker::<Vec<HotQuote>>(&site.worker_api.to_string(), "/v1/hot/quotes")
+            .get_from_worker::<Vec<HotQuote>>(&site.worker_api.to_string(), "/v1/hot/quotes")
             .await;
-        let quotes = quotes.map_err(Trouble::new)?.into_iter();
+        let quotes = quotes.map_err(ScenarioError::new)?.into_iter();
         stale.extend(quotes.filter(|quote| quote.stale).map(|quote| (quote.venue, quote.symbol)));
     }
     Ok(stale)

@@ -1,6 +1,6 @@
 //! A real Prometheus that scrapes a lab and evaluates the shipped rules.
 
-use crate::world::{Trouble, World};
+use crate::world::{ScenarioError, World};
 use cryptorun_core::types::time::Millis;
 use cryptorun_lab::http;
 use cryptorun_lab::protocol::Addresses;
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 const RULES: &str = include_str!("../../../../config/prometheus/alerts.yaml");
-const WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The last port of the lab's block, which the lab does not use.
 const PORT_OFFSET: u16 = 63;
 
@@ -21,7 +21,7 @@ pub struct Prometheus {
 
 impl Prometheus {
     /// Starts Prometheus under the lab's supervisor, and waits until all targets are up and all rules are healthy.
-    pub async fn start(world: &World) -> Result<Self, Trouble> {
+    pub async fn start(world: &World) -> Result<Self, ScenarioError> {
         let folder = world.lab.folder.join("prometheus");
         let address = SocketAddr::from(([127, 0, 0, 1], world.options.base_port + PORT_OFFSET));
         let targets: Vec<SocketAddr> = world
@@ -52,21 +52,21 @@ impl Prometheus {
             addresses: Addresses::new(),
             restart: false,
             stop_order: 0,
-            grace: WITHIN,
+            grace: REQUEST_TIMEOUT,
         };
         world.lab.supervisor.start(child).await.map_err(|error| {
-            let error = Trouble::from(error);
-            Trouble::new(format!(
+            let error = ScenarioError::from(error);
+            ScenarioError::new(format!(
                 "{error}; install the package prometheus, or pass --no-prometheus"
             ))
         })?;
         let prometheus = Self { address };
         let wanted = (targets.len(), RULES.matches("- alert:").count());
         let is_ready = async |_: &World| {
-            let found = (prometheus.targets_up().await?, prometheus.sound_rules().await?);
+            let found = (prometheus.targets_up().await?, prometheus.healthy_rules().await?);
             if found == wanted { Ok(Some(())) } else { Err(format!("{found:?} of {wanted:?}")) }
         };
-        world.until("Prometheus with all targets and rules", Millis::secs(90), is_ready).await?;
+        world.wait_for("Prometheus with all targets and rules", Millis::secs(90), is_ready).await?;
         Ok(prometheus)
     }
 
@@ -88,7 +88,7 @@ impl Prometheus {
         Ok(targets.filter(|target| target["health"] == "up").count())
     }
 
-    async fn sound_rules(&self) -> Result<usize, String> {
+    async fn healthy_rules(&self) -> Result<usize, String> {
         let data = self.get("/api/v1/rules").await?;
         let groups = data["groups"].as_array().into_iter().flatten();
         let rules = groups.filter_map(|group| group["rules"].as_array()).flatten();
@@ -96,7 +96,7 @@ impl Prometheus {
     }
 
     async fn get(&self, path: &str) -> Result<Value, String> {
-        let answer = http::get::<Value>(self.address, path, WITHIN).await;
-        answer.map(|mut answer| answer["data"].take()).map_err(|error| error.to_string())
+        let response = http::get::<Value>(self.address, path, REQUEST_TIMEOUT).await;
+        response.map(|mut response| response["data"].take()).map_err(|error| error.to_string())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Soak;
 use crate::verdict::Verdicts;
-use crate::world::Trouble;
+use crate::world::ScenarioError;
 use cryptorun_archive::responses::{DataCandle, DataCandles};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_lab::protocol::Exchange;
@@ -13,8 +13,8 @@ use std::ops::Range;
 const MINUTE_MS: u64 = 60_000;
 const COMPLETE_WITHIN: Millis = Millis::secs(60);
 /// The request is sent this long before the deadline, so that the response arrives in time.
-const READ_TAKES: Millis = Millis::secs(1);
-const PERCENT_MIN: usize = 99;
+const READ_MARGIN: Millis = Millis::secs(1);
+const MIN_TIMELY_PERCENT: usize = 99;
 /// A pair with at most this many trades in a minute counts as quiet.
 const QUIET_TRADES_MAX: u64 = 4;
 
@@ -28,29 +28,33 @@ pub struct Timeliness {
 
 impl Timeliness {
     /// Checks the candles of each minute that starts and reaches its deadline within the next `span`.
-    pub(super) async fn measure(soak: &Soak, span: Millis) -> Result<Self, Trouble> {
+    pub(super) async fn measure(soak: &Soak, span: Millis) -> Result<Self, ScenarioError> {
         let (begun, mut counted) = (SystemClock.wall(), Self::default());
         for start in (begun.0.next_multiple_of(MINUTE_MS)..).step_by(MINUTE_MS as usize) {
-            let due = WallTime(start + MINUTE_MS + COMPLETE_WITHIN.0 - READ_TAKES.0);
+            let due = WallTime(start + MINUTE_MS + COMPLETE_WITHIN.0 - READ_MARGIN.0);
             if due.since(begun) > span {
                 break;
             }
             tokio::time::sleep(due.since(SystemClock.wall()).to_duration()).await;
-            counted.count(soak, WallTime(start)..WallTime(start + MINUTE_MS)).await?;
+            counted.count_minute(soak, WallTime(start)..WallTime(start + MINUTE_MS)).await?;
         }
         Ok(counted)
     }
 
-    async fn count(&mut self, soak: &Soak, minute: Range<WallTime>) -> Result<(), Trouble> {
+    async fn count_minute(
+        &mut self,
+        soak: &Soak,
+        minute: Range<WallTime>,
+    ) -> Result<(), ScenarioError> {
         let (world, Range { start, end }) = (&soak.world, &minute);
         let path = format!("/v1/data/candles?interval=1m&since={start}&until={end}");
         let reads = world.lab.sites.iter().map(async |site| {
-            world.ana().of_worker::<DataCandles>(&site.worker_api.to_string(), &path).await
+            world.ana().get_from_worker::<DataCandles>(&site.worker_api.to_string(), &path).await
         });
-        let responses = try_join_all(reads).await.map_err(Trouble::new)?;
+        let responses = try_join_all(reads).await.map_err(ScenarioError::new)?;
         for venue in Exchange::ALL.map(Exchange::name) {
             for symbol in world.options.symbols() {
-                let trades = soak.venue.listed((venue, symbol), &minute).await?.len() as u64;
+                let trades = soak.venue.listed_trades((venue, symbol), &minute).await?.len() as u64;
                 let is_right = |row: &DataCandle| {
                     (row.venue.as_str(), row.symbol.as_str(), row.trades) == (venue, symbol, trades)
                         && row.complete
@@ -70,13 +74,14 @@ impl Timeliness {
         Ok(())
     }
 
-    pub fn judge(&self, verdicts: &mut Verdicts) {
+    pub fn check(&self, verdicts: &mut Verdicts) {
         let Self { candles, quiet, late } = self;
-        let name =
-            format!("{PERCENT_MIN} % of closed candles are complete within {COMPLETE_WITHIN}");
+        let name = format!(
+            "{MIN_TIMELY_PERCENT} % of closed candles are complete within {COMPLETE_WITHIN}"
+        );
         let timely = candles - late.len();
         let examples = &late[..late.len().min(6)];
         let evidence = format!("{timely} of {candles}, {quiet} of quiet pairs; late: {examples:?}");
-        verdicts.check(&name, *quiet > 0 && 100 * timely >= PERCENT_MIN * candles, evidence);
+        verdicts.check(&name, *quiet > 0 && 100 * timely >= MIN_TIMELY_PERCENT * candles, evidence);
     }
 }

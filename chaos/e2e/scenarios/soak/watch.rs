@@ -2,7 +2,7 @@
 
 use super::prometheus::Prometheus;
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, World, now, since};
+use crate::world::{ScenarioError, World, now, since};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::types::token::Token;
@@ -34,18 +34,18 @@ pub struct Watch<'a> {
     /// The alerts of the last sample.
     pub firing: BTreeSet<String>,
     /// Whether the last sample showed no problem.
-    pub is_calm: bool,
+    pub is_clear: bool,
 }
 
 impl<'a> Watch<'a> {
-    pub(crate) async fn without_alerts(world: &'a World) -> Result<Self, Trouble> {
+    pub(crate) async fn without_alerts(world: &'a World) -> Result<Self, ScenarioError> {
         Self::begin(world, None).await
     }
 
     pub(super) async fn begin(
         world: &'a World,
         prometheus: Option<&'a Prometheus>,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, ScenarioError> {
         let scopes = world.status().await?.scopes;
         Ok(Self {
             world,
@@ -58,7 +58,7 @@ impl<'a> Watch<'a> {
             moved: Sightings::new(),
             failed_checks: Sightings::new(),
             firing: BTreeSet::new(),
-            is_calm: false,
+            is_clear: false,
         })
     }
 
@@ -66,31 +66,31 @@ impl<'a> Watch<'a> {
         since(self.begun)
     }
 
-    pub async fn during(&mut self, span: Millis) {
-        let (begun, mut told) = (now(), now());
+    pub async fn sample_for(&mut self, span: Millis) {
+        let (begun, mut last_progress) = (now(), now());
         while since(begun) < span {
             self.sample().await;
-            if since(told) > PROGRESS_EVERY {
-                told = now();
+            if since(last_progress) > PROGRESS_EVERY {
+                last_progress = now();
                 println!("      {} of {span}, {} samples", since(begun), self.samples);
             }
         }
     }
 
     /// Samples until no problem is left. Returns `false` if that takes longer than `within`.
-    pub async fn until_calm(&mut self, within: Millis) -> bool {
+    pub async fn wait_until_clear(&mut self, within: Millis) -> bool {
         let begun = now();
         self.sample().await;
-        while !self.is_calm && since(begun) < within {
+        while !self.is_clear && since(begun) < within {
             self.sample().await;
         }
-        self.is_calm
+        self.is_clear
     }
 
     /// Takes one sample, and waits until the next is due.
     pub async fn sample(&mut self) {
         let next = tokio::time::sleep(SAMPLE_EVERY);
-        (self.samples, self.is_calm) = (self.samples + 1, true);
+        (self.samples, self.is_clear) = (self.samples + 1, true);
         let status = self.check(&["replication", "status"], |out| {
             let status: Status = serde_json::from_str(out).ok()?;
             Some(cryptorun_lab::demo::stages::diagnostics(&status))
@@ -105,10 +105,10 @@ impl<'a> Watch<'a> {
         })
         .await;
         if let Some(prometheus) = self.prometheus {
-            let failed = |why| BTreeSet::from([format!("Prometheus does not respond: {why}")]);
+            let failed = |error| BTreeSet::from([format!("Prometheus does not respond: {error}")]);
             self.firing = prometheus.firing().await.unwrap_or_else(failed);
             for alert in self.firing.clone() {
-                self.note(|it| &mut it.alerts, alert, String::new());
+                self.record(|it| &mut it.alerts, alert, String::new());
             }
         }
         next.await;
@@ -117,54 +117,59 @@ impl<'a> Watch<'a> {
     /// Runs a command with `--check` and returns its output. `explain` shortens the output of a failure.
     async fn check(&mut self, words: &[&str], explain: fn(&str) -> Option<String>) -> String {
         let (name, words) = (words.join(" "), [words, &["--check", "-o", "json"]].concat());
-        let (out, failure) = match self.world.ana().types(&words).await {
-            Ok(said) if said.code == 0 => return said.out,
-            Ok(said) => {
-                let failure =
-                    format!("exit {}: {}", said.code, explain(&said.out).unwrap_or(said.err));
-                (said.out, failure)
+        let (out, failure) = match self.world.ana().run_cli(&words).await {
+            Ok(output) if output.code == 0 => return output.stdout,
+            Ok(output) => {
+                let failure = format!(
+                    "exit {}: {}",
+                    output.code,
+                    explain(&output.stdout).unwrap_or(output.stderr)
+                );
+                (output.stdout, failure)
             }
             Err(error) => (String::new(), error.to_string()),
         };
-        self.note(|it| &mut it.failed_checks, name, failure);
+        self.record(|it| &mut it.failed_checks, name, failure);
         out
     }
 
     fn read_status(&mut self, status: &Status) {
         for found in &status.diagnoses {
-            self.note(|it| &mut it.diagnoses, found.class.to_string(), found.evidence.join("; "));
+            self.record(|it| &mut it.diagnoses, found.class.to_string(), found.evidence.join("; "));
         }
         for scope in &status.scopes {
             let known = self.tokens.insert(scope.scope.clone(), scope.token);
             if known != Some(scope.token) || scope.holder.is_none() {
                 let detail = format!("{} under token {}", scope.phase, scope.token);
-                self.note(|it| &mut it.moved, scope.scope.to_string(), detail);
+                self.record(|it| &mut it.moved, scope.scope.to_string(), detail);
             }
         }
     }
 
-    fn note(&mut self, list: fn(&mut Self) -> &mut Sightings, name: String, detail: String) {
-        self.is_calm = false;
+    fn record(&mut self, list: fn(&mut Self) -> &mut Sightings, name: String, detail: String) {
+        self.is_clear = false;
         let first = format!("after {} {detail}", self.elapsed());
         list(self).entry(name).or_insert(first.trim_end().to_owned());
     }
 
     /// Checks that no alert, diagnosis, epoch change or failed check was seen.
-    pub fn judge_silence(&self, verdicts: &mut Verdicts) {
+    pub fn check_no_alarms(&self, verdicts: &mut Verdicts) {
         let samples = format!("{} samples in {}", self.samples, self.elapsed());
         match self.prometheus {
-            Some(_) => verdicts.none("no alert", listed(&self.alerts, |_| true), &samples),
+            Some(_) => {
+                verdicts.check_empty("no alert", format_sightings(&self.alerts, |_| true), &samples)
+            }
             None => verdicts.note("alerts are not checked: no Prometheus"),
         }
-        verdicts.none("no diagnosis", listed(&self.diagnoses, |_| true), &samples);
-        verdicts.none("no epoch change", listed(&self.moved, |_| true), &samples);
-        let failed = listed(&self.failed_checks, |_| true);
-        verdicts.none("status --check and slo --check exit 0", failed, &samples);
+        verdicts.check_empty("no diagnosis", format_sightings(&self.diagnoses, |_| true), &samples);
+        verdicts.check_empty("no epoch change", format_sightings(&self.moved, |_| true), &samples);
+        let failed = format_sightings(&self.failed_checks, |_| true);
+        verdicts.check_empty("status --check and slo --check exit 0", failed, &samples);
     }
 }
 
 /// Formats the sightings whose name satisfies `is_wanted`.
-pub fn listed(sightings: &Sightings, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+pub fn format_sightings(sightings: &Sightings, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let wanted = sightings.iter().filter(|(name, _)| is_wanted(name));
     wanted.map(|(name, first)| format!("{name} ({first})")).collect()
 }

@@ -23,7 +23,7 @@ fn shows_life_cycle(test: &Value, alert: &str) -> bool {
 }
 
 #[test]
-fn every_alert_is_shown_silent_firing_and_cleared() {
+fn every_alert_is_tested_silent_firing_and_cleared() {
     let [rules, tests] = [RULES, TESTS].map(|text| serde_yaml_ng::from_str::<Value>(text).unwrap());
     let rules = items(&rules["groups"]).iter().flat_map(|group| items(&group["rules"]));
     let alerts: Vec<&str> = rules.filter_map(|rule| rule["alert"].as_str()).collect();

@@ -2,12 +2,12 @@
 //! operators, the checkpoint later proves that no earlier entry was modified.
 
 use super::prove;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use cryptorun_core::model::audit::Signed;
 use cryptorun_view::exit::Exit;
 
-pub async fn run(context: &mut Context) -> Ended {
+pub async fn run(context: &mut Context) -> CommandResult {
     let signed: Signed = context.client.get("/v1/audit/checkpoint").await?;
     let signer = prove::signer(&signed, context.ca.as_deref())?;
     context.show(&signed, |signed, _| {

@@ -1,9 +1,9 @@
 //! `audit export`: writes a range of the audit log to a file that can be verified offline.
 
-use super::file::{FORMAT, Header, Line};
-use crate::Ended;
+use super::file::{ExportHeader, ExportLine, FORMAT};
+use crate::CommandResult;
 use crate::invocation::Context;
-use crate::output::line_file::Writer;
+use crate::output::line_file::LineFileWriter;
 use clap::Args;
 use cryptorun_core::model::audit::{AuditEntry, verify};
 use cryptorun_core::model::config::ClusterId;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use std::path::PathBuf;
 
 /// Maximum number of progress lines printed to a terminal.
-const TOLD: u64 = 10;
+const PROGRESS_STEPS: u64 = 10;
 
 #[derive(Clone, Debug, Args)]
 pub struct Export {
@@ -33,7 +33,7 @@ pub struct Export {
 
 /// Summary of a finished export.
 #[derive(Clone, Debug, Serialize)]
-struct Written {
+struct ExportSummary {
     file: PathBuf,
     cluster: String,
     id: ClusterId,
@@ -43,16 +43,16 @@ struct Written {
     last: Position,
 }
 
-pub async fn run(args: Export, context: &mut Context) -> Ended {
-    let mut writer = Writer::create(&args.out)?; // Fail on a bad path before sending any request.
+pub async fn run(args: Export, context: &mut Context) -> CommandResult {
+    let mut writer = LineFileWriter::create(&args.out)?; // Fail on a bad path before sending any request.
     let header = header(&args, context).await?;
-    writer.line(&Line::CryptorunAudit(header.clone()))?;
-    let reached = copy(&header, &mut writer, context).await?;
+    writer.write_line(&ExportLine::CryptorunAudit(header.clone()))?;
+    let reached = copy_entries(&header, &mut writer, context).await?;
     if reached != header.last {
-        return Err(broken(header.last.seq));
+        return Err(broken_chain_error(header.last.seq));
     }
     writer.finish()?;
-    let written = Written {
+    let written = ExportSummary {
         file: args.out,
         first: header.first(),
         cluster: header.cluster,
@@ -60,7 +60,7 @@ pub async fn run(args: Export, context: &mut Context) -> Ended {
         last: header.last,
     };
     context.show(&written, |written, _| {
-        let Written { file, cluster, id, first, last } = written;
+        let ExportSummary { file, cluster, id, first, last } = written;
         let file = file.display();
         format!(
             "audit of {cluster} ({id}), entries {first} to {}, ends with {}\nin {file}\n\
@@ -72,7 +72,7 @@ pub async fn run(args: Export, context: &mut Context) -> Ended {
 }
 
 /// Builds the file header, which fixes both ends of the range before anything is written.
-async fn header(args: &Export, context: &Context) -> Result<Header, Failure> {
+async fn header(args: &Export, context: &Context) -> Result<ExportHeader, Failure> {
     let cluster: ClusterStatus = context.client.get("/v1/cluster").await?;
     let Some(id) = cluster.id else {
         return Err(Failure::usage_hint(
@@ -91,43 +91,43 @@ async fn header(args: &Export, context: &Context) -> Result<Header, Failure> {
     }
     let before = match from == first {
         true => newest.start,
-        false => position(from - 1, context).await?,
+        false => fetch_position(from - 1, context).await?,
     };
-    let last = position(to, context).await?;
+    let last = fetch_position(to, context).await?;
     let (cluster, taken) = (cluster.at.cluster, cluster.at.wall);
-    Ok(Header { format: FORMAT, cluster, id, taken, before, last })
+    Ok(ExportHeader { format: FORMAT, cluster, id, taken, before, last })
 }
 
 /// Fetches entry `seq` and returns the chain position that it records, without verifying the hash.
-async fn position(seq: u64, context: &Context) -> Result<Position, Failure> {
+async fn fetch_position(seq: u64, context: &Context) -> Result<Position, Failure> {
     let page: AuditPage = context.client.get(&format!("/v1/audit?from={seq}&limit=1")).await?;
     match page.entries.first() {
         Some(entry) if entry.seq == seq => Ok(Position { seq, hash: entry.hash }),
-        first => Err(gap(seq, first.map(|entry| entry.seq))),
+        first => Err(gap_error(seq, first.map(|entry| entry.seq))),
     }
 }
 
 /// Copies the entries page by page, verifying each page's hash chain before writing it.
-async fn copy(
-    header: &Header,
-    writer: &mut Writer,
+async fn copy_entries(
+    header: &ExportHeader,
+    writer: &mut LineFileWriter,
     context: &mut Context,
 ) -> Result<Position, Failure> {
     let (mut at, all) = (header.before, header.last.seq - header.before.seq);
-    let mut told = 0;
+    let mut reported_step = 0;
     while at.seq < header.last.seq {
         let (next, limit) = (at.seq + 1, PAGE_MAX.min(header.last.seq - at.seq));
         let path = format!("/v1/audit?from={next}&limit={limit}");
         let page: AuditPage = context.client.get(&path).await?;
-        whole(next, &page.entries)?;
-        at = verify(at, &page.entries).map_err(broken)?;
+        check_contiguous(next, &page.entries)?;
+        at = verify(at, &page.entries).map_err(broken_chain_error)?;
         for entry in page.entries {
-            writer.line(&Line::Entry(entry))?;
+            writer.write_line(&ExportLine::Entry(entry))?;
         }
-        let tenth = (at.seq - header.before.seq) * TOLD / all;
-        if tenth > told && context.screen.facts.stderr_terminal {
-            told = tenth;
-            context.screen.say(format_args!(
+        let tenth = (at.seq - header.before.seq) * PROGRESS_STEPS / all;
+        if tenth > reported_step && context.screen.terminal.stderr_terminal {
+            reported_step = tenth;
+            context.screen.print_stderr(format_args!(
                 "entry {} of {} to {}",
                 at.seq,
                 header.first(),
@@ -139,15 +139,15 @@ async fn copy(
 }
 
 /// Checks that a page is not empty, starts at entry `next` and has no gaps.
-fn whole(next: u64, entries: &[AuditEntry]) -> Result<(), Failure> {
+fn check_contiguous(next: u64, entries: &[AuditEntry]) -> Result<(), Failure> {
     if entries.is_empty() {
-        return Err(gap(next, None));
+        return Err(gap_error(next, None));
     }
     let hole = (next..).zip(entries).find(|(seq, entry)| entry.seq != *seq);
-    hole.map_or(Ok(()), |(seq, entry)| Err(gap(seq, Some(entry.seq))))
+    hole.map_or(Ok(()), |(seq, entry)| Err(gap_error(seq, Some(entry.seq))))
 }
 
-fn gap(missing: u64, then: Option<u64>) -> Failure {
+fn gap_error(missing: u64, then: Option<u64>) -> Failure {
     let (what, around) = match then.filter(|then| *then > missing) {
         Some(then) if then - 1 > missing => {
             (format!("entries {missing} to {} are", then - 1), Some(then + 1))
@@ -168,7 +168,7 @@ fn gap(missing: u64, then: Option<u64>) -> Failure {
     }
 }
 
-fn broken(seq: u64) -> Failure {
+fn broken_chain_error(seq: u64) -> Failure {
     Failure::Check {
         message: format!(
             "entry {seq} is edited, missing or out of order on this node; nothing was written"

@@ -6,14 +6,14 @@
 //! A file cannot prove its own origin, because a forger can recompute the whole chain. That takes the hash of a later
 //! entry from a trusted source.
 
-use crate::output::line_file::{Chain, file_error};
+use crate::output::line_file::{LineHashChain, file_error};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::config::ClusterId;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::chain;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
-use cryptorun_view::audit::Matches;
+use cryptorun_view::audit::AuditMatches;
 use cryptorun_view::failure::Failure;
 use serde::Deserialize;
 use serde::Serialize;
@@ -29,7 +29,7 @@ const LINE_MAX: u64 = 16 << 20;
 /// The first line of an export: the source cluster and the range of entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Header {
+pub struct ExportHeader {
     /// Format version; see [`FORMAT`].
     pub format: u32,
     pub cluster: String,
@@ -42,7 +42,7 @@ pub struct Header {
     pub last: Position,
 }
 
-impl Header {
+impl ExportHeader {
     /// Returns the sequence number of the first entry.
     pub fn first(&self) -> u64 {
         self.before.seq + 1
@@ -52,9 +52,9 @@ impl Header {
 /// One line of an export file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Line {
+pub enum ExportLine {
     /// The header line.
-    CryptorunAudit(Header),
+    CryptorunAudit(ExportHeader),
     Entry(AuditEntry),
     /// The trailer line, written by [`crate::output::line_file`].
     End {
@@ -67,7 +67,7 @@ pub enum Line {
 
 /// The first damaged line of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Damage {
+pub struct DamagedLine {
     /// Sequence number of the wrong or missing entry; `None` for the header and the trailer.
     pub entry: Option<u64>,
     /// Line number, starting at 1.
@@ -78,34 +78,34 @@ pub struct Damage {
 
 /// An error that stops the reading of an export.
 #[derive(Debug)]
-pub enum ReadError {
+pub enum ExportReadError {
     /// The file could not be read, or has an unsupported format version.
-    Unread(Failure),
+    Unreadable(Failure),
     /// The content failed verification.
-    Damaged(Box<Damage>),
+    Damaged(Box<DamagedLine>),
 }
 
 /// Reads and verifies an export sequentially.
-pub struct Reader<R> {
+pub struct ExportReader<R> {
     from: R,
     path: PathBuf,
-    header: Header,
-    chain: Chain,
+    header: ExportHeader,
+    chain: LineHashChain,
     at: Position,
 }
 
 /// Opens an export and reads its header.
-pub fn open(path: &Path) -> Result<Reader<BufReader<File>>, ReadError> {
+pub fn open(path: &Path) -> Result<ExportReader<BufReader<File>>, ExportReadError> {
     match File::open(path) {
-        Ok(file) => Reader::new(BufReader::new(file), path),
-        Err(error) => Err(ReadError::Unread(file_error("read", path, &error))),
+        Ok(file) => ExportReader::new(BufReader::new(file), path),
+        Err(error) => Err(ExportReadError::Unreadable(file_error("read", path, &error))),
     }
 }
 
-impl<R: BufRead> Reader<R> {
+impl<R: BufRead> ExportReader<R> {
     /// Reads the header from `from`. `path` is used only in error messages.
-    pub fn new(mut from: R, path: &Path) -> Result<Self, ReadError> {
-        let mut chain = Chain::default();
+    pub fn new(mut from: R, path: &Path) -> Result<Self, ExportReadError> {
+        let mut chain = LineHashChain::default();
         let expected = "the header line, {\"cryptorun_audit\":…}";
         let damage = |found: String| damaged(None, 1, expected, found);
         let text = match line(&mut from, path)? {
@@ -113,7 +113,7 @@ impl<R: BufRead> Reader<R> {
             Err(found) => return Err(damage(found)),
         };
         if let Some(format) = format_of(&text).filter(|format| *format != u64::from(FORMAT)) {
-            return Err(ReadError::Unread(Failure::usage_hint(
+            return Err(ExportReadError::Unreadable(Failure::usage_hint(
                 format!(
                     "{} has format {format}; this program reads format {FORMAT}",
                     path.display()
@@ -121,29 +121,29 @@ impl<R: BufRead> Reader<R> {
                 "read it with the cryptorun that wrote it, or a later one",
             )));
         }
-        let header = match parsed(&text) {
-            Ok(Line::CryptorunAudit(header)) => header,
+        let header = match parse_canonical(&text) {
+            Ok(ExportLine::CryptorunAudit(header)) => header,
             Ok(_) => return Err(damage("another line".to_owned())),
             Err(found) => return Err(damage(found)),
         };
-        let fits = header.before.seq < header.last.seq
+        let is_valid_range = header.before.seq < header.last.seq
             && (header.before.seq > 0 || header.before == Position::START);
-        if !fits {
+        if !is_valid_range {
             return Err(damage("an invalid range".to_owned()));
         }
         chain.add(&text);
         Ok(Self { from, path: path.to_owned(), at: header.before, header, chain })
     }
 
-    pub fn header(&self) -> &Header {
+    pub fn header(&self) -> &ExportHeader {
         &self.header
     }
 
     /// Returns the next verified entry, or `None` after a valid trailer.
-    pub fn entry(&mut self) -> Result<Option<AuditEntry>, ReadError> {
+    pub fn next_entry(&mut self) -> Result<Option<AuditEntry>, ExportReadError> {
         let (number, next) = (self.chain.lines + 1, self.at.seq.saturating_add(1));
-        let over = self.at.seq == self.header.last.seq;
-        let (entry, expected) = match over {
+        let is_past_last = self.at.seq == self.header.last.seq;
+        let (entry, expected) = match is_past_last {
             true => (None, "the trailer line".to_owned()),
             false => (Some(next), format!("entry {next}")),
         };
@@ -152,20 +152,20 @@ impl<R: BufRead> Reader<R> {
             Ok(text) => text,
             Err(found) => return Err(damage(found)),
         };
-        match parsed(&text).map_err(damage)? {
-            Line::CryptorunAudit(_) => Err(damage("another beginning".to_owned())),
-            Line::Entry(entry) if over || entry.seq != next => {
+        match parse_canonical(&text).map_err(damage)? {
+            ExportLine::CryptorunAudit(_) => Err(damage("another beginning".to_owned())),
+            ExportLine::Entry(entry) if is_past_last || entry.seq != next => {
                 Err(damage(format!("entry {}", entry.seq)))
             }
-            Line::Entry(entry) => {
-                self.at = self.holds(&entry, number)?;
+            ExportLine::Entry(entry) => {
+                self.at = self.verify_entry(&entry, number)?;
                 self.chain.add(&text);
                 Ok(Some(entry))
             }
-            Line::End { .. } if !over => Err(damage("the trailer line".to_owned())),
-            Line::End { lines, hash } => {
-                if (Chain { lines, hash }) != self.chain {
-                    let Chain { lines, hash } = self.chain;
+            ExportLine::End { .. } if !is_past_last => Err(damage("the trailer line".to_owned())),
+            ExportLine::End { lines, hash } => {
+                if (LineHashChain { lines, hash }) != self.chain {
+                    let LineHashChain { lines, hash } = self.chain;
                     let expected = format!("{lines} lines that hash to {hash}");
                     let found = format!("a line that was changed, or another end: {hash}");
                     return Err(damaged(None, number, expected, found));
@@ -182,7 +182,7 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// Verifies the hash of `entry` and returns the chain position after it.
-    fn holds(&self, entry: &AuditEntry, line: u64) -> Result<Position, ReadError> {
+    fn verify_entry(&self, entry: &AuditEntry, line: u64) -> Result<Position, ExportReadError> {
         let damage =
             |expected: String, found: String| damaged(Some(entry.seq), line, expected, found);
         let reached = chain::Chain::Audit.append(self.at, &entry.body());
@@ -213,16 +213,26 @@ impl<R: BufRead> Reader<R> {
     }
 }
 
-fn damaged(entry: Option<u64>, line: u64, expected: impl Into<String>, found: String) -> ReadError {
-    ReadError::Damaged(Box::new(Damage { entry, line, expected: expected.into(), found }))
+fn damaged(
+    entry: Option<u64>,
+    line: u64,
+    expected: impl Into<String>,
+    found: String,
+) -> ExportReadError {
+    ExportReadError::Damaged(Box::new(DamagedLine {
+        entry,
+        line,
+        expected: expected.into(),
+        found,
+    }))
 }
 
 /// Reads the next line without its newline. The inner error describes what was found instead of a complete line.
-fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>, ReadError> {
+fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>, ExportReadError> {
     let mut text = Vec::new();
     from.take(LINE_MAX)
         .read_until(b'\n', &mut text)
-        .map_err(|error| ReadError::Unread(file_error("read", path, &error)))?;
+        .map_err(|error| ExportReadError::Unreadable(file_error("read", path, &error)))?;
     Ok(match text.pop() {
         Some(b'\n') => Ok(text),
         None => Err("the end of the file".to_owned()),
@@ -232,8 +242,8 @@ fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>,
 }
 
 /// Parses a line and requires its canonical encoding, so that no byte escapes verification.
-fn parsed(text: &[u8]) -> Result<Line, String> {
-    let line: Line =
+fn parse_canonical(text: &[u8]) -> Result<ExportLine, String> {
+    let line: ExportLine =
         serde_json::from_slice(text).map_err(|error| format!("unreadable content: {error}"))?;
     match serde_json::to_vec(&line) {
         Ok(again) if again == text => Ok(line),
@@ -250,18 +260,22 @@ fn format_of(text: &[u8]) -> Option<u64> {
 /// Verifies a whole export and returns the entries that match `predicate`.
 pub fn find_in(
     path: &Path,
-    mut takes: impl FnMut(&AuditEntry) -> bool,
-) -> Result<Matches, Failure> {
-    let damaged = |stopped: ReadError| match stopped {
-        ReadError::Unread(failure) => failure,
-        ReadError::Damaged(damage) => refused(path, &damage),
+    mut predicate: impl FnMut(&AuditEntry) -> bool,
+) -> Result<AuditMatches, Failure> {
+    let damaged = |stopped: ExportReadError| match stopped {
+        ExportReadError::Unreadable(failure) => failure,
+        ExportReadError::Damaged(damage) => damaged_file_error(path, &damage),
     };
     let mut reader = open(path).map_err(damaged)?;
     let of = reader.header();
-    let mut found =
-        Matches { start: of.before, first: of.first(), end: of.last, ..Matches::default() };
-    while let Some(entry) = reader.entry().map_err(damaged)? {
-        if takes(&entry) {
+    let mut found = AuditMatches {
+        start: of.before,
+        first: of.first(),
+        end: of.last,
+        ..AuditMatches::default()
+    };
+    while let Some(entry) = reader.next_entry().map_err(damaged)? {
+        if predicate(&entry) {
             found.entries.push(entry);
         }
     }
@@ -269,7 +283,7 @@ pub fn find_in(
 }
 
 /// Returns the error for a damaged export. No results are shown from such a file.
-pub fn refused(path: &Path, damage: &Damage) -> Failure {
+pub fn damaged_file_error(path: &Path, damage: &DamagedLine) -> Failure {
     Failure::Check {
         message: format!("{} is damaged: {damage}", path.display()),
         hint: Some(format!(
@@ -279,7 +293,7 @@ pub fn refused(path: &Path, damage: &Damage) -> Failure {
     }
 }
 
-impl std::fmt::Display for Damage {
+impl std::fmt::Display for DamagedLine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { entry, line, expected, found } = self;
         match entry {

@@ -1,14 +1,14 @@
 //! `audit list`: lists audit entries, which record changes of ownership or rules, and refused requests.
 
 use super::report_gaps;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use crate::output::audit as render;
 use clap::Args;
-use cryptorun_core::model::audit::Filter;
+use cryptorun_core::model::audit::AuditFilter;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::AuditPage;
-use cryptorun_view::audit::{Gap, find, period};
+use cryptorun_view::audit::{AuditGap, find, period};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 
@@ -34,10 +34,10 @@ pub struct List {
     until: Option<WallTime>,
 }
 
-pub async fn run(args: List, context: &mut Context) -> Ended {
+pub async fn run(args: List, context: &mut Context) -> CommandResult {
     let List { subject, search, since, until, .. } = args.clone();
-    let filter = Filter { about: subject, search, ..period(since, until)? };
-    let (page, gaps) = match filter.is_open() {
+    let filter = AuditFilter { about: subject, search, ..period(since, until)? };
+    let (page, gaps) = match filter.is_empty() {
         true => {
             let from = args.from.map(|seq| format!("&from={seq}")).unwrap_or_default();
             let path = format!("/v1/audit?limit={}{from}", args.limit);
@@ -45,16 +45,16 @@ pub async fn run(args: List, context: &mut Context) -> Ended {
         }
         false => matching(&filter, &args, context).await?,
     };
-    context.show(&page, |page, screen| render::page(page, &screen.facts))?;
+    context.show(&page, |page, screen| render::page(page, &screen.terminal))?;
     Ok(if report_gaps(&gaps, &mut context.screen) { Exit::CheckFailed } else { Exit::Done })
 }
 
 /// Searches the whole log, or from `--from` on, and returns the latest entries that match.
 async fn matching(
-    filter: &Filter,
+    filter: &AuditFilter,
     args: &List,
     context: &Context,
-) -> Result<(AuditPage, Vec<Gap>), Failure> {
+) -> Result<(AuditPage, Vec<AuditGap>), Failure> {
     let mut found = find(filter, args.from.unwrap_or(1).max(1), None, &context.client).await?;
     found.entries.retain(|entry| args.subject.as_ref().is_none_or(|it| entry.subject == *it));
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);

@@ -4,8 +4,8 @@
 //! certificate. An export also serves as an unsigned proof, if it has the entry and all later ones up to a trusted head
 //! hash.
 
-use super::file::{Damage, ReadError, open};
-use crate::Ended;
+use super::file::{DamagedLine, ExportReadError, open};
+use crate::CommandResult;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
@@ -51,7 +51,7 @@ impl Prove {
 
 /// Result of proving an entry from an export.
 #[derive(Clone, Debug, Serialize)]
-pub struct Proof {
+pub struct ExportProof {
     pub file: PathBuf,
     pub seq: u64,
     pub head: Hash,
@@ -62,11 +62,11 @@ pub struct Proof {
     /// Whether the entry is present and the chain leads from it to the head.
     pub proven: bool,
     /// The first damaged line before the head, if any.
-    pub damage: Option<Box<Damage>>,
+    pub damage: Option<Box<DamagedLine>>,
 }
 
 /// Fetches a proof from a node and verifies it locally.
-pub async fn run(args: Prove, context: &mut Context) -> Ended {
+pub async fn run(args: Prove, context: &mut Context) -> CommandResult {
     let seq = args.seq;
     let proof: ShortProof = context.client.get(&format!("/v1/audit/{seq}/proof")).await?;
     if let Some(out) = &args.out {
@@ -75,17 +75,23 @@ pub async fn run(args: Prove, context: &mut Context) -> Ended {
             .map_err(|error| Failure::usage(format!("cannot write {}: {error}", out.display())))?;
     }
     let ca = context.ca.clone();
-    judge(seq, &proof, ca.as_deref(), context.format, &mut context.screen)
+    verify_proof(seq, &proof, ca.as_deref(), context.format, &mut context.screen)
 }
 
 /// Verifies a saved proof, or proves the entry from an export.
-pub fn offline(args: Prove, client: &ClientArgs, screen: &mut Screen) -> Ended {
+pub fn offline(args: Prove, client: &ClientArgs, screen: &mut Screen) -> CommandResult {
     let Prove { seq, file, head, proof, .. } = args;
     if let Some(path) = proof {
         let proof = read(&path)?;
-        return judge(seq, &proof, client.ca.as_deref(), client.output, screen);
+        return verify_proof(seq, &proof, client.ca.as_deref(), client.output, screen);
     }
-    by_export(seq, file.unwrap_or_default(), head.unwrap_or_default(), client.output, screen)
+    prove_from_export(
+        seq,
+        file.unwrap_or_default(),
+        head.unwrap_or_default(),
+        client.output,
+        screen,
+    )
 }
 
 /// Reads a JSON file written by another `audit` command.
@@ -95,14 +101,14 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
     serde_json::from_str(&text).map_err(|error| failed(error.to_string()))
 }
 
-fn judge(
+fn verify_proof(
     seq: u64,
     proof: &ShortProof,
     ca: Option<&Path>,
     format: Format,
     screen: &mut Screen,
-) -> Ended {
-    let wrong = match proof.leads_to_root() {
+) -> CommandResult {
+    let wrong = match proof.verify_inclusion() {
         _ if proof.entry.seq != seq => Some(format!("it is of entry {}", proof.entry.seq)),
         Err(why) => Some(why.to_owned()),
         Ok(()) => None,
@@ -110,7 +116,7 @@ fn judge(
     let signer = signer(&proof.under, ca)?;
     let wrong = wrong.or_else(|| signer.as_ref().err().map(ToString::to_string));
     show(format, screen, proof, |proof, screen| {
-        render::short_proof(proof, signer.ok().as_ref(), wrong.as_deref(), &screen.facts)
+        render::short_proof(proof, signer.ok().as_ref(), wrong.as_deref(), &screen.terminal)
     })?;
     Ok(if wrong.is_none() { Exit::Done } else { Exit::CheckFailed })
 }
@@ -129,22 +135,28 @@ pub(super) fn signer(
     Ok(tls::signer(signed, ca))
 }
 
-fn by_export(seq: u64, file: PathBuf, head: Hash, format: Format, screen: &mut Screen) -> Ended {
+fn prove_from_export(
+    seq: u64,
+    file: PathBuf,
+    head: Hash,
+    format: Format,
+    screen: &mut Screen,
+) -> CommandResult {
     let mut proof =
-        Proof { file, seq, head, entry: None, head_at: None, proven: false, damage: None };
-    match follow(&mut proof) {
+        ExportProof { file, seq, head, entry: None, head_at: None, proven: false, damage: None };
+    match read_to_head(&mut proof) {
         Ok(()) => {}
-        Err(ReadError::Damaged(damage)) => proof.damage = Some(damage),
-        Err(ReadError::Unread(failure)) => return Err(failure),
+        Err(ExportReadError::Damaged(damage)) => proof.damage = Some(damage),
+        Err(ExportReadError::Unreadable(failure)) => return Err(failure),
     }
-    show(format, screen, &proof, |proof, screen| render::proof(proof, &screen.facts))?;
+    show(format, screen, &proof, |proof, screen| render::proof(proof, &screen.terminal))?;
     Ok(if proof.proven { Exit::Done } else { Exit::CheckFailed })
 }
 
 /// Reads the export up to the trusted head. Later entries prove nothing and are not read.
-fn follow(proof: &mut Proof) -> Result<(), ReadError> {
+fn read_to_head(proof: &mut ExportProof) -> Result<(), ExportReadError> {
     let mut reader = open(&proof.file)?;
-    while let Some(entry) = reader.entry()? {
+    while let Some(entry) = reader.next_entry()? {
         let at = Position { seq: entry.seq, hash: entry.hash };
         if entry.seq == proof.seq {
             proof.entry = Some(entry);

@@ -6,20 +6,20 @@
 
 use super::file::find_in;
 use super::report_gaps;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
 use clap::Args;
-use cryptorun_core::model::audit::sentence::{RequestSummary, more_needed};
-use cryptorun_core::model::audit::{AuditEntry, Filter};
+use cryptorun_core::model::audit::sentence::{RequestSummary, parse_approvals_missing};
+use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
 use cryptorun_core::model::promotion::{Outcome, PromotionId};
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::{LogTime, Millis, Stamp};
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_view::args::Format;
-use cryptorun_view::audit::{Gap, Matches, find};
+use cryptorun_view::audit::{AuditGap, AuditMatches, find};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use serde::Serialize;
@@ -38,7 +38,7 @@ pub struct ReportArgs {
 
 /// The history of one promotion.
 #[derive(Clone, Debug, Serialize)]
-pub struct Report {
+pub struct PromotionAudit {
     pub promotion: PromotionId,
     pub requester: Option<Actor>,
     /// Time of the request.
@@ -50,7 +50,7 @@ pub struct Report {
     /// Explanation of the outcome.
     pub why: Option<String>,
     /// Duration of each phase, in log time.
-    pub phases: Vec<Phase>,
+    pub phases: Vec<PhaseDuration>,
     /// Entries that mention the promotion, or concern its scope while it was open; oldest first.
     pub entries: Vec<AuditEntry>,
     /// The promotion's record, if the cluster still has it.
@@ -60,22 +60,22 @@ pub struct Report {
     /// Position of the last entry searched.
     pub end: Position,
     /// Ranges of entries that were unavailable.
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<AuditGap>,
 }
 
 /// The interval between two milestones of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Phase {
+pub struct PhaseDuration {
     /// The milestone that ended the phase.
     pub until: &'static str,
     pub took: Millis,
 }
 
-pub async fn run(args: ReportArgs, context: &mut Context) -> Ended {
+pub async fn run(args: ReportArgs, context: &mut Context) -> CommandResult {
     let id = args.id.to_string();
-    let about = |what: &str| Filter { about: Some(what.to_owned()), ..Filter::default() };
+    let about = |what: &str| AuditFilter { about: Some(what.to_owned()), ..AuditFilter::default() };
     let mut found = find(&about(&id), 1, None, &context.client).await?;
-    if let Some(PromotionReport { scope, from, to }) = life(&id, &found.entries) {
+    if let Some(PromotionSpan { scope, from, to }) = promotion_span(&id, &found.entries) {
         let meanwhile = find(&about(&scope), from, to, &context.client).await?;
         for entry in meanwhile.entries {
             if entry.subject == scope && !found.entries.contains(&entry) {
@@ -90,43 +90,43 @@ pub async fn run(args: ReportArgs, context: &mut Context) -> Ended {
         Err(Failure::Refused(problem)) if problem.name() == "not_found" => None,
         Err(failure) => return Err(failure),
     };
-    let report = Report::new(args.id, found, record)?;
+    let report = PromotionAudit::new(args.id, found, record)?;
     print(&report, context.format, &mut context.screen)
 }
 
 /// Builds the report from an export. Reads the file twice, because the scope is known only after finding the request.
-pub fn offline(args: &ReportArgs, format: Format, screen: &mut Screen) -> Ended {
+pub fn offline(args: &ReportArgs, format: Format, screen: &mut Screen) -> CommandResult {
     let (id, file) = (args.id.to_string(), args.file.clone().unwrap_or_default());
-    let named = find_in(&file, |entry| entry.names(&id))?;
-    let life = life(&id, &named.entries);
+    let named = find_in(&file, |entry| entry.mentions(&id))?;
+    let span = promotion_span(&id, &named.entries);
     let found = find_in(&file, |entry| {
-        let meanwhile = |life: &PromotionReport| {
-            let within = entry.seq >= life.from && life.to.is_none_or(|to| entry.seq <= to);
-            within && entry.subject == life.scope
+        let meanwhile = |span: &PromotionSpan| {
+            let within = entry.seq >= span.from && span.to.is_none_or(|to| entry.seq <= to);
+            within && entry.subject == span.scope
         };
-        entry.names(&id) || life.as_ref().is_some_and(meanwhile)
+        entry.mentions(&id) || span.as_ref().is_some_and(meanwhile)
     })?;
-    let report = Report::new(args.id, found, None)?;
+    let report = PromotionAudit::new(args.id, found, None)?;
     print(&report, format, screen)
 }
 
-fn print(report: &Report, format: Format, screen: &mut Screen) -> Ended {
-    show(format, screen, report, |report, screen| render::report(report, &screen.facts))?;
+fn print(report: &PromotionAudit, format: Format, screen: &mut Screen) -> CommandResult {
+    show(format, screen, report, |report, screen| render::report(report, &screen.terminal))?;
     Ok(if report_gaps(&report.gaps, screen) { Exit::CheckFailed } else { Exit::Done })
 }
 
 /// A promotion's scope, and the sequence numbers of the entries that opened and ended it.
-struct PromotionReport {
+struct PromotionSpan {
     scope: String,
     from: u64,
     to: Option<u64>,
 }
 
-fn life(id: &str, entries: &[AuditEntry]) -> Option<PromotionReport> {
+fn promotion_span(id: &str, entries: &[AuditEntry]) -> Option<PromotionSpan> {
     let request = request(id, entries)?;
     let asked: RequestSummary = request.detail.parse().ok()?;
     let to = outcome(id, entries).map(|entry| entry.seq);
-    Some(PromotionReport { scope: asked.scope.to_string(), from: request.seq, to })
+    Some(PromotionSpan { scope: asked.scope.to_string(), from: request.seq, to })
 }
 
 fn request<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e AuditEntry> {
@@ -134,19 +134,19 @@ fn request<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e AuditEntry> {
 }
 
 fn outcome<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e AuditEntry> {
-    let is_end = |entry: &&AuditEntry| Outcome::WORDS.contains(&entry.action.as_str());
+    let is_end = |entry: &&AuditEntry| Outcome::NAMES.contains(&entry.action.as_str());
     entries.iter().filter(|entry| entry.subject == id).find(is_end)
 }
 
-impl Report {
+impl PromotionAudit {
     fn new(
         promotion: PromotionId,
-        found: Matches,
+        found: AuditMatches,
         record: Option<PromotionStatus>,
     ) -> Result<Self, Failure> {
-        let Matches { entries, first, end, gaps, .. } = found;
+        let AuditMatches { entries, first, end, gaps, .. } = found;
         let id = promotion.to_string();
-        if record.is_none() && !entries.iter().any(|entry| entry.is_about(&id)) {
+        if record.is_none() && !entries.iter().any(|entry| entry.has_subject(&id)) {
             return Err(Failure::usage_hint(
                 format!("{id} does not appear in entries {first} to {}", end.seq),
                 "list them with: cryptorun replication history, or cryptorun audit list",
@@ -173,12 +173,12 @@ impl Report {
 
 /// Returns the durations between a promotion's milestones. Uses log time, because leaders' wall clocks can go
 /// backwards.
-fn phases(id: &str, entries: &[AuditEntry]) -> Vec<Phase> {
-    let own = || entries.iter().filter(|entry| entry.is_about(id));
+fn phases(id: &str, entries: &[AuditEntry]) -> Vec<PhaseDuration> {
+    let own = || entries.iter().filter(|entry| entry.has_subject(id));
     let first = |action: &str| own().find(|entry| entry.action == action);
     let agreed = own().find(|entry| match entry.action.as_str() {
         "request" => entry.detail.parse::<RequestSummary>().is_ok_and(|asked| asked.missing == 0),
-        "approve" => more_needed(&entry.detail) == Some(0),
+        "approve" => parse_approvals_missing(&entry.detail) == Some(0),
         _ => false,
     });
     let moments = [
@@ -193,5 +193,5 @@ fn phases(id: &str, entries: &[AuditEntry]) -> Vec<Phase> {
         .filter_map(|(name, entry)| entry.map(|entry| (name, entry.at.log)))
         .collect();
     let pairs = moments.windows(2);
-    pairs.map(|pair| Phase { until: pair[1].0, took: pair[1].1.since(pair[0].1) }).collect()
+    pairs.map(|pair| PhaseDuration { until: pair[1].0, took: pair[1].1.since(pair[0].1) }).collect()
 }

@@ -1,8 +1,8 @@
 //! `audit verify`: verifies the hash chain, first on the node and then locally, or verifies an export offline.
 
-use super::file::{Damage, Header, ReadError, open};
+use super::file::{DamagedLine, ExportHeader, ExportReadError, open};
 use super::prove;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
@@ -11,7 +11,7 @@ use cryptorun_core::model::audit::{Checkpoint, Signed};
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_view::args::Format;
-use cryptorun_view::audit::follow_chain;
+use cryptorun_view::audit::verify_chain;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use serde::Serialize;
@@ -31,15 +31,15 @@ pub struct Verify {
     checkpoint: Option<PathBuf>,
 }
 
-pub async fn run(args: Verify, context: &mut Context) -> Ended {
+pub async fn run(args: Verify, context: &mut Context) -> CommandResult {
     let mut verdict: AuditVerdict = context.client.get("/v1/audit/verify").await?;
     if verdict.broken_at.is_none() {
         // Verify locally too: a node that tampered with its audit log would not report it.
-        verdict.broken_at = follow_chain(verdict.start, verdict.end, &context.client).await?;
+        verdict.broken_at = verify_chain(verdict.start, verdict.end, &context.client).await?;
     }
     if let (Some(path), None) = (&args.checkpoint, verdict.broken_at) {
-        let (seq, line) = goes_on(path, verdict.start, context).await?;
-        context.screen.say(line);
+        let (seq, line) = verify_checkpoint(path, verdict.start, context).await?;
+        context.screen.print_stderr(line);
         verdict.broken_at = seq;
     }
     context.show(&verdict, |verdict, _| match verdict.broken_at {
@@ -64,7 +64,7 @@ pub async fn run(args: Verify, context: &mut Context) -> Ended {
 
 /// Checks that the cluster's audit log extends a saved checkpoint. Returns the checkpoint's sequence number if the
 /// check fails, and a message in either case.
-async fn goes_on(
+async fn verify_checkpoint(
     path: &Path,
     start: Position,
     context: &Context,
@@ -100,7 +100,7 @@ async fn goes_on(
 pub struct FileVerdict {
     pub file: PathBuf,
     /// The file's header, if it was readable.
-    pub of: Option<Header>,
+    pub of: Option<ExportHeader>,
     /// Number of verified entries.
     pub checked: u64,
     /// The trusted hash given with `--head`.
@@ -108,28 +108,28 @@ pub struct FileVerdict {
     /// Sequence number of the entry whose hash is `head`.
     pub head_at: Option<u64>,
     /// The first damaged line, if any.
-    pub damage: Option<Box<Damage>>,
+    pub damage: Option<Box<DamagedLine>>,
 }
 
 /// Verifies an export file.
-pub fn offline(args: Verify, format: Format, screen: &mut Screen) -> Ended {
+pub fn offline(args: Verify, format: Format, screen: &mut Screen) -> CommandResult {
     let file = args.file.unwrap_or_default();
     let mut verdict = FileVerdict { head: args.head, ..FileVerdict::default() };
     match read(&file, &mut verdict) {
         Ok(()) => {}
-        Err(ReadError::Damaged(damage)) => verdict.damage = Some(damage),
-        Err(ReadError::Unread(failure)) => return Err(failure),
+        Err(ExportReadError::Damaged(damage)) => verdict.damage = Some(damage),
+        Err(ExportReadError::Unreadable(failure)) => return Err(failure),
     }
     verdict.file = file;
-    let holds = verdict.damage.is_none() && verdict.head.is_some() == verdict.head_at.is_some();
+    let is_valid = verdict.damage.is_none() && verdict.head.is_some() == verdict.head_at.is_some();
     show(format, screen, &verdict, |verdict, _| render::file(verdict))?;
-    Ok(if holds { Exit::Done } else { Exit::CheckFailed })
+    Ok(if is_valid { Exit::Done } else { Exit::CheckFailed })
 }
 
-fn read(file: &Path, verdict: &mut FileVerdict) -> Result<(), ReadError> {
+fn read(file: &Path, verdict: &mut FileVerdict) -> Result<(), ExportReadError> {
     let mut reader = open(file)?;
     verdict.of = Some(reader.header().clone());
-    while let Some(entry) = reader.entry()? {
+    while let Some(entry) = reader.next_entry()? {
         verdict.checked += 1;
         if verdict.head == Some(entry.hash) {
             verdict.head_at = Some(entry.seq);

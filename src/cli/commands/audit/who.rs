@@ -2,19 +2,19 @@
 
 use super::file::find_in;
 use super::report_gaps;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::{Context, show};
 use crate::output::audit as render;
 use crate::output::screen::Screen;
 use clap::Args;
-use cryptorun_core::model::audit::{AuditEntry, Filter};
+use cryptorun_core::model::audit::{AuditEntry, AuditFilter};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::users::{Actor, OperatorId};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::identity::{Class, IdentityError, SpiffeId};
 use cryptorun_view::args::Format;
-use cryptorun_view::audit::{Gap, Matches, find, period};
+use cryptorun_view::audit::{AuditGap, AuditMatches, find, period};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use serde::Serialize;
@@ -24,7 +24,7 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Args)]
 pub struct Who {
     /// Identity: a user such as ana, a SPIFFE id, 'service NAME', 'worker NAME', 'node 1', controller or time
-    #[arg(value_name = "OPERATOR", value_parser = identity)]
+    #[arg(value_name = "OPERATOR", value_parser = parse_identity)]
     who: Actor,
     /// Start time
     #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
@@ -39,7 +39,7 @@ pub struct Who {
 
 /// The audit entries of one identity.
 #[derive(Clone, Debug, Serialize)]
-pub struct Acts {
+pub struct ActorHistory {
     pub who: Actor,
     pub since: Option<WallTime>,
     pub until: Option<WallTime>,
@@ -52,33 +52,33 @@ pub struct Acts {
     /// Position of the last entry searched.
     pub end: Position,
     /// Ranges of entries that were unavailable.
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<AuditGap>,
 }
 
 impl Who {
-    fn filter(&self) -> Result<Filter, Failure> {
-        Ok(Filter { by: Some(self.who.clone()), ..period(self.since, self.until)? })
+    fn filter(&self) -> Result<AuditFilter, Failure> {
+        Ok(AuditFilter { by: Some(self.who.clone()), ..period(self.since, self.until)? })
     }
 
-    fn acts(self, found: Matches) -> Acts {
-        let Matches { entries, first, end, gaps, .. } = found;
+    fn into_history(self, found: AuditMatches) -> ActorHistory {
+        let AuditMatches { entries, first, end, gaps, .. } = found;
         let refused = entries.iter().filter(|entry| entry.action == "refused").count();
         let Self { who, since, until, .. } = self;
-        Acts { who, since, until, refused, entries, first, end, gaps }
+        ActorHistory { who, since, until, refused, entries, first, end, gaps }
     }
 }
 
-pub async fn run(args: Who, context: &mut Context) -> Ended {
+pub async fn run(args: Who, context: &mut Context) -> CommandResult {
     let found = find(&args.filter()?, 1, None, &context.client).await?;
     if found.entries.is_empty() && found.gaps.is_empty() {
-        is_known(&args, context).await?;
+        ensure_known_user(&args, context).await?;
     }
-    let acts = args.acts(found);
+    let acts = args.into_history(found);
     print(&acts, context.format, &mut context.screen)
 }
 
 /// Parses an identity, given as the audit log writes it or as a SPIFFE id.
-fn identity(text: &str) -> Result<Actor, String> {
+fn parse_identity(text: &str) -> Result<Actor, String> {
     if !text.starts_with("spiffe://") {
         return text.parse();
     }
@@ -94,7 +94,7 @@ fn identity(text: &str) -> Result<Actor, String> {
 }
 
 /// Fails for an unknown user, so that a mistyped name is not mistaken for a user without entries.
-async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
+async fn ensure_known_user(args: &Who, context: &Context) -> Result<(), Failure> {
     let Actor::Person(typed) = &args.who else { return Ok(()) };
     let config: ClusterConfig = context.client.get("/v1/config").await?;
     let people = config.people.keys().filter(|id| !id.0.starts_with("service:"));
@@ -102,7 +102,7 @@ async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
         return Ok(());
     }
     // A user who was removed from the configuration may have entries outside the requested period.
-    let ever = Filter { by: Some(args.who.clone()), ..Filter::default() };
+    let ever = AuditFilter { by: Some(args.who.clone()), ..AuditFilter::default() };
     let dated = args.since.is_some() || args.until.is_some();
     if dated && !find(&ever, 1, None, &context.client).await?.entries.is_empty() {
         return Ok(());
@@ -112,12 +112,12 @@ async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
 }
 
 /// Searches an export instead of the cluster's audit log.
-pub fn offline(args: Who, format: Format, screen: &mut Screen) -> Ended {
+pub fn offline(args: Who, format: Format, screen: &mut Screen) -> CommandResult {
     let (filter, file) = (args.filter()?, args.file.clone().unwrap_or_default());
     let mut known = BTreeSet::new();
     let found = find_in(&file, |entry| {
         known.insert(entry.actor.to_string());
-        filter.takes(entry)
+        filter.matches(entry)
     })?;
     let same = |name: &String| name.eq_ignore_ascii_case(&args.who.to_string());
     if found.entries.is_empty() && !known.iter().any(same) {
@@ -126,11 +126,11 @@ pub fn offline(args: Who, format: Format, screen: &mut Screen) -> Ended {
             format!("{} has no entries; known identities: {}", args.who, known.join(", "));
         return Err(Failure::usage(message));
     }
-    let acts = args.acts(found);
+    let acts = args.into_history(found);
     print(&acts, format, screen)
 }
 
-fn print(acts: &Acts, format: Format, screen: &mut Screen) -> Ended {
-    show(format, screen, acts, |acts, screen| render::acts(acts, &screen.facts))?;
+fn print(acts: &ActorHistory, format: Format, screen: &mut Screen) -> CommandResult {
+    show(format, screen, acts, |acts, screen| render::actor_history(acts, &screen.terminal))?;
     Ok(if report_gaps(&acts.gaps, screen) { Exit::CheckFailed } else { Exit::Done })
 }

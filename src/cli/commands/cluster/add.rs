@@ -1,6 +1,6 @@
 //! `cluster add`: adds a node with an empty disk as a learner, which becomes a voter once it has caught up.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -12,7 +12,7 @@ use cryptorun_view::failure::Failure;
 use std::time::Duration;
 
 /// Request timeout. The new node receives the whole state within this one request.
-pub(super) const ATTEMPT: Duration = Duration::from_secs(110);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(110);
 
 #[derive(Clone, Debug, Args)]
 pub struct Add {
@@ -30,7 +30,7 @@ pub struct Add {
     api: Option<String>,
 }
 
-pub async fn run(args: Add, context: &mut Context) -> Ended {
+pub async fn run(args: Add, context: &mut Context) -> CommandResult {
     let (node, raft, api) = match (args.node, args.raft, args.api) {
         (Some(node), Some(raft), Some(api)) => (node, raft, api),
         (node, raft, api) => {
@@ -38,7 +38,7 @@ pub async fn run(args: Add, context: &mut Context) -> Ended {
             let unknown = |why: String| {
                 Failure::usage_hint(why, "add the region first: cryptorun config apply FILE")
             };
-            let name = resolve(args.region.as_str(), &config.names())
+            let name = resolve(args.region.as_str(), &config.region_aliases())
                 .map_err(|why| unknown(why.to_string()))?;
             let known =
                 config.regions.remove(&name).ok_or_else(|| unknown(format!("no region {name}")))?;
@@ -47,7 +47,7 @@ pub async fn run(args: Add, context: &mut Context) -> Ended {
     };
     let body =
         AddMemberRequest { node, region: args.region.to_string(), raft, api, replaces: None };
-    let client = context.client.clone().with_attempt(ATTEMPT);
+    let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
     let accepted = client.change(Method::Post, "/v1/cluster/members", &body).await?;
     context.show(&accepted, |_, _| {
         format!("node {node} has joined\ncheck with: cryptorun cluster status\n")

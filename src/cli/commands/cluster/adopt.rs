@@ -1,7 +1,7 @@
 //! `cluster adopt`: a newly initialized cluster takes over the data that its workers already have.
 
-use crate::Ended;
-use crate::commands::replication::{reason_needed, rules};
+use crate::CommandResult;
+use crate::commands::replication::{require_reason, rules};
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -15,11 +15,12 @@ pub struct Adopt {
     reason: Option<String>,
 }
 
-pub async fn run(args: Adopt, context: &mut Context) -> Ended {
-    let reason = Some(reason_needed(args.reason, "an adoption", context)?);
+pub async fn run(args: Adopt, context: &mut Context) -> CommandResult {
+    let reason = Some(require_reason(args.reason, "an adoption", context)?);
     let request = RuleRequest { change: RuleAsked::Adopt, reason };
     let accepted = context.client.change(Method::Post, "/v1/rules", &request).await?;
-    let (id, missing) = rules::asked(&accepted)?;
-    context.show(&accepted, |_, _| rules::waits(id, missing, "adopt the workers' data"))?;
+    let (id, missing) = rules::id_and_missing_approvals(&accepted)?;
+    context
+        .show(&accepted, |_, _| rules::requested_message(id, missing, "adopt the workers' data"))?;
     Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
 }

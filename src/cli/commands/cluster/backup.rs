@@ -2,9 +2,9 @@
 
 pub mod file;
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
-use crate::output::line_file::Writer;
+use crate::output::line_file::LineFileWriter;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::types::position::Hash;
@@ -13,12 +13,12 @@ use cryptorun_view::args::ClientArgs;
 use cryptorun_view::client::Client;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
-use file::Line;
+use file::BackupLine;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
 /// Audit entries fetched per request.
-const PAGE: u64 = 1000;
+const AUDIT_PAGE_SIZE: u64 = 1000;
 
 #[derive(Clone, Debug, Args)]
 pub struct Snapshot {
@@ -29,7 +29,7 @@ pub struct Snapshot {
 
 /// Summary of a finished backup.
 #[derive(Clone, Debug, Serialize)]
-pub struct Written {
+pub struct BackupSummary {
     pub file: PathBuf,
     pub hash: Hash,
     pub cluster: String,
@@ -38,7 +38,7 @@ pub struct Written {
     pub audit: u64,
 }
 
-pub async fn run(args: Snapshot, context: &mut Context) -> Ended {
+pub async fn run(args: Snapshot, context: &mut Context) -> CommandResult {
     let Some(path) = args.to else {
         let nothing = serde_json::json!({});
         let accepted =
@@ -78,16 +78,16 @@ pub async fn write(
     mut backup: Backup,
     client: &Client,
     consistency: &str,
-) -> Result<Written, Failure> {
-    let mut writer = Writer::create(path)?;
+) -> Result<BackupSummary, Failure> {
+    let mut writer = LineFileWriter::create(path)?;
     let (records, newest) =
         (std::mem::take(&mut backup.records), std::mem::take(&mut backup.audit));
     let (cluster, index, start) = (backup.cluster.clone(), backup.index, backup.start);
-    writer.line(&Line::CryptorunBackup(Box::new(backup)))?;
+    writer.write_line(&BackupLine::CryptorunBackup(Box::new(backup)))?;
     let first_kept = newest.first().map_or(u64::MAX, |entry| entry.seq);
     let mut next = start.seq + 1;
     while next < first_kept && first_kept != u64::MAX {
-        let limit = PAGE.min(first_kept - next);
+        let limit = AUDIT_PAGE_SIZE.min(first_kept - next);
         let path = format!("/v1/audit?from={next}&limit={limit}&consistency={consistency}");
         let page: AuditPage = client.get(&path).await?;
         if page.entries.first().is_none_or(|entry| entry.seq != next) {
@@ -98,17 +98,17 @@ pub async fn write(
         }
         for entry in page.entries {
             next = entry.seq + 1;
-            writer.line(&Line::Audit(entry))?;
+            writer.write_line(&BackupLine::Audit(entry))?;
         }
     }
     let audit = newest.last().map_or(0, |entry| entry.seq - start.seq);
     for entry in newest {
-        writer.line(&Line::Audit(entry))?;
+        writer.write_line(&BackupLine::Audit(entry))?;
     }
     let count = records.len();
     for record in records {
-        writer.line(&Line::Record(record))?;
+        writer.write_line(&BackupLine::Record(record))?;
     }
     let hash = writer.finish()?;
-    Ok(Written { file: path.to_owned(), hash, cluster, index, records: count, audit })
+    Ok(BackupSummary { file: path.to_owned(), hash, cluster, index, records: count, audit })
 }

@@ -3,14 +3,14 @@
 //! Used between the steps of a CA rotation: a new CA may sign once all processes trust it, and an old CA may be removed
 //! once none of its certificates is in use.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CertificateSeen, Credentials, NodeCredentials, SessionStatus};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{NONE, moment};
+use cryptorun_view::render::text::{NONE, format_time};
 use cryptorun_view::terminal::TerminalInfo;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub struct Certs {
 
 /// The TLS credentials of one node or worker, or the reason why they are unavailable.
 #[derive(Clone, Debug, Serialize)]
-struct Process {
+struct ProcessCredentials {
     /// A description of the process, or its SPIFFE id.
     process: String,
     credentials: Option<Credentials>,
@@ -47,34 +47,36 @@ struct AuthorityUse {
 
 /// The output of `cluster certs`.
 #[derive(Clone, Debug, Serialize)]
-struct Picture {
+struct CertReport {
     authorities: Vec<AuthorityUse>,
-    processes: Vec<Process>,
+    processes: Vec<ProcessCredentials>,
     /// Problems that an operator must fix.
     findings: Vec<String>,
 }
 
-pub async fn run(args: Certs, context: &mut Context) -> Ended {
-    let processes = ask(context).await?;
+pub async fn run(args: Certs, context: &mut Context) -> CommandResult {
+    let processes = fetch_credentials(context).await?;
     let within = args.check.map_or(Millis(0), Millis::from);
-    let picture = picture(processes, within);
-    context.show(&picture, |picture, screen| text(picture, &screen.facts))?;
-    let well = picture.findings.is_empty();
-    Ok(if args.check.is_some() && !well { Exit::CheckFailed } else { Exit::Done })
+    let report = build_report(processes, within);
+    context.show(&report, |report, screen| text(report, &screen.terminal))?;
+    let is_healthy = report.findings.is_empty();
+    Ok(if args.check.is_some() && !is_healthy { Exit::CheckFailed } else { Exit::Done })
 }
 
 /// Returns the problems that `cluster certs` would list.
 pub async fn findings(context: &Context) -> Result<Vec<String>, cryptorun_view::failure::Failure> {
-    Ok(picture(ask(context).await?, Millis::ZERO).findings)
+    Ok(build_report(fetch_credentials(context).await?, Millis::ZERO).findings)
 }
 
 /// Fetches the credentials of all nodes through one node, and those of each worker from its advertised address.
-async fn ask(context: &Context) -> Result<Vec<Process>, cryptorun_view::failure::Failure> {
+async fn fetch_credentials(
+    context: &Context,
+) -> Result<Vec<ProcessCredentials>, cryptorun_view::failure::Failure> {
     let nodes: Vec<NodeCredentials> = context.client.get("/v1/cluster/certs").await?;
     let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
-    let mut processes: Vec<Process> = nodes
+    let mut processes: Vec<ProcessCredentials> = nodes
         .into_iter()
-        .map(|node| Process {
+        .map(|node| ProcessCredentials {
             process: format!("node {} in {}", node.node, node.region),
             credentials: node.credentials,
             cause: node.cause,
@@ -87,74 +89,75 @@ async fn ask(context: &Context) -> Result<Vec<Process>, cryptorun_view::failure:
             Err(failure) => (None, Some(failure.to_string())),
         };
         let process = format!("worker {} in {}", session.session.worker, session.region);
-        processes.push(Process { process, credentials, cause });
+        processes.push(ProcessCredentials { process, credentials, cause });
     }
     Ok(processes)
 }
 
 /// The latest certificate that an identity is known to present.
-struct Presents {
+struct PresentedCert {
     at: WallTime,
     authority: String,
     until: WallTime,
     /// True if the process reported the certificate itself; false if a peer saw it at time `at`.
-    itself: bool,
+    is_self_reported: bool,
 }
 
-fn picture(processes: Vec<Process>, within: Millis) -> Picture {
-    let said: Vec<&Credentials> =
+fn build_report(processes: Vec<ProcessCredentials>, within: Millis) -> CertReport {
+    let reported: Vec<&Credentials> =
         processes.iter().filter_map(|process| process.credentials.as_ref()).collect();
-    let now = said.iter().map(|one| one.wall).max().unwrap_or(WallTime(0));
+    let now = reported.iter().map(|one| one.wall).max().unwrap_or(WallTime(0));
     let ends_soon = |until: WallTime| Millis(until.0.saturating_sub(now.0)) <= within;
-    let presented = presented(&said, now);
-    let authorities = authorities(&said, &presented);
+    let presented = presented(&reported, now);
+    let authorities = authorities(&reported, &presented);
     let mut findings = Vec::new();
     for process in processes.iter().filter(|process| process.credentials.is_none()) {
         let cause = process.cause.as_deref().unwrap_or("no answer");
         findings.push(format!("{} does not respond: {cause}", process.process));
     }
-    for one in &said {
+    for one in &reported {
         if let Some(why) = &one.not_taken {
             findings.push(format!("{} still uses its old files: {why}", one.process));
         }
     }
-    findings.extend(said.iter().filter_map(|one| unlisted(one, &presented)));
+    findings.extend(reported.iter().filter_map(|one| missing_crl_finding(one, &presented)));
     for (id, presents) in presented.iter().filter(|(_, presents)| ends_soon(presents.until)) {
-        findings.push(format!("the certificate of {id} expires at {}", moment(presents.until)));
+        findings
+            .push(format!("the certificate of {id} expires at {}", format_time(presents.until)));
     }
     for authority in authorities.values() {
-        findings.extend(distrust(authority, said.len(), &presented));
+        findings.extend(untrusted_ca_finding(authority, reported.len(), &presented));
         if let Some(until) = authority.until.filter(|until| ends_soon(*until)) {
-            findings.push(format!("CA {} expires at {}", authority.authority, moment(until)));
+            findings.push(format!("CA {} expires at {}", authority.authority, format_time(until)));
         }
     }
-    Picture { authorities: authorities.into_values().collect(), processes, findings }
+    CertReport { authorities: authorities.into_values().collect(), processes, findings }
 }
 
-fn presented(said: &[&Credentials], now: WallTime) -> BTreeMap<String, Presents> {
-    let mut presented: BTreeMap<String, Presents> = BTreeMap::new();
-    for peer in said.iter().flat_map(|one| &one.peers) {
+fn presented(reported: &[&Credentials], now: WallTime) -> BTreeMap<String, PresentedCert> {
+    let mut presented: BTreeMap<String, PresentedCert> = BTreeMap::new();
+    for peer in reported.iter().flat_map(|one| &one.peers) {
         let CertificateSeen { authority, until, .. } = peer.certificate.clone();
-        let seen = Presents { at: peer.at, authority, until, itself: false };
+        let seen = PresentedCert { at: peer.at, authority, until, is_self_reported: false };
         match presented.get(&peer.id) {
             Some(newer) if newer.at >= seen.at => {}
             _ => drop(presented.insert(peer.id.clone(), seen)),
         }
     }
-    for one in said {
+    for one in reported {
         let CertificateSeen { authority, until, .. } = one.presents.clone();
-        let own = Presents { at: now, authority, until, itself: true };
+        let own = PresentedCert { at: now, authority, until, is_self_reported: true };
         presented.insert(one.process.clone(), own);
     }
     presented
 }
 
 fn authorities(
-    said: &[&Credentials],
-    presented: &BTreeMap<String, Presents>,
+    reported: &[&Credentials],
+    presented: &BTreeMap<String, PresentedCert>,
 ) -> BTreeMap<String, AuthorityUse> {
     let mut authorities: BTreeMap<String, AuthorityUse> = BTreeMap::new();
-    for root in said.iter().flat_map(|one| &one.trusts) {
+    for root in reported.iter().flat_map(|one| &one.trusts) {
         let entry = authorities.entry(root.authority.clone()).or_default();
         entry.name = root.name.clone();
         entry.until = Some(root.until);
@@ -174,17 +177,18 @@ fn authorities(
 ///
 /// If no process trusts the CA, peers last seen with it are ignored: they have a new certificate by now, or are
 /// rejected.
-fn distrust(
+fn untrusted_ca_finding(
     authority: &AuthorityUse,
     processes: usize,
-    presented: &BTreeMap<String, Presents>,
+    presented: &BTreeMap<String, PresentedCert>,
 ) -> Option<String> {
     let lacking = processes - authority.trusted_by;
     let by: Vec<&str> = authority
         .presented_by
         .iter()
         .filter(|id| {
-            authority.trusted_by > 0 || presented.get(*id).is_some_and(|presents| presents.itself)
+            authority.trusted_by > 0
+                || presented.get(*id).is_some_and(|presents| presents.is_self_reported)
         })
         .map(String::as_str)
         .collect();
@@ -198,7 +202,10 @@ fn distrust(
 }
 
 /// Returns a finding if a process would accept revoked certificates because it lacks a CA's revocation list.
-fn unlisted(one: &Credentials, presented: &BTreeMap<String, Presents>) -> Option<String> {
+fn missing_crl_finding(
+    one: &Credentials,
+    presented: &BTreeMap<String, PresentedCert>,
+) -> Option<String> {
     if one.revocations.is_empty() {
         return Some(format!(
             "{} has no revocation list, so it accepts revoked certificates; set the CA's crl.pem as \
@@ -224,18 +231,18 @@ fn unlisted(one: &Credentials, presented: &BTreeMap<String, Presents>) -> Option
     })
 }
 
-fn text(picture: &Picture, facts: &TerminalInfo) -> String {
-    let said = picture.processes.iter().filter(|process| process.credentials.is_some()).count();
+fn text(report: &CertReport, facts: &TerminalInfo) -> String {
+    let reported = report.processes.iter().filter(|process| process.credentials.is_some()).count();
     let mut authorities = Table::default();
     for title in ["AUTHORITY", "UNTIL", "TRUSTED BY", "PRESENTED BY"] {
         authorities = authorities.column(title);
     }
-    authorities = authorities.sentences("NAME");
-    for one in &picture.authorities {
+    authorities = authorities.text_column("NAME");
+    for one in &report.authorities {
         authorities.row(vec![
             one.authority.clone().into(),
-            one.until.map_or(NONE.to_owned(), moment).into(),
-            format!("{} of {said}", one.trusted_by).into(),
+            one.until.map_or(NONE.to_owned(), format_time).into(),
+            format!("{} of {reported}", one.trusted_by).into(),
             one.presented_by.len().into(),
             one.name.clone().into(),
         ]);
@@ -244,8 +251,8 @@ fn text(picture: &Picture, facts: &TerminalInfo) -> String {
     for title in ["PROCESS", "PRESENTS", "OF", "UNTIL", "TRUSTS", "REVOKED"] {
         processes = processes.column(title);
     }
-    processes = processes.sentences("CAUSE");
-    for one in &picture.processes {
+    processes = processes.text_column("CAUSE");
+    for one in &report.processes {
         let shown = |show: fn(&Credentials) -> String| {
             one.credentials.as_ref().map_or(NONE.to_owned(), show)
         };
@@ -253,7 +260,7 @@ fn text(picture: &Picture, facts: &TerminalInfo) -> String {
             one.process.clone().into(),
             shown(|c| c.presents.serial.chars().take(8).collect()).into(),
             shown(|c| c.presents.authority.clone()).into(),
-            shown(|c| moment(c.presents.until)).into(),
+            shown(|c| format_time(c.presents.until)).into(),
             shown(|c| {
                 let keys: Vec<&str> = c.trusts.iter().map(|t| t.authority.as_str()).collect();
                 keys.join(" ")
@@ -268,7 +275,7 @@ fn text(picture: &Picture, facts: &TerminalInfo) -> String {
         ]);
     }
     let mut text = format!("{}\n{}", authorities.draw(facts), processes.draw(facts));
-    for finding in &picture.findings {
+    for finding in &report.findings {
         text.push_str(&format!("! {finding}\n"));
     }
     text
@@ -292,7 +299,11 @@ mod tests {
     }
 
     /// Builds a process with a certificate from the first CA in `trusts` and a revocation list for each CA.
-    fn process(name: &str, trusts: &[&str], met: &[(&str, &str, u64)]) -> Process {
+    fn process(
+        name: &str,
+        trusts: &[&str],
+        seen_peers: &[(&str, &str, u64)],
+    ) -> ProcessCredentials {
         let root = |authority: &&str| TrustedAuthority {
             authority: (*authority).to_owned(),
             name: "trial".to_owned(),
@@ -311,17 +322,17 @@ mod tests {
             revocations: trusts.iter().map(|authority| list(authority)).collect(),
             not_taken: None,
             expiries: Vec::new(),
-            peers: met.iter().map(peer).collect(),
+            peers: seen_peers.iter().map(peer).collect(),
         };
-        Process { process: name.to_owned(), credentials: Some(credentials), cause: None }
+        ProcessCredentials { process: name.to_owned(), credentials: Some(credentials), cause: None }
     }
 
-    fn findings(processes: Vec<Process>, within: u64) -> Vec<String> {
-        picture(processes, Millis(within)).findings
+    fn findings(processes: Vec<ProcessCredentials>, within: u64) -> Vec<String> {
+        build_report(processes, Millis(within)).findings
     }
 
     #[test]
-    fn what_not_everybody_trusts_and_somebody_presents_is_found() {
+    fn reports_ca_in_use_but_not_trusted_everywhere() {
         let both = || process("a", &["new", "old"], &[]);
         let one = || process("b", &["old"], &[]);
         let found = findings(vec![both(), one()], 0);
@@ -331,19 +342,19 @@ mod tests {
     }
 
     #[test]
-    fn a_person_last_met_with_an_authority_that_is_gone_is_no_finding() {
-        let met = |authority| vec![process("a", &["new"], &[("ben", authority, 5)])];
-        assert_eq!(findings(met("old"), 0), Vec::<String>::new());
+    fn ignores_user_last_seen_with_a_retired_ca() {
+        let seen_peers = |authority| vec![process("a", &["new"], &[("ben", authority, 5)])];
+        assert_eq!(findings(seen_peers("old"), 0), Vec::<String>::new());
         // While another process trusts the old CA, ben may still use it, and process "a" would reject him.
-        let mut some = met("old");
+        let mut some = seen_peers("old");
         some.push(process("b", &["new", "old"], &[]));
         assert_eq!(findings(some, 0).len(), 1);
     }
 
     #[test]
-    fn the_newest_word_counts_and_ends_are_announced() {
-        let met = [("ben", "old", 5), ("ben", "new", 6)];
-        let drawn = picture(vec![process("a", &["new"], &met)], Millis(0));
+    fn uses_latest_certificate_and_reports_upcoming_expiry() {
+        let seen_peers = [("ben", "old", 5), ("ben", "new", 6)];
+        let drawn = build_report(vec![process("a", &["new"], &seen_peers)], Millis(0));
         let of = |name: &str| drawn.authorities.iter().find(|a| a.authority == name);
         assert!(of("old").is_none());
         assert_eq!(of("new").unwrap().presented_by, ["a", "ben"]);
@@ -352,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_without_a_list_of_an_authority_in_use_is_found() {
+    fn reports_missing_revocation_list_for_ca_in_use() {
         let with = |lists: &[&str]| {
             let mut process = process("a", &["new", "old", "unused"], &[("ben", "old", 5)]);
             let credentials = process.credentials.as_mut().unwrap();
@@ -365,13 +376,13 @@ mod tests {
     }
 
     #[test]
-    fn silence_and_files_not_taken_are_found() {
+    fn reports_unresponsive_process_and_failed_reload() {
         let mut stuck = process("a", &["new"], &[]);
         if let Some(credentials) = &mut stuck.credentials {
             credentials.not_taken = Some("key.pem is another's".to_owned());
         }
         let cause = Some("cut off".to_owned());
-        let silent = Process { process: "b".to_owned(), credentials: None, cause };
+        let silent = ProcessCredentials { process: "b".to_owned(), credentials: None, cause };
         let found = findings(vec![stuck, silent], 0);
         assert_eq!(found.len(), 2, "{found:?}");
     }

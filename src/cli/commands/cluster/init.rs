@@ -1,19 +1,19 @@
 //! `cluster init`: initializes the cluster through any one node, which waits for the others.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::{Context, Host};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::wire::{InitRequest, Status};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::failure::problem;
+use cryptorun_view::failure::settings_failure;
 use cryptorun_view::render::status::problems;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Request timeout. The server waits within this one request for nodes that are still starting.
-const ATTEMPT: Duration = Duration::from_secs(90);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive healthy polls required, enough for every worker to report again.
 const HEALTHY_POLLS: u32 = 5;
@@ -31,9 +31,9 @@ pub struct Init {
     wait: Option<Duration>,
 }
 
-pub async fn run(args: Init, host: &Host, context: &mut Context) -> Ended {
-    let config = host.checker.cluster(&args.config).map_err(problem)?;
-    if let Some(driver) = config.hidden() {
+pub async fn run(args: Init, host: &Host, context: &mut Context) -> CommandResult {
+    let config = host.checker.read_cluster_config(&args.config).map_err(settings_failure)?;
+    if let Some(driver) = config.first_redacted_driver() {
         return Err(Failure::usage_hint(
             format!("the address of {driver} is hidden by ***, as config show prints it"),
             "write the full address; a new cluster does not know it",
@@ -42,7 +42,7 @@ pub async fn run(args: Init, host: &Host, context: &mut Context) -> Ended {
     let name = config.name.clone();
     let expect = args.expect.unwrap_or(u32::try_from(config.regions.len()).unwrap_or(u32::MAX));
     let body = InitRequest { expect, config };
-    let client = context.client.clone().with_attempt(ATTEMPT);
+    let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
     let accepted = client.change(Method::Post, "/v1/cluster/init", &body).await?;
     context.show(&accepted, |accepted, _| {
         format!("cluster {name} is initialized at index {}\n", accepted.index)
@@ -50,14 +50,14 @@ pub async fn run(args: Init, host: &Host, context: &mut Context) -> Ended {
     match args.wait {
         Some(timeout) => wait_until_healthy(timeout, context).await,
         None => {
-            context.screen.say("next: cryptorun status");
+            context.screen.print_stderr("next: cryptorun status");
             Ok(Exit::Done)
         }
     }
 }
 
-async fn wait_until_healthy(timeout: Duration, context: &mut Context) -> Ended {
-    context.screen.say("waiting for the workers");
+async fn wait_until_healthy(timeout: Duration, context: &mut Context) -> CommandResult {
+    context.screen.print_stderr("waiting for the workers");
     let (begun, mut healthy_polls) = (Instant::now(), 0);
     loop {
         let wrong = match context.client.get::<Status>("/v1/status").await {
@@ -67,13 +67,14 @@ async fn wait_until_healthy(timeout: Duration, context: &mut Context) -> Ended {
         };
         healthy_polls = if wrong.is_empty() { healthy_polls + 1 } else { 0 };
         if healthy_polls == HEALTHY_POLLS {
-            context.screen.say("every scope is held and replicated");
+            context.screen.print_stderr("every scope is held and replicated");
             return Ok(Exit::Done);
         }
         if !wrong.is_empty() && begun.elapsed() >= timeout {
-            context
-                .screen
-                .say(format_args!("not ready yet: {}\nnext: cryptorun doctor", wrong.join("; ")));
+            context.screen.print_stderr(format_args!(
+                "not ready yet: {}\nnext: cryptorun doctor",
+                wrong.join("; ")
+            ));
             return Ok(Exit::Pending);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,6 +1,6 @@
 //! `cluster nodes`: shows each node's own status, and whether the nodes' states agree.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::wire::{NodeSeen, NodeStatus};
@@ -16,18 +16,18 @@ pub struct Nodes {
     check: bool,
 }
 
-pub async fn run(args: Nodes, context: &mut Context) -> Ended {
+pub async fn run(args: Nodes, context: &mut Context) -> CommandResult {
     let nodes: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
-    context.show(&nodes, |nodes, screen| table(nodes, &screen.facts))?;
+    context.show(&nodes, |nodes, screen| table(nodes, &screen.terminal))?;
     let is_healthy = |node: &NodeSeen| {
-        node.standing.is_some() && cause(node).is_none() && node.agrees != Some(false)
+        node.standing.is_some() && describe_problem(node).is_none() && node.agrees != Some(false)
     };
-    let well = !nodes.is_empty() && nodes.iter().all(is_healthy);
-    Ok(if args.check && !well { Exit::CheckFailed } else { Exit::Done })
+    let all_healthy = !nodes.is_empty() && nodes.iter().all(is_healthy);
+    Ok(if args.check && !all_healthy { Exit::CheckFailed } else { Exit::Done })
 }
 
 /// Returns a one-line description of the node's problem, if it has one.
-fn cause(node: &NodeSeen) -> Option<String> {
+fn describe_problem(node: &NodeSeen) -> Option<String> {
     let Some(status) = &node.standing else { return node.cause.clone() };
     let condition = status.condition.map(|condition| format!("it {condition}"));
     let no_quorum = status.quorum_lost.map(|span| format!("it has had no quorum for {span}"));
@@ -40,9 +40,9 @@ pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
     for title in ["NODE", "REGION", "PROGRAM", "VERSIONS", "APPLIED", "STATE", "DISK"] {
         table = table.column(title);
     }
-    table = table.sentences("CAUSE");
+    table = table.text_column("CAUSE");
     for node in nodes {
-        let said =
+        let field =
             |show: fn(&NodeStatus) -> String| node.standing.as_ref().map_or(NONE.to_owned(), show);
         let state = match (node.agrees, node.compared) {
             (Some(true), Some(index)) => format!("same at {index}"),
@@ -52,12 +52,12 @@ pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
         table.row(vec![
             node.node.into(),
             node.region.to_string().into(),
-            said(|s| s.program.clone()).into(),
-            said(|s| format!("{}–{}", s.versions.min, s.versions.max)).into(),
-            said(|s| s.applied.to_string()).into(),
+            field(|s| s.program.clone()).into(),
+            field(|s| format!("{}–{}", s.versions.min, s.versions.max)).into(),
+            field(|s| s.applied.to_string()).into(),
             state.into(),
             or_none(node.standing.as_ref().and_then(|s| s.disk.clone())).into(),
-            cause(node).unwrap_or_default().into(),
+            describe_problem(node).unwrap_or_default().into(),
         ]);
     }
     table.draw(facts)

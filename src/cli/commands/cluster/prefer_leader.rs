@@ -1,6 +1,6 @@
 //! `cluster prefer-leader`: sets the regions that are preferred as Raft leader.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -19,7 +19,7 @@ pub struct PreferLeader {
     none: bool,
 }
 
-pub async fn run(args: PreferLeader, context: &mut Context) -> Ended {
+pub async fn run(args: PreferLeader, context: &mut Context) -> CommandResult {
     let body =
         PreferenceRequest { regions: args.regions.iter().map(ToString::to_string).collect() };
     let accepted = context.client.change(Method::Post, "/v1/cluster/preference", &body).await?;

@@ -4,7 +4,7 @@
 //! log of the most advanced one. It changes no node; `cluster restore` creates the new cluster from the backup.
 
 use super::backup;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::wire::{Backup, ClusterStatus, NodeStatus};
@@ -28,13 +28,13 @@ pub struct Recover {
 
 /// One endpoint's status, or the reason why it is unavailable.
 #[derive(Clone, Debug, Serialize)]
-struct Asked {
+struct EndpointStatus {
     endpoint: String,
     standing: Option<NodeStatus>,
     cause: Option<String>,
 }
 
-pub async fn run(args: Recover, context: &mut Context) -> Ended {
+pub async fn run(args: Recover, context: &mut Context) -> CommandResult {
     let quorum = context.client.get::<ClusterStatus>("/v1/cluster?consistency=linearizable").await;
     if let Ok(status) = quorum
         && status.id.is_some()
@@ -47,9 +47,9 @@ pub async fn run(args: Recover, context: &mut Context) -> Ended {
             "to replace a dead node: cryptorun cluster replace",
         ));
     }
-    let asked = ask_each(context).await;
-    let best = best(&asked).cloned();
-    context.screen.result(&table(&asked, &context.screen.facts))?;
+    let statuses = query_endpoints(context).await;
+    let best = most_advanced(&statuses).cloned();
+    context.screen.result(&table(&statuses, &context.screen.terminal))?;
     let Some(best) = best else {
         return Err(Failure::usage_hint(
             "no node of an initialized cluster responds".to_owned(),
@@ -57,9 +57,9 @@ pub async fn run(args: Recover, context: &mut Context) -> Ended {
         ));
     };
     let Some(standing) = &best.standing else { return Ok(Exit::CheckFailed) };
-    context.screen.say(explain(standing));
+    context.screen.print_stderr(explain(standing));
     let Some(path) = args.to else {
-        context.screen.say("to continue: cryptorun cluster recover --to FILE");
+        context.screen.print_stderr("to continue: cryptorun cluster recover --to FILE");
         return Ok(Exit::CheckFailed);
     };
     if !args.yes && !context.screen.confirm("are the unreachable nodes stopped permanently?") {
@@ -86,25 +86,26 @@ pub async fn run(args: Recover, context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
-async fn ask_each(context: &Context) -> Vec<Asked> {
-    let mut asked = Vec::new();
+async fn query_endpoints(context: &Context) -> Vec<EndpointStatus> {
+    let mut statuses = Vec::new();
     for endpoint in context.client.endpoints() {
         let answer = context.client.at(endpoint).get::<NodeStatus>("/v1/cluster/node").await;
         let (standing, cause) = match answer {
             Ok(standing) => (Some(standing), None),
             Err(failure) => (None, Some(failure.to_string())),
         };
-        asked.push(Asked { endpoint: endpoint.clone(), standing, cause });
+        statuses.push(EndpointStatus { endpoint: endpoint.clone(), standing, cause });
     }
-    asked
+    statuses
 }
 
 /// Returns the initialized node with the most up-to-date log, which has every committed entry that any survivor has.
-fn best(asked: &[Asked]) -> Option<&Asked> {
-    let founded = |one: &&Asked| one.standing.as_ref().is_some_and(|s| s.cluster.is_some());
-    asked
+fn most_advanced(statuses: &[EndpointStatus]) -> Option<&EndpointStatus> {
+    let is_initialized =
+        |one: &&EndpointStatus| one.standing.as_ref().is_some_and(|s| s.cluster.is_some());
+    statuses
         .iter()
-        .filter(founded)
+        .filter(is_initialized)
         .max_by_key(|one| one.standing.as_ref().map(|s| (s.last_term, s.last)))
 }
 
@@ -118,22 +119,22 @@ fn explain(best: &NodeStatus) -> String {
     )
 }
 
-fn table(asked: &[Asked], facts: &TerminalInfo) -> String {
+fn table(statuses: &[EndpointStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["ENDPOINT", "NODE", "REGION", "APPLIED", "LAST IN LOG", "WITHOUT QUORUM"] {
         table = table.column(title);
     }
-    table = table.sentences("CAUSE");
-    for one in asked {
-        let said =
+    table = table.text_column("CAUSE");
+    for one in statuses {
+        let field =
             |show: fn(&NodeStatus) -> String| one.standing.as_ref().map_or(NONE.to_owned(), show);
         table.row(vec![
             one.endpoint.clone().into(),
-            said(|s| s.node.to_string()).into(),
-            said(|s| s.region.to_string()).into(),
-            said(|s| s.applied.to_string()).into(),
-            said(|s| format!("{} of term {}", s.last, s.last_term)).into(),
-            said(|s| s.quorum_lost.map_or(NONE.to_owned(), |span| span.to_string())).into(),
+            field(|s| s.node.to_string()).into(),
+            field(|s| s.region.to_string()).into(),
+            field(|s| s.applied.to_string()).into(),
+            field(|s| format!("{} of term {}", s.last, s.last_term)).into(),
+            field(|s| s.quorum_lost.map_or(NONE.to_owned(), |span| span.to_string())).into(),
             one.cause.clone().unwrap_or_default().into(),
         ]);
     }
@@ -147,7 +148,7 @@ mod tests {
     use cryptorun_core::types::time::WallTime;
     use cryptorun_core::wire::Versions;
 
-    fn asked(node: u64, last: Option<(u64, u64)>) -> Asked {
+    fn endpoint_status(node: u64, last: Option<(u64, u64)>) -> EndpointStatus {
         let standing = last.map(|(last_term, last)| NodeStatus {
             node,
             region: "us-east-1".into(),
@@ -168,13 +169,17 @@ mod tests {
             unusable_drivers: Vec::new(),
             wall: WallTime(0),
         });
-        Asked { endpoint: format!("n{node}:1"), standing, cause: None }
+        EndpointStatus { endpoint: format!("n{node}:1"), standing, cause: None }
     }
 
     #[test]
-    fn the_later_term_knows_more_than_the_longer_log() {
-        let nodes = [asked(1, Some((3, 900))), asked(2, Some((4, 700))), asked(3, None)];
-        assert_eq!(best(&nodes).map(|one| one.endpoint.as_str()), Some("n2:1"));
-        assert!(best(&[asked(3, None)]).is_none());
+    fn later_term_wins_over_longer_log() {
+        let nodes = [
+            endpoint_status(1, Some((3, 900))),
+            endpoint_status(2, Some((4, 700))),
+            endpoint_status(3, None),
+        ];
+        assert_eq!(most_advanced(&nodes).map(|one| one.endpoint.as_str()), Some("n2:1"));
+        assert!(most_advanced(&[endpoint_status(3, None)]).is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! `cluster remove`: removes a node from the cluster permanently.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -8,7 +8,7 @@ use cryptorun_view::exit::Exit;
 use std::time::Duration;
 
 /// Request timeout. Allows for two commits and for finding the leader.
-const ATTEMPT: Duration = Duration::from_secs(40);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Debug, Args)]
 pub struct Remove {
@@ -17,9 +17,9 @@ pub struct Remove {
     node: u64,
 }
 
-pub async fn run(args: Remove, context: &mut Context) -> Ended {
+pub async fn run(args: Remove, context: &mut Context) -> CommandResult {
     let node = args.node;
-    let client = context.client.clone().with_attempt(ATTEMPT);
+    let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
     let path = format!("/v1/cluster/members/{node}");
     let accepted = client.change(Method::Delete, &path, &()).await?;
     context.show(&accepted, |_, _| {

@@ -1,7 +1,7 @@
 //! `cluster replace`: replaces a lost or wiped node with a new one that has an empty disk.
 
-use super::add::ATTEMPT;
-use crate::Ended;
+use super::add::REQUEST_TIMEOUT;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -25,7 +25,7 @@ pub struct Replace {
     api: String,
 }
 
-pub async fn run(args: Replace, context: &mut Context) -> Ended {
+pub async fn run(args: Replace, context: &mut Context) -> CommandResult {
     let (old, node) = (args.old, args.node);
     let members: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
     let at = |number| members.iter().find(|member| member.node == number);
@@ -44,7 +44,7 @@ pub async fn run(args: Replace, context: &mut Context) -> Ended {
         api: args.api,
         replaces: at(old).map(|_| old),
     };
-    let client = context.client.clone().with_attempt(ATTEMPT);
+    let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
     let accepted = client.change(Method::Post, "/v1/cluster/members", &body).await?;
     context.show(&accepted, |_, _| {
         format!("node {node} has replaced node {old}\ncheck with: cryptorun cluster nodes\n")

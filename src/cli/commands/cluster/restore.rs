@@ -1,7 +1,7 @@
 //! `cluster restore`: creates a cluster from a backup, through any one of the new nodes.
 
 use super::backup::file;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Request timeout. The server waits within this one request for nodes that are still starting.
-const ATTEMPT: Duration = Duration::from_secs(90);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// Target size of one uploaded part, well within a node's limits for a request body and a log entry.
 const PART_BYTES: usize = 400 << 10;
 
@@ -33,10 +33,10 @@ pub struct Restore {
     seats: Vec<NodeAddress>,
 }
 
-pub async fn run(args: Restore, context: &mut Context) -> Ended {
+pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
     let whole = file::read(&args.from)?;
     let (backup, header) = (whole.hash, whole.header);
-    context.screen.say(format_args!(
+    context.screen.print_stderr(format_args!(
         "backup {} of {} ({}), taken {} at index {}: {} records, {} audit entries",
         backup.short(),
         header.cluster,
@@ -46,7 +46,7 @@ pub async fn run(args: Restore, context: &mut Context) -> Ended {
         whole.records.len(),
         whole.audit.len()
     ));
-    let client = context.client.clone().with_attempt(ATTEMPT);
+    let client = context.client.clone().with_attempt(REQUEST_TIMEOUT);
     let request = RestoreRequest {
         backup,
         expect: args.expect,
@@ -54,13 +54,13 @@ pub async fn run(args: Restore, context: &mut Context) -> Ended {
         seats: args.seats.clone(),
     };
     let begun = client.change(Method::Post, "/v1/cluster/restore", &request).await?;
-    let next = next_of(&begun)?;
+    let next = next_part(&begun)?;
     let parts = parts(whole.audit, whole.records);
     let count = u32::try_from(parts.len()).unwrap_or(u32::MAX);
     for (part, (audit, records)) in (0..).zip(parts).skip_while(|(part, _)| *part < next) {
         let request = RestorePartRequest { backup, part, audit, records };
         client.change(Method::Post, "/v1/cluster/restore/parts", &request).await?;
-        context.screen.say(format_args!("part {} of {count}", part + 1));
+        context.screen.print_stderr(format_args!("part {} of {count}", part + 1));
     }
     let request = RestoreFinishRequest { backup, parts: count, seats: args.seats };
     let accepted = client.change(Method::Post, "/v1/cluster/restore/finish", &request).await?;
@@ -81,7 +81,7 @@ pub async fn run(args: Restore, context: &mut Context) -> Ended {
 }
 
 /// Returns the index of the part that the cluster expects next, which is above zero when resuming a restore.
-fn next_of(begun: &Accepted) -> Result<u32, Failure> {
+fn next_part(begun: &Accepted) -> Result<u32, Failure> {
     match begun.outcome {
         Outcome::Restoring { next } => Ok(next),
         _ => Err(Failure::usage_hint(
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_address_reads_from_one_word() {
+    fn parses_node_address_argument() {
         let address = parse_node_address("us-west-2=4,h:1,h:2").unwrap();
         assert_eq!((address.region.as_str(), address.node), ("us-west-2", 4));
         assert!(

@@ -1,6 +1,6 @@
 //! `cluster status`: shows the members, the leader and each member's replication progress.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::wire::ClusterStatus;
@@ -20,16 +20,16 @@ pub struct Status {
     check: bool,
 }
 
-pub async fn run(args: Status, context: &mut Context) -> Ended {
+pub async fn run(args: Status, context: &mut Context) -> CommandResult {
     if args.local {
         context.client = context.client.local();
     }
     let consistency = if args.local { "stale" } else { "linearizable" };
     let status: ClusterStatus =
         context.client.get(&format!("/v1/cluster?consistency={consistency}")).await?;
-    context.show(&status, |status, screen| table(status, &screen.facts))?;
-    let well = status.at.leader.is_some() && status.at.voters_up == status.at.voters;
-    Ok(if args.check && !well { Exit::CheckFailed } else { Exit::Done })
+    context.show(&status, |status, screen| table(status, &screen.terminal))?;
+    let is_healthy = status.at.leader.is_some() && status.at.voters_up == status.at.voters;
+    Ok(if args.check && !is_healthy { Exit::CheckFailed } else { Exit::Done })
 }
 
 fn table(status: &ClusterStatus, facts: &TerminalInfo) -> String {

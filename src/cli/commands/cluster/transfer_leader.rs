@@ -1,6 +1,6 @@
 //! `cluster transfer-leader`: moves Raft leadership without waiting for an election timeout, e.g. before maintenance.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -15,7 +15,7 @@ pub struct TransferLeader {
     to: RegionName,
 }
 
-pub async fn run(args: TransferLeader, context: &mut Context) -> Ended {
+pub async fn run(args: TransferLeader, context: &mut Context) -> CommandResult {
     let body = TransferRequest { to: args.to.to_string() };
     let accepted =
         context.client.change(Method::Post, "/v1/cluster/transfer-leader", &body).await?;

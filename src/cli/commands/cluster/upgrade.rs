@@ -1,7 +1,7 @@
 //! `cluster upgrade`: shows the progress of an upgrade, or finalizes it.
 
 use super::nodes;
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::replication::rules;
 use crate::invocation::Context;
 use clap::Args;
@@ -19,7 +19,7 @@ pub struct Upgrade {
     reason: Option<String>,
 }
 
-pub async fn run(args: Upgrade, context: &mut Context) -> Ended {
+pub async fn run(args: Upgrade, context: &mut Context) -> CommandResult {
     let status: ClusterStatus = context.client.get("/v1/cluster").await?;
     let nodes: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
     let to = status.version + 1;
@@ -30,17 +30,17 @@ pub async fn run(args: Upgrade, context: &mut Context) -> Ended {
             format!(
                 "cluster version {}\n\n{}\n{}",
                 status.version,
-                nodes::table(list, &screen.facts),
-                next(to, &lacking, list)
+                nodes::table(list, &screen.terminal),
+                next_step_hint(to, &lacking, list)
             )
         })?;
         return Ok(Exit::Done);
     }
     let request = RuleRequest { change: RuleAsked::ClusterVersion { to }, reason: args.reason };
     let accepted = context.client.change(Method::Post, "/v1/rules", &request).await?;
-    let (id, missing) = rules::asked(&accepted)?;
+    let (id, missing) = rules::id_and_missing_approvals(&accepted)?;
     let what = format!("finish the upgrade to cluster version {to}");
-    context.show(&accepted, |_, _| rules::waits(id, missing, &what))?;
+    context.show(&accepted, |_, _| rules::requested_message(id, missing, &what))?;
     Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
 }
 
@@ -49,7 +49,7 @@ fn supports(node: &NodeSeen, version: u32) -> bool {
     versions.is_some_and(|v| (v.min..=v.max).contains(&version))
 }
 
-fn next(to: u32, lacking: &[u64], nodes: &[NodeSeen]) -> String {
+fn next_step_hint(to: u32, lacking: &[u64], nodes: &[NodeSeen]) -> String {
     if lacking.len() == nodes.len() {
         return "no node supports a later version: nothing to finish\n".to_owned();
     }

@@ -1,7 +1,7 @@
 //! `cold export`: writes trades or candles to a CSV or Parquet file.
 
-use crate::Ended;
-use crate::commands::selection::{CopyArgs, SourceArgs, times};
+use crate::CommandResult;
+use crate::commands::selection::{CopyArgs, SourceArgs, time_params};
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_archive::intervals::Interval;
@@ -46,12 +46,12 @@ pub struct Export {
     copy: CopyArgs,
 }
 
-pub async fn run(args: Export, context: &mut Context) -> Ended {
+pub async fn run(args: Export, context: &mut Context) -> CommandResult {
     let out = args.out.as_deref().filter(|path| *path != Path::new("-"));
     let is_parquet =
         out.and_then(Path::extension).is_some_and(|it| it.eq_ignore_ascii_case("parquet"));
     let format = args.format.as_deref().unwrap_or(if is_parquet { "parquet" } else { "csv" });
-    if format == "parquet" && out.is_none() && context.screen.facts.stdout_terminal {
+    if format == "parquet" && out.is_none() && context.screen.terminal.stdout_terminal {
         return Err(Failure::usage_hint(
             "Parquet cannot be written to a terminal",
             "name a file with --out",
@@ -66,7 +66,7 @@ pub async fn run(args: Export, context: &mut Context) -> Ended {
     let rows = args
         .interval
         .map_or("trades?".to_owned(), |it| format!("candles?interval={}&", it.as_str()));
-    let times = times([
+    let times = time_params([
         ("since", args.since.or(Some(WallTime(0)))),
         ("until", args.until),
         ("at", args.at),
@@ -74,8 +74,8 @@ pub async fn run(args: Export, context: &mut Context) -> Ended {
     let mut chunks = worker
         .download(&format!("/v1/data/{rows}{group}{}{times}&format={format}", args.sources.query()))
         .await?;
-    let shows_progress = context.screen.facts.stderr_terminal
-        && (out.is_some() || !context.screen.facts.stdout_terminal);
+    let shows_progress = context.screen.terminal.stderr_terminal
+        && (out.is_some() || !context.screen.terminal.stdout_terminal);
     let (bar, mut written) =
         (if shows_progress { ProgressBar::new_spinner() } else { ProgressBar::hidden() }, 0);
     while let Some(chunk) = chunks.next().await {
@@ -96,7 +96,11 @@ pub async fn run(args: Export, context: &mut Context) -> Ended {
     bar.finish_and_clear();
     if let Some((file, path)) = file.zip(out) {
         file.finish(path).map_err(cannot_write)?;
-        context.screen.say(format_args!("wrote {} to {}", HumanBytes(written), path.display()));
+        context.screen.print_stderr(format_args!(
+            "wrote {} to {}",
+            HumanBytes(written),
+            path.display()
+        ));
     }
     Ok(Exit::Done)
 }

@@ -7,20 +7,20 @@ mod reading;
 mod summary;
 mod writer;
 
-pub use writer::Writer;
+pub use writer::ColdHolderClient;
 
 use super::scope;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_archive::import::ImportOptions;
 use cryptorun_archive::import::batch::{FUTURE_TOLERANCE_US, import_id};
 use cryptorun_archive::import::collect::IdRuns;
-use cryptorun_archive::import::columns::{ColumnOverrides, SideOf};
+use cryptorun_archive::import::columns::{ColumnOverrides, SidePerspective};
 use cryptorun_archive::import::numbers::DecimalSign;
-use cryptorun_archive::import::source::{self, Venue};
-use cryptorun_archive::import::times::{DayOrder, Unit, Zone};
+use cryptorun_archive::import::source::{self, VenueName};
+use cryptorun_archive::import::times::{DayOrder, TimestampUnit, Zone};
 use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::clock::{Clock, SystemClock};
@@ -29,7 +29,7 @@ use cryptorun_view::client::query;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use indicatif::{ProgressBar, ProgressStyle};
-use reading::{FileReport, Filter, Source, check, send};
+use reading::{FileReport, InputFilter, ValidatedInput, check, send};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,10 +41,10 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 /// Number of batches buffered ahead of the upload.
-const AHEAD: usize = 1;
+const READ_AHEAD_BATCHES: usize = 1;
 /// Maximum number of file names recorded with an import.
-const NAMED_MAX: usize = 3;
-const DRAW_EVERY: Duration = Duration::from_millis(200);
+const MAX_LISTED_FILES: usize = 3;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub struct Import {
@@ -53,7 +53,7 @@ pub struct Import {
     files: Vec<PathBuf>,
     /// Venue and symbol for files that do not name them: kraken:BTC/USD, or only kraken
     #[arg(long, value_name = "VENUE[:PAIR]", value_parser = source::read)]
-    source: Option<(Venue, Option<Symbol>)>,
+    source: Option<(VenueName, Option<Symbol>)>,
     /// Read only the members of a zip archive that match, such as '*USD.csv'; may be repeated
     #[arg(long = "member", value_name = "PATTERN")]
     members: Vec<glob::Pattern>,
@@ -71,7 +71,7 @@ pub struct Import {
     decimal: Option<DecimalSign>,
     /// Unit of numeric times: s, ms, us or ns
     #[arg(long)]
-    unit: Option<Unit>,
+    unit: Option<TimestampUnit>,
     /// Time zone of times without one: UTC, an offset such as +01:00, or a name such as Europe/Berlin
     #[arg(long, allow_hyphen_values = true)]
     zone: Option<Zone>,
@@ -80,7 +80,7 @@ pub struct Import {
     dates: Option<DayOrder>,
     /// Meaning of the side column: taker or maker
     #[arg(long, value_name = "WHOSE")]
-    side: Option<SideOf>,
+    side: Option<SidePerspective>,
     /// Ignore trade ids and identify trades by their time
     #[arg(long)]
     without_ids: bool,
@@ -113,9 +113,9 @@ struct Report {
     sources: Vec<ImportedRows>,
 }
 
-pub async fn run(args: Import, context: &mut Context) -> Ended {
+pub async fn run(args: Import, context: &mut Context) -> CommandResult {
     let (venue, symbol) = args.source.clone().map_or((None, None), |(a, b)| (Some(a), b));
-    let said = Arc::new(ImportOptions {
+    let options = Arc::new(ImportOptions {
         venue,
         symbol,
         columns: args.columns.clone(),
@@ -129,29 +129,31 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
         latest_us: Some(SystemClock.wall().0 * 1000 + FUTURE_TOLERANCE_US),
     });
     let (mut files, mut runs) = (Vec::new(), IdRuns::default());
-    let filter = Filter { members: args.members.clone(), skips_unreadable: args.skip_unreadable };
+    let filter =
+        InputFilter { members: args.members.clone(), skips_unreadable: args.skip_unreadable };
     for path in &args.files {
-        let (path, said, done) = (path.clone(), Arc::clone(&said), Arc::new(AtomicU64::new(0)));
-        let bar = bar("reading", &path, context);
+        let (path, options, done) =
+            (path.clone(), Arc::clone(&options), Arc::new(AtomicU64::new(0)));
+        let bar = progress_bar("reading", &path, context);
         let read = spawn_blocking({
             let (path, filter, done) = (path.clone(), filter.clone(), Arc::clone(&done));
-            move || check(&path, &said, &filter, &done)
+            move || check(&path, &options, &filter, &done)
         });
-        let read = watched(read, &bar, &done).await;
-        let (reports, ids) = read.map_err(|_| damaged(&path))?;
+        let read = join_with_progress(read, &bar, &done).await;
+        let (reports, ids) = read.map_err(|_| damaged_file_error(&path))?;
         files.extend(reports);
         runs.append(ids);
     }
     // A venue's download has an empty file for each pair without trades.
     if files.iter().any(|file| !file.is_empty) {
         for file in files.extract_if(.., |file| file.is_empty) {
-            context.screen.say(format_args!("{} is empty and is skipped", file.file));
+            context.screen.print_stderr(format_args!("{} is empty and is skipped", file.file));
         }
     }
     let is_refused = |file: &FileReport| !file.is_readable(args.skip_unreadable);
     if files.iter().any(is_refused) {
         if !args.dry_run {
-            return Err(summary::refused(&files, args.skip_unreadable));
+            return Err(summary::unreadable_input_error(&files, args.skip_unreadable));
         }
         let report = Report { dry_run: true, id: None, files, sources: Vec::new() };
         context.show(&report, summary::report)?;
@@ -163,11 +165,12 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
             "--skip-conflicts keeps the first of them",
         ));
     }
-    let (id, mut sources, mut ended) = (import_id(OsRandom.next_u64()), BTreeMap::new(), Ok(()));
-    let (mut writer, parameters) = (Writer::new(scope(&args.group)), parameters(&args, &id));
+    let (id, mut sources, mut result) = (import_id(OsRandom.next_u64()), BTreeMap::new(), Ok(()));
+    let (mut writer, parameters) =
+        (ColdHolderClient::new(scope(&args.group)), parameters(&args, &id));
     for source in files.iter().filter_map(|file| file.source.clone()) {
-        ended = import(source, &said, (&mut writer, &parameters), &mut sources, context).await;
-        if ended.is_err() {
+        result = import(source, &options, (&mut writer, &parameters), &mut sources, context).await;
+        if result.is_err() {
             break;
         }
     }
@@ -175,12 +178,12 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
         sources.entry(source.clone()).and_modify(|it| it.repeated += repeated);
     }
     let id = (!args.dry_run && sources.values().any(|it| it.new > 0)).then_some(id);
-    if ended.is_ok() && !args.dry_run {
-        ended = writer.repeat("imports/finish", "", context).await;
+    if result.is_ok() && !args.dry_run {
+        result = writer.post_until_done("imports/finish", "", context).await;
     }
     context.client.changed().fetch_or(id.is_some(), Ordering::Relaxed);
     // What was read and stored is shown even if the rest failed.
-    if ended.is_ok() || args.dry_run || !sources.is_empty() {
+    if result.is_ok() || args.dry_run || !sources.is_empty() {
         let report = Report {
             dry_run: args.dry_run,
             id: id.clone(),
@@ -189,22 +192,25 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
         };
         context.show(&report, summary::report)?;
     }
-    if let (Err(_), Some(id)) = (&ended, id) {
-        context.screen.say(format_args!(
+    if let (Err(_), Some(id)) = (&result, id) {
+        context.screen.print_stderr(format_args!(
             "the import is incomplete: run it again to add the rest, or: cryptorun cold revert {id}"
         ));
     }
-    ended.map(|()| Exit::Done)
+    result.map(|()| Exit::Done)
 }
 
 fn parameters(args: &Import, id: &str) -> String {
     let names = args
         .files
         .iter()
-        .take(NAMED_MAX)
+        .take(MAX_LISTED_FILES)
         .map(|it| it.file_name().unwrap_or_default().to_string_lossy());
-    let more =
-        args.files.len().checked_sub(NAMED_MAX + 1).map(|more| format!("{} more", more + 1).into());
+    let more = args
+        .files
+        .len()
+        .checked_sub(MAX_LISTED_FILES + 1)
+        .map(|more| format!("{} more", more + 1).into());
     let name = query(&names.chain(more).collect::<Vec<_>>().join(", "));
     let flags = [("&skip_conflicts=true", args.skip_conflicts), ("&dry_run=true", args.dry_run)];
     format!(
@@ -215,32 +221,37 @@ fn parameters(args: &Import, id: &str) -> String {
 
 /// Sends a file's rows in batches.
 async fn import(
-    source: Source,
-    said: &Arc<ImportOptions>,
-    (writer, parameters): (&mut Writer, &str),
+    source: ValidatedInput,
+    options: &Arc<ImportOptions>,
+    (writer, parameters): (&mut ColdHolderClient, &str),
     sources: &mut BTreeMap<String, ImportedRows>,
     context: &mut Context,
 ) -> Result<(), Failure> {
-    let (bar, done) = (bar("sending", source.path(), context), Arc::new(AtomicU64::new(0)));
-    let (to, mut batches) = mpsc::channel::<Bytes>(AHEAD);
+    let (bar, done) =
+        (progress_bar("sending", source.path(), context), Arc::new(AtomicU64::new(0)));
+    let (to, mut batches) = mpsc::channel::<Bytes>(READ_AHEAD_BATCHES);
     let path = source.path().to_owned();
     let read = spawn_blocking({
-        let (said, done) = (Arc::clone(said), Arc::clone(&done));
-        move || send(&source, &said, &done, &|batch| to.blocking_send(batch).is_ok())
+        let (options, done) = (Arc::clone(options), Arc::clone(&done));
+        move || send(&source, &options, &done, &|batch| to.blocking_send(batch).is_ok())
     });
     while let Some(batch) = batches.recv().await {
         bar.set_position(done.load(Ordering::Relaxed));
-        for told in writer.post::<Vec<ImportedRows>>("import", parameters, batch, context).await? {
-            match sources.get_mut(&told.source) {
-                Some(all) => add(all, &told),
-                None => drop(sources.insert(told.source.clone(), told)),
+        for counts in writer.post::<Vec<ImportedRows>>("import", parameters, batch, context).await?
+        {
+            match sources.get_mut(&counts.source) {
+                Some(all) => add_counts(all, &counts),
+                None => drop(sources.insert(counts.source.clone(), counts)),
             }
         }
     }
-    watched(read, &bar, &done).await.map_err(|_| damaged(&path))?.map_err(Failure::usage)
+    join_with_progress(read, &bar, &done)
+        .await
+        .map_err(|_| damaged_file_error(&path))?
+        .map_err(Failure::usage)
 }
 
-fn add(all: &mut ImportedRows, more: &ImportedRows) {
+fn add_counts(all: &mut ImportedRows, more: &ImportedRows) {
     all.new += more.new;
     all.known += more.known;
     all.overlapping += more.overlapping;
@@ -248,26 +259,27 @@ fn add(all: &mut ImportedRows, more: &ImportedRows) {
     all.overlapping_from = all.overlapping_from.into_iter().chain(more.overlapping_from).min();
 }
 
-fn bar(verb: &'static str, file: &std::path::Path, context: &Context) -> ProgressBar {
+fn progress_bar(verb: &'static str, file: &std::path::Path, context: &Context) -> ProgressBar {
     let size = file.metadata().map_or(0, |about| about.len());
-    if !context.screen.facts.stderr_terminal {
+    if !context.screen.terminal.stderr_terminal {
         return ProgressBar::hidden();
     }
     let style = "{prefix} {msg} {bytes} of {total_bytes}, {eta} left";
     let style =
         ProgressStyle::with_template(style).unwrap_or_else(|_| ProgressStyle::default_bar());
-    let name = cryptorun_view::render::text::visible(&file.display().to_string()).into_owned();
+    let name =
+        cryptorun_view::render::text::escape_hidden(&file.display().to_string()).into_owned();
     ProgressBar::new(size).with_style(style).with_prefix(verb).with_message(name)
 }
 
 /// Waits for a file-reading thread while updating the progress bar.
-async fn watched<T>(
+async fn join_with_progress<T>(
     mut read: JoinHandle<T>,
     bar: &ProgressBar,
     done: &AtomicU64,
 ) -> Result<T, tokio::task::JoinError> {
     loop {
-        if let Ok(read) = timeout(DRAW_EVERY, &mut read).await {
+        if let Ok(read) = timeout(PROGRESS_INTERVAL, &mut read).await {
             bar.finish_and_clear();
             return read;
         }
@@ -276,6 +288,6 @@ async fn watched<T>(
 }
 
 /// Returns the error for a reading thread that panicked. The Parquet reader panics on corrupt input.
-fn damaged(path: &std::path::Path) -> Failure {
+fn damaged_file_error(path: &std::path::Path) -> Failure {
     Failure::usage(format!("{} is damaged", path.display()))
 }

@@ -1,7 +1,7 @@
 //! `cold imports` and `cold revert`: list and undo imports.
 
-use super::import::Writer;
-use crate::Ended;
+use super::import::ColdHolderClient;
+use crate::CommandResult;
 use crate::invocation::Context;
 use crate::output::screen::Screen;
 use clap::Args;
@@ -12,7 +12,7 @@ use cryptorun_view::client::query;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::moment;
+use cryptorun_view::render::text::format_time;
 
 #[derive(Clone, Debug, Args)]
 pub struct Revert {
@@ -27,13 +27,17 @@ pub struct Revert {
     yes: bool,
 }
 
-pub async fn list(group: &str, region: Option<&RegionName>, context: &mut Context) -> Ended {
+pub async fn list(
+    group: &str,
+    region: Option<&RegionName>,
+    context: &mut Context,
+) -> CommandResult {
     let imports = read(group, region, context).await?;
     context.show(&imports, |imports, screen| table(imports, screen))?;
     Ok(Exit::Done)
 }
 
-pub async fn revert(args: Revert, context: &mut Context) -> Ended {
+pub async fn revert(args: Revert, context: &mut Context) -> CommandResult {
     let find = async |context: &mut Context| {
         let found = read(&args.group, None, context).await?.into_iter().find(|it| it.id == args.id);
         found.ok_or_else(|| {
@@ -50,16 +54,16 @@ pub async fn revert(args: Revert, context: &mut Context) -> Ended {
         import.by,
         import.name
     );
-    if !args.yes && !context.screen.facts.interactive {
+    if !args.yes && !context.screen.terminal.interactive {
         return Err(Failure::usage(format!("removing {what} in a script needs --yes")));
     }
     if !args.yes && !context.screen.confirm(&format!("remove {what}?")) {
-        context.screen.say("nothing was changed");
+        context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Done);
     }
-    let mut writer = Writer::new(super::scope(&args.group));
-    writer.repeat("imports/revert", &format!("&id={}", args.id), context).await?;
-    writer.repeat("imports/finish", "", context).await?;
+    let mut writer = ColdHolderClient::new(super::scope(&args.group));
+    writer.post_until_done("imports/revert", &format!("&id={}", args.id), context).await?;
+    writer.post_until_done("imports/finish", "", context).await?;
     let reverted = [find(context).await?];
     context.show(&reverted, |imports, screen| table(imports, screen))?;
     Ok(Exit::Done)
@@ -71,7 +75,7 @@ async fn read(
     context: &mut Context,
 ) -> Result<Vec<ImportStatus>, Failure> {
     let (worker, scope) =
-        crate::commands::copies::of_scope(&super::scope(group), region, context).await?;
+        crate::commands::copies::connect_to_scope(&super::scope(group), region, context).await?;
     worker.get(&format!("/v1/cold/imports?scope={}", query(&scope.to_string()))).await
 }
 
@@ -81,7 +85,7 @@ fn table(imports: &[ImportStatus], screen: &Screen) -> String {
     }
     let table =
         ["ID", "AT", "BY", "STATE", "TRADES"].into_iter().fold(Table::default(), Table::column);
-    let mut table = table.sentences("SOURCES").sentences("FILES");
+    let mut table = table.text_column("SOURCES").text_column("FILES");
     for it in imports {
         let sources = match it.rows.keys().collect::<Vec<_>>()[..] {
             [only] => only.clone(),
@@ -93,7 +97,7 @@ fn table(imports: &[ImportStatus], screen: &Screen) -> String {
         let trades: u64 = it.rows.values().sum();
         table.row(vec![
             (&it.id).into(),
-            moment(it.at).into(),
+            format_time(it.at).into(),
             (&it.by).into(),
             state.into(),
             trades.into(),
@@ -101,5 +105,5 @@ fn table(imports: &[ImportStatus], screen: &Screen) -> String {
             (&it.name).into(),
         ]);
     }
-    table.draw(&screen.facts)
+    table.draw(&screen.terminal)
 }

@@ -1,6 +1,6 @@
 //! `cold rollback`: discards table versions that are newer than a worker's restored state.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
@@ -22,9 +22,9 @@ pub struct Rollback {
     yes: bool,
 }
 
-pub async fn run(args: Rollback, context: &mut Context) -> Ended {
+pub async fn run(args: Rollback, context: &mut Context) -> CommandResult {
     let (worker, scope) =
-        crate::commands::warm::worker(&super::scope(&args.group), Some(&args.region), context)
+        crate::commands::warm::find_worker(&super::scope(&args.group), Some(&args.region), context)
             .await?;
     let (worker, path) = (
         context.client.at(&worker),
@@ -34,7 +34,7 @@ pub async fn run(args: Rollback, context: &mut Context) -> Ended {
         worker.ask(&format!("{path}&dry_run=true"), &()).await?;
     if !versions.is_empty() {
         let what = describe(&versions);
-        if !args.yes && !context.screen.facts.interactive {
+        if !args.yes && !context.screen.terminal.interactive {
             let hint = "another region's newer state makes this unnecessary: cryptorun data checks"
                 .to_owned();
             return Err(Failure::usage_hint(
@@ -43,7 +43,7 @@ pub async fn run(args: Rollback, context: &mut Context) -> Ended {
             ));
         }
         if !args.yes && !context.screen.confirm(&format!("discard {what}?")) {
-            context.screen.say("nothing was changed");
+            context.screen.print_stderr("nothing was changed");
             return Ok(Exit::Done);
         }
         versions = worker.ask(&path, &()).await?;

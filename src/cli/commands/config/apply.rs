@@ -1,7 +1,7 @@
 //! `config apply`: submits the changes in a file for approval.
 
-use super::{ask, edits};
-use crate::Ended;
+use super::{diff_file, request_edits};
+use crate::CommandResult;
 use crate::invocation::{Context, Host};
 use clap::Args;
 use cryptorun_view::exit::Exit;
@@ -19,12 +19,12 @@ pub struct Apply {
     reason: Option<String>,
 }
 
-pub async fn run(args: Apply, host: &Host, context: &mut Context) -> Ended {
-    let edits = edits(&args.file, host, context).await?;
+pub async fn run(args: Apply, host: &Host, context: &mut Context) -> CommandResult {
+    let edits = diff_file(&args.file, host, context).await?;
     if edits.is_empty() {
         context.show(&edits, |_, _| "no difference: nothing to request\n".to_owned())?;
         return Ok(Exit::Done);
     }
-    let again = format!("cryptorun config apply {}", args.file.display());
-    ask(edits, (args.execute, args.reason), &again, context).await
+    let command = format!("cryptorun config apply {}", args.file.display());
+    request_edits(edits, (args.execute, args.reason), &command, context).await
 }

@@ -1,6 +1,6 @@
 //! `config check`: validates settings files and reports all problems at once.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::doctor::FindingLevel;
 use crate::invocation::Host;
 use crate::output::screen::Screen;
@@ -21,7 +21,7 @@ pub struct Check {
 
 /// Result of checking one file.
 #[derive(Serialize)]
-struct Checked {
+struct FileResult {
     path: String,
     ok: bool,
     kind: Option<String>,
@@ -48,8 +48,8 @@ impl Problem {
     }
 }
 
-pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> Ended {
-    let compared = host.checker.compare(&args.paths);
+pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> CommandResult {
+    let compared = host.checker.find_overrides(&args.paths);
     let conflicts = host.checker.cross_check(&args.paths);
     let mut all = Vec::new();
     let mut text = String::new();
@@ -86,7 +86,7 @@ pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> End
         for line in overrides.iter().chain(&notes) {
             text.push_str(&format!("  note: {line}\n"));
         }
-        all.push(Checked {
+        all.push(FileResult {
             path: shown,
             ok: problems.is_empty(),
             kind,
@@ -109,7 +109,7 @@ pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> End
 fn problems(error: &SettingsError, cause: &str) -> Vec<Problem> {
     match error {
         SettingsError::Unreadable { .. } => vec![Problem::of_file(format!("{error}{cause}"))],
-        SettingsError::Wrong(problems) => problems
+        SettingsError::Invalid(problems) => problems
             .list
             .iter()
             .map(|p| Problem {

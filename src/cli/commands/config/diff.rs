@@ -1,7 +1,7 @@
 //! `config diff`: compares a file with the replicated configuration.
 
-use super::{edits, lines};
-use crate::Ended;
+use super::{diff_file, format_edits};
+use crate::CommandResult;
 use crate::invocation::{Context, Host};
 use clap::Args;
 use cryptorun_core::model::config::edit::Edit;
@@ -14,11 +14,12 @@ pub struct Diff {
     file: PathBuf,
 }
 
-pub async fn run(args: Diff, host: &Host, context: &mut Context) -> Ended {
-    let edits: Vec<_> = edits(&args.file, host, context).await?.iter().map(Edit::shown).collect();
+pub async fn run(args: Diff, host: &Host, context: &mut Context) -> CommandResult {
+    let edits: Vec<_> =
+        diff_file(&args.file, host, context).await?.iter().map(Edit::redacted).collect();
     context.show(&edits, |edits, _| match edits.is_empty() {
         true => "no difference\n".to_owned(),
-        false => lines(edits),
+        false => format_edits(edits),
     })?;
     Ok(if edits.is_empty() { Exit::Done } else { Exit::CheckFailed })
 }

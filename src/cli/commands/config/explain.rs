@@ -1,14 +1,14 @@
 //! `config explain`: shows the timers that follow the loss of a scope's holder, in the order in which they expire.
 
 use super::fetch;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::{Context, Host};
 use clap::Args;
 use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_view::args::ScopeArgs;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::failure::problem;
+use cryptorun_view::failure::settings_failure;
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
@@ -20,9 +20,10 @@ pub struct Explain {
     sources: Option<PathBuf>,
 }
 
-pub async fn run(args: Explain, host: &Host, context: &mut Context) -> Ended {
+pub async fn run(args: Explain, host: &Host, context: &mut Context) -> CommandResult {
     if let Some(file) = &args.sources {
-        let lines = host.checker.sources(file, &fetch(context).await?).map_err(problem)?;
+        let lines =
+            host.checker.explain_sources(file, &fetch(context).await?).map_err(settings_failure)?;
         context.show(&lines, |lines, _| {
             let line =
                 |line: &SourceKey| format!("{}: {}\n  {}\n", line.key, line.value, line.effect);

@@ -1,31 +1,38 @@
 //! `config history`: lists configuration changes and their approvers.
 
-use super::lines;
-use crate::Ended;
+use super::format_edits;
+use crate::CommandResult;
 use crate::invocation::Context;
 use cryptorun_core::model::rules::{Change, State};
 use cryptorun_core::wire::RuleStatus;
 use cryptorun_view::exit::Exit;
-use cryptorun_view::render::text::moment;
+use cryptorun_view::render::text::format_time;
 
-pub async fn run(context: &mut Context) -> Ended {
+pub async fn run(context: &mut Context) -> CommandResult {
     let mut rules: Vec<RuleStatus> = context.client.get("/v1/rules").await?;
     rules.retain(|status| matches!(status.rule.change, Change::Configuration { .. }));
     context.show(&rules, |rules, _| match rules.is_empty() {
         true => "nothing has changed since the cluster was initialized\n".to_owned(),
-        false => rules.iter().map(told).collect(),
+        false => rules.iter().map(format_change).collect(),
     })?;
     Ok(Exit::Done)
 }
 
-fn told(RuleStatus { rule, .. }: &RuleStatus) -> String {
-    let Change::Configuration { edits } = rule.change.shown(rule.id) else { return String::new() };
-    let people: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
+fn format_change(RuleStatus { rule, .. }: &RuleStatus) -> String {
+    let Change::Configuration { edits } = rule.change.redacted(rule.id) else {
+        return String::new();
+    };
+    let approvers: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
     let (state, at) = match &rule.state {
         State::Waiting => ("waits for approval".to_owned(), rule.opened),
         State::Ended(outcome) => (outcome.to_string(), rule.ended.unwrap_or(rule.opened)),
     };
-    let why = rule.reason.as_deref().unwrap_or("no reason given");
-    let head = format!("{} {} {state} · {}: {why}\n", rule.id, moment(at.wall), people.join(", "));
-    head + &lines(&edits)
+    let reason = rule.reason.as_deref().unwrap_or("no reason given");
+    let head = format!(
+        "{} {} {state} · {}: {reason}\n",
+        rule.id,
+        format_time(at.wall),
+        approvers.join(", ")
+    );
+    head + &format_edits(&edits)
 }

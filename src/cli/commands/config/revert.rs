@@ -1,7 +1,7 @@
 //! `config revert`: submits the inverse of an applied configuration change for approval.
 
-use super::ask;
-use crate::Ended;
+use super::request_edits;
+use crate::CommandResult;
 use crate::commands::replication::rules;
 use crate::invocation::Context;
 use clap::Args;
@@ -22,20 +22,20 @@ pub struct Revert {
     reason: Option<String>,
 }
 
-pub async fn run(args: Revert, context: &mut Context) -> Ended {
+pub async fn run(args: Revert, context: &mut Context) -> CommandResult {
     let status = rules::fetch(args.rule, None, context).await?;
     let applied = status.rule.state == State::Ended(Outcome::Applied);
     let Change::Configuration { edits } = status.rule.change else {
-        return Err(not_one(args.rule, "is not a configuration change"));
+        return Err(not_revertible(args.rule, "is not a configuration change"));
     };
     if !applied {
-        return Err(not_one(args.rule, "did not take effect"));
+        return Err(not_revertible(args.rule, "did not take effect"));
     }
     let edits = edits.into_iter().rev().map(Edit::inverse).collect();
-    let again = format!("cryptorun config revert {}", args.rule);
-    ask(edits, (args.execute, args.reason), &again, context).await
+    let command = format!("cryptorun config revert {}", args.rule);
+    request_edits(edits, (args.execute, args.reason), &command, context).await
 }
 
-fn not_one(rule: RuleId, why: &str) -> Failure {
+fn not_revertible(rule: RuleId, why: &str) -> Failure {
     Failure::usage_hint(format!("{rule} {why}"), "list the changes with: cryptorun config history")
 }

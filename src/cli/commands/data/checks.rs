@@ -1,21 +1,24 @@
 //! `data checks`: the latest validation results of every copy.
 
 use super::RegionArgs;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::wire::ScopeChecks;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::workers::ask_members;
+use cryptorun_view::workers::query_members;
 
-pub async fn run(args: RegionArgs, context: &mut Context) -> Ended {
+pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
     let answers =
-        ask_members::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), &context.client)
+        query_members::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), &context.client)
             .await?;
     context.show(&answers.rows, |copies, screen| {
-        let mut table =
-            Table::default().column("REGION").column("SCOPE").column("RESULT").sentences("CHECKS");
+        let mut table = Table::default()
+            .column("REGION")
+            .column("SCOPE")
+            .column("RESULT")
+            .text_column("CHECKS");
         for copy in copies {
             let mut row = |result: Cell, checks: String| {
                 table.row(vec![
@@ -41,7 +44,7 @@ pub async fn run(args: RegionArgs, context: &mut Context) -> Ended {
                 row(result, format!("{}: {}", other.check, other.cause));
             }
         }
-        table.draw(&screen.facts)
+        table.draw(&screen.terminal)
     })?;
     answers.require_all()?;
     let fails =

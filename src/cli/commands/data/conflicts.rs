@@ -1,16 +1,16 @@
 //! `data conflicts`: trades for which two regions had different values.
 
 use super::RegionArgs;
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use cryptorun_core::wire::{HotTrade, TradeConflict};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::workers::ask_members;
+use cryptorun_view::workers::query_members;
 
-pub async fn run(args: RegionArgs, context: &mut Context) -> Ended {
+pub async fn run(args: RegionArgs, context: &mut Context) -> CommandResult {
     let mut answers =
-        ask_members::<TradeConflict>("/v1/data/conflicts", args.region.as_ref(), &context.client)
+        query_members::<TradeConflict>("/v1/data/conflicts", args.region.as_ref(), &context.client)
             .await?;
     answers.rows.sort_by_key(|it| (it.kept.at, it.venue.clone(), it.symbol.clone(), it.kept.id));
     answers.rows.dedup();
@@ -35,7 +35,7 @@ pub async fn run(args: RegionArgs, context: &mut Context) -> Ended {
                 (&it.decided_by).into(),
             ]);
         }
-        table.draw(&screen.facts)
+        table.draw(&screen.terminal)
     })?;
     answers.require_all()?;
     Ok(Exit::Done)

@@ -1,8 +1,8 @@
 //! `data coverage`: which trades each region and tier holds, by venue and symbol.
 
 use super::RegionArgs;
-use crate::Ended;
-use crate::commands::hot::gaps::missing;
+use crate::CommandResult;
+use crate::commands::hot::gaps::format_missing_ids;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::types::symbol::Symbol;
@@ -11,9 +11,9 @@ use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{NONE, moment};
+use cryptorun_view::render::text::{NONE, format_time};
 use cryptorun_view::terminal::TerminalInfo;
-use cryptorun_view::workers::ask_members;
+use cryptorun_view::workers::query_members;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,8 +43,8 @@ pub struct Coverage {
     since: Duration,
 }
 
-pub async fn run(args: Coverage, context: &mut Context) -> Ended {
-    let mut answers = ask_members::<SourceCoverage>(
+pub async fn run(args: Coverage, context: &mut Context) -> CommandResult {
+    let mut answers = query_members::<SourceCoverage>(
         "/v1/data/coverage",
         args.which.region.as_ref(),
         &context.client,
@@ -65,7 +65,7 @@ pub async fn run(args: Coverage, context: &mut Context) -> Ended {
     }
     let lists_all = args.all || args.symbol.is_some();
     context.show(&answers.rows, |rows, screen| {
-        summary(rows, &screen.facts) + &details(rows, lists_all, &screen.facts)
+        summary(rows, &screen.terminal) + &details(rows, lists_all, &screen.terminal)
     })?;
     answers.require_all()?;
     let has_hole = answers.rows.iter().any(|row| is_hole(row, now, args.since.into()));
@@ -131,7 +131,7 @@ fn details(rows: &[SourceCoverage], lists_all: bool, facts: &TerminalInfo) -> St
     }
     for row in listed {
         let ids = |spans: &[cryptorun_core::wire::MissingTrades]| {
-            missing(&spans.iter().map(|it| it.ids).collect::<Vec<IdSpan>>())
+            format_missing_ids(&spans.iter().map(|it| it.ids).collect::<Vec<IdSpan>>())
         };
         let all = || row.holes.iter().chain(&row.lost);
         let between = all().map(|it| it.from).min().zip(all().map(|it| it.to).max());
@@ -145,10 +145,10 @@ fn details(rows: &[SourceCoverage], lists_all: bool, facts: &TerminalInfo) -> St
             ids(&row.lost).into(),
             between
                 .map_or(NONE.to_owned(), |(from, to)| {
-                    format!("{} and {}", moment(from), moment(to))
+                    format!("{} and {}", format_time(from), format_time(to))
                 })
                 .into(),
-            moment(row.confirmed_to).into(),
+            format_time(row.confirmed_to).into(),
         ]);
     }
     format!("\n{}", table.draw(facts))

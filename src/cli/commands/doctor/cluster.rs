@@ -1,6 +1,6 @@
 //! The `doctor` checks that query a running cluster.
 
-use super::{Finding, Probe};
+use super::{Finding, FindingBuilder};
 use crate::commands::cluster::certs;
 use crate::invocation::Context;
 use cryptorun_core::wire::{
@@ -12,7 +12,7 @@ use cryptorun_view::failure::Failure;
 use cryptorun_view::render::status::problems;
 use futures_util::future::join_all;
 
-const CHECK_SERVICE: &str =
+const CHECK_SERVICE_HINT: &str =
     "check the service and the firewall; on that host run: sudo cryptorun doctor";
 
 pub(super) async fn check(context: &Context) -> Vec<Finding> {
@@ -21,7 +21,7 @@ pub(super) async fn check(context: &Context) -> Vec<Finding> {
         join_all(client.endpoints().iter().map(|endpoint| check_endpoint(client.at(endpoint))))
             .await;
     let mut findings = endpoints.concat();
-    let cluster = Probe::new("cluster", "status");
+    let cluster = FindingBuilder::new("cluster", "status");
     match client.get::<NodeStatus>("/v1/cluster/node").await {
         Err(Failure::Unreachable { .. }) if findings.iter().all(|it| it.fix.is_some()) => {
             return findings;
@@ -55,15 +55,17 @@ async fn check_endpoint(node: Client) -> Vec<Finding> {
     let (address, sent) = (node.endpoints().concat(), SystemClock.wall());
     match node.get::<WhoAmI>("/v1/whoami").await {
         Ok(me) => {
-            let clock = me
-                .wall
-                .map(|wall| Probe::new("clock", &address).clock(wall, (sent, SystemClock.wall())));
-            [Probe::new("endpoint", &address).ok("accepts your certificate")]
+            let clock = me.wall.map(|wall| {
+                FindingBuilder::new("clock", &address).clock(wall, (sent, SystemClock.wall()))
+            });
+            [FindingBuilder::new("endpoint", &address).ok("accepts your certificate")]
                 .into_iter()
                 .chain(clock)
                 .collect()
         }
-        Err(failure) => vec![Probe::new("endpoint", &address).fail(cause(&failure), CHECK_SERVICE)],
+        Err(failure) => vec![
+            FindingBuilder::new("endpoint", &address).fail(cause(&failure), CHECK_SERVICE_HINT),
+        ],
     }
 }
 
@@ -71,7 +73,7 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
     let client = &context.client;
     for node in client.get::<Vec<NodeSeen>>("/v1/cluster/nodes").await? {
         findings.push(check_node(&node));
-        let probe = Probe::new("notify", format!("node {} in {}", node.node, node.region));
+        let probe = FindingBuilder::new("notify", format!("node {} in {}", node.node, node.region));
         let fix = "give that node's user the file or program; then run: cryptorun notify test";
         findings.extend(
             node.standing
@@ -84,27 +86,30 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
     for RegionStatus { region, .. } in client.get::<Vec<RegionStatus>>("/v1/regions").await? {
         let own: Vec<_> = sessions.iter().filter(|it| it.region == region && !it.barred).collect();
         if own.is_empty() {
-            findings
-                .push(Probe::new("worker", &region).fail("no worker has a session", CHECK_SERVICE));
+            findings.push(
+                FindingBuilder::new("worker", &region)
+                    .fail("no worker has a session", CHECK_SERVICE_HINT),
+            );
         }
         for session in own {
-            let probe = Probe::new("worker", format!("{} in {region}", session.session.worker));
+            let probe =
+                FindingBuilder::new("worker", format!("{} in {region}", session.session.worker));
             match client.at(&session.addresses.api).get::<Vec<HotFeed>>("/v1/hot/feeds").await {
                 Ok(feeds) => {
                     findings.push(probe.ok(format!("serves {} scopes", session.scopes.len())));
                     findings.extend(feeds.iter().flat_map(check_feed));
                 }
-                Err(failure) => findings.push(probe.fail(cause(&failure), CHECK_SERVICE)),
+                Err(failure) => findings.push(probe.fail(cause(&failure), CHECK_SERVICE_HINT)),
             }
         }
     }
     let (probe, wrong) =
-        (Probe::new("certificate", "all processes"), certs::findings(context).await?);
+        (FindingBuilder::new("certificate", "all processes"), certs::findings(context).await?);
     findings.extend(wrong.is_empty().then(|| probe.ok("trust each other")));
     findings.extend(wrong.iter().map(|line| probe.warn(line, "see: cryptorun cluster certs")));
 
     let (probe, status) =
-        (Probe::new("cluster", "status"), client.get::<Status>("/v1/status").await?);
+        (FindingBuilder::new("cluster", "status"), client.get::<Status>("/v1/status").await?);
     let wrong = problems(&status);
     findings.push(match wrong.is_empty() {
         true => probe.ok("all scopes are held and within their targets"),
@@ -119,12 +124,14 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
 }
 
 fn check_node(node: &NodeSeen) -> Finding {
-    let probe = Probe::new("node", format!("{} in {}", node.node, node.region));
+    let probe = FindingBuilder::new("node", format!("{} in {}", node.node, node.region));
     if let Some(condition) = node.standing.as_ref().and_then(|it| it.condition) {
         return probe.fail(format!("it {condition}"), "see the next step: cryptorun status");
     }
     match (node.standing.as_ref().map(|it| it.no_space.as_ref()), node.agrees) {
-        (None, _) => probe.fail(node.cause.as_deref().unwrap_or("does not respond"), CHECK_SERVICE),
+        (None, _) => {
+            probe.fail(node.cause.as_deref().unwrap_or("does not respond"), CHECK_SERVICE_HINT)
+        }
         (Some(Some(why)), _) => {
             probe.fail(format!("its disk is full: {why}"), "free space in its data folder")
         }
@@ -135,7 +142,7 @@ fn check_node(node: &NodeSeen) -> Finding {
 }
 
 fn check_feed(feed: &HotFeed) -> Vec<Finding> {
-    let probe = Probe::new("venue", format!("{} from {}", feed.venue, feed.region));
+    let probe = FindingBuilder::new("venue", format!("{} from {}", feed.venue, feed.region));
     let why = feed.why.as_deref().unwrap_or("disabled there, or still connecting");
     let state = match feed.state {
         HotFeedState::Live => probe.ok(format!("live, {} pairs", feed.pairs)),

@@ -1,6 +1,6 @@
 //! `hot feeds`: the state of each venue in each region, and the pairs that are set aside.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::copies::each_region;
 use crate::invocation::Context;
 use clap::Args;
@@ -19,16 +19,16 @@ pub struct Feeds {
     region: Option<RegionName>,
 }
 
-pub async fn run(args: Feeds, context: &mut Context) -> Ended {
+pub async fn run(args: Feeds, context: &mut Context) -> CommandResult {
     let mut feeds: Vec<HotFeed> = Vec::new();
     for workers in each_region(args.region.as_ref(), context).await?.responding {
-        feeds.extend(workers.ask(async |worker| worker.get("/v1/hot/feeds").await).await?);
+        feeds.extend(workers.query_all(async |worker| worker.get("/v1/hot/feeds").await).await?);
     }
     feeds.sort_by(|a, b| (&a.venue, &a.region).cmp(&(&b.venue, &b.region)));
     context.show(&feeds, |feeds, screen| {
-        let mut text = venues(feeds).draw(&screen.facts);
+        let mut text = venues(feeds).draw(&screen.terminal);
         if feeds.iter().any(|feed| !feed.set_aside.is_empty()) {
-            text = format!("{text}\n{}", set_aside(feeds).draw(&screen.facts));
+            text = format!("{text}\n{}", set_aside(feeds).draw(&screen.terminal));
         }
         text
     })?;
@@ -40,7 +40,7 @@ fn venues(feeds: &[HotFeed]) -> Table {
     for title in ["VENUE", "REGION", "STATE", "PAIRS", "SET ASIDE"] {
         table = table.column(title);
     }
-    table = table.sentences("NOTE");
+    table = table.text_column("NOTE");
     for feed in feeds {
         let tone = match feed.state {
             HotFeedState::Live | HotFeedState::NotConnected => Tone::Plain,
@@ -74,7 +74,7 @@ fn set_aside(feeds: &[HotFeed]) -> Table {
     for title in ["VENUE", "SYMBOL", "CAUSE", "REGIONS"] {
         table = table.column(title);
     }
-    table = table.sentences("REASON");
+    table = table.text_column("REASON");
     for ((venue, symbol, cause, reason), regions) in pairs {
         table.row(vec![
             venue.into(),

@@ -1,7 +1,7 @@
 //! `hot gaps`: shows up to when each region's trades are complete, and which trade ids are missing.
 
-use crate::Ended;
-use crate::commands::copies::{Regions, each_region};
+use crate::CommandResult;
+use crate::commands::copies::{ProbedRegions, each_region};
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::model::slo::Objective;
@@ -9,8 +9,8 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::{Cell, Table, Tone};
-use cryptorun_view::render::text::{list, moment, or_none};
-use cryptorun_view::workers::Answers;
+use cryptorun_view::render::text::{format_time, list, or_none};
+use cryptorun_view::workers::RegionResponses;
 
 /// Maximum number of missing id ranges printed; the rest are only counted.
 const SPANS_SHOWN: usize = 3;
@@ -22,11 +22,13 @@ pub struct Gaps {
     region: Option<RegionName>,
 }
 
-pub async fn run(args: Gaps, context: &mut Context) -> Ended {
+pub async fn run(args: Gaps, context: &mut Context) -> CommandResult {
     let mut streams: Vec<HotStream> = Vec::new();
-    let Regions { responding, silent } = each_region(args.region.as_ref(), context).await?;
+    let ProbedRegions { responding, unavailable } =
+        each_region(args.region.as_ref(), context).await?;
     for workers in responding {
-        streams.extend(workers.ask(async |worker| worker.get("/v1/hot/streams").await).await?);
+        streams
+            .extend(workers.query_all(async |worker| worker.get("/v1/hot/streams").await).await?);
     }
     context.show(&streams, |streams, screen| {
         let mut table = Table::default();
@@ -34,29 +36,31 @@ pub async fn run(args: Gaps, context: &mut Context) -> Ended {
             table = table.column(title);
         }
         for stream in streams {
-            let missing = missing(&stream.missing);
+            let missing = format_missing_ids(&stream.missing);
             let tone = if stream.missing.is_empty() { Tone::Plain } else { Tone::Bad };
             table.row(vec![
                 stream.region.to_string().into(),
                 (&stream.venue).into(),
                 (&stream.symbol).into(),
                 or_none(stream.last).into(),
-                moment(stream.proven_to.unwrap_or(stream.watermark)).into(),
+                format_time(stream.proven_to.unwrap_or(stream.watermark)).into(),
                 Cell::toned(missing, tone),
             ]);
         }
-        table.draw(&screen.facts)
+        table.draw(&screen.terminal)
     })?;
-    let whole = streams.iter().all(|stream| stream.missing.is_empty());
+    let is_complete = streams.iter().all(|stream| stream.missing.is_empty());
     // A region that receives no trades cannot know which ones it lacks.
-    let deaf =
+    let lagging =
         streams.iter().filter(|stream| stream.lag.0 > Objective::HotLag.thresholds().critical);
-    let deaf = deaf.map(|stream| (stream.region.clone(), format!("it is {} behind", stream.lag)));
-    Answers::<()> { rows: Vec::new(), silent: deaf.chain(silent).collect() }.require_all()?;
-    Ok(if whole { Exit::Done } else { Exit::CheckFailed })
+    let lagging =
+        lagging.map(|stream| (stream.region.clone(), format!("it is {} behind", stream.lag)));
+    RegionResponses::<()> { rows: Vec::new(), unavailable: lagging.chain(unavailable).collect() }
+        .require_all()?;
+    Ok(if is_complete { Exit::Done } else { Exit::CheckFailed })
 }
 
-pub(crate) fn missing(spans: &[IdSpan]) -> String {
+pub(crate) fn format_missing_ids(spans: &[IdSpan]) -> String {
     let count: u64 = spans.iter().map(|span| (span.last - span.first).saturating_add(1)).sum();
     if count == 0 {
         return "none".to_owned();

@@ -1,6 +1,6 @@
 //! `hot pairs`: lists the pairs that each venue trades, and marks those that are followed.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::copies::one_region;
 use crate::invocation::Context;
 use clap::Args;
@@ -22,14 +22,16 @@ pub struct Pairs {
     region: Option<RegionName>,
 }
 
-pub async fn run(args: Pairs, context: &mut Context) -> Ended {
+pub async fn run(args: Pairs, context: &mut Context) -> CommandResult {
     let workers = one_region(args.region.as_ref(), context).await?;
     let path = format!("/v1/hot/pairs?quote={}", query(&args.quote));
     let mut venues: Vec<HotPairs> = Vec::new();
-    for told in workers.ask(async |worker| worker.get::<Vec<HotPairs>>(&path).await).await? {
-        match venues.iter_mut().find(|it| it.venue == told.venue) {
-            Some(known) => known.followed.extend(told.followed),
-            None => venues.push(told),
+    for response in
+        workers.query_all(async |worker| worker.get::<Vec<HotPairs>>(&path).await).await?
+    {
+        match venues.iter_mut().find(|it| it.venue == response.venue) {
+            Some(known) => known.followed.extend(response.followed),
+            None => venues.push(response),
         }
     }
     context.show(&venues, |venues, screen| {
@@ -52,16 +54,16 @@ pub async fn run(args: Pairs, context: &mut Context) -> Ended {
             }));
             table.row(row);
         }
-        let mut text = table.draw(&screen.facts);
+        let mut text = table.draw(&screen.terminal);
         for venue in venues {
-            let word = match &venue.why {
+            let note = match &venue.why {
                 Some(why) => format!("\n{} did not list its pairs: {why}", venue.venue),
                 None if venue.pairs.is_empty() => {
                     format!("\n{} has no pairs quoted in {}", venue.venue, args.quote)
                 }
                 None => continue,
             };
-            text.push_str(&word);
+            text.push_str(&note);
         }
         text
     })?;

@@ -1,6 +1,6 @@
 //! `hot quotes`: shows each symbol's current best bid and ask in each region.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::copies::each_region;
 use crate::invocation::Context;
 use clap::Args;
@@ -11,7 +11,7 @@ use cryptorun_core::wire::HotQuote;
 use cryptorun_view::client::query;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{NONE, moment};
+use cryptorun_view::render::text::{NONE, format_time};
 use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
@@ -24,12 +24,12 @@ pub struct Quotes {
     region: Option<RegionName>,
 }
 
-pub async fn run(args: Quotes, context: &mut Context) -> Ended {
+pub async fn run(args: Quotes, context: &mut Context) -> CommandResult {
     let of = args.symbol.map(|symbol| format!("?symbol={}", query(symbol.as_str())));
     let path = format!("/v1/hot/quotes{}", of.unwrap_or_default());
     let mut quotes: Vec<HotQuote> = Vec::new();
     for workers in each_region(args.region.as_ref(), context).await?.responding {
-        quotes.extend(workers.ask(async |worker| worker.get(&path).await).await?);
+        quotes.extend(workers.query_all(async |worker| worker.get(&path).await).await?);
     }
     // Workers list a pair's preferred venue first, and the stable sort keeps that order.
     quotes.sort_by(|a, b| (&a.symbol, &a.region).cmp(&(&b.symbol, &b.region)));
@@ -52,7 +52,7 @@ pub async fn run(args: Quotes, context: &mut Context) -> Ended {
                 shown(best.map(|best| &best.bid_quantity)),
                 shown(best.map(|best| &best.ask)),
                 shown(best.map(|best| &best.ask_quantity)),
-                best.and_then(|best| best.at).map_or(NONE.to_owned(), moment).into(),
+                best.and_then(|best| best.at).map_or(NONE.to_owned(), format_time).into(),
                 shown(best.map(|best| &best.via)),
                 quote.delay.map_or(NONE.to_owned(), |delay| delay.to_string()).into(),
                 match quote.doubted {
@@ -63,7 +63,7 @@ pub async fn run(args: Quotes, context: &mut Context) -> Ended {
                 shown(quote.why.as_ref()),
             ]);
         }
-        table.draw(&screen.facts)
+        table.draw(&screen.terminal)
     })?;
     Ok(Exit::Done)
 }

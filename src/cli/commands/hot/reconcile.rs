@@ -1,6 +1,6 @@
 //! `hot reconcile`: compares a region's stored trades with those of every other region, and fills the gaps.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::copies::one_region;
 use crate::commands::replication::follow::spinner;
 use crate::invocation::Context;
@@ -14,7 +14,7 @@ use cryptorun_view::render::table::{Cell, Table, Tone};
 use std::time::Duration;
 
 const PATH: &str = "/v1/hot/reconciliation";
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
 pub struct Reconcile {
@@ -26,55 +26,56 @@ pub struct Reconcile {
     last: bool,
 }
 
-pub async fn run(args: Reconcile, context: &mut Context) -> Ended {
+pub async fn run(args: Reconcile, context: &mut Context) -> CommandResult {
     let workers = one_region(args.region.as_ref(), context).await?;
     let region = &workers.region;
-    let look = async || workers.ask(async |worker| Ok(vec![worker.get(PATH).await?])).await;
+    let poll = async || workers.query_all(async |worker| Ok(vec![worker.get(PATH).await?])).await;
     let found = if args.last {
-        together(region, look().await?)
+        merge_results(region, poll().await?)
     } else {
-        let begun = workers.ask(async |worker| Ok(vec![worker.ask(PATH, &()).await?])).await?;
+        let begun =
+            workers.query_all(async |worker| Ok(vec![worker.ask(PATH, &()).await?])).await?;
         let bar = spinner(context);
         let say = |now: &HotReconciliation| {
             if let (Some(bar), Some(with)) = (&bar, now.with.last()) {
-                bar.set_message(format!("{region} and {}: {}", with.region, told(with)));
+                bar.set_message(format!("{region} and {}: {}", with.region, format_counts(with)));
             }
         };
-        let over = async {
-            let mut now = together(region, begun);
+        let finished = async {
+            let mut now = merge_results(region, begun);
             while now.ended.is_none() {
                 say(&now);
-                tokio::time::sleep(LOOK).await;
-                now = together(region, look().await?);
+                tokio::time::sleep(POLL_INTERVAL).await;
+                now = merge_results(region, poll().await?);
             }
             Ok::<_, Failure>(now)
         };
-        let over = tokio::select! {
-            over = over => Some(over?),
+        let finished = tokio::select! {
+            finished = finished => Some(finished?),
             _ = tokio::signal::ctrl_c() => None,
         };
         if let Some(bar) = &bar {
             bar.finish_and_clear();
         }
-        let Some(over) = over else {
-            context.screen.say(format_args!(
+        let Some(finished) = finished else {
+            context.screen.print_stderr(format_args!(
                 "{region} continues the comparison in the background\n\x20  check:   cryptorun hot \
                  reconcile --region {region} --last"
             ));
             return Ok(Exit::Pending);
         };
-        over
+        finished
     };
     context.show(&found, |found, screen| match found.began {
         None => format!("{} has run no comparison since it started", found.region),
-        Some(_) => draw(found).draw(&screen.facts),
+        Some(_) => draw(found).draw(&screen.terminal),
     })?;
-    let well = |it: &HotComparison| it.failed.is_none() && it.conflicts.is_empty();
-    Ok(if found.with.iter().all(well) { Exit::Done } else { Exit::CheckFailed })
+    let is_clean = |it: &HotComparison| it.failed.is_none() && it.conflicts.is_empty();
+    Ok(if found.with.iter().all(is_clean) { Exit::Done } else { Exit::CheckFailed })
 }
 
 /// Merges the comparison results of one region's workers.
-fn together(region: &RegionName, all: Vec<HotReconciliation>) -> HotReconciliation {
+fn merge_results(region: &RegionName, all: Vec<HotReconciliation>) -> HotReconciliation {
     let ended: Option<Vec<WallTime>> = all.iter().map(|it| it.ended).collect();
     HotReconciliation {
         region: region.clone(),
@@ -84,7 +85,7 @@ fn together(region: &RegionName, all: Vec<HotReconciliation>) -> HotReconciliati
     }
 }
 
-fn told(it: &HotComparison) -> String {
+fn format_counts(it: &HotComparison) -> String {
     format!("{} compared, {} received, {} sent", it.compared, it.received, it.sent)
 }
 

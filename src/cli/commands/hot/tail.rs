@@ -1,6 +1,6 @@
 //! `hot tail`: prints a symbol's latest trades in one region, and optionally follows new ones.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::copies::{one_region, responds};
 use crate::invocation::Context;
 use clap::Args;
@@ -11,13 +11,13 @@ use cryptorun_view::args::Format;
 use cryptorun_view::client::{Client, query};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::render::text::moment;
+use cryptorun_view::render::text::format_time;
 use futures_util::StreamExt;
 use std::str::FromStr;
 use std::time::Duration;
 
 /// Delay before reopening a stream that ended.
-const AGAIN: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Silence after which the worker is probed, because it may be frozen.
 const PROBE_AFTER: Duration = Duration::from_secs(3);
 
@@ -43,7 +43,7 @@ pub struct Tail {
     follow: bool,
 }
 
-pub async fn run(args: Tail, context: &mut Context) -> Ended {
+pub async fn run(args: Tail, context: &mut Context) -> CommandResult {
     let mut of = format!("symbol={}", query(args.symbol.as_str()));
     if let Some(venue) = &args.venue {
         of.push_str(&format!("&venue={}", query(&venue.to_lowercase())));
@@ -71,7 +71,7 @@ pub async fn run(args: Tail, context: &mut Context) -> Ended {
                 _ => break,
             };
             if let Ok(IdSpan { first, last }) = serde_json::from_str(&event.data) {
-                context.screen.say(format_args!(
+                context.screen.print_stderr(format_args!(
                     "trades {first} to {last} are not in this region's event log"
                 ));
             }
@@ -79,7 +79,7 @@ pub async fn run(args: Tail, context: &mut Context) -> Ended {
             last = Some(row.id);
             show_next(&row, context)?;
         }
-        tokio::time::sleep(AGAIN).await; // The worker stopped or became unreachable.
+        tokio::time::sleep(RECONNECT_DELAY).await; // The worker stopped or became unreachable.
         // Trade ids are the venue's, so the stream continues in any region.
         worker = connect(&page(last), args.region.as_ref(), context).await?.0;
     }
@@ -92,7 +92,7 @@ async fn connect(
     context: &mut Context,
 ) -> Result<(Client, HotStream), Failure> {
     let read = async |worker: &Client| Ok(vec![(worker.clone(), worker.get(page).await?)]);
-    let found = one_region(region, context).await?.ask(read).await?.pop();
+    let found = one_region(region, context).await?.query_all(read).await?.pop();
     found.ok_or_else(|| Failure::Check { message: "no worker serves it".to_owned(), hint: None })
 }
 
@@ -113,7 +113,7 @@ fn show(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
         stream.region,
         stream.venue,
         stream.symbol,
-        moment(stream.proven_to.unwrap_or(stream.watermark)),
+        format_time(stream.proven_to.unwrap_or(stream.watermark)),
         "AT",
         "ID",
         "PRICE",
@@ -126,7 +126,7 @@ fn show(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
 fn line(row: &HotTrade) -> String {
     format!(
         "{:<24} {:>12} {:>14} {:>18} {:<5} {}\n",
-        moment(row.at),
+        format_time(row.at),
         row.id,
         row.price,
         row.quantity,

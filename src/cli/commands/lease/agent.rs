@@ -1,7 +1,7 @@
 //! `lease agent`: holds or follows a lease for programs that stay running.
 
 use super::cannot;
-use super::endpoint::{Address, Answers, Held, Listener};
+use super::endpoint::{Held, LeaseResponder, ListenAddress, Listener};
 use clap::Args;
 use cryptorun_client::api::{ApiError, Client};
 use cryptorun_client::lease::{Candidate, Tenure};
@@ -21,7 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Allowed range of `--max-validity`. A switchover is rolled back if its drain takes 30 s.
-const VALIDITY: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(25);
+const VALIDITY_RANGE: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(25);
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Args)]
@@ -30,7 +31,7 @@ pub struct Agent {
     scope: ScopeId,
     /// Loopback address or path of a Unix socket
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7420")]
-    listen: Address,
+    listen: ListenAddress,
     /// Follow an application scope instead of holding it
     #[arg(long)]
     follow: bool,
@@ -56,7 +57,7 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
     let shutdown = Shutdown::on_signals().map_err(cannot("listen for signals"))?;
     let listener =
         Listener::bind(&args.listen).await.map_err(cannot("listen on the address of --listen"))?;
-    let answers = Answers::new(args.scope.clone(), args.max_validity, Arc::new(SystemClock));
+    let answers = LeaseResponder::new(args.scope.clone(), args.max_validity, Arc::new(SystemClock));
     let server = tokio::spawn(listener.serve(Arc::clone(&answers)));
     let ended = if follows {
         tokio::spawn(Arc::clone(&tls).watch(shutdown.token()));
@@ -70,7 +71,7 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
         ended
     };
     server.abort();
-    if let Address::Unix(path) = &args.listen {
+    if let ListenAddress::Unix(path) = &args.listen {
         drop(std::fs::remove_file(path));
     }
     ended.map(|()| 0)
@@ -79,7 +80,7 @@ pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
 async fn hold(
     candidate: &Candidate,
     args: &Agent,
-    answers: &Answers,
+    answers: &LeaseResponder,
     shutdown: &Shutdown,
 ) -> Result<(), Failure> {
     let stop = shutdown.token();
@@ -91,14 +92,14 @@ async fn hold(
             reason = tenure.must_stop() => tracing::info!(?reason, "no longer holding the lease"),
             () = stop.cancelled() => {}
             () = publish(&tenure, answers) => {}
-            () = expect_clients(candidate, answers, args.client_timeout) => {}
+            () = monitor_clients(candidate, answers, args.client_timeout) => {}
         }
         answers.withdraw().await;
     }
     Ok(())
 }
 
-async fn publish(tenure: &Tenure, answers: &Answers) {
+async fn publish(tenure: &Tenure, answers: &LeaseResponder) {
     let mut deadline = tenure.deadline();
     loop {
         answers.set(deadline.map(|until| Held { token: tenure.fencing_token(), until }));
@@ -108,7 +109,7 @@ async fn publish(tenure: &Tenure, answers: &Answers) {
 
 /// Reports the holder as degraded while no client queries the agent. Otherwise an agent whose program has died would
 /// keep the scope from a region where the program runs.
-async fn expect_clients(candidate: &Candidate, answers: &Answers, timeout: Duration) {
+async fn monitor_clients(candidate: &Candidate, answers: &LeaseResponder, timeout: Duration) {
     loop {
         match (answers.unused_for() > timeout, candidate.has_failure()) {
             (true, false) => {
@@ -127,7 +128,7 @@ async fn follow(
     client: Client,
     scope: &ScopeId,
     region: &RegionName,
-    answers: &Answers,
+    answers: &LeaseResponder,
 ) -> Result<(), Failure> {
     let scope = match client.get::<ScopeStatus>(&format!("/v1/scopes/{scope}")).await {
         Ok(status) if status.regions.contains_key(region) => status.scope,
@@ -162,6 +163,6 @@ async fn follow(
 }
 
 fn validity(text: &str) -> Result<Duration, String> {
-    let valid = Some(span(text)?).filter(|it| VALIDITY.contains(it));
+    let valid = Some(span(text)?).filter(|it| VALIDITY_RANGE.contains(it));
     valid.ok_or_else(|| "must be from 100ms to 25s".to_owned())
 }

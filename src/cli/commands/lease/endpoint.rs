@@ -28,7 +28,7 @@ const REPEATS_PER_VALIDITY: u32 = 4;
 
 /// A loopback address or a Unix socket. The endpoint has no authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
+pub enum ListenAddress {
     Loopback(SocketAddr),
     Unix(PathBuf),
 }
@@ -46,28 +46,28 @@ pub struct Held {
 }
 
 /// Responds to clients, and tracks how long the responses remain valid.
-pub struct Answers {
+pub struct LeaseResponder {
     scope: ScopeId,
     max_validity: Duration,
     clock: Arc<dyn Clock>,
-    state: watch::Sender<Promises>,
+    state: watch::Sender<ResponderState>,
 }
 
-struct Promises {
+struct ResponderState {
     held: Option<Held>,
     promised_until: BootTime,
-    asked_at: BootTime,
+    last_request_at: BootTime,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Answer {
+struct LeaseResponse {
     scope: ScopeId,
     held: bool,
     token: Option<i64>,
     valid_for_ms: u64,
 }
 
-impl FromStr for Address {
+impl FromStr for ListenAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -88,14 +88,14 @@ impl FromStr for Address {
 
 impl Listener {
     /// Binds the address. Replaces a socket file that no process listens on.
-    pub async fn bind(address: &Address) -> io::Result<Self> {
+    pub async fn bind(address: &ListenAddress) -> io::Result<Self> {
         match address {
-            Address::Loopback(address) => {
+            ListenAddress::Loopback(address) => {
                 let listener = TcpListener::bind(address).await?;
                 tracing::info!(address = %listener.local_addr()?, "listening");
                 Ok(Self::Tcp(listener))
             }
-            Address::Unix(path) => {
+            ListenAddress::Unix(path) => {
                 let is_socket = path.metadata().is_ok_and(|file| file.file_type().is_socket());
                 let refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
                 if is_socket && UnixStream::connect(path).await.is_err_and(refused) {
@@ -108,9 +108,12 @@ impl Listener {
         }
     }
 
-    pub async fn serve(self, answers: Arc<Answers>) -> io::Result<()> {
+    pub async fn serve(self, answers: Arc<LeaseResponder>) -> io::Result<()> {
         let routes = Router::new()
-            .route("/lease", get(async |State(it): State<Arc<Answers>>| axum::Json(it.answer())))
+            .route(
+                "/lease",
+                get(async |State(it): State<Arc<LeaseResponder>>| axum::Json(it.respond())),
+            )
             .route("/watch", get(watch))
             .fallback(async || (StatusCode::NOT_FOUND, "the routes are /lease and /watch\n"))
             .with_state(answers);
@@ -121,10 +124,14 @@ impl Listener {
     }
 }
 
-impl Answers {
+impl LeaseResponder {
     pub fn new(scope: ScopeId, max_validity: Duration, clock: Arc<dyn Clock>) -> Arc<Self> {
         let now = clock.boot();
-        let state = watch::Sender::new(Promises { held: None, promised_until: now, asked_at: now });
+        let state = watch::Sender::new(ResponderState {
+            held: None,
+            promised_until: now,
+            last_request_at: now,
+        });
         Arc::new(Self { scope, max_validity, clock, state })
     }
 
@@ -145,15 +152,15 @@ impl Answers {
 
     /// Returns the time since the last response to a client.
     pub fn unused_for(&self) -> Duration {
-        self.clock.boot() - self.state.borrow().asked_at
+        self.clock.boot() - self.state.borrow().last_request_at
     }
 
-    fn answer(&self) -> Answer {
+    fn respond(&self) -> LeaseResponse {
         let mut answer =
-            Answer { scope: self.scope.clone(), held: false, token: None, valid_for_ms: 0 };
+            LeaseResponse { scope: self.scope.clone(), held: false, token: None, valid_for_ms: 0 };
         self.state.send_if_modified(|state| {
             let now = self.clock.boot();
-            state.asked_at = now;
+            state.last_request_at = now;
             let left = state.held.map_or(Duration::ZERO, |held| held.until - now);
             let valid = Millis::from(left.min(self.max_validity));
             if let Some(held) = state.held.filter(|_| valid > Millis::ZERO) {
@@ -167,7 +174,7 @@ impl Answers {
     }
 }
 
-async fn watch(State(answers): State<Arc<Answers>>) -> impl IntoResponse {
+async fn watch(State(answers): State<Arc<LeaseResponder>>) -> impl IntoResponse {
     let mut changes = answers.state.subscribe();
     changes.mark_changed();
     let lines = futures_util::stream::unfold((answers, changes), async |(answers, mut changes)| {
@@ -176,7 +183,7 @@ async fn watch(State(answers): State<Arc<Answers>>) -> impl IntoResponse {
             tokio::time::timeout(answers.max_validity / REPEATS_PER_VALIDITY, changes.changed())
                 .await,
         );
-        let line = serde_json::to_string(&answers.answer()).ok()? + "\n";
+        let line = serde_json::to_string(&answers.respond()).ok()? + "\n";
         Some((Ok::<_, Infallible>(line), (answers, changes)))
     });
     ([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines))
@@ -191,25 +198,26 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_withdrawal_waits_for_the_validity_that_clients_were_given() {
         let clock = Arc::new(TokioClock::new(WallTime(0)));
-        let answers = Answers::new("app/a".parse().unwrap(), Duration::from_secs(2), clock.clone());
+        let answers =
+            LeaseResponder::new("app/a".parse().unwrap(), Duration::from_secs(2), clock.clone());
         let begun = clock.boot();
         answers.set(Some(Held { token: 7, until: begun + Duration::from_secs(3) }));
-        assert_eq!((answers.answer().token, answers.answer().valid_for_ms), (Some(7), 2_000));
+        assert_eq!((answers.respond().token, answers.respond().valid_for_ms), (Some(7), 2_000));
         tokio::time::sleep(Duration::from_millis(1_500)).await;
-        assert_eq!(answers.answer().valid_for_ms, 1_500, "validity must not outlast the lease");
+        assert_eq!(answers.respond().valid_for_ms, 1_500, "validity must not outlast the lease");
         answers.withdraw().await;
         assert_eq!(clock.boot() - begun, Duration::from_secs(3));
-        assert_eq!((answers.answer().held, answers.answer().token), (false, None));
+        assert_eq!((answers.respond().held, answers.respond().token), (false, None));
     }
 
     #[test]
     fn only_loopback_addresses_and_sockets_are_accepted() {
-        let loopback = Ok(Address::Loopback(([127, 0, 0, 1], 7420).into()));
+        let loopback = Ok(ListenAddress::Loopback(([127, 0, 0, 1], 7420).into()));
         for text in ["127.0.0.1:7420", "localhost:7420", ":7420", "7420", "http://127.0.0.1:7420/"]
         {
             assert_eq!(text.parse(), loopback, "{text}");
         }
-        assert_eq!("unix:a.sock".parse(), Ok(Address::Unix("a.sock".into())));
-        assert!("0.0.0.0:7420".parse::<Address>().unwrap_err().contains("loopback"));
+        assert_eq!("unix:a.sock".parse(), Ok(ListenAddress::Unix("a.sock".into())));
+        assert!("0.0.0.0:7420".parse::<ListenAddress>().unwrap_err().contains("loopback"));
     }
 }

@@ -36,7 +36,7 @@ pub struct GuardArgs {
 
 /// A command from the wrapper to the guard.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Order {
+pub enum GuardCommand {
     /// Kill the program at this time on `CLOCK_BOOTTIME`.
     KillAt(u64),
     /// Send a signal to the process group.
@@ -47,7 +47,7 @@ pub enum Order {
 
 /// How the program's first process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ending {
+pub enum ProgramExit {
     Exited(u8),
     Signalled(i32),
     /// The program was killed at the lease's deadline.
@@ -81,17 +81,17 @@ impl Guard {
     }
 
     /// Sends a command to the guard. A dead guard is detected by [`Guard::wait_for_exit`], not here.
-    pub async fn order(&mut self, order: Order) {
+    pub async fn send_command(&mut self, order: GuardCommand) {
         drop(self.channel.send(&order).await);
     }
 
     /// Waits for the guard to report the program's exit. Returns `None` if the guard died. Cancel safe.
-    pub async fn reported(&mut self) -> Option<Ending> {
+    pub async fn wait_for_exit(&mut self) -> Option<ProgramExit> {
         self.channel.receive().await
     }
 
     /// Kills the guard. If it sent no report, also kills every process that it left behind.
-    pub async fn finish(mut self, report: Option<Ending>) {
+    pub async fn finish(mut self, report: Option<ProgramExit>) {
         drop(self.process.kill().await);
         while report.is_none() && processes::reap(|_, _| ()) {
             processes::kill_children();
@@ -100,7 +100,7 @@ impl Guard {
     }
 }
 
-impl Ending {
+impl ProgramExit {
     /// Returns the exit code that a shell would give.
     pub fn code(self) -> u8 {
         let of_signal = |signal: i32| u8::try_from(128 + signal).unwrap_or(u8::MAX);
@@ -144,7 +144,7 @@ pub async fn serve(args: GuardArgs) -> Result<u8, Failure> {
     Ok(0)
 }
 
-async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending> {
+async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<ProgramExit> {
     processes::adopt_orphans()?;
     // Ignore stop signals: a service manager sends them to all processes, and the wrapper handles them.
     let _ignored = [
@@ -157,7 +157,7 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending
     let mut exits = signal(SignalKind::child())?;
     let (mut deadline, grace) = (BootTime(args.deadline_ns), Duration::from_millis(args.grace_ms));
     if SystemClock.boot() >= deadline {
-        return Ok(Ending::Expired);
+        return Ok(ProgramExit::Expired);
     }
     let mut command = processes::helper("exec");
     command.arg(format!("--parent={}", std::process::id())).arg("--").args(&args.program);
@@ -172,11 +172,11 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending
     let (mut ending, mut grace_ends, mut has_wrapper) = (None, None, true);
     loop {
         let remains = processes::reap(|pid, status| {
-            ending = ending.or((pid == program).then(|| Ending::of(status)));
+            ending = ending.or((pid == program).then(|| ProgramExit::of(status)));
         });
         let now = SystemClock.boot();
         if !remains {
-            return Ok(ending.unwrap_or(Ending::Expired));
+            return Ok(ending.unwrap_or(ProgramExit::Expired));
         }
         if ending.is_some() && grace_ends.is_none() {
             stop(Signal::TERM.as_raw());
@@ -184,7 +184,7 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending
         }
         let kill_at = grace_ends.map_or(deadline, |end| deadline.min(end));
         if now >= kill_at {
-            ending = ending.or((now >= deadline).then_some(Ending::Expired));
+            ending = ending.or((now >= deadline).then_some(ProgramExit::Expired));
             send(Signal::KILL.as_raw());
             processes::kill_children();
         }
@@ -192,9 +192,9 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending
             _ = exits.recv() => {}
             () = tokio::time::sleep((kill_at - now).clamp(KILL_INTERVAL, CLOCK_POLL_INTERVAL)) => {}
             order = channel.receive(), if has_wrapper => match order {
-                Some(Order::KillAt(at)) => deadline = BootTime(at),
-                Some(Order::Signal(signal)) => send(signal),
-                Some(Order::Stop(signal)) => {
+                Some(GuardCommand::KillAt(at)) => deadline = BootTime(at),
+                Some(GuardCommand::Signal(signal)) => send(signal),
+                Some(GuardCommand::Stop(signal)) => {
                     stop(signal);
                     grace_ends.get_or_insert(SystemClock.boot() + grace);
                 }

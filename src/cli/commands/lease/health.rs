@@ -1,6 +1,6 @@
 //! The health check of `lease run`: a shell command that is repeated while the program runs.
 
-use super::guard::{Ending, Guard};
+use super::guard::{Guard, ProgramExit};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::ffi::OsString;
@@ -34,11 +34,11 @@ async fn check(
     let mut guard = Guard::spawn(&shell, environment, SystemClock.boot() + timeout, Duration::ZERO)
         .map_err(|error| format!("could not start: {error}"))?;
     // Without a report, `finish` would kill the program too.
-    let ending = guard.reported().await.unwrap_or(Ending::Expired);
+    let ending = guard.wait_for_exit().await.unwrap_or(ProgramExit::Expired);
     guard.finish(Some(ending)).await;
     match ending {
-        Ending::Exited(0) => Ok(()),
-        Ending::Expired => Err("timed out".to_owned()),
+        ProgramExit::Exited(0) => Ok(()),
+        ProgramExit::Expired => Err("timed out".to_owned()),
         other => Err(format!("exited with code {}", other.code())),
     }
 }

@@ -1,6 +1,6 @@
 //! `lease run`: starts a program while this process holds a lease, and stops it before the lease ends.
 
-use super::guard::{Ending, Guard, Order};
+use super::guard::{Guard, GuardCommand, ProgramExit};
 use super::{cannot, health, processes};
 use clap::Args;
 use cryptorun_client::lease::{Candidate, Tenure, Turn};
@@ -30,7 +30,7 @@ const DEGRADED_AFTER_FAILURES: u32 = 3;
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The program is killed when the lease has its TTL divided by this value left.
-const KILL_MARGIN_PER_TTL: u32 = 100;
+const KILL_MARGIN_DIVISOR: u32 = 100;
 /// Signals that stop both the program and the wrapper.
 const STOP_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 const OTHER_SIGNALS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
@@ -66,9 +66,9 @@ pub struct Run {
 }
 
 /// Why the program or the fence command stopped.
-enum Next {
+enum RunOutcome {
     /// The command exited on its own.
-    Ended(Ending),
+    Ended(ProgramExit),
     /// The health check stopped the program; holds the last check's error.
     Unhealthy(String),
     /// The lease ended or is being handed over.
@@ -112,8 +112,10 @@ impl Wrapper {
                 self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
             drop(tenure);
             let (cause, code) = match next {
-                Next::StandBy => continue,
-                Next::Exit(code) | Next::Ended(Ending::Exited(code @ 0)) => return Ok(code),
+                RunOutcome::StandBy => continue,
+                RunOutcome::Exit(code) | RunOutcome::Ended(ProgramExit::Exited(code @ 0)) => {
+                    return Ok(code);
+                }
                 failure => failure.describe(what),
             };
             if !self.candidate.has_failure() {
@@ -174,10 +176,10 @@ impl Wrapper {
     }
 
     /// Runs the fence command and then the program. Returns which of them ran last, and its result.
-    async fn start(&mut self, tenure: &Tenure) -> io::Result<(&'static str, Next)> {
+    async fn start(&mut self, tenure: &Tenure) -> io::Result<(&'static str, RunOutcome)> {
         if let Some(fence) = self.args.fence.clone() {
             match self.supervise(&["/bin/sh".into(), "-c".into(), fence], None, tenure).await? {
-                Next::Ended(Ending::Exited(0)) => {}
+                RunOutcome::Ended(ProgramExit::Exited(0)) => {}
                 next => return Ok(("the fence command", next)),
             }
         }
@@ -193,16 +195,16 @@ impl Wrapper {
         command: &[OsString],
         health: Option<OsString>,
         tenure: &Tenure,
-    ) -> io::Result<Next> {
+    ) -> io::Result<RunOutcome> {
         if tenure.stop_reason().is_some() {
-            return Ok(Next::StandBy);
+            return Ok(RunOutcome::StandBy);
         }
         let environment = [
             ("CRYPTORUN_FENCING_TOKEN", tenure.fencing_token().to_string()),
             ("CRYPTORUN_LEASE_SCOPE", self.args.scope.to_string()),
             ("CRYPTORUN_LEASE_REGION", self.region.clone()),
         ];
-        let margin = tenure.timing().ttl.to_duration() / KILL_MARGIN_PER_TTL;
+        let margin = tenure.timing().ttl.to_duration() / KILL_MARGIN_DIVISOR;
         let kill_at = |deadline: Option<BootTime>| {
             BootTime(deadline.map_or(0, |at| at.0.saturating_sub((BootTime(0) + margin).0)))
         };
@@ -215,20 +217,20 @@ impl Wrapper {
         let report = loop {
             tokio::select! {
                 biased;
-                report = guard.reported() => break report,
+                report = guard.wait_for_exit() => break report,
                 next = tenure.next_deadline(deadline) => {
                     deadline = next;
-                    guard.order(Order::KillAt(kill_at(deadline).0)).await;
+                    guard.send_command(GuardCommand::KillAt(kill_at(deadline).0)).await;
                 }
                 reason = tenure.must_stop(), if !is_stopping => {
                     tracing::info!(?reason, "stopping the program");
                     is_stopping = true;
-                    guard.order(Order::Stop(Signal::TERM.as_raw())).await;
+                    guard.send_command(GuardCommand::Stop(Signal::TERM.as_raw())).await;
                 }
                 Some(signal) = self.signals.next() => {
                     forwarded.push(signal);
-                    let order = if STOP_SIGNALS.contains(&signal) { Order::Stop } else { Order::Signal };
-                    guard.order(order(signal.as_raw())).await;
+                    let order = if STOP_SIGNALS.contains(&signal) { GuardCommand::Stop } else { GuardCommand::Signal };
+                    guard.send_command(order(signal.as_raw())).await;
                 }
                 Some(result) = checks.next(), if !is_stopping && unhealthy.is_none() => {
                     is_healthy = result.is_ok();
@@ -237,7 +239,7 @@ impl Wrapper {
                         tracing::warn!(cause, failed_checks, "the health check failed");
                         if failed_checks >= health::FAILURES_MAX {
                             unhealthy = Some(cause);
-                            guard.order(Order::Stop(Signal::TERM.as_raw())).await;
+                            guard.send_command(GuardCommand::Stop(Signal::TERM.as_raw())).await;
                         }
                     }
                 }
@@ -248,26 +250,26 @@ impl Wrapper {
         };
         drop(checks);
         guard.finish(report).await;
-        let ending = report.unwrap_or(Ending::Signalled(Signal::KILL.as_raw()));
+        let ending = report.unwrap_or(ProgramExit::Signalled(Signal::KILL.as_raw()));
         let ends_wrapper = |signal: &Signal| {
-            STOP_SIGNALS.contains(signal) || ending == Ending::Signalled(signal.as_raw())
+            STOP_SIGNALS.contains(signal) || ending == ProgramExit::Signalled(signal.as_raw())
         };
         Ok(if forwarded.iter().any(ends_wrapper) {
-            Next::Exit(ending.code())
-        } else if is_stopping || ending == Ending::Expired {
-            Next::StandBy
+            RunOutcome::Exit(ending.code())
+        } else if is_stopping || ending == ProgramExit::Expired {
+            RunOutcome::StandBy
         } else {
-            unhealthy.map_or(Next::Ended(ending), Next::Unhealthy)
+            unhealthy.map_or(RunOutcome::Ended(ending), RunOutcome::Unhealthy)
         })
     }
 }
 
-impl Next {
+impl RunOutcome {
     /// Returns a message about how the command named `what` ended, and the wrapper's exit code.
     fn describe(&self, what: &str) -> (String, u8) {
         let failed = Exit::CheckFailed.code();
         match self {
-            Self::Ended(ending @ Ending::Signalled(signal)) => {
+            Self::Ended(ending @ ProgramExit::Signalled(signal)) => {
                 (format!("{what} was killed by signal {signal}"), ending.code())
             }
             Self::Ended(ending) => Self::Exit(ending.code()).describe(what),

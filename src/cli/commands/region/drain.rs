@@ -1,7 +1,7 @@
 //! `region drain`: previews or requests a drain, and can wait until the region is empty.
 
-use super::{fetch, is_empty, path, staying, until};
-use crate::Ended;
+use super::{fetch, is_empty, path, poll_until, unmovable_scopes_note};
+use crate::CommandResult;
 use crate::commands::replication::rules;
 use crate::invocation::Context;
 use clap::Args;
@@ -12,7 +12,7 @@ use cryptorun_core::wire::{DrainRequest, DrainStatus};
 use cryptorun_platform::settings::show_duration;
 use cryptorun_view::args::{WaitArgs, span};
 use cryptorun_view::exit::Exit;
-use cryptorun_view::render::text::moment;
+use cryptorun_view::render::text::format_time;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
@@ -33,10 +33,10 @@ pub struct Drain {
     wait: WaitArgs,
 }
 
-pub async fn run(args: Drain, context: &mut Context) -> Ended {
+pub async fn run(args: Drain, context: &mut Context) -> CommandResult {
     let before = fetch(&args.region, context).await?;
     if !args.execute {
-        context.show(&before, |status, _| plan(status, args.span))?;
+        context.show(&before, |status, _| format_plan(status, args.span))?;
         let stuck = before.moves.iter().any(|it| it.to.is_none() && !it.stays);
         return Ok(match (&before.drain, is_empty(&before)) {
             (Some(_), true) => Exit::Done,
@@ -45,35 +45,35 @@ pub async fn run(args: Drain, context: &mut Context) -> Ended {
             (None, _) => Exit::Done,
         });
     }
-    let reason = context.reason(args.reason);
+    let reason = context.optional_reason(args.reason);
     let body = DrainRequest { for_ms: Millis::from(args.span).0, reason };
     let accepted = context.client.change(Method::Post, &path(&before.region), &body).await?;
-    let (id, people_missing) = rules::asked(&accepted)?;
+    let (id, people_missing) = rules::id_and_missing_approvals(&accepted)?;
     let region = &before.region;
     if people_missing > 0 {
         let what = format!("drain {region}");
-        context.screen.say(rules::waits(id, people_missing, &what).trim_end());
+        context.screen.print_stderr(rules::requested_message(id, people_missing, &what).trim_end());
     }
-    if !args.wait.waits(context.screen.facts.interactive) {
+    if !args.wait.should_wait(context.screen.terminal.interactive) {
         context.show(&accepted, |_, _| String::new())?;
         return Ok(if people_missing > 0 { Exit::Pending } else { Exit::Done });
     }
     let drained = |status: &DrainStatus| {
         status.drain.as_ref().is_some_and(|drain| drain.rule == id) && is_empty(status)
     };
-    let Some(empty) = until(region, args.wait.timeout, context, drained).await? else {
-        context.screen.say(format_args!(
+    let Some(empty) = poll_until(region, args.wait.timeout, context, drained).await? else {
+        context.screen.print_stderr(format_args!(
             "{id} continues in the background\n\x20  check:   cryptorun region drain {region}\n\x20  \
              cancel:  cryptorun replication cancel {id}"
         ));
         return Ok(Exit::Pending);
     };
     context.show(&empty, |status, _| {
-        let until = status.drain.as_ref().map(|drain| moment(drain.until_wall));
+        let until = status.drain.as_ref().map(|drain| format_time(drain.until_wall));
         format!(
             "{region} is empty{}\nits alerts are silenced until {}; afterwards run: cryptorun region \
              restore {region}\n",
-            staying(status),
+            unmovable_scopes_note(status),
             until.unwrap_or_default()
         )
     })?;
@@ -81,14 +81,14 @@ pub async fn run(args: Drain, context: &mut Context) -> Ended {
 }
 
 /// Describes the current drain, or the moves that a new drain would make.
-fn plan(status: &DrainStatus, span: Duration) -> String {
+fn format_plan(status: &DrainStatus, span: Duration) -> String {
     let region = &status.region;
     let mut text = match &status.drain {
         Some(drain) => {
             let people: Vec<String> = drain.people.keys().map(ToString::to_string).collect();
             format!(
                 "{region} is drained until {} ({}, {}: {})\n",
-                moment(drain.until_wall),
+                format_time(drain.until_wall),
                 drain.rule,
                 people.join(" and "),
                 drain.reason.as_deref().unwrap_or("no reason given")

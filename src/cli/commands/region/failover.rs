@@ -1,8 +1,8 @@
 //! `region failover`: shows, requests or approves the failover of all scopes of a region. Each approver runs the
 //! same command.
 
-use crate::Ended;
-use crate::commands::replication::{follow, reason_needed};
+use crate::CommandResult;
+use crate::commands::replication::{follow, require_reason};
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -35,7 +35,7 @@ pub struct Failover {
     wait: WaitArgs,
 }
 
-pub async fn run(args: Failover, context: &mut Context) -> Ended {
+pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
     let path = format!("/v1/regions/{}/failover", args.region);
     let plan: RegionFailover = context.client.get(&path).await?;
     let (region, hash) = (&plan.region, plan_hash(&plan));
@@ -46,7 +46,7 @@ pub async fn run(args: Failover, context: &mut Context) -> Ended {
         if plan.scopes.iter().all(|it| it.target.is_none()) {
             return Ok(Exit::Done);
         }
-        context.screen.say(format_args!(
+        context.screen.print_stderr(format_args!(
             "no scope can fail over now; to empty a healthy region: cryptorun region drain {region}"
         ));
         return Ok(Exit::Refused);
@@ -58,26 +58,26 @@ pub async fn run(args: Failover, context: &mut Context) -> Ended {
         return Ok(Exit::Done);
     }
     if args.plan.as_ref().is_some_and(|given| !given.eq_ignore_ascii_case(&hash)) {
-        context.screen.say(format_args!(
+        context.screen.print_stderr(format_args!(
             "refused: the plan has changed\n{}to do it:  {command}",
             moves(&plan)
         ));
         return Ok(Exit::Refused);
     }
-    context.screen.say(moves(&plan).trim_end());
-    let reason = reason_needed(args.reason, "a region's failover", context)?;
+    context.screen.print_stderr(moves(&plan).trim_end());
+    let reason = require_reason(args.reason, "a region's failover", context)?;
     let request = RegionFailoverRequest { scopes: plan.scopes.clone(), reason };
     let accepted = context.client.change(Method::Post, &path, &request).await?;
     let promotions = promotions(&plan, accepted.index, context).await?;
     let missing =
         promotions.iter().filter(|it| it.promotion.is_open()).map(|it| it.people_missing).max();
     if let Some(missing) = missing.filter(|missing| *missing > 0) {
-        context.screen.say(format_args!(
+        context.screen.print_stderr(format_args!(
             "the failover waits for {}\n   approve with:  {command}",
             more_people(missing)
         ));
     }
-    let promotions = match args.wait.waits(context.screen.facts.interactive) {
+    let promotions = match args.wait.should_wait(context.screen.terminal.interactive) {
         true => wait(promotions, &args.wait, context).await?,
         false => promotions,
     };
@@ -153,7 +153,7 @@ async fn wait(
     while all.iter().any(|it| it.promotion.is_open())
         && wait.timeout.is_none_or(|limit| begun.elapsed() < limit)
     {
-        tokio::time::sleep(super::LOOK).await;
+        tokio::time::sleep(super::POLL_INTERVAL).await;
         for status in &mut all {
             let id: PromotionId = status.promotion.id;
             match follow::fetch(id, None, context).await {

@@ -1,7 +1,7 @@
 //! `region restore`: ends a drain and moves the region's scopes back.
 
-use super::{is_restored, path, until};
-use crate::Ended;
+use super::{is_restored, path, poll_until};
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -18,10 +18,10 @@ pub struct Restore {
     wait: WaitArgs,
 }
 
-pub async fn run(args: Restore, context: &mut Context) -> Ended {
+pub async fn run(args: Restore, context: &mut Context) -> CommandResult {
     let region = super::fetch(&args.region, context).await?.region;
     let accepted = context.client.change(Method::Delete, &path(&region), &()).await?;
-    if !args.wait.waits(context.screen.facts.interactive) {
+    if !args.wait.should_wait(context.screen.terminal.interactive) {
         context.show(&accepted, |_, _| {
             format!(
                 "the scopes of {region} are moving back\n   check:  cryptorun region drain {region}\n"
@@ -29,13 +29,13 @@ pub async fn run(args: Restore, context: &mut Context) -> Ended {
         })?;
         return Ok(Exit::Done);
     }
-    match until(&region, args.wait.timeout, context, is_restored).await? {
+    match poll_until(&region, args.wait.timeout, context, is_restored).await? {
         Some(status) => {
             context.show(&status, |_, _| format!("{region} has its scopes back\n"))?;
             Ok(Exit::Done)
         }
         None => {
-            context.screen.say(format_args!(
+            context.screen.print_stderr(format_args!(
                 "it continues in the background\n   check:  cryptorun region drain {region}"
             ));
             Ok(Exit::Pending)

@@ -1,13 +1,13 @@
 //! `approve`: lists the caller's pending approvals, or approves one request.
 
 use super::{follow, rules};
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::promotion::{PromotionId, State};
 use cryptorun_core::wire::{PromotionStatus, ReasonRequest, RuleStatus, WhoAmI};
-use cryptorun_view::args::{Proposal, WaitArgs};
+use cryptorun_view::args::{ProposalId, WaitArgs};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::promotion as render;
@@ -17,8 +17,8 @@ use std::str::FromStr;
 #[derive(Clone, Debug, Args)]
 pub struct Approve {
     /// Promotion or rule change, such as P-7 or R-7; without it, list pending approvals
-    #[arg(value_parser = Proposal::from_str)]
-    id: Option<Proposal>,
+    #[arg(value_parser = ProposalId::from_str)]
+    id: Option<ProposalId>,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -35,23 +35,23 @@ pub struct Approve {
 /// A pending approval, for machine-readable output.
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Waiting<'a> {
+enum PendingApproval<'a> {
     Promotion(&'a PromotionStatus),
     Rule(&'a RuleStatus),
 }
 
-pub async fn run(args: Approve, context: &mut Context) -> Ended {
+pub async fn run(args: Approve, context: &mut Context) -> CommandResult {
     match args.id {
-        None => waiting(context).await,
-        Some(Proposal::Promotion(id)) => approve(id, args, context).await,
-        Some(Proposal::Rule(id)) if args.break_glass => Err(Failure::usage(format!(
+        None => list_pending(context).await,
+        Some(ProposalId::Promotion(id)) => approve(id, args, context).await,
+        Some(ProposalId::Rule(id)) if args.break_glass => Err(Failure::usage(format!(
             "{id} is a rule change; --break-glass applies only to promotions"
         ))),
-        Some(Proposal::Rule(id)) => rules::approve(id, args.yes, args.reason, context).await,
+        Some(ProposalId::Rule(id)) => rules::approve(id, args.yes, args.reason, context).await,
     }
 }
 
-async fn waiting(context: &mut Context) -> Ended {
+async fn list_pending(context: &mut Context) -> CommandResult {
     let me: WhoAmI = context.client.get("/v1/whoami").await?;
     let (mut promotions, mut changes) = (Vec::new(), Vec::new());
     for id in me.waiting {
@@ -60,18 +60,18 @@ async fn waiting(context: &mut Context) -> Ended {
     for id in me.rules {
         changes.push(rules::fetch(id, None, context).await?);
     }
-    let all: Vec<Waiting<'_>> = promotions
+    let all: Vec<PendingApproval<'_>> = promotions
         .iter()
-        .map(Waiting::Promotion)
-        .chain(changes.iter().map(Waiting::Rule))
+        .map(PendingApproval::Promotion)
+        .chain(changes.iter().map(PendingApproval::Rule))
         .collect();
     context.show(&all, |all, screen| {
         let mut parts = Vec::new();
         if !promotions.is_empty() {
-            parts.push(render::waiting(&promotions, &screen.facts));
+            parts.push(render::pending_table(&promotions, &screen.terminal));
         }
         if !changes.is_empty() {
-            parts.push(rules::waiting(&changes, &screen.facts));
+            parts.push(rules::pending_table(&changes, &screen.terminal));
         }
         match all.is_empty() {
             true => "no approval is pending for you\n".to_owned(),
@@ -81,8 +81,8 @@ async fn waiting(context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
-async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Ended {
-    let interactive = context.screen.facts.interactive;
+async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> CommandResult {
+    let interactive = context.screen.terminal.interactive;
     if !args.yes && !interactive {
         return Err(Failure::usage_hint(
             format!("approving {id} in a script needs --yes"),
@@ -90,23 +90,23 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Ended
         ));
     }
     let before = follow::fetch(id, None, context).await?;
-    context.screen.say(render::bound(&before).trim_end());
+    context.screen.print_stderr(render::bound_facts(&before).trim_end());
     let mut reason = args.reason.filter(|r| !r.trim().is_empty());
     if reason.is_none() && before.promotion.reason.is_none() {
         reason =
-            Some(super::reason_needed(None, "approving a request that has no reason", context)?);
+            Some(super::require_reason(None, "approving a request that has no reason", context)?);
     }
     if !args.yes && !context.screen.confirm(&format!("approve {id}?")) {
-        context.screen.say("nothing was changed");
+        context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Pending);
     }
     let verb = if args.break_glass { "break-glass" } else { "approve" };
     let path = format!("/v1/promotions/{id}/{verb}");
     let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
-    let Some(status) = follow::after(id, accepted.index, context).await? else {
+    let Some(status) = follow::read_back(id, accepted.index, context).await? else {
         return Ok(Exit::Pending);
     };
-    if args.wait.waits(interactive) {
+    if args.wait.should_wait(interactive) {
         return follow::until_ended(id, status, args.wait.timeout, context).await;
     }
     context.show(&status, |status, _| match status.promotion.state {

@@ -1,6 +1,6 @@
 //! `explain`: shows why a scope can or cannot move, and which command to run.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
@@ -19,7 +19,7 @@ pub struct Explain {
     target: RegionName,
 }
 
-pub async fn run(args: Explain, context: &mut Context) -> Ended {
+pub async fn run(args: Explain, context: &mut Context) -> CommandResult {
     let path = format!("/v1/explain?{}&target={}", args.scope.query(), query(args.target.as_str()));
     let answer: Explanation = context.client.get(&path).await?;
     context.show(&answer, |answer, _| decision::explanation(answer))?;

@@ -1,7 +1,7 @@
 //! `failover`: requests a promotion. The scope's state determines the kind, unless `--kind` requires a specific one.
 
-use super::request::{self, Request};
-use crate::Ended;
+use super::request::{self, PromotionArgs};
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::model::promotion::Kind;
@@ -10,12 +10,12 @@ use std::str::FromStr;
 #[derive(Clone, Debug, Args)]
 pub struct Failover {
     #[command(flatten)]
-    request: Request,
+    request: PromotionArgs,
     /// Required kind: switchover, failover or emergency; refused if the scope's state needs another
     #[arg(long, value_parser = Kind::from_str)]
     kind: Option<Kind>,
 }
 
-pub async fn run(args: Failover, context: &mut Context) -> Ended {
+pub async fn run(args: Failover, context: &mut Context) -> CommandResult {
     request::run("failover", args.kind, None, args.request, context).await
 }

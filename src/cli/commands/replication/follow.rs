@@ -2,18 +2,18 @@
 //!
 //! Stopping early never affects the promotion, and prints the commands to check or cancel it.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use cryptorun_core::model::promotion::{Promotion, PromotionId, State, StepState};
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::promotion as render;
-use cryptorun_view::render::text::visible;
+use cryptorun_view::render::text::escape_hidden;
 use indicatif::ProgressBar;
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads one promotion, as of log index `index` or later.
 pub async fn fetch(
@@ -27,7 +27,7 @@ pub async fn fetch(
 
 /// Reads a promotion after a committed change. If no node is reachable, reports that the change was committed and
 /// returns `None`.
-pub async fn after(
+pub async fn read_back(
     id: PromotionId,
     index: u64,
     context: &mut Context,
@@ -35,12 +35,12 @@ pub async fn after(
     match fetch(id, Some(index), context).await {
         Ok(status) => Ok(Some(status)),
         Err(Failure::Unreachable { tried, .. }) => {
-            context.screen.say(format_args!(
+            context.screen.print_stderr(format_args!(
                 "{id} was committed at index {index} but could not be read back\n\x20  check:   cryptorun \
                  replication history {id}"
             ));
             for one in tried {
-                context.screen.say(format_args!("  {}: {}", one.endpoint, one.cause));
+                context.screen.print_stderr(format_args!("  {}: {}", one.endpoint, one.cause));
             }
             Ok(None)
         }
@@ -58,8 +58,8 @@ pub fn headline(status: &PromotionStatus) -> String {
     text
 }
 
-enum Left {
-    Over(Box<PromotionStatus>),
+enum WaitOutcome {
+    Ended(Box<PromotionStatus>),
     TimedOut,
     Interrupted,
 }
@@ -70,33 +70,33 @@ pub async fn until_ended(
     first: PromotionStatus,
     timeout: Option<Duration>,
     context: &mut Context,
-) -> Ended {
+) -> CommandResult {
     if first.promotion.is_open() {
-        context.screen.say(headline(&first));
+        context.screen.print_stderr(headline(&first));
     }
     let bar = spinner(context);
-    let patience = async {
+    let deadline = async {
         match timeout {
             Some(span) => tokio::time::sleep(span).await,
             None => std::future::pending().await,
         }
     };
     let left = tokio::select! {
-        over = watch(id, first, context, bar.as_ref()) => Left::Over(Box::new(over?)),
-        () = patience => Left::TimedOut,
-        _ = tokio::signal::ctrl_c() => Left::Interrupted,
+        over = watch(id, first, context, bar.as_ref()) => WaitOutcome::Ended(Box::new(over?)),
+        () = deadline => WaitOutcome::TimedOut,
+        _ = tokio::signal::ctrl_c() => WaitOutcome::Interrupted,
     };
     if let Some(bar) = &bar {
         bar.finish_and_clear();
     }
     match left {
-        Left::Over(status) => {
+        WaitOutcome::Ended(status) => {
             let exit = Exit::of(&status.promotion.state);
             context.show(&*status, |status, _| outcome(&status.promotion))?;
             Ok(exit)
         }
-        Left::TimedOut | Left::Interrupted => {
-            context.screen.say(format_args!(
+        WaitOutcome::TimedOut | WaitOutcome::Interrupted => {
+            context.screen.print_stderr(format_args!(
                 "{id} continues in the background\n\x20  check:   cryptorun replication history \
                  {id}\n\x20  cancel:  cryptorun replication cancel {id}"
             ));
@@ -107,7 +107,7 @@ pub async fn until_ended(
 
 /// Returns a spinner if stderr is a terminal.
 pub fn spinner(context: &Context) -> Option<ProgressBar> {
-    context.screen.facts.stderr_terminal.then(|| {
+    context.screen.terminal.stderr_terminal.then(|| {
         let bar = ProgressBar::new_spinner();
         bar.enable_steady_tick(Duration::from_millis(120));
         bar
@@ -120,22 +120,22 @@ async fn watch(
     context: &mut Context,
     bar: Option<&ProgressBar>,
 ) -> Result<PromotionStatus, Failure> {
-    let mut seen = Seen::default();
+    let mut seen = PrintedProgress::default();
     let mut status = first;
     loop {
-        for line in seen.news(&status.promotion) {
+        for line in seen.new_lines(&status.promotion) {
             match bar {
-                Some(bar) => bar.suspend(|| context.screen.say(&line)),
-                None => context.screen.say(&line),
+                Some(bar) => bar.suspend(|| context.screen.print_stderr(&line)),
+                None => context.screen.print_stderr(&line),
             }
         }
         if let Some(bar) = bar {
-            bar.set_message(visible(&render::state(&status.promotion)).into_owned());
+            bar.set_message(escape_hidden(&render::state(&status.promotion)).into_owned());
         }
         if !status.promotion.is_open() {
             return Ok(status);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         status = match fetch(id, None, context).await {
             Ok(status) => status,
             // Keep polling through a leader change; the promotion continues regardless.
@@ -147,13 +147,13 @@ async fn watch(
 
 /// The approvals and steps that have already been printed.
 #[derive(Default)]
-struct Seen {
+struct PrintedProgress {
     approvals: Vec<String>,
     steps: usize,
 }
 
-impl Seen {
-    fn news(&mut self, p: &Promotion) -> Vec<String> {
+impl PrintedProgress {
+    fn new_lines(&mut self, p: &Promotion) -> Vec<String> {
         let mut news = Vec::new();
         for (who, approval) in &p.approvals {
             let who = who.to_string();

@@ -1,6 +1,6 @@
 //! `forks`: lists forks, the records that an old holder wrote past the start of the next epoch.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Subcommand;
 use cryptorun_core::wire::{ForkStatus, Status};
@@ -14,13 +14,13 @@ pub enum Forks {
     List,
 }
 
-pub async fn run(args: Forks, context: &mut Context) -> Ended {
+pub async fn run(args: Forks, context: &mut Context) -> CommandResult {
     let Forks::List = args;
     let status: Status = context.client.get("/v1/status").await?;
     let forks: Vec<ForkStatus> = status.scopes.into_iter().flat_map(|s| s.forks).collect();
     context.show(&forks, |forks, screen| match forks.is_empty() {
         true => "no forks\n".to_owned(),
-        false => table(forks, &screen.facts),
+        false => table(forks, &screen.terminal),
     })?;
     Ok(Exit::Done)
 }

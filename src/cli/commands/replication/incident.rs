@@ -1,11 +1,11 @@
 //! `incident`: exports a window of recorded history to a folder, for offline replay.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::wire::Incident as Recorded;
 use cryptorun_platform::disk::private;
-use cryptorun_view::args::Window;
+use cryptorun_view::args::TimeWindow;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,14 @@ use std::str::FromStr;
 #[derive(Clone, Debug, Args)]
 pub struct Incident {
     /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z
-    #[arg(long, value_name = "START/END", value_parser = Window::from_str)]
-    window: Window,
+    #[arg(long, value_name = "START/END", value_parser = TimeWindow::from_str)]
+    window: TimeWindow,
     /// Output folder, which must not exist
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
 
-pub async fn run(args: Incident, context: &mut Context) -> Ended {
+pub async fn run(args: Incident, context: &mut Context) -> CommandResult {
     let Incident { window, out } = args;
     if out.exists() {
         return Err(Failure::usage_hint(
@@ -32,9 +32,9 @@ pub async fn run(args: Incident, context: &mut Context) -> Ended {
     let path = format!("/v1/incident?since={}&until={}", window.start, window.end);
     let recorded: Recorded = context.client.get(&path).await?;
     if recorded.days.is_empty() {
-        context
-            .screen
-            .say(format_args!("no reports were recorded in {window}: nothing was written"));
+        context.screen.print_stderr(format_args!(
+            "no reports were recorded in {window}: nothing was written"
+        ));
         return Ok(Exit::CheckFailed);
     }
     write(&recorded, &out)

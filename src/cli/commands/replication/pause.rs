@@ -1,6 +1,6 @@
 //! `pause`: suspends a scope's automatic failover for a limited time.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -22,9 +22,9 @@ pub struct Pause {
     reason: Option<String>,
 }
 
-pub async fn run(args: Pause, context: &mut Context) -> Ended {
+pub async fn run(args: Pause, context: &mut Context) -> CommandResult {
     let scope = args.scope.id();
-    let reason = super::reason_needed(args.reason, &format!("pausing {scope}"), context)?;
+    let reason = super::require_reason(args.reason, &format!("pausing {scope}"), context)?;
     let span = Millis::from(args.span);
     let body =
         PauseRequest { tier: scope.tier, group: scope.group.to_string(), reason, for_ms: span.0 };

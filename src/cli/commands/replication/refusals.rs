@@ -1,10 +1,10 @@
 //! `refusals`: explains why an unhealthy scope did not move.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::wire;
-use cryptorun_view::args::{ScopeArgs, Window};
+use cryptorun_view::args::{ScopeArgs, TimeWindow};
 use cryptorun_view::client::query;
 use cryptorun_view::exit::Exit;
 use cryptorun_view::render::decision;
@@ -15,11 +15,11 @@ pub struct Refusals {
     #[command(flatten)]
     scope: ScopeArgs,
     /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z [default: the last day]
-    #[arg(long, value_name = "START/END", value_parser = Window::from_str)]
-    window: Option<Window>,
+    #[arg(long, value_name = "START/END", value_parser = TimeWindow::from_str)]
+    window: Option<TimeWindow>,
 }
 
-pub async fn run(args: Refusals, context: &mut Context) -> Ended {
+pub async fn run(args: Refusals, context: &mut Context) -> CommandResult {
     let window = match args.window {
         Some(window) => format!(
             "&since={}&until={}",

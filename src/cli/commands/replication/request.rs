@@ -3,7 +3,7 @@
 //! The default is a dry run, which prints the plan's hash and the command that executes it.
 
 use super::{follow, rules};
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::{ArgAction, Args};
 use cryptorun_core::model::command::Outcome;
@@ -19,7 +19,7 @@ use cryptorun_view::failure::Failure;
 use cryptorun_view::render::{decision, promotion as render};
 
 #[derive(Clone, Debug, Args)]
-pub struct Request {
+pub struct PromotionArgs {
     #[command(flatten)]
     scope: ScopeArgs,
     /// Region that becomes the holder
@@ -57,9 +57,9 @@ pub async fn run(
     verb: &str,
     kind: Option<Kind>,
     at: Option<WallTime>,
-    args: Request,
+    args: PromotionArgs,
     context: &mut Context,
-) -> Ended {
+) -> CommandResult {
     let dry_run = match (args.dry_run, args.execute) {
         (Some(true), true) => {
             return Err(Failure::usage("--execute and --dry-run=true contradict each other"));
@@ -80,13 +80,13 @@ pub async fn run(
         dry_run,
     };
     if dry_run {
-        return look(verb, kind, &body, context).await;
+        return show_dry_run(verb, kind, &body, context).await;
     }
-    stays(&args, context).await?;
+    check_residency(&args, context).await?;
     if body.reason.is_none() {
         body.reason = match kind {
-            Some(Kind::Emergency) => Some(super::reason_needed(None, "an emergency", context)?),
-            _ => context.reason(None),
+            Some(Kind::Emergency) => Some(super::require_reason(None, "an emergency", context)?),
+            _ => context.optional_reason(None),
         };
     }
     let accepted = context
@@ -94,14 +94,16 @@ pub async fn run(
         .change(cryptorun_client::api::transport::Method::Post, "/v1/promotions", &body)
         .await?;
     if let Some(at) = at {
-        let (id, missing) = rules::asked(&accepted)?;
+        let (id, missing) = rules::id_and_missing_approvals(&accepted)?;
         let scope = args.scope.id();
-        let goes = format!("{scope} moves to {} at {at}", args.to);
-        context.show(&accepted, |_, _| rules::waits(id, missing, &goes))?;
+        let description = format!("{scope} moves to {} at {at}", args.to);
+        context.show(&accepted, |_, _| rules::requested_message(id, missing, &description))?;
         return Ok(if missing > 0 { Exit::Pending } else { Exit::Done });
     }
     match accepted.outcome {
-        Outcome::Promotion { id, .. } => opened(id, accepted.index, kind, &args, context).await,
+        Outcome::Promotion { id, .. } => {
+            report_opened(id, accepted.index, kind, &args, context).await
+        }
         other => Err(Failure::Check {
             message: format!("the request was accepted as {other:?}, which is not a promotion"),
             hint: Some("check with: cryptorun replication history".to_owned()),
@@ -111,7 +113,7 @@ pub async fn run(
 
 /// Refuses a move that would violate the scope's residency before it is requested. If the scope cannot be read, the
 /// check is left to the server.
-async fn stays(args: &Request, context: &Context) -> Result<(), Failure> {
+async fn check_residency(args: &PromotionArgs, context: &Context) -> Result<(), Failure> {
     let id = args.scope.id();
     let path = format!("/v1/scopes/{}/{}", id.tier, query(&id.group));
     let known: Option<ScopeStatus> = context.client.get(&path).await.ok();
@@ -127,38 +129,38 @@ async fn stays(args: &Request, context: &Context) -> Result<(), Failure> {
     })))
 }
 
-async fn look(
+async fn show_dry_run(
     verb: &str,
     kind: Option<Kind>,
     body: &PromotionRequest,
     context: &mut Context,
-) -> Ended {
+) -> CommandResult {
     let run: DryRun = context.client.ask("/v1/promotions", body).await?;
-    let mut again = decision::execute_line(verb, kind, &run);
+    let mut command = decision::execute_line(verb, kind, &run);
     if let Some(at) = body.at {
-        again.push_str(&format!(" --at {at}"));
+        command.push_str(&format!(" --at {at}"));
     }
     if kind.is_none() {
-        context.screen.say(render::chosen(run.kind));
+        context.screen.print_stderr(render::kind_explanation(run.kind));
     }
-    context.show(&run, |run, _| decision::dry_run(run, &again))?;
+    context.show(&run, |run, _| decision::dry_run(run, &command))?;
     Ok(if run.refusal.is_some() { Exit::Refused } else { Exit::Done })
 }
 
-async fn opened(
+async fn report_opened(
     id: PromotionId,
     index: u64,
     kind: Option<Kind>,
-    args: &Request,
+    args: &PromotionArgs,
     context: &mut Context,
-) -> Ended {
-    let Some(status) = follow::after(id, index, context).await? else {
+) -> CommandResult {
+    let Some(status) = follow::read_back(id, index, context).await? else {
         return Ok(Exit::Pending);
     };
     if kind.is_none() {
-        context.screen.say(render::chosen(status.promotion.kind));
+        context.screen.print_stderr(render::kind_explanation(status.promotion.kind));
     }
-    if args.wait.waits(context.screen.facts.interactive) {
+    if args.wait.should_wait(context.screen.terminal.interactive) {
         return follow::until_ended(id, status, args.wait.timeout, context).await;
     }
     context.show(&status, |status, _| follow::headline(status) + "\n")?;

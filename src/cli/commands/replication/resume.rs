@@ -1,6 +1,6 @@
 //! `resume`: ends a pause early.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -16,12 +16,12 @@ pub struct Resume {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: Resume, context: &mut Context) -> Ended {
+pub async fn run(args: Resume, context: &mut Context) -> CommandResult {
     let path = format!("/v1/pauses?{}", args.scope.query());
     let accepted = match context.client.change(Method::Delete, &path, &()).await {
         Ok(accepted) => accepted,
         // The pause expired or another user ended it, which is the requested result.
-        Err(Failure::Refused(_)) if rests(&args.scope, context).await => {
+        Err(Failure::Refused(_)) if is_unpaused(&args.scope, context).await => {
             Accepted { index: 0, outcome: Outcome::Done }
         }
         Err(failure) => return Err(failure),
@@ -32,7 +32,7 @@ pub async fn run(args: Resume, context: &mut Context) -> Ended {
 }
 
 /// Returns whether the scope exists and is not paused.
-async fn rests(scope: &ScopeArgs, context: &Context) -> bool {
+async fn is_unpaused(scope: &ScopeArgs, context: &Context) -> bool {
     let Ok(status) = context.client.get::<Status>("/v1/status").await else { return false };
     let known = scope.id().resolve(status.scopes.iter().map(|it| &it.scope));
     known.is_ok_and(|id| status.scopes.iter().any(|it| it.scope == id && it.pause.is_none()))

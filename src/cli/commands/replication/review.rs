@@ -1,6 +1,6 @@
 //! `review`: records a second approver's review of a break-glass promotion.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
@@ -18,9 +18,9 @@ pub struct Review {
     reason: Option<String>,
 }
 
-pub async fn run(args: Review, context: &mut Context) -> Ended {
+pub async fn run(args: Review, context: &mut Context) -> CommandResult {
     let id = args.id;
-    let reason = Some(super::reason_needed(args.reason, &format!("reviewing {id}"), context)?);
+    let reason = Some(super::require_reason(args.reason, &format!("reviewing {id}"), context)?);
     let path = format!("/v1/promotions/{id}/review");
     let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
     context.show(&accepted, |_, _| format!("{id} is reviewed\n"))?;

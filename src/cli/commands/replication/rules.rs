@@ -1,6 +1,6 @@
 //! Shows, approves, denies and cancels rule changes, through the same commands as promotions.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::rules::{Outcome, RuleId, State};
@@ -9,7 +9,7 @@ use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{NONE, moment, one_line};
+use cryptorun_view::render::text::{NONE, format_time, one_line};
 use cryptorun_view::terminal::TerminalInfo;
 
 /// Reads one rule change, as of log index `index` or later.
@@ -23,7 +23,7 @@ pub async fn fetch(
 }
 
 /// Returns the id of a requested rule change and the number of approvals that it still needs.
-pub fn asked(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
+pub fn id_and_missing_approvals(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
     match accepted.outcome {
         cryptorun_core::model::command::Outcome::Rule { id, people_missing } => {
             Ok((id, people_missing))
@@ -36,7 +36,7 @@ pub fn asked(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
 }
 
 /// Returns the message for the requester: `what`, with the approval command if approvals are missing.
-pub fn waits(id: RuleId, missing: u32, what: &str) -> String {
+pub fn requested_message(id: RuleId, missing: u32, what: &str) -> String {
     match missing {
         0 => format!("{what}\n"),
         _ => format!(
@@ -47,9 +47,9 @@ pub fn waits(id: RuleId, missing: u32, what: &str) -> String {
 }
 
 /// Prints one rule change in detail.
-pub async fn show(id: RuleId, context: &mut Context) -> Ended {
+pub async fn show(id: RuleId, context: &mut Context) -> CommandResult {
     let status = fetch(id, None, context).await?;
-    context.show(&status, |status, _| whole(status))?;
+    context.show(&status, |status, _| format_details(status))?;
     Ok(Exit::Done)
 }
 
@@ -59,32 +59,37 @@ pub async fn approve(
     yes: bool,
     reason: Option<String>,
     context: &mut Context,
-) -> Ended {
-    if !yes && !context.screen.facts.interactive {
+) -> CommandResult {
+    if !yes && !context.screen.terminal.interactive {
         return Err(Failure::usage_hint(
             format!("approving {id} in a script needs --yes"),
             format!("review it first: cryptorun replication history {id}"),
         ));
     }
     let before = fetch(id, None, context).await?;
-    context.screen.say(whole(&before).trim_end());
+    context.screen.print_stderr(format_details(&before).trim_end());
     if !yes && !context.screen.confirm(&format!("approve {id}?")) {
-        context.screen.say("nothing was changed");
+        context.screen.print_stderr("nothing was changed");
         return Ok(Exit::Pending);
     }
-    word(id, "approve", reason, context).await
+    post_action(id, "approve", reason, context).await
 }
 
-pub async fn deny(id: RuleId, reason: Option<String>, context: &mut Context) -> Ended {
-    let reason = super::reason_needed(reason, &format!("denying {id}"), context)?;
-    word(id, "deny", Some(reason), context).await.map(|_| Exit::Done)
+pub async fn deny(id: RuleId, reason: Option<String>, context: &mut Context) -> CommandResult {
+    let reason = super::require_reason(reason, &format!("denying {id}"), context)?;
+    post_action(id, "deny", Some(reason), context).await.map(|_| Exit::Done)
 }
 
-pub async fn cancel(id: RuleId, reason: Option<String>, context: &mut Context) -> Ended {
-    word(id, "cancel", reason, context).await.map(|_| Exit::Done)
+pub async fn cancel(id: RuleId, reason: Option<String>, context: &mut Context) -> CommandResult {
+    post_action(id, "cancel", reason, context).await.map(|_| Exit::Done)
 }
 
-async fn word(id: RuleId, verb: &str, reason: Option<String>, context: &mut Context) -> Ended {
+async fn post_action(
+    id: RuleId,
+    verb: &str,
+    reason: Option<String>,
+    context: &mut Context,
+) -> CommandResult {
     let path = format!("/v1/rules/{id}/{verb}");
     let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
     let status = fetch(id, Some(accepted.index), context).await?;
@@ -97,12 +102,12 @@ async fn word(id: RuleId, verb: &str, reason: Option<String>, context: &mut Cont
 }
 
 /// Renders the rule changes that await the caller's approval, with the commands to approve them.
-pub fn waiting(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
+pub fn pending_table(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["ID", "BY", "MISSING", "EXPIRES"] {
         table = table.column(title);
     }
-    table = table.sentences("CHANGE");
+    table = table.text_column("CHANGE");
     for RuleStatus { rule, what, people_missing, .. } in rules {
         table.row(vec![
             rule.id.into(),
@@ -121,19 +126,20 @@ pub fn waiting(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
 }
 
 fn expires(wall: Option<cryptorun_core::types::time::WallTime>) -> String {
-    wall.map_or(NONE.to_owned(), moment)
+    wall.map_or(NONE.to_owned(), format_time)
 }
 
-fn whole(status: &RuleStatus) -> String {
+fn format_details(status: &RuleStatus) -> String {
     let rule = &status.rule;
     let mut text = format!("{} {}\n", rule.id, status.what);
     let mut field = |name: &str, value: String| text.push_str(&format!("  {name:<10}{value}\n"));
     let reason = rule.reason.as_deref().map_or("no reason given".to_owned(), one_line);
-    field("asked by", format!("{}, {}: {reason}", rule.requester, moment(rule.opened.wall)));
+    field("asked by", format!("{}, {}: {reason}", rule.requester, format_time(rule.opened.wall)));
     field("expires", expires(rule.expires.map(|(_, wall)| wall)));
-    let people: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
-    let people = if people.is_empty() { "nobody yet".to_owned() } else { people.join(", ") };
-    field("people", format!("{} of {}: {people}", rule.approvals.len(), rule.people_needed));
+    let approvers: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
+    let approvers =
+        if approvers.is_empty() { "nobody yet".to_owned() } else { approvers.join(", ") };
+    field("people", format!("{} of {}: {approvers}", rule.approvals.len(), rule.people_needed));
     field("state", state(status));
     text
 }
@@ -143,7 +149,7 @@ fn state(status: &RuleStatus) -> String {
     match &status.rule.state {
         State::Waiting => format!("{id} waits for {}", more_people(status.people_missing)),
         // A scheduled change is only approved at this point; it has not run yet.
-        State::Ended(Outcome::Applied) if status.rule.change.is_ahead() => {
+        State::Ended(Outcome::Applied) if status.rule.change.is_scheduled() => {
             format!("{id} agreed to: {}", status.what)
         }
         State::Ended(outcome) => format!("{id} {}", one_line(&outcome.to_string())),

@@ -1,16 +1,16 @@
 //! `simulate`: replays recorded reports through the controller's decision logic.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::replication::follow::spinner;
 use crate::invocation::{Context, Host, show};
 use crate::output::screen::Screen;
 use clap::Args;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
-use cryptorun_view::args::{Format, ScopeArgs, Window};
+use cryptorun_view::args::{Format, ScopeArgs, TimeWindow};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
-use cryptorun_view::failure::problem;
+use cryptorun_view::failure::settings_failure;
 use cryptorun_view::render::decision;
 use indicatif::ProgressStyle;
 use std::path::{Path, PathBuf};
@@ -27,8 +27,8 @@ pub struct Simulate {
     #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
     to: RegionName,
     /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z
-    #[arg(long, value_name = "START/END", value_parser = Window::from_str)]
-    window: Window,
+    #[arg(long, value_name = "START/END", value_parser = TimeWindow::from_str)]
+    window: TimeWindow,
     /// Compare with the limits and scope policy in this file
     #[arg(long, value_name = "cluster.yaml")]
     policy: Option<PathBuf>,
@@ -48,7 +48,8 @@ impl Simulate {
     }
 
     fn request(&self, host: &Host) -> Result<SimulationRequest, Failure> {
-        let policy = self.policy.as_deref().map(|file| host.checker.cluster(file)).transpose();
+        let policy =
+            self.policy.as_deref().map(|file| host.checker.read_cluster_config(file)).transpose();
         Ok(SimulationRequest {
             tier: self.scope.tier,
             group: self.scope.group.clone(),
@@ -56,21 +57,21 @@ impl Simulate {
             to: self.to.to_string(),
             start: self.window.start,
             end: self.window.end,
-            policy: policy.map_err(problem)?.map(Box::new),
+            policy: policy.map_err(settings_failure)?.map(Box::new),
         })
     }
 }
 
-pub async fn run(args: Simulate, host: &Host, context: &mut Context) -> Ended {
+pub async fn run(args: Simulate, host: &Host, context: &mut Context) -> CommandResult {
     let request = args.request(host)?;
-    let waits = spinner(context);
-    if let Some(bar) = &waits {
+    let progress = spinner(context);
+    if let Some(bar) = &progress {
         let style = ProgressStyle::with_template("{spinner} {msg}, {elapsed}");
         bar.set_style(style.unwrap_or(ProgressStyle::default_spinner()));
         bar.set_message(format!("replaying {}", args.window));
     }
     let found = context.client.ask("/v1/simulations", &request).await;
-    if let Some(bar) = waits {
+    if let Some(bar) = progress {
         bar.finish_and_clear();
     }
     let found: Simulation = found?;
@@ -78,20 +79,25 @@ pub async fn run(args: Simulate, host: &Host, context: &mut Context) -> Ended {
 }
 
 /// Replays a folder exported by `replication incident`.
-pub fn offline(args: &Simulate, host: &Host, format: Format, screen: &mut Screen) -> Ended {
+pub fn offline(args: &Simulate, host: &Host, format: Format, screen: &mut Screen) -> CommandResult {
     let request = args.request(host)?;
     let folder = args.incident.as_deref().unwrap_or(Path::new("."));
     let found = host.checker.simulate(folder, &request).map_err(Failure::usage)?;
     print(args, &found, format, screen)
 }
 
-fn print(args: &Simulate, found: &Simulation, format: Format, screen: &mut Screen) -> Ended {
+fn print(
+    args: &Simulate,
+    found: &Simulation,
+    format: Format,
+    screen: &mut Screen,
+) -> CommandResult {
     show(format, screen, found, |found, _| match found.reports {
         0 => format!("no reports were recorded in {}: nothing to replay\n", args.window),
         _ => decision::simulation(found),
     })?;
     let asks = found.by_policy.as_ref().unwrap_or(&found.asks);
-    let in_vain = asks.iter().filter(|ask| ask.was_unnecessary()).count();
-    let failed = found.reports == 0 || args.max_false.is_some_and(|most| in_vain > most);
+    let unnecessary = asks.iter().filter(|ask| ask.was_unnecessary()).count();
+    let failed = found.reports == 0 || args.max_false.is_some_and(|most| unnecessary > most);
     Ok(if failed { Exit::CheckFailed } else { Exit::Done })
 }

@@ -1,6 +1,6 @@
 //! `status`: shows the active incidents and the table of scopes.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::machine::diagnose::Class;
@@ -14,7 +14,7 @@ use cryptorun_view::render::status as render;
 use std::time::Duration;
 
 /// Refresh interval of `--watch`.
-const WATCH: Duration = Duration::from_secs(2);
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 const LOCAL_VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Args)]
@@ -38,26 +38,26 @@ pub struct Status {
     check: bool,
 }
 
-pub async fn run(args: Status, context: &mut Context) -> Ended {
+pub async fn run(args: Status, context: &mut Context) -> CommandResult {
     if args.local {
         context.client = context.client.local();
     }
     loop {
-        let looked = look(&args, context).await;
+        let result = show_once(&args, context).await;
         if !args.watch {
-            return looked;
+            return result;
         }
-        match looked {
+        match result {
             Ok(_) => {}
             // `--watch` reports an outage and keeps polling.
-            Err(failure @ Failure::Unreachable { .. }) => context.screen.fail(&failure),
+            Err(failure @ Failure::Unreachable { .. }) => context.screen.print_failure(&failure),
             Err(failure) => return Err(failure),
         }
-        tokio::time::sleep(WATCH).await;
+        tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
 
-async fn look(args: &Status, context: &mut Context) -> Ended {
+async fn show_once(args: &Status, context: &mut Context) -> CommandResult {
     let consistency = if args.local { "stale" } else { "linearizable" };
     let mut answer: Answer =
         match context.client.get(&format!("/v1/status?consistency={consistency}")).await {
@@ -68,20 +68,20 @@ async fn look(args: &Status, context: &mut Context) -> Ended {
             other => other?,
         };
     let region = match &args.region {
-        Some(typed) => Some(named(typed, &answer, consistency, context).await?),
+        Some(typed) => Some(resolve_region(typed, &answer, consistency, context).await?),
         None => None,
     };
-    args.scopes.knows(answer.scopes.iter().map(|scope| &scope.scope))?;
+    args.scopes.require_match(answer.scopes.iter().map(|scope| &scope.scope))?;
     answer.scopes.retain(|scope| {
-        args.scopes.takes(&scope.scope)
+        args.scopes.matches(&scope.scope)
             && region.as_ref().is_none_or(|r| scope.regions.contains_key(r))
     });
     if args.watch && context.format == Format::Table {
         context.screen.clear()?;
     }
     context.show(&answer, |answer, screen| {
-        render::status(answer, region.as_ref(), &screen.facts)
-            + &render::symptoms(answer, args.symptoms, &screen.facts)
+        render::status(answer, region.as_ref(), &screen.terminal)
+            + &render::symptoms(answer, args.symptoms, &screen.terminal)
     })?;
     match args.check && !render::is_healthy(&answer) {
         true => Ok(Exit::CheckFailed),
@@ -96,12 +96,14 @@ async fn show_lost_quorum(context: &mut Context) {
     view.incidents.retain(|it| it.symptoms.contains(&Class::IsolatedSelf));
     if !view.incidents.is_empty() {
         view.todo.clear();
-        context.screen.say(incident::summary(&view, &context.screen.facts.clone()).trim_end());
+        context
+            .screen
+            .print_stderr(incident::summary(&view, &context.screen.terminal.clone()).trim_end());
     }
 }
 
 /// Resolves a region name or alias. Only the server knows the aliases.
-async fn named(
+async fn resolve_region(
     typed: &RegionName,
     answer: &Answer,
     consistency: &str,

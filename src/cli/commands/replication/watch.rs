@@ -3,7 +3,7 @@
 //! A broken stream is reopened after the last index shown, at another endpoint if necessary. If that index is no longer
 //! retained, the server sends the full state instead and labels it as such.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_client::api::transport::Event;
@@ -15,7 +15,7 @@ use cryptorun_view::render::text::or_none;
 use futures_util::StreamExt;
 use std::time::Duration;
 
-const PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Args)]
 pub struct Watch {
@@ -29,7 +29,7 @@ pub struct Watch {
     count: Option<u64>,
 }
 
-pub async fn run(args: Watch, context: &mut Context) -> Ended {
+pub async fn run(args: Watch, context: &mut Context) -> CommandResult {
     let mut from = args.from_index;
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut opened = false;
@@ -39,8 +39,8 @@ pub async fn run(args: Watch, context: &mut Context) -> Ended {
             Ok(events) => events,
             // After the first successful connection, report outages and keep retrying.
             Err(failure @ Failure::Unreachable { .. }) if opened => {
-                context.screen.fail(&failure);
-                tokio::time::sleep(PAUSE).await;
+                context.screen.print_failure(&failure);
+                tokio::time::sleep(RECONNECT_DELAY).await;
                 continue;
             }
             Err(failure) => return Err(failure),
@@ -55,13 +55,13 @@ pub async fn run(args: Watch, context: &mut Context) -> Ended {
                         return Ok(Exit::Done);
                     }
                 }
-                Err(cause) => context.screen.say(format_args!("stream broke: {cause}")),
+                Err(cause) => context.screen.print_stderr(format_args!("stream broke: {cause}")),
             }
         }
-        context
-            .screen
-            .say(format_args!("the stream has ended; leases are unknown until it is open again"));
-        tokio::time::sleep(PAUSE).await;
+        context.screen.print_stderr(format_args!(
+            "the stream has ended; leases are unknown until it is open again"
+        ));
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
@@ -73,11 +73,11 @@ fn show(
     context: &mut Context,
 ) -> Result<u64, Failure> {
     let Ok(mut read) = serde_json::from_str::<LeaseEvent>(&event.data) else {
-        context.screen.say(format_args!("cannot decode an event: {}", event.data));
+        context.screen.print_stderr(format_args!("cannot decode an event: {}", event.data));
         return Ok(0);
     };
     *from = Some(read.index);
-    read.leases.retain(|lease| scopes.takes(&lease.scope));
+    read.leases.retain(|lease| scopes.matches(&lease.scope));
     if read.leases.is_empty() {
         return Ok(0);
     }
@@ -93,7 +93,7 @@ fn show(
         }
         Format::Csv => context.show(&read, |_, _| String::new())?,
         Format::Yaml => {
-            let text = crate::output::formats::data(Format::Yaml, &read)?;
+            let text = crate::output::formats::serialize_result(Format::Yaml, &read)?;
             context.screen.result(&format!("---\n{text}"))?;
         }
     }

@@ -1,6 +1,6 @@
 //! `warm digest`: checks that all regions' copies have identical rows at the same position.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -12,8 +12,8 @@ use cryptorun_view::render::table::Table;
 use std::time::{Duration, Instant};
 
 /// How long to wait for all copies to reach the same position.
-const LEVEL_WITHIN: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(200);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub struct Digest {
@@ -22,20 +22,21 @@ pub struct Digest {
     group: String,
 }
 
-pub async fn run(args: Digest, context: &mut Context) -> Ended {
-    let scope = super::known(&ScopeId::new(Tier::Warm, &args.group), context).await?;
+pub async fn run(args: Digest, context: &mut Context) -> CommandResult {
+    let scope = super::canonical_scope(&ScopeId::new(Tier::Warm, &args.group), context).await?;
     let begun = Instant::now();
     let copies = loop {
         let copies = fetch(&scope, context).await?;
-        let level = copies.windows(2).all(|pair| pair[0].position.seq == pair[1].position.seq);
-        if level || begun.elapsed() >= LEVEL_WITHIN {
+        let same_position =
+            copies.windows(2).all(|pair| pair[0].position.seq == pair[1].position.seq);
+        if same_position || begun.elapsed() >= CATCH_UP_TIMEOUT {
             break copies;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     let same =
         |of: fn(&WarmDigest) -> String| copies.windows(2).all(|pair| of(&pair[0]) == of(&pair[1]));
-    let level = same(|copy| copy.position.seq.to_string());
+    let same_position = same(|copy| copy.position.seq.to_string());
     let equal = same(|copy| format!("{} {}", copy.position, copy.digest));
     context.show(&copies, |copies, screen| {
         let mut table = Table::default();
@@ -50,14 +51,14 @@ pub async fn run(args: Digest, context: &mut Context) -> Ended {
                 copy.digest.short().into(),
             ]);
         }
-        let verdict = match (level, equal) {
+        let verdict = match (same_position, equal) {
             (true, true) => format!("{} copies of {scope} are the same\n", copies.len()),
             (true, false) => format!("COPIES OF {scope} DIFFER\n"),
             (false, _) => {
                 "the copies are at different positions, so they cannot be compared\n".to_owned()
             }
         };
-        table.draw(&screen.facts) + &verdict
+        table.draw(&screen.terminal) + &verdict
     })?;
     Ok(if equal { Exit::Done } else { Exit::CheckFailed })
 }

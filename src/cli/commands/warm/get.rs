@@ -1,7 +1,7 @@
 //! `warm get`: reads candles from a region's worker.
 
-use crate::Ended;
-use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, times};
+use crate::CommandResult;
+use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, time_params};
 use crate::invocation::Context;
 use clap::Args;
 use cryptorun_archive::intervals::Interval;
@@ -14,14 +14,14 @@ use cryptorun_view::client::{Client, query};
 use cryptorun_view::exit::Exit;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::moment;
+use cryptorun_view::render::text::format_time;
 use cryptorun_view::terminal::TerminalInfo;
 use futures_util::TryStreamExt;
 use std::str::FromStr;
 use std::time::Duration;
 
 /// How long a copy may take to reach `--min-position`. Shorter than the client's request timeout.
-const WAIT: Duration = Duration::from_secs(8);
+const MIN_POSITION_TIMEOUT: Duration = Duration::from_secs(8);
 const DEFAULT_LIMIT: u32 = 20;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const TITLES: [&str; 10] =
@@ -60,10 +60,10 @@ pub struct Get {
     max_staleness: Option<Duration>,
 }
 
-pub async fn run(args: Get, context: &mut Context) -> Ended {
+pub async fn run(args: Get, context: &mut Context) -> CommandResult {
     let (worker, group) = args.copy.connect(Tier::Warm, &args.group, context).await?;
     let (times, limit) = (
-        times([("since", args.since), ("until", args.until)]),
+        time_params([("since", args.since), ("until", args.until)]),
         args.limit.unwrap_or(DEFAULT_LIMIT),
     );
     let ([symbol], None) = (&args.symbol[..], args.interval) else {
@@ -96,7 +96,7 @@ pub async fn run(args: Get, context: &mut Context) -> Ended {
                 ..Problem::default()
             })));
         }
-        context.show(&candles, |candles, screen| interval_table(candles, &screen.facts))?;
+        context.show(&candles, |candles, screen| interval_table(candles, &screen.terminal))?;
         return Ok(Exit::Done);
     };
     let (symbol, venue) = (
@@ -105,13 +105,16 @@ pub async fn run(args: Get, context: &mut Context) -> Ended {
     );
     let mut path = format!("/v1/warm/candles?{group}&symbol={symbol}&limit={limit}{venue}{times}");
     if let Some(position) = args.min_position {
-        path.push_str(&format!("&min_position={position}&wait_ms={}", WAIT.as_millis()));
+        path.push_str(&format!(
+            "&min_position={position}&wait_ms={}",
+            MIN_POSITION_TIMEOUT.as_millis()
+        ));
     }
     if let Some(span) = args.max_staleness {
         path.push_str(&format!("&max_staleness_ms={}", span.as_millis()));
     }
     let candles: Candles = worker.get(&path).await?;
-    context.show(&candles, |candles, screen| table(candles, &screen.facts))?;
+    context.show(&candles, |candles, screen| table(candles, &screen.terminal))?;
     Ok(Exit::Done)
 }
 
@@ -134,7 +137,7 @@ async fn read_whole(worker: &Client, path: &str) -> Result<DataCandles, Failure>
 }
 
 /// Returns the label for an incomplete row. Workers before 0.4.0 give no reason.
-pub(super) fn incomplete(reason: &str) -> String {
+pub(super) fn incomplete_label(reason: &str) -> String {
     if reason.is_empty() { "incomplete".to_owned() } else { format!("incomplete: {reason}") }
 }
 
@@ -147,9 +150,9 @@ fn interval_table(candles: &DataCandles, facts: &TerminalInfo) -> String {
         let state = match (it.closed, it.complete) {
             (false, _) => "open".to_owned(),
             (true, true) => "closed".to_owned(),
-            (true, false) => format!("closed, {}", incomplete(&it.reason)),
+            (true, false) => format!("closed, {}", incomplete_label(&it.reason)),
         };
-        let mut cells = vec![moment(it.time).into()];
+        let mut cells = vec![format_time(it.time).into()];
         cells.extend(
             [&it.venue, &it.symbol, &it.open, &it.high, &it.low, &it.close, &it.volume]
                 .map(Into::into),
@@ -167,10 +170,11 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
         candles.token,
         candles.position,
         candles.staleness,
-        moment(candles.proven_to.unwrap_or(candles.watermark))
+        format_time(candles.proven_to.unwrap_or(candles.watermark))
     );
     if let Some((first, last)) = candles.withheld.first().zip(candles.withheld.last()) {
-        let (count, first, last) = (candles.withheld.len(), moment(*first), moment(*last));
+        let (count, first, last) =
+            (candles.withheld.len(), format_time(*first), format_time(*last));
         text.push_str(&format!(
             "{count} damaged or quarantined candles are withheld, {first} to {last}\n"
         ));
@@ -185,11 +189,11 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
             n => format!("{} ({n})", row.state),
         };
         if row.state != "open" && !row.complete {
-            state.push_str(&format!(", {}", incomplete(&row.reason)));
+            state.push_str(&format!(", {}", incomplete_label(&row.reason)));
         }
         row.clock.iter().for_each(|clock| state.push_str(&format!(", clock {clock}")));
         table.row(vec![
-            moment(row.open_time).into(),
+            format_time(row.open_time).into(),
             (&row.venue).into(),
             (&row.symbol).into(),
             (&row.open).into(),

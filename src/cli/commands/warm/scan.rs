@@ -1,6 +1,6 @@
 //! `warm scan`: ranks symbols by their returns or another factor.
 
-use crate::Ended;
+use crate::CommandResult;
 use crate::commands::selection::{CopyArgs, SourceArgs, origin_line};
 use crate::invocation::Context;
 use clap::Args;
@@ -41,23 +41,23 @@ fn factor(text: &str) -> Result<String, std::convert::Infallible> {
     })
 }
 
-pub async fn run(args: Scan, context: &mut Context) -> Ended {
+pub async fn run(args: Scan, context: &mut Context) -> CommandResult {
     let (worker, group) = args.copy.connect(Tier::Warm, &args.group, context).await?;
     let (sources, sort, Scan { order, limit, .. }) =
         (args.sources.query(), query(&args.sort), &args);
     let path = format!("/v1/data/factors?{group}{sources}&sort={sort}&order={order}&limit={limit}");
-    context.show(&worker.get(&path).await?, |factors, screen| table(factors, &screen.facts))?;
+    context.show(&worker.get(&path).await?, |factors, screen| table(factors, &screen.terminal))?;
     Ok(Exit::Done)
 }
 
 /// Returns the INPUT cell: "complete", or the first reason why the row's input is incomplete.
-fn input(row: &FactorRow) -> Cell {
+fn input_cell(row: &FactorRow) -> Cell {
     let reason = match row.status.as_str() {
         _ if row.complete => return "complete".into(),
         "" | "trading" => row.reason.split(':').next().unwrap_or_default(),
         status => status,
     };
-    Cell::toned(super::get::incomplete(reason), Tone::Warn)
+    Cell::toned(super::get::incomplete_label(reason), Tone::Warn)
 }
 
 fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
@@ -81,7 +81,7 @@ fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
             shown(it.atr, price),
             shown(it.vwap, price),
             shown(it.relative_volume, |it| format!("{it:.2}")),
-            input(it),
+            input_cell(it),
         ]);
         table.row(cells);
     }

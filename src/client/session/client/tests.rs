@@ -25,36 +25,36 @@ fn warm() -> ScopeId {
 
 /// A scripted endpoint's reaction to one call.
 #[derive(Clone, Copy, Debug)]
-enum Act {
+enum Reaction {
     /// Extends the lease, after advancing the clock by this many milliseconds.
     Grant(u64),
     /// Responds with the sequence number of another renewal.
-    Other(u64),
+    WrongSeq(u64),
     /// Responds with a refusal from the state machine.
     Refuse,
     /// Fails without a response, after advancing the clock by this many milliseconds.
-    Silence(u64),
+    Timeout(u64),
     /// Extends the lease after sleeping for this many milliseconds, during which other endpoints are tried.
-    Wait(u64),
+    DelayedGrant(u64),
     /// Never responds.
     Hang,
 }
 
 /// A mock cluster that responds to renewals from a script. Opening and ending a session always succeeds.
-struct Script {
+struct ScriptedCluster {
     clock: Arc<ManualClock>,
-    acts: Mutex<VecDeque<Act>>,
+    reactions: Mutex<VecDeque<Reaction>>,
     calls: Mutex<Vec<(usize, String)>>,
 }
 
-impl Script {
+impl ScriptedCluster {
     fn calls(&self, part: &str) -> usize {
         self.calls.lock().unwrap().iter().filter(|(_, call)| call.contains(part)).count()
     }
 }
 
 #[async_trait]
-impl Control for Script {
+impl Control for ScriptedCluster {
     fn endpoints(&self) -> usize {
         3
     }
@@ -92,8 +92,8 @@ impl Control for Script {
                 people: Some(PeopleTable { version: 4, ..PeopleTable::default() }),
             });
         }
-        let act = self.acts.lock().unwrap().pop_front();
-        let Some(act) = act else {
+        let reaction = self.reactions.lock().unwrap().pop_front();
+        let Some(reaction) = reaction else {
             return std::future::pending().await; // The script has ended.
         };
         if call.path.ends_with("/handover") {
@@ -103,16 +103,16 @@ impl Control for Script {
         let session = call.path.split('/').nth(3).unwrap().parse().unwrap();
         let request: RenewRequest = serde_json::from_slice(&call.body).unwrap();
         let lease = Extended { scope: warm(), token: TOKEN, start: Position::START };
-        let (after, seq) = match act {
-            Act::Wait(span) => {
+        let (after, seq) = match reaction {
+            Reaction::DelayedGrant(span) => {
                 tokio::time::sleep(Duration::from_millis(span)).await;
                 (0, request.seq)
             }
-            Act::Hang => return std::future::pending().await,
-            Act::Grant(after) => (after, request.seq),
-            Act::Other(after) => (after, request.seq + 7),
-            Act::Refuse => return Ok((409, Problem::default().bytes())),
-            Act::Silence(span) => {
+            Reaction::Hang => return std::future::pending().await,
+            Reaction::Grant(after) => (after, request.seq),
+            Reaction::WrongSeq(after) => (after, request.seq + 7),
+            Reaction::Refuse => return Ok((409, Problem::default().bytes())),
+            Reaction::Timeout(span) => {
                 self.clock.advance(Duration::from_millis(span));
                 return Err(CallFailed { sent: true, what: "no answer".into() });
             }
@@ -149,24 +149,24 @@ mod erased {
 
 use erased::Json as _;
 
-struct Nothing;
+struct EmptyReporter;
 
 #[async_trait]
-impl Reporter for Nothing {
+impl Reporter for EmptyReporter {
     async fn report(&self) -> WorkerReport {
         WorkerReport::default()
     }
 }
 
-struct Kept {
-    script: Arc<Script>,
+struct Fixture {
+    script: Arc<ScriptedCluster>,
     state: Arc<SessionState>,
     client: Arc<SessionClient>,
     stop: CancellationToken,
 }
 
 /// Runs a session client until the script has ended.
-async fn keep(acts: impl IntoIterator<Item = Act>) -> Kept {
+async fn run_script(reactions: impl IntoIterator<Item = Reaction>) -> Fixture {
     let clock = Arc::new(ManualClock::new(WallTime(0)));
     let platform = Platform {
         clock: clock.clone(),
@@ -174,9 +174,9 @@ async fn keep(acts: impl IntoIterator<Item = Act>) -> Kept {
         spawn: Arc::new(TokioSpawn),
         disk: Arc::new(SimDisk::new()),
     };
-    let script = Arc::new(Script {
+    let script = Arc::new(ScriptedCluster {
         clock: clock.clone(),
-        acts: Mutex::new(acts.into_iter().collect()),
+        reactions: Mutex::new(reactions.into_iter().collect()),
         calls: Mutex::default(),
     });
     let state = SessionState::new(clock);
@@ -184,136 +184,143 @@ async fn keep(acts: impl IntoIterator<Item = Act>) -> Kept {
         platform,
         Caller::new(script.clone()),
         state.clone(),
-        Arc::new(Nothing),
+        Arc::new(EmptyReporter),
         worker(),
     );
     let stop = CancellationToken::new();
     tokio::spawn(client.clone().run(stop.clone()));
-    let kept = Kept { script, state, client, stop };
-    kept.play_out().await;
-    kept
+    let fixture = Fixture { script, state, client, stop };
+    fixture.finish_script().await;
+    fixture
 }
 
-impl Kept {
-    async fn play_out(&self) {
-        while !self.script.acts.lock().unwrap().is_empty() {
+impl Fixture {
+    async fn finish_script(&self) {
+        while !self.script.reactions.lock().unwrap().is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
     /// Returns the time left on the lease, in milliseconds.
-    fn left(&self) -> Option<u64> {
+    fn lease_left_ms(&self) -> Option<u64> {
         let held = self.state.holds(&warm())?;
         Some((held.deadline - self.script.clock.boot().0) / 1_000_000)
     }
 }
 
-impl Drop for Kept {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_elsewhere_counts_from_the_first_attempt() {
-    let kept = keep([Act::Silence(3_000), Act::Silence(1_000), Act::Grant(500)]).await;
+async fn retried_renewal_counts_from_the_first_attempt() {
+    let fixture =
+        run_script([Reaction::Timeout(3_000), Reaction::Timeout(1_000), Reaction::Grant(500)])
+            .await;
     // A 10 s TTL minus 1 % rate error and a 500 ms guard leaves 9.4 s from the first attempt, 4.5 s ago.
-    assert_eq!(kept.left(), Some(9_400 - 4_500));
+    assert_eq!(fixture.lease_left_ms(), Some(9_400 - 4_500));
     let endpoints: Vec<usize> = {
-        let calls = kept.script.calls.lock().unwrap();
+        let calls = fixture.script.calls.lock().unwrap();
         calls.iter().filter(|(_, c)| c.contains("renew")).map(|(e, _)| *e).take(3).collect()
     };
     assert_eq!(endpoints, [0, 1, 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_attempt_that_was_not_answered_in_time_still_counts() {
+async fn late_response_still_extends_the_lease() {
     // The timeout is 1 s. The first attempt waits in a node for a leader, and the others get no response.
-    let kept = keep([Act::Wait(2_500), Act::Hang, Act::Hang]).await;
-    assert_eq!(kept.left(), None);
+    let fixture = run_script([Reaction::DelayedGrant(2_500), Reaction::Hang, Reaction::Hang]).await;
+    assert_eq!(fixture.lease_left_ms(), None);
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    assert_eq!(kept.left(), Some(9_400));
-    assert_eq!(kept.script.calls("DELETE"), 0);
+    assert_eq!(fixture.lease_left_ms(), Some(9_400));
+    assert_eq!(fixture.script.calls("DELETE"), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_more_attempts_are_under_way_than_there_are_endpoints() {
-    let kept = keep([Act::Hang, Act::Hang, Act::Hang]).await;
+async fn attempts_in_flight_are_limited_to_the_endpoint_count() {
+    let fixture = run_script([Reaction::Hang, Reaction::Hang, Reaction::Hang]).await;
     tokio::time::sleep(Duration::from_millis(2_900)).await;
-    assert_eq!(kept.script.calls("renew"), 3, "each is given as long as three attempts take");
+    assert_eq!(fixture.script.calls("renew"), 3, "each is given as long as three attempts take");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_for_another_renewal_does_not_count() {
-    let kept = keep([Act::Other(0)]).await;
-    assert_eq!(kept.left(), None);
+async fn response_to_another_renewal_is_ignored() {
+    let fixture = run_script([Reaction::WrongSeq(0)]).await;
+    assert_eq!(fixture.lease_left_ms(), None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn past_the_deadline_the_session_is_ended_and_another_opened() {
-    let kept = keep([Act::Grant(0), Act::Silence(9_399)]).await;
-    assert_eq!(kept.left(), Some(1));
-    kept.script.clock.advance(Duration::from_millis(1));
-    assert_eq!(kept.left(), None, "not a millisecond longer");
-    kept.script.acts.lock().unwrap().push_back(Act::Silence(0));
-    let kept = keep([Act::Grant(0), Act::Silence(9_400), Act::Grant(0)]).await;
-    assert_eq!(kept.script.calls("DELETE"), 1);
-    assert_eq!(kept.script.calls("POST /v1/sessions/"), 3);
-    assert_eq!(kept.left(), Some(9_400), "granted to the new session");
+    let fixture = run_script([Reaction::Grant(0), Reaction::Timeout(9_399)]).await;
+    assert_eq!(fixture.lease_left_ms(), Some(1));
+    fixture.script.clock.advance(Duration::from_millis(1));
+    assert_eq!(fixture.lease_left_ms(), None, "not a millisecond longer");
+    fixture.script.reactions.lock().unwrap().push_back(Reaction::Timeout(0));
+    let fixture =
+        run_script([Reaction::Grant(0), Reaction::Timeout(9_400), Reaction::Grant(0)]).await;
+    assert_eq!(fixture.script.calls("DELETE"), 1);
+    assert_eq!(fixture.script.calls("POST /v1/sessions/"), 3);
+    assert_eq!(fixture.lease_left_ms(), Some(9_400), "granted to the new session");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_renewal_ends_everything_held() {
-    let kept = keep([Act::Grant(0), Act::Refuse]).await;
-    assert_eq!(kept.left(), None);
-    assert_eq!(kept.script.calls("DELETE"), 0, "the cluster has already ended the session");
+async fn refused_renewal_drops_all_leases() {
+    let fixture = run_script([Reaction::Grant(0), Reaction::Refuse]).await;
+    assert_eq!(fixture.lease_left_ms(), None);
+    assert_eq!(fixture.script.calls("DELETE"), 0, "the cluster has already ended the session");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_hand_over_gives_the_lease_back_by_a_later_renewal_only() {
-    let kept = keep([Act::Grant(0)]).await;
-    kept.script.acts.lock().unwrap().push_back(Act::Refuse);
-    let given = kept.client.hand_over(&warm(), PromotionId(1), TOKEN, Position::START).await;
+async fn refused_handover_does_not_restore_the_lease_before_a_renewal() {
+    let fixture = run_script([Reaction::Grant(0)]).await;
+    fixture.script.reactions.lock().unwrap().push_back(Reaction::Refuse);
+    let given = fixture.client.hand_over(&warm(), PromotionId(1), TOKEN, Position::START).await;
     assert_eq!(given, ReleaseOutcome::Refused("no".into()));
-    assert_eq!(kept.left(), None, "only a renewal lists it again");
+    assert_eq!(fixture.lease_left_ms(), None, "only a renewal lists it again");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_runs_off_holds_nothing_and_keeps_no_session() {
-    let kept = keep([Act::Grant(0)]).await;
-    assert!(kept.left().is_some());
-    kept.state.suspend(Some("the boot clock runs off".into()));
-    assert_eq!(kept.left(), None);
-    kept.play_out().await;
+async fn wrong_clock_rate_drops_leases_and_ends_the_session() {
+    let fixture = run_script([Reaction::Grant(0)]).await;
+    assert!(fixture.lease_left_ms().is_some());
+    fixture.state.suspend(Some("the boot clock runs off".into()));
+    assert_eq!(fixture.lease_left_ms(), None);
+    fixture.finish_script().await;
     assert_eq!(
-        kept.script.calls("DELETE"),
+        fixture.script.calls("DELETE"),
         1,
         "the session's leases are freed for a worker with a correct clock"
     );
-    let opened = kept.script.calls("POST /v1/sessions");
+    let opened = fixture.script.calls("POST /v1/sessions");
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(kept.script.calls("POST /v1/sessions"), opened, "no new session is opened");
+    assert_eq!(fixture.script.calls("POST /v1/sessions"), opened, "no new session is opened");
 
-    kept.script.acts.lock().unwrap().push_back(Act::Grant(0));
-    kept.state.suspend(None);
-    assert_eq!(kept.left(), None, "leases measured with the wrong clock stay dropped");
-    kept.play_out().await;
-    assert_eq!(kept.left(), Some(9_400), "granted to a new session");
+    fixture.script.reactions.lock().unwrap().push_back(Reaction::Grant(0));
+    fixture.state.suspend(None);
+    assert_eq!(fixture.lease_left_ms(), None, "leases measured with the wrong clock stay dropped");
+    fixture.finish_script().await;
+    assert_eq!(fixture.lease_left_ms(), Some(9_400), "granted to a new session");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_session_told_of_the_people_is_not_told_again_with_each_renewal() {
-    let kept = keep([Act::Grant(0)]).await;
-    assert_eq!(kept.state.people().unwrap().table.version, 4);
-    assert!(kept.script.calls("renew?people=4") > 0, "{:?}", kept.script.calls.lock().unwrap());
+async fn renewal_sends_the_known_user_table_version() {
+    let fixture = run_script([Reaction::Grant(0)]).await;
+    assert_eq!(fixture.state.people().unwrap().table.version, 4);
+    assert!(
+        fixture.script.calls("renew?people=4") > 0,
+        "{:?}",
+        fixture.script.calls.lock().unwrap()
+    );
 }
 
 /// A mock cluster of two unreachable nodes.
-struct Nobody;
+struct UnreachableCluster;
 
 #[async_trait]
-impl Control for Nobody {
+impl Control for UnreachableCluster {
     fn endpoints(&self) -> usize {
         2
     }
@@ -328,7 +335,7 @@ impl Control for Nobody {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_no_session_opens_it_is_known_why() {
+async fn failure_to_open_a_session_reports_its_cause() {
     let clock = Arc::new(ManualClock::new(WallTime(0)));
     let platform = Platform {
         clock: clock.clone(),
@@ -337,8 +344,9 @@ async fn while_no_session_opens_it_is_known_why() {
         disk: Arc::new(SimDisk::new()),
     };
     let (state, stop) = (SessionState::new(clock), CancellationToken::new());
-    let caller = Caller::new(Arc::new(Nobody));
-    let client = SessionClient::new(platform, caller, state.clone(), Arc::new(Nothing), worker());
+    let caller = Caller::new(Arc::new(UnreachableCluster));
+    let client =
+        SessionClient::new(platform, caller, state.clone(), Arc::new(EmptyReporter), worker());
     tokio::spawn(client.run(stop.clone()));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let why = "node-0:7400 was not asked; node-1:7400 was not asked";

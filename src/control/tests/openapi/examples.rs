@@ -21,7 +21,7 @@ pub fn parameter(path: &str, name: &str) -> &'static str {
 /// Returns an example body, or `None` if the route takes no body or a large one, such as a backup.
 pub fn body(path: &str) -> Option<Value> {
     let end = json!({ "seq": 812, "hash": "0".repeat(64) });
-    let word = |reason: &str| json!({ "reason": reason });
+    let reason_body = |reason: &str| json!({ "reason": reason });
     Some(match path {
         "/v1/sessions" => {
             json!({ "boot": "00000000000000ab", "addresses": { "api": "w1:7410", "data": "w1:7411" } })
@@ -34,16 +34,18 @@ pub fn body(path: &str) -> Option<Value> {
             "kind": "switchover", "tier": "warm", "to": "us-west-2", "reason": "kernel update",
             "dry_run": true,
         }),
-        "/v1/promotions/{id}/approve" | "/v1/rules/{id}/approve" => word("agreed"),
-        "/v1/promotions/{id}/deny" | "/v1/rules/{id}/deny" => word("it is back in a minute"),
-        "/v1/promotions/{id}/cancel" | "/v1/rules/{id}/cancel" => word("not needed any more"),
-        "/v1/promotions/{id}/break-glass" => word("no answer from ben and eve since 03:01"),
-        "/v1/promotions/{id}/review" => word("the region was gone"),
+        "/v1/promotions/{id}/approve" | "/v1/rules/{id}/approve" => reason_body("agreed"),
+        "/v1/promotions/{id}/deny" | "/v1/rules/{id}/deny" => reason_body("it is back in a minute"),
+        "/v1/promotions/{id}/cancel" | "/v1/rules/{id}/cancel" => {
+            reason_body("not needed any more")
+        }
+        "/v1/promotions/{id}/break-glass" => reason_body("no answer from ben and eve since 03:01"),
+        "/v1/promotions/{id}/review" => reason_body("the region was gone"),
         "/v1/reviews/{id}/claim" => json!({}),
         "/v1/reconciliations" => json!({
             "tier": "warm", "forks": "0".repeat(64), "reason": "looked at what was cut off",
         }),
-        "/v1/reviews/{id}/decide" => word("computed again from the venue's history"),
+        "/v1/reviews/{id}/decide" => reason_body("computed again from the venue's history"),
         "/v1/pauses" => json!({ "tier": "warm", "reason": "new disks", "for_ms": 7_200_000 }),
         "/v1/regions/{region}/drain" => json!({ "reason": "new disks", "for_ms": 7_200_000 }),
         "/v1/regions/{region}/failover" => json!({ "scopes": [], "reason": "the region is down" }),

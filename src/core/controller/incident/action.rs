@@ -64,7 +64,7 @@ pub fn remedy(class: &Class) -> Option<String> {
     })
 }
 
-pub(super) fn next(
+pub(super) fn next_action(
     machine: &Machine,
     group: &Group<'_>,
     scopes: &[&Scope],
@@ -94,7 +94,7 @@ pub(super) fn next(
         return with("a failover is running; see whether another one needs approval", "status");
     }
     match group.cause {
-        Cause::RegionSilent(lasting) => while_lost(machine, scopes, lasting),
+        Cause::RegionSilent(lasting) => lost_region_action(machine, scopes, lasting),
         Cause::NodeDown(_) => ("start it: systemctl start cryptorun-node".to_owned(), None),
         Cause::Node(_, NodeCondition::Restored) => {
             with("keep the other nodes running until it has caught up", "cluster nodes")
@@ -106,7 +106,7 @@ pub(super) fn next(
             with("replace it under a new number", "cluster replace --help")
         }
         Cause::Diagnosed(found) => match &found.class {
-            Class::RegionLost { .. } => while_lost(machine, scopes, found.lasting),
+            Class::RegionLost { .. } => lost_region_action(machine, scopes, found.lasting),
             Class::HolderLost { scope, region } => {
                 let process = if scope.is_application() { "program" } else { "worker" };
                 let text = format!("start its {process} in {region}, or see the alternatives");
@@ -115,13 +115,13 @@ pub(super) fn next(
             Class::Drained { region } => {
                 with("when the work is done", &format!("region restore {region}"))
             }
-            other => split(&remedy(other).unwrap_or_default()),
+            other => split_command(&remedy(other).unwrap_or_default()),
         },
     }
 }
 
 /// Returns the action for a region that does not respond, while no failover is open.
-fn while_lost(machine: &Machine, scopes: &[&Scope], lasting: Millis) -> Action {
+fn lost_region_action(machine: &Machine, scopes: &[&Scope], lasting: Millis) -> Action {
     let can_move = |it: &&&Scope| {
         it.id.tier != Tier::Hot
             && it.policy.members.len() > 1
@@ -146,7 +146,7 @@ fn while_lost(machine: &Machine, scopes: &[&Scope], lasting: Millis) -> Action {
 }
 
 /// Splits advice into its text and its final command, if it has exactly one command.
-fn split(advice: &str) -> Action {
+fn split_command(advice: &str) -> Action {
     match advice.split_once(": cryptorun ") {
         Some((text, arguments)) if !arguments.contains([',', ';']) => {
             (text.to_owned(), Some(format!("cryptorun {arguments}")))

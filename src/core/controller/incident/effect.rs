@@ -161,8 +161,8 @@ fn outage(machine: &Machine, group: &Group<'_>, stopped: &[&Scope], now: WallTim
     if !movable.is_empty() {
         let others = machine.live_workers().filter(|it| Some(&it.region) != group.region.as_ref());
         if others.flat_map(|it| it.report.feeds.values()).any(|feed| feed.live) {
-            let whose = if resident.is_empty() { "trades" } else { "non-resident trades" };
-            parts.push(format!("{whose} are still recorded"));
+            let trades_label = if resident.is_empty() { "trades" } else { "non-resident trades" };
+            parts.push(format!("{trades_label} are still recorded"));
         }
         let is_copied = |scope: &&Scope| {
             let others = scope.policy.members.iter().filter(|it| **it != scope.assigned);

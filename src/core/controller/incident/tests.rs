@@ -1,4 +1,4 @@
-use super::to_open;
+use super::open_incident_commands;
 use super::*;
 use crate::machine::diagnose::diagnose;
 use crate::machine::notify::due::calls;
@@ -27,7 +27,7 @@ fn world() -> World {
     world
 }
 
-fn seen(world: &World) -> Vec<ActiveIncident> {
+fn checked_incidents(world: &World) -> Vec<ActiveIncident> {
     let local =
         LocalView { region: "us-west-2".into(), wall: world.wall(), conditions: BTreeMap::new() };
     let diagnoses = diagnose(&world.machine);
@@ -40,12 +40,12 @@ fn seen(world: &World) -> Vec<ActiveIncident> {
 }
 
 /// Acts as the leader for some seconds. Returns the incidents of each second, and the notices that were sent.
-fn lead(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, Vec<Notice>) {
+fn run_as_leader(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, Vec<Notice>) {
     let (mut all, mut sent) = (Vec::new(), Vec::new());
     for _ in 0..seconds {
         world.advance(Millis::secs(1));
-        let found = seen(world);
-        let mut commands = to_open(&world.machine, &found);
+        let found = checked_incidents(world);
+        let mut commands = open_incident_commands(&world.machine, &found);
         let is_connected = world.machine.regions()[EAST].link == Link::Connected;
         if is_connected && found.iter().any(|it| it.cause == "region_lost" && it.confirmed) {
             commands.push(Command::SetLink(SetLink {
@@ -85,7 +85,7 @@ fn assert_one_page_and_one_resolve(sent: &[Notice]) {
 fn lost_region_is_one_incident_with_one_page_and_one_resolve() {
     let mut world = world();
     world.lost.insert(EAST.into(), world.now);
-    let (all, mut sent) = lead(&mut world, 90);
+    let (all, mut sent) = run_as_leader(&mut world, 90);
     for found in &all[5..] {
         let [only] = found.as_slice() else { panic!("{found:#?}") };
         assert!(only.subject == EAST && only.cause.starts_with("region_"), "{only:#?}");
@@ -97,35 +97,36 @@ fn lost_region_is_one_incident_with_one_page_and_one_resolve() {
     assert_eq!(late.headline, "us-east-1 is lost");
     assert!(late.effect.starts_with("no new candles in warm/global for "), "{late:#?}");
     world.lost.clear();
-    sent.extend(lead(&mut world, 30).1);
+    sent.extend(run_as_leader(&mut world, 30).1);
     assert_one_page_and_one_resolve(&sent);
 }
 
 #[test]
 fn full_disk_explains_its_degraded_holder() {
     let mut world = world();
-    world.says.insert(EAST.into(), |report| report.disk = DiskState::Full);
-    world.worker_says.insert(EAST.into(), |report| {
+    world.report_overrides.insert(EAST.into(), |report| report.disk = DiskState::Full);
+    world.worker_report_overrides.insert(EAST.into(), |report| {
         let full = CheckResult::Fail("no space".to_owned());
         report.scopes.values_mut().for_each(|it| it.set_check(Check::Writable, &full));
     });
-    let (all, mut sent) = lead(&mut world, 30);
+    let (all, mut sent) = run_as_leader(&mut world, 30);
     assert!(all.iter().all(|found| found.len() == 1 && found[0].cause == "slow_disk"), "{all:#?}");
-    (world.says, world.worker_says) = Default::default();
-    sent.extend(lead(&mut world, 30).1);
+    (world.report_overrides, world.worker_report_overrides) = Default::default();
+    sent.extend(run_as_leader(&mut world, 30).1);
     assert_one_page_and_one_resolve(&sent);
 }
 
 #[test]
 fn full_disk_explains_failed_checks_before_the_node_reports_it() {
     let mut world = world();
-    world.worker_says.insert(EAST.into(), |report| {
+    world.worker_report_overrides.insert(EAST.into(), |report| {
         report.disk = DiskState::Full;
         let full = CheckResult::Fail("no space".to_owned());
         report.scopes.values_mut().for_each(|it| it.set_check(Check::Chain, &full));
     });
     world.advance(Millis::secs(2));
-    let headlines: Vec<String> = seen(&world).into_iter().map(|it| it.headline).collect();
+    let headlines: Vec<String> =
+        checked_incidents(&world).into_iter().map(|it| it.headline).collect();
     assert_eq!(headlines, ["a disk in us-east-1 is full"]);
 }
 
@@ -133,9 +134,10 @@ fn full_disk_explains_failed_checks_before_the_node_reports_it() {
 fn unrelated_faults_stay_separate_incidents() {
     let mut world = world();
     world.cut.insert(("us-west-2".into(), "eu-west-1".into()), world.now);
-    world.says.insert(EAST.into(), |report| report.disk = DiskState::Slow);
+    world.report_overrides.insert(EAST.into(), |report| report.disk = DiskState::Slow);
     world.advance(Millis::secs(20));
-    let mut causes: Vec<String> = seen(&world).into_iter().map(|it| it.cause).collect();
+    let mut causes: Vec<String> =
+        checked_incidents(&world).into_iter().map(|it| it.cause).collect();
     causes.sort();
     assert_eq!(causes, ["link_cut", "slow_disk"]);
 }

@@ -1,6 +1,6 @@
 //! The promotion steps that concern data: validation before the drain and after the activation, and cache invalidation.
 
-use super::Run;
+use super::StepRun;
 use crate::model::checks::{self, CHECKS_SINCE};
 use crate::model::command::Command;
 use crate::model::promotion::Kind;
@@ -16,7 +16,7 @@ const SWITCHOVER_WAIT: Millis = Millis::secs(8);
 /// How long the steps after the grant wait for other regions to follow, validate and repair.
 const REPLICA_WAIT: Millis = Millis::secs(20);
 
-impl Run<'_> {
+impl StepRun<'_> {
     /// Returns the target's results for the step's note, or `None` while they are still awaited.
     pub(super) fn target_validation(&self) -> Option<String> {
         let report = self.sink(&self.promotion.to).map(|(_, report)| report);
@@ -29,7 +29,7 @@ impl Run<'_> {
         }
         let planned = self.promotion.kind == Kind::Switchover;
         let wait = if planned { SWITCHOVER_WAIT } else { FAILOVER_WAIT };
-        (self.took() > wait).then(|| {
+        (self.elapsed() > wait).then(|| {
             format!("; validation in {to} inconclusive after {wait}, before: {}", report.summary())
         })
     }
@@ -50,7 +50,7 @@ impl Run<'_> {
         }
         let (dropped, others): (Vec<_>, Vec<_>) =
             members().partition(|region| cached(region).is_some_and(|it| it >= token));
-        if others.iter().any(|region| cached(region).is_some()) && self.took() <= REPLICA_WAIT {
+        if others.iter().any(|region| cached(region).is_some()) && self.elapsed() <= REPLICA_WAIT {
             return None;
         }
         let mut note = format!("dropped in {}", names(&dropped));
@@ -87,7 +87,7 @@ impl Run<'_> {
             }
         }
         // The wait also gives a damaged copy time to repair itself.
-        if (is_pending || has_failed) && self.took() <= REPLICA_WAIT {
+        if (is_pending || has_failed) && self.elapsed() <= REPLICA_WAIT {
             return None;
         }
         let following = match behind.is_empty() {
@@ -101,9 +101,11 @@ impl Run<'_> {
 
     /// Returns whether a report has the results of the round that this step asks for.
     fn has_validated(&self, report: &ScopeReport) -> bool {
-        let asked = checks::round(self.promotion.id, self.record.step);
+        let requested = checks::round(self.promotion.id, self.record.step);
         let finished = report.validated().map(|validated| validated.round);
-        self.machine.has_cluster_version(CHECKS_SINCE) && asked.is_some() && finished >= asked
+        self.machine.has_cluster_version(CHECKS_SINCE)
+            && requested.is_some()
+            && finished >= requested
     }
 }
 

@@ -19,7 +19,7 @@ pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
     if scope.history.is_empty() {
         return Loss::none();
     }
-    let Some((_, has)) = machine.sink_of(region, &scope.id) else { return Loss::unknown() };
+    let Some((_, copy)) = machine.sink_of(region, &scope.id) else { return Loss::unknown() };
     // Compare with the holder's last committed report, or with any sink's copy that is longer.
     let known = scope.last_known.as_ref().map(|k| (k.end.seq, k.rows, k.sealed_at));
     let copies = scope
@@ -32,15 +32,15 @@ pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
     let Some((end, rows, sealed_at)) = known.into_iter().chain(copies).max() else {
         return Loss::unknown();
     };
-    if end <= has.end.seq {
+    if end <= copy.end.seq {
         return Loss::none();
     }
     Loss {
         known: true,
-        records: end - has.end.seq,
-        rows: rows.saturating_sub(has.rows),
-        span: sealed_at.since(has.sealed_at),
-        from_seq: has.end.seq + 1,
+        records: end - copy.end.seq,
+        rows: rows.saturating_sub(copy.rows),
+        span: sealed_at.since(copy.sealed_at),
+        from_seq: copy.end.seq + 1,
         to_seq: end,
         unreported: Millis::ZERO,
     }
@@ -48,7 +48,7 @@ pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
 
 /// Returns the possible loss of a move away from an unresponsive holder: the known data that the target lacks, plus any
 /// writes between the holder's last report and its lease deadline.
-pub(super) fn at_risk(machine: &Machine, scope: &Scope, to: &RegionName) -> Loss {
+pub(super) fn possible_loss(machine: &Machine, scope: &Scope, to: &RegionName) -> Loss {
     let loss = behind(machine, scope, to);
     let ttl = machine.timing().map(|timing| timing.ttl).unwrap_or_default();
     let unreported = if scope.history.is_empty() { Millis::ZERO } else { ttl };

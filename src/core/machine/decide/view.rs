@@ -1,78 +1,78 @@
 //! The predicates of a move decision, each with its evidence and the changes that would make it hold.
 
 use super::loss::{age, behind};
-use super::{MoveRequest, Requester, holder_answers, is_in_place};
+use super::{MoveRequest, Requester, is_holder_responsive, is_in_place};
 use crate::machine::Machine;
 use crate::machine::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::model::application::NOT_TRACKED;
-use crate::model::change::{Change, Ways};
+use crate::model::change::{Change, ChangeAlternatives};
 use crate::model::checks::CHECKS_SINCE;
 use crate::model::config::{LIVENESS_SINCE, Limits};
 use crate::model::decision::{Predicate, PredicateName, Verdict};
 use crate::model::loss::{Loss, rows_of};
 use crate::model::promotion::{Kind, Promotion};
 use crate::model::refusal::Refusal;
-use crate::model::report::{COVERS, ScopeReport};
+use crate::model::report::{COVERS_PREFIX, ScopeReport};
 use crate::model::scope::{Mode, Scope, Tier};
 use crate::model::users::Actor;
 use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 
 /// The leader proposes a tick at least this often, so elapsed time is noticed within this interval.
-const TICK: Millis = Millis::secs(1);
+const TICK_INTERVAL: Millis = Millis::secs(1);
 
 /// The inputs from which the predicates are computed.
 pub(super) struct View<'a> {
     machine: &'a Machine,
     scope: &'a Scope,
-    ask: &'a MoveRequest,
+    request: &'a MoveRequest,
     /// The target's sink.
     target: Option<(&'a crate::model::session::Session, &'a ScopeReport)>,
     /// Set if the holder or its region is lost.
-    gone: Option<Diagnosis>,
+    holder_lost: Option<Diagnosis>,
     /// Set if the holder is alive but cannot write or, for an emergency, makes no progress.
-    unwell: Option<Diagnosis>,
+    holder_unhealthy: Option<Diagnosis>,
     /// Whether a vacant scope is to be granted in the region that it is already assigned to.
     in_place: bool,
 }
 
 /// The controller's use of its daily budget and cooldown for one scope.
-struct Usage {
-    acts: u32,
-    rest: Millis,
+struct LimitUsage {
+    promotions_in_last_day: u32,
+    cooldown_left: Millis,
     /// The remaining cooldown that is due to a denial or a cancellation.
-    rest_after_refusal: Millis,
+    refusal_cooldown_left: Millis,
 }
 
-impl Usage {
+impl LimitUsage {
     fn is_within(&self, limits: &Limits) -> bool {
-        self.rest == Millis::ZERO && self.acts < limits.daily_budget
+        self.cooldown_left == Millis::ZERO && self.promotions_in_last_day < limits.daily_budget
     }
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(machine: &'a Machine, scope: &'a Scope, ask: &'a MoveRequest) -> Self {
-        let gone = diagnose::gone(machine, scope);
-        let unwell = match (&gone, ask.kind) {
+    pub(super) fn new(machine: &'a Machine, scope: &'a Scope, request: &'a MoveRequest) -> Self {
+        let holder_lost = diagnose::region_or_holder_lost(machine, scope);
+        let holder_unhealthy = match (&holder_lost, request.kind) {
             (None, Kind::Emergency) => diagnose::degraded_holder(machine, scope)
                 .or_else(|| diagnose::stalled_holder(machine, scope)),
             (None, Kind::Failover) => diagnose::degraded_holder(machine, scope),
             _ => None,
         };
         let (target, in_place) =
-            (machine.sink_of(&ask.to, &scope.id), is_in_place(machine, scope, ask));
-        Self { machine, scope, ask, target, gone, unwell, in_place }
+            (machine.sink_of(&request.to, &scope.id), is_in_place(machine, scope, request));
+        Self { machine, scope, request, target, holder_lost, holder_unhealthy, in_place }
     }
 
     /// Returns whether a user made or pre-approved the request.
-    fn has_a_person(&self) -> bool {
-        self.ask.by.person().is_some()
+    fn is_user_request(&self) -> bool {
+        self.request.by.person().is_some()
     }
 
     /// Returns whether the holder gave its lease back, so that a user need not wait for the detection time.
     fn is_released(&self) -> bool {
         self.machine.has_cluster_version(LIVENESS_SINCE)
-            && self.has_a_person()
+            && self.is_user_request()
             && self.scope.kept_until.is_some()
             && self.scope.lease.is_none()
     }
@@ -96,17 +96,17 @@ impl<'a> View<'a> {
         Some(self.machine.lease_expires(self.scope)?.since(self.machine.now().log))
     }
 
-    fn silence(&self, span: Millis) -> Change {
+    fn silence_change(&self, span: Millis) -> Change {
         Change::Silence { region: self.scope.assigned.clone(), span }
     }
 
-    fn holder_back(&self) -> Change {
+    fn holder_back_change(&self) -> Change {
         Change::HolderBack { region: self.scope.assigned.clone() }
     }
 
-    fn worker_up(&self, region: &RegionName) -> Change {
+    fn worker_up_change(&self, region: &RegionName) -> Change {
         match *region == self.scope.assigned {
-            true => self.holder_back(),
+            true => self.holder_back_change(),
             false => Change::WorkerUp { region: region.clone() },
         }
     }
@@ -116,12 +116,12 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn holder(&self) -> Predicate {
-        let ok = self.scope.assigned != self.ask.to || self.in_place;
+        let ok = self.scope.assigned != self.request.to || self.in_place;
         Predicate {
             value: self.scope.assigned.to_string(),
             threshold: match self.in_place {
                 true => "any: granted in place".to_owned(),
-                false => format!("not {}", self.ask.to),
+                false => format!("not {}", self.request.to),
             },
             ..self.predicate(PredicateName::Holder, ok)
         }
@@ -129,19 +129,19 @@ impl<'a> View<'a> {
 
     pub(super) fn primary(&self) -> Predicate {
         let detection = self.machine.detection(&self.scope.id);
-        if self.ask.kind == Kind::Switchover {
-            let answers = holder_answers(self.machine, self.scope);
+        if self.request.kind == Kind::Switchover {
+            let is_responsive = is_holder_responsive(self.machine, self.scope);
             let value = match diagnose::degraded_holder(self.machine, self.scope) {
                 Some(_) => "cannot write",
-                None if answers => "answers",
+                None if is_responsive => "answers",
                 None => "does not answer",
             };
             return Predicate {
                 value: value.to_owned(),
                 threshold: "answers".to_owned(),
                 source: format!("renewals of {}", self.scope.assigned),
-                turned_by: either(!answers, [self.holder_back()]),
-                ..self.predicate(PredicateName::Primary, answers)
+                turned_by: changes_if(!is_responsive, [self.holder_back_change()]),
+                ..self.predicate(PredicateName::Primary, is_responsive)
             };
         }
         if self.in_place {
@@ -160,35 +160,37 @@ impl<'a> View<'a> {
                 ..self.predicate(PredicateName::Primary, true)
             };
         }
-        let word = match self.unwell.as_ref().map(|found| &found.class) {
+        let holder_state = match self.holder_unhealthy.as_ref().map(|found| &found.class) {
             Some(Class::HolderDegraded { .. }) => "read-only",
-            _ if self.gone.is_some() => "gone",
+            _ if self.holder_lost.is_some() => "gone",
             _ => "idle",
         };
-        let cause = self.gone.as_ref().or(self.unwell.as_ref());
+        let cause = self.holder_lost.as_ref().or(self.holder_unhealthy.as_ref());
         let (value, source, ok) = match cause {
-            Some(found) => {
-                (format!("{word} {}", found.lasting), found.evidence.join("; "), found.confirmed)
-            }
+            Some(found) => (
+                format!("{holder_state} {}", found.lasting),
+                found.evidence.join("; "),
+                found.confirmed,
+            ),
             None => ("not lost".to_owned(), "the regions' reports".to_owned(), false),
         };
         let wait = match cause {
             Some(found) => (detection.0 + 1).saturating_sub(found.lasting.0),
             // If the holder's node stays up, detection starts at the entry that finds the lease expired.
-            None => detection.0 + 1 + self.lease_left().unwrap_or_default().0 + TICK.0,
+            None => detection.0 + 1 + self.lease_left().unwrap_or_default().0 + TICK_INTERVAL.0,
         };
-        let turned = match self.unwell {
+        let turned = match self.holder_unhealthy {
             Some(_) => Change::Wait { span: Millis(wait) },
-            None => self.silence(Millis(wait)),
+            None => self.silence_change(Millis(wait)),
         };
         Predicate {
             value,
             source,
-            threshold: match self.ask.kind {
+            threshold: match self.request.kind {
                 Kind::Emergency => format!("gone or idle > {}", detection),
                 Kind::Failover | Kind::Switchover => format!("gone > {}", detection),
             },
-            turned_by: either(!ok, [turned]),
+            turned_by: changes_if(!ok, [turned]),
             ..self.predicate(PredicateName::Primary, ok)
         }
     }
@@ -196,17 +198,17 @@ impl<'a> View<'a> {
     /// Checks that the regions that observed the loss are reliable. This only keeps the controller from opening a
     /// request: a user just sees the result, and an open request survives a witness's temporary fault.
     pub(super) fn witnesses(&self) -> Option<Predicate> {
-        let found = self.gone.as_ref()?;
+        let found = self.holder_lost.as_ref()?;
         let doubt = found.doubt.clone();
         Some(Predicate {
             value: doubt.clone().unwrap_or_else(|| "all count".to_owned()),
             threshold: "clocks right, nobody stood still".to_owned(),
             source: "their own reports and each other's".to_owned(),
-            hard: !self.has_a_person() && self.ask.promotion.is_none(),
-            turned_by: either(doubt.is_some(), [Change::PersonAsks]),
+            hard: !self.is_user_request() && self.request.promotion.is_none(),
+            turned_by: changes_if(doubt.is_some(), [Change::PersonAsks]),
             ..self.predicate(PredicateName::Witnesses, doubt.is_none())
         })
-        .filter(|_| self.ask.kind != Kind::Switchover)
+        .filter(|_| self.request.kind != Kind::Switchover)
     }
 
     pub(super) fn token(&self) -> Predicate {
@@ -224,7 +226,7 @@ impl<'a> View<'a> {
             value: seen.to_string(),
             threshold: format!("at most {}", self.scope.highest),
             source: "the sinks' reports".to_owned(),
-            turned_by: either(!ok, [Change::HigherIncarnation]),
+            turned_by: changes_if(!ok, [Change::HigherIncarnation]),
             ..self.predicate(PredicateName::Token, ok)
         }
     }
@@ -232,23 +234,23 @@ impl<'a> View<'a> {
     pub(super) fn lease(&self) -> Predicate {
         let live = self.machine.live_lease(&self.scope.id);
         let left = self.lease_left();
-        let ok = match self.ask.kind {
+        let ok = match self.request.kind {
             Kind::Switchover => live.is_some(),
             Kind::Failover | Kind::Emergency => live.is_none(),
         };
         Predicate {
             value: left.map_or("over".to_owned(), |left| format!("live, {left} left")),
-            threshold: match self.ask.kind {
+            threshold: match self.request.kind {
                 Kind::Switchover => "live",
                 Kind::Failover | Kind::Emergency => "over",
             }
             .to_owned(),
-            turned_by: either(
+            turned_by: changes_if(
                 !ok,
-                [left.map_or_else(|| self.holder_back(), |left| self.silence(left))],
+                [left.map_or_else(|| self.holder_back_change(), |left| self.silence_change(left))],
             ),
             // A stalled or read-only holder keeps renewing. The grant itself waits for its lease to end.
-            ..self.predicate(PredicateName::Lease, ok || self.unwell.is_some())
+            ..self.predicate(PredicateName::Lease, ok || self.holder_unhealthy.is_some())
         }
     }
 
@@ -269,9 +271,9 @@ impl<'a> View<'a> {
                 format!("{} renews", session.key.worker)
             }),
             threshold: format!("a {process} renewed within {fresh}"),
-            source: format!("renewals of {}", self.ask.to),
+            source: format!("renewals of {}", self.request.to),
             age: self.report_age(),
-            turned_by: either(self.target.is_none(), [self.worker_up(&self.ask.to)]),
+            turned_by: changes_if(self.target.is_none(), [self.worker_up_change(&self.request.to)]),
             ..self.predicate(PredicateName::Candidate, self.target.is_some())
         }
     }
@@ -300,18 +302,18 @@ impl<'a> View<'a> {
 
     /// Returns a failing predicate if the target is drained, because a drained region accepts no scopes.
     pub(super) fn drain(&self) -> Option<Predicate> {
-        let drain = self.machine.drains().get(&self.ask.to)?;
-        self.machine.is_cordoned(&self.ask.to).then(|| Predicate {
+        let drain = self.machine.drains().get(&self.request.to)?;
+        self.machine.is_cordoned(&self.request.to).then(|| Predicate {
             value: format!("drained until {} ({})", drain.until_wall, drain.rule),
             threshold: "in use".to_owned(),
-            turned_by: vec![vec![Change::RegionRestored { region: self.ask.to.clone() }]],
+            turned_by: vec![vec![Change::RegionRestored { region: self.request.to.clone() }]],
             ..self.predicate(PredicateName::Drain, false)
         })
     }
 
     /// Checks that enough sinks are reachable for a seal. A failover does not count the old holder's region.
     pub(super) fn sinks(&self) -> Predicate {
-        let counts = |region: &&RegionName| !self.leaves_behind(region);
+        let counts = |region: &&RegionName| !self.is_failed_region(region);
         let members = || self.scope.policy.members.iter().filter(counts);
         let (reachable, lacking): (Vec<&RegionName>, Vec<&RegionName>) =
             members().partition(|region| self.machine.sink_of(region, &self.scope.id).is_some());
@@ -322,18 +324,20 @@ impl<'a> View<'a> {
             value: format!("{} ({})", reachable.len(), names.join(", ")),
             threshold: format!("at least {needed}"),
             source: "renewals".to_owned(),
-            turned_by: some_of(&lacking, needed.saturating_sub(reachable.len()))
+            turned_by: combinations(&lacking, needed.saturating_sub(reachable.len()))
                 .into_iter()
                 .filter(|_| !ok)
-                .map(|regions| regions.into_iter().map(|region| self.worker_up(region)).collect())
+                .map(|regions| {
+                    regions.into_iter().map(|region| self.worker_up_change(region)).collect()
+                })
                 .collect(),
             ..self.predicate(PredicateName::Sinks, ok)
         }
     }
 
     /// Returns whether a failover or an emergency leaves this region. It may not respond, so no step waits for it.
-    fn leaves_behind(&self, region: &RegionName) -> bool {
-        self.ask.kind != Kind::Switchover && *region == self.scope.assigned && !self.in_place
+    fn is_failed_region(&self, region: &RegionName) -> bool {
+        self.request.kind != Kind::Switchover && *region == self.scope.assigned && !self.in_place
     }
 
     /// Returns a predicate about data that does not apply to an application scope.
@@ -352,8 +356,8 @@ impl<'a> View<'a> {
             return self.untracked(PredicateName::Behind);
         }
         let max = self.machine.limits().behind_max;
-        let shown = behind(self.machine, self.scope, &self.ask.to);
-        let hard = self.ask.kind == Kind::Failover;
+        let shown = behind(self.machine, self.scope, &self.request.to);
+        let hard = self.request.kind == Kind::Failover;
         let verdict = match (hard, loss.known) {
             (true, false) => Verdict::Inconclusive,
             (true, true) if loss.span >= max => Verdict::No,
@@ -375,13 +379,13 @@ impl<'a> View<'a> {
             age: self.scope.last_known.as_ref().map(|k| self.machine.now().log.since(k.at)),
             verdict,
             hard,
-            turned_by: either(
+            turned_by: changes_if(
                 verdict != Verdict::Yes,
                 [match self.target {
                     Some(_) => {
-                        Change::CatchUp { region: self.ask.to.clone(), records: shown.records }
+                        Change::CatchUp { region: self.request.to.clone(), records: shown.records }
                     }
-                    None => self.worker_up(&self.ask.to),
+                    None => self.worker_up_change(&self.request.to),
                 }],
             ),
             ..self.predicate(PredicateName::Behind, true)
@@ -395,10 +399,10 @@ impl<'a> View<'a> {
             return self.untracked(PredicateName::Age);
         }
         let limits = self.machine.limits();
-        let sink = self.machine.sink_of(&self.ask.to, &self.scope.id);
+        let sink = self.machine.sink_of(&self.request.to, &self.scope.id);
         let age = sink
             .and_then(|(_, report)| age(self.machine, self.scope, report, self.machine.now().wall));
-        let emergency = self.ask.kind == Kind::Emergency;
+        let emergency = self.request.kind == Kind::Emergency;
         let opened = age.is_none_or(|age| age > limits.emergency_age)
             || !loss.known
             || loss.span >= limits.behind_max;
@@ -414,10 +418,10 @@ impl<'a> View<'a> {
                 ),
                 false => "nothing: shown only".to_owned(),
             },
-            source: format!("seal time of the last batch in {}", self.ask.to),
+            source: format!("seal time of the last batch in {}", self.request.to),
             age: self.report_age(),
             hard: emergency,
-            turned_by: either(!ok, [self.silence(silence)]),
+            turned_by: changes_if(!ok, [self.silence_change(silence)]),
             ..self.predicate(PredicateName::Age, ok)
         }
     }
@@ -425,46 +429,50 @@ impl<'a> View<'a> {
     pub(super) fn checks(&self) -> Predicate {
         let (mut value, mut failing) = match self.target {
             Some((_, report)) if self.machine.has_cluster_version(CHECKS_SINCE) => {
-                let blocking = report.failures().filter(|(check, _)| check.blocks(self.ask.kind));
-                let cures_lag = self.ask.kind != Kind::Switchover
+                let blocking =
+                    report.failures().filter(|(check, _)| check.blocks(self.request.kind));
+                let cures_lag = self.request.kind != Kind::Switchover
                     && self.machine.has_cluster_version(LIVENESS_SINCE);
                 (
                     report.summary_without(|check| cures_lag && check.needs_writer()),
                     blocking.map(|(check, _)| check.to_string()).collect(),
                 )
             }
-            _ => self.released_checks(),
+            _ => self.legacy_checks(),
         };
-        let stopping =
-            if self.machine.has_cluster_version(3) { self.stopping() } else { Vec::new() };
+        let stopping = if self.machine.has_cluster_version(3) {
+            self.symbols_lost_by_move()
+        } else {
+            Vec::new()
+        };
         if !stopping.is_empty() {
             value.push_str(&format!(", no feed of {}", stopping.join(", ")));
         }
         // Missing symbols block only a switchover. If the holder is gone, most symbols are better than none.
-        if self.ask.kind == Kind::Switchover {
-            failing.extend(stopping.iter().map(|symbol| format!("{COVERS}{symbol}")));
+        if self.request.kind == Kind::Switchover {
+            failing.extend(stopping.iter().map(|symbol| format!("{COVERS_PREFIX}{symbol}")));
         }
         Predicate {
             value,
             threshold: "none fails".to_owned(),
-            source: format!("checks in {}", self.ask.to),
+            source: format!("checks in {}", self.request.to),
             age: self.report_age(),
-            turned_by: either(
+            turned_by: changes_if(
                 !failing.is_empty(),
-                [Change::ChecksPass { region: self.ask.to.clone(), checks: failing.clone() }],
+                [Change::ChecksPass { region: self.request.to.clone(), checks: failing.clone() }],
             ),
             ..self.predicate(PredicateName::Checks, failing.is_empty())
         }
-        .of_the_target(self)
+        .inconclusive_without_target(self)
     }
 
     /// Returns the summary and the blocking checks as older nodes hash them into the audit chain.
-    fn released_checks(&self) -> (String, Vec<String>) {
+    fn legacy_checks(&self) -> (String, Vec<String>) {
         let checks = self.target.map(|(_, report)| &report.checks);
         let by_symbol = self.machine.has_cluster_version(3);
         let with = |wanted: Verdict| -> Vec<String> {
             let all = checks.into_iter().flatten();
-            all.filter(|(name, _)| !by_symbol || !name.starts_with(COVERS))
+            all.filter(|(name, _)| !by_symbol || !name.starts_with(COVERS_PREFIX))
                 .filter(|(_, verdict)| **verdict == wanted)
                 .map(|(name, _)| name.clone())
                 .collect()
@@ -482,16 +490,16 @@ impl<'a> View<'a> {
     }
 
     /// Returns the symbols whose candles would stop after the move, because the target lacks the holder's feed of them.
-    fn stopping(&self) -> Vec<&'a str> {
+    fn symbols_lost_by_move(&self) -> Vec<&'a str> {
         let holder = self.machine.sink_of(&self.scope.assigned, &self.scope.id);
         let lacking_anyway: Vec<&str> =
-            holder.iter().flat_map(|(_, report)| report.uncovered()).collect();
-        let lacks = self.target.into_iter().flat_map(|(_, report)| report.uncovered());
+            holder.iter().flat_map(|(_, report)| report.uncovered_symbols()).collect();
+        let lacks = self.target.into_iter().flat_map(|(_, report)| report.uncovered_symbols());
         lacks.filter(|symbol| !lacking_anyway.contains(symbol)).collect()
     }
 
     pub(super) fn link(&self) -> Predicate {
-        let link = self.machine.regions().get(&self.ask.to).map(|r| r.link).unwrap_or_default();
+        let link = self.machine.regions().get(&self.request.to).map(|r| r.link).unwrap_or_default();
         let (value, ok) = match link {
             Link::Connected => ("connected".to_owned(), true),
             Link::Isolated { .. } => ("isolated".to_owned(), false),
@@ -500,7 +508,7 @@ impl<'a> View<'a> {
         Predicate {
             value,
             threshold: "connected".to_owned(),
-            turned_by: either(!ok, [Change::Level { region: self.ask.to.clone() }]),
+            turned_by: changes_if(!ok, [Change::Level { region: self.request.to.clone() }]),
             ..self.predicate(PredicateName::Link, ok)
         }
     }
@@ -508,7 +516,7 @@ impl<'a> View<'a> {
     pub(super) fn clock(&self) -> Predicate {
         let offset = self.target.map_or(0, |(session, _)| session.report.clock_offset_ms);
         let off = offset.unsigned_abs();
-        let quarantined = self.machine.is_quarantined(&self.ask.to);
+        let quarantined = self.machine.is_quarantined(&self.request.to);
         let ok = off <= CLOCK_CRITICAL_MS && !quarantined;
         let warn = match quarantined {
             true => ", in quarantine until it has been right for a minute",
@@ -518,12 +526,12 @@ impl<'a> View<'a> {
         Predicate {
             value: format!("{offset} ms{warn}"),
             threshold: format!("within {CLOCK_CRITICAL_MS} ms"),
-            source: format!("renewals of {}", self.ask.to),
+            source: format!("renewals of {}", self.request.to),
             age: self.report_age(),
-            turned_by: either(!ok, [Change::ClockRight { region: self.ask.to.clone() }]),
+            turned_by: changes_if(!ok, [Change::ClockRight { region: self.request.to.clone() }]),
             ..self.predicate(PredicateName::Clock, ok)
         }
-        .of_the_target(self)
+        .inconclusive_without_target(self)
     }
 
     /// Checks that the scope is not paused. A pause blocks the controller; a user only gets a warning.
@@ -534,7 +542,7 @@ impl<'a> View<'a> {
                 format!("by {} until {}: {}", p.owner, p.until_wall, p.reason)
             }),
             threshold: "none".to_owned(),
-            hard: !matches!(self.ask.by, Requester::Person(_)),
+            hard: !matches!(self.request.by, Requester::Person(_)),
             turned_by: pause.map_or_else(Vec::new, |p| {
                 vec![vec![Change::PersonAsks], vec![Change::PauseEnds { owner: p.owner.clone() }]]
             }),
@@ -543,7 +551,7 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn mode(&self) -> Predicate {
-        let by_controller = !self.has_a_person();
+        let by_controller = !self.is_user_request();
         let ok = !by_controller || self.scope.mode != Mode::Observe;
         Predicate {
             value: self.scope.mode.to_string(),
@@ -553,7 +561,7 @@ impl<'a> View<'a> {
             }
             .to_owned(),
             source: "policy".to_owned(),
-            turned_by: either(!ok, [Change::PersonAsks]),
+            turned_by: changes_if(!ok, [Change::PersonAsks]),
             ..self.predicate(PredicateName::Mode, ok)
         }
     }
@@ -561,91 +569,97 @@ impl<'a> View<'a> {
     /// Checks the limits on the controller's own promotions: the cooldown after the last one, and the daily budget.
     pub(super) fn cooldown(&self) -> Predicate {
         let (limits, usage) = (self.machine.limits(), self.usage());
-        let (ok, hard) = match self.asks_when_limited() {
+        let (ok, hard) = match self.needs_approval_when_limited() {
             // Only a user's denial or cancellation keeps the controller from requesting approval.
             true => {
-                let is_refused = usage.rest_after_refusal > Millis::ZERO;
+                let is_refused = usage.refusal_cooldown_left > Millis::ZERO;
                 (!is_refused && !self.is_limited(), is_refused)
             }
-            false => (usage.is_within(&limits), !self.has_a_person() && !self.is_free()),
+            false => {
+                (usage.is_within(&limits), !self.is_user_request() && !self.is_exempt_from_limits())
+            }
         };
         Predicate {
-            value: format!("{} acts in 24 h, {} of rest left", usage.acts, usage.rest),
+            value: format!(
+                "{} acts in 24 h, {} of rest left",
+                usage.promotions_in_last_day, usage.cooldown_left
+            ),
             threshold: format!(
                 "fewer than {} acts, rested {}",
                 limits.daily_budget, limits.cooldown
             ),
             hard,
-            turned_by: either(!ok, [Change::PersonAsks]),
+            turned_by: changes_if(!ok, [Change::PersonAsks]),
             ..self.predicate(PredicateName::Cooldown, ok)
         }
     }
 
     /// Returns whether the cooldown and the budget do not apply. Moving a hot scope risks no data, and `feed_stand_in`
     /// has its own backoff.
-    fn is_free(&self) -> bool {
+    fn is_exempt_from_limits(&self) -> bool {
         self.scope.id.tier == Tier::Hot
             && self.scope.mode == Mode::Auto
             && self.machine.has_cluster_version(4)
     }
 
     /// Returns whether the limits make the controller ask for approval, instead of stopping it.
-    fn asks_when_limited(&self) -> bool {
+    fn needs_approval_when_limited(&self) -> bool {
         self.machine.has_cluster_version(LIVENESS_SINCE)
-            && !self.has_a_person()
-            && !self.is_free()
-            && self.ask.kind != Kind::Switchover
+            && !self.is_user_request()
+            && !self.is_exempt_from_limits()
+            && self.request.kind != Kind::Switchover
     }
 
     /// Returns whether a failover in mode `auto` needs approval because of the limits.
     fn is_limited(&self) -> bool {
         self.scope.mode == Mode::Auto
-            && self.asks_when_limited()
+            && self.needs_approval_when_limited()
             && !self.usage().is_within(&self.machine.limits())
     }
 
-    fn usage(&self) -> Usage {
+    fn usage(&self) -> LimitUsage {
         const A_DAY: Millis = Millis::mins(24 * 60);
         let (cooldown, now) = (self.machine.limits().cooldown, self.machine.now().log);
-        let recent = self.machine.own_promotions(A_DAY.max(cooldown));
+        let recent = self.machine.open_and_controller_promotions(A_DAY.max(cooldown));
         let own = recent.iter().filter(|p| {
             p.scope == self.scope.id
                 && p.requester == Actor::Controller
-                && !p.was_agreed_before()
-                && Some(p.id) != self.ask.promotion
+                && !p.is_preapproved()
+                && Some(p.id) != self.request.promotion
         });
         let acts = own.clone().filter(|p| p.is_past_grant() && now.since(p.opened.log) < A_DAY);
-        let rest_after = |counts: fn(&Promotion) -> bool| {
+        let cooldown_after = |counts: fn(&Promotion) -> bool| {
             let ends = own.clone().filter(|p| counts(p)).filter_map(|p| p.ended);
             Millis(
                 ends.map(|end| cooldown.0.saturating_sub(now.since(end.log).0)).max().unwrap_or(0),
             )
         };
-        Usage {
-            acts: u32::try_from(acts.count()).unwrap_or(u32::MAX),
-            rest: rest_after(|p| p.is_past_grant() || p.ended_by_a_person()),
-            rest_after_refusal: rest_after(Promotion::ended_by_a_person),
+        LimitUsage {
+            promotions_in_last_day: u32::try_from(acts.count()).unwrap_or(u32::MAX),
+            cooldown_left: cooldown_after(|p| p.is_past_grant() || p.was_denied_or_cancelled()),
+            refusal_cooldown_left: cooldown_after(Promotion::was_denied_or_cancelled),
         }
     }
 
     /// Returns the number of approvals that are needed, and the number still missing.
-    pub(super) fn people_counts(&self) -> (u32, u32) {
+    pub(super) fn approval_counts(&self) -> (u32, u32) {
         if let Some(promotion) =
-            self.ask.promotion.and_then(|id| self.machine.promotions().get(&id))
+            self.request.promotion.and_then(|id| self.machine.promotions().get(&id))
         {
-            return (promotion.people_needed, promotion.people_missing());
+            return (promotion.people_needed, promotion.approvals_missing());
         }
-        let alone = !self.has_a_person() && self.scope.mode == Mode::Auto && !self.is_limited();
-        let needed = if alone { 0 } else { self.scope.policy.people };
-        (needed, needed.saturating_sub(u32::from(self.has_a_person())))
+        let is_automatic =
+            !self.is_user_request() && self.scope.mode == Mode::Auto && !self.is_limited();
+        let needed = if is_automatic { 0 } else { self.scope.policy.people };
+        (needed, needed.saturating_sub(u32::from(self.is_user_request())))
     }
 
-    pub(super) fn people(&self) -> Predicate {
-        let (needed, missing) = self.people_counts();
+    pub(super) fn approvals(&self) -> Predicate {
+        let (needed, missing) = self.approval_counts();
         let names: Vec<String> =
-            match self.ask.promotion.and_then(|id| self.machine.promotions().get(&id)) {
+            match self.request.promotion.and_then(|id| self.machine.promotions().get(&id)) {
                 Some(promotion) => promotion.approvals.keys().map(ToString::to_string).collect(),
-                None => self.ask.by.person().iter().map(ToString::to_string).collect(),
+                None => self.request.by.person().iter().map(ToString::to_string).collect(),
             };
         let who = match names.is_empty() {
             true => "nobody yet".to_owned(),
@@ -655,7 +669,7 @@ impl<'a> View<'a> {
             value: format!("{} of {needed} ({who})", needed - missing),
             threshold: needed.to_string(),
             source: "approvals".to_owned(),
-            turned_by: either(missing > 0, [Change::MorePeople { missing }]),
+            turned_by: changes_if(missing > 0, [Change::MorePeople { missing }]),
             ..self.predicate(PredicateName::People, missing == 0)
         }
     }
@@ -663,33 +677,33 @@ impl<'a> View<'a> {
 
 impl Predicate {
     /// Makes the predicate inconclusive if the target has no worker, which is the only source of its value.
-    fn of_the_target(self, view: &View<'_>) -> Self {
+    fn inconclusive_without_target(self, view: &View<'_>) -> Self {
         if view.target.is_some() {
             return self;
         }
         Self {
             value: "unknown".to_owned(),
             verdict: Verdict::Inconclusive,
-            turned_by: vec![vec![view.worker_up(&view.ask.to)]],
+            turned_by: vec![vec![view.worker_up_change(&view.request.to)]],
             ..self
         }
     }
 }
 
 /// Returns `changes` as the only alternative if `wanted` is set, and otherwise no alternative.
-fn either<const N: usize>(wanted: bool, changes: [Change; N]) -> Ways {
+fn changes_if<const N: usize>(wanted: bool, changes: [Change; N]) -> ChangeAlternatives {
     if wanted { vec![changes.into()] } else { Vec::new() }
 }
 
 /// Returns every combination of `count` regions.
-fn some_of<'a>(from: &[&'a RegionName], count: usize) -> Vec<Vec<&'a RegionName>> {
+fn combinations<'a>(from: &[&'a RegionName], count: usize) -> Vec<Vec<&'a RegionName>> {
     if count == 0 {
         return vec![Vec::new()];
     }
     let Some((first, rest)) = from.split_first() else { return Vec::new() };
-    let with = some_of(rest, count - 1).into_iter().map(|mut more| {
+    let with = combinations(rest, count - 1).into_iter().map(|mut more| {
         more.insert(0, first);
         more
     });
-    with.chain(some_of(rest, count)).collect()
+    with.chain(combinations(rest, count)).collect()
 }

@@ -22,7 +22,7 @@ const RECORDS_IN_FLIGHT: u64 = 2;
 /// It is confirmed at once: the worker has already retried before it reports this.
 pub fn degraded_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let session = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
-    let cause = session.report.scopes.get(&scope.id)?.read_only()?;
+    let cause = session.report.scopes.get(&scope.id)?.read_only_cause()?;
     let since = session.stalled.get(&scope.id).map(|stall| stall.since);
     machine.has_cluster_version(CHECKS_SINCE).then(|| Diagnosis {
         class: Class::HolderDegraded { scope: scope.id.clone(), region: session.region.clone() },
@@ -44,7 +44,7 @@ pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
                     // Without a holder no trades are written, and a missing holder has its own diagnosis.
                     (Check::Coverage, None) => continue,
                     (Check::Coverage, Some(holder))
-                        if is_hole_of_holder(machine, scope, holder) =>
+                        if is_gap_caused_by_holder(machine, scope, holder) =>
                     {
                         (&holder.region, format!("{check} in {}: {cause}", session.region))
                     }
@@ -73,7 +73,7 @@ fn holder<'a>(machine: &'a Machine, scope: &ScopeId) -> Option<&'a Session> {
 }
 
 /// Returns whether every replica lacks trades although it has the holder's records. Only the holder can write them.
-fn is_hole_of_holder(machine: &Machine, scope: &ScopeId, holder: &Session) -> bool {
+fn is_gap_caused_by_holder(machine: &Machine, scope: &ScopeId, holder: &Session) -> bool {
     let written = holder.report.scopes.get(scope).map_or(0, |report| report.end.seq);
     let replicas = machine.live_workers().filter(|session| session.region != holder.region);
     let mut reports = replicas.filter_map(|session| session.report.scopes.get(scope)).peekable();

@@ -1,34 +1,34 @@
 //! Diagnoses faulty links between regions that are otherwise alive. A link fault never moves a scope.
 
-use super::{Class, Diagnosis, fresh, other_regions, silence};
+use super::{Class, Diagnosis, fresh_regions, other_regions, region_report_age};
 use crate::machine::Machine;
 use crate::model::report::RegionRecord;
 use crate::model::severity::Severity;
-use crate::types::link_stats::{HEARD_WITHIN, Path, WINDOW};
+use crate::types::link_stats::{INBOUND_PROBE_AGE_MAX, Path, WINDOW};
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::borrow::Cow;
 
 /// A link whose state changed more often than this within [`WINDOW`] is flapping.
-const CHANGES_MAX: u32 = 3;
+const FLAP_THRESHOLD: u32 = 3;
 const CONFIRMED_AFTER: Millis = Millis::secs(3);
 /// When a node or a worker dies, its peers report that at different moments, and the first report looks like a bad
 /// link. A failure that only one end sees therefore counts once the other end has reported this long after its start.
-const OUTLIVED_BY: Millis = Millis::secs(5);
+const ONE_SIDED_FAILURE_GRACE: Millis = Millis::secs(5);
 /// How much shorter the age of a region's last report can be than the outage of its probes. That report may commit
 /// after the first lost probe, and if the region's node was the leader, log time may omit the election.
-const SILENCE_LAGS_BY: Millis = Millis::secs(6);
+const REPORT_AGE_TOLERANCE: Millis = Millis::secs(6);
 
 /// Returns for how long no other region has reached a region's node, if its reports have stopped as well.
 pub fn node_unreachable(machine: &Machine, region: &RegionName) -> Option<Millis> {
-    let unheard = silence(machine, machine.regions().get(region)?)?;
+    let report_age = region_report_age(machine, machine.regions().get(region)?)?;
     let down_for = |it: &RegionRecord| {
-        it.report.control.get(region).map_or(Millis::ZERO, |way| way.down_for())
+        it.report.control.get(region).map_or(Millis::ZERO, |path| path.down_for())
     };
     let spans: Vec<Millis> = other_regions(machine, region).map(down_for).collect();
     let lasting =
         spans.iter().copied().min().filter(|span| spans.len() >= 2 && *span > Millis::ZERO)?;
-    (unheard.0 + SILENCE_LAGS_BY.0 >= lasting.0).then_some(lasting)
+    (report_age.0 + REPORT_AGE_TOLERANCE.0 >= lasting.0).then_some(lasting)
 }
 
 /// Returns the links that fail or flap between regions that are otherwise alive.
@@ -37,14 +37,14 @@ pub fn node_unreachable(machine: &Machine, region: &RegionName) -> Option<Millis
 /// reaches that end, only the link is at fault.
 ///
 /// Data paths to and from a region in `without_worker` are ignored, because their failure is not a link fault.
-pub(super) fn links(
+pub(super) fn link_faults(
     machine: &Machine,
     lost: &[RegionName],
     without_worker: &[&RegionName],
 ) -> Vec<Diagnosis> {
     let is_gone =
         |region: &RegionName| lost.contains(region) || node_unreachable(machine, region).is_some();
-    let records = fresh(machine).filter(|record| !is_gone(&record.name));
+    let records = fresh_regions(machine).filter(|record| !is_gone(&record.name));
     let mut records: Vec<Cow<'_, RegionRecord>> = records.map(Cow::Borrowed).collect();
     for record in records.iter_mut().filter(|_| !without_worker.is_empty()) {
         let has_worker = !without_worker.contains(&&record.name);
@@ -54,7 +54,7 @@ pub(super) fn links(
     let mut found = Vec::new();
     for (i, a) in records.iter().enumerate() {
         for b in &records[i + 1..] {
-            let steady = || link_between(&records, a, b);
+            let steady = || diagnose_reporting_link(&records, a, b);
             found.extend(flapping(a, &b.name, Some(b)).or_else(steady));
         }
         let silent = machine
@@ -62,7 +62,7 @@ pub(super) fn links(
             .values()
             .filter(|b| !is_gone(&b.name) && !records.iter().any(|heard| heard.name == b.name));
         for b in silent {
-            let steady = || link_to_silent(&records, a, b);
+            let steady = || diagnose_link_to_silent(&records, a, b);
             found.extend(flapping(a, &b.name, None).or_else(steady));
         }
     }
@@ -70,23 +70,24 @@ pub(super) fn links(
 }
 
 /// Returns the control path and then the data path from one region to another.
-fn ways<'a>(from: &'a RegionRecord, to: &RegionName) -> impl Iterator<Item = Path> + use<'a> {
+fn paths_to<'a>(from: &'a RegionRecord, to: &RegionName) -> impl Iterator<Item = Path> + use<'a> {
     let (control, data) = (from.report.control.get(to), from.report.data.get(to));
     control.into_iter().chain(data).copied()
 }
 
 /// Returns how long one region has been unable to reach another, by the worse of the two paths.
-fn down(from: &RegionRecord, to: &RegionName) -> Option<Millis> {
-    ways(from, to).map(Path::down_for).max().filter(|span| *span > Millis::ZERO)
+fn outage_duration(from: &RegionRecord, to: &RegionName) -> Option<Millis> {
+    paths_to(from, to).map(Path::down_for).max().filter(|span| *span > Millis::ZERO)
 }
 
 /// Diagnoses a link that changes state too often for its current state to be meaningful. If both ends report, both must
 /// have seen the changes: a restarted process has not seen them, and a restart is not a link fault.
 fn flapping(a: &RegionRecord, b: &RegionName, told: Option<&RegionRecord>) -> Option<Diagnosis> {
-    let there = ways(a, b).map(|way| way.changes).max()?;
-    let back = told.map(|b| ways(b, &a.name).map(|way| way.changes).max().unwrap_or_default());
+    let there = paths_to(a, b).map(|path| path.changes).max()?;
+    let back =
+        told.map(|b| paths_to(b, &a.name).map(|path| path.changes).max().unwrap_or_default());
     let most = there.min(back.unwrap_or(u32::MAX));
-    if most <= CHANGES_MAX {
+    if most <= FLAP_THRESHOLD {
         return None;
     }
     let mut evidence = vec![format!("{most} changes within {WINDOW}"), reach_text(a, b)];
@@ -102,20 +103,20 @@ fn flapping(a: &RegionRecord, b: &RegionName, told: Option<&RegionRecord>) -> Op
 }
 
 /// Diagnoses the link between two regions that both report.
-fn link_between(
+fn diagnose_reporting_link(
     records: &[&RegionRecord],
     a: &RegionRecord,
     b: &RegionRecord,
 ) -> Option<Diagnosis> {
-    let (class, lasting) = match (down(a, &b.name), down(b, &a.name)) {
+    let (class, lasting) = match (outage_duration(a, &b.name), outage_duration(b, &a.name)) {
         (None, None) => return None,
         (Some(ab), None) if !has_outlived(b, a, ab) => return None,
         (None, Some(ba)) if !has_outlived(a, b, ba) => return None,
         // Neither end gets responses. The end that still receives the other's probes shows which direction works.
-        (Some(ab), Some(ba)) => match (hears(a, &b.name), hears(b, &a.name)) {
+        (Some(ab), Some(ba)) => match (receives_probes(a, &b.name), receives_probes(b, &a.name)) {
             (true, false) => (one_way(a, b), ab),
             (false, true) => (one_way(b, a), ba),
-            _ => (cut(records, a, b), ab.min(ba)),
+            _ => (link_cut(records, a, b), ab.min(ba)),
         },
         (Some(ab), None) => (one_way(a, b), ab),
         (None, Some(ba)) => (one_way(b, a), ba),
@@ -125,34 +126,37 @@ fn link_between(
         reach_text(b, &a.name),
         format!("both {} and {} report through the log", a.name, b.name),
     ];
-    Some(harmless(class, lasting, evidence))
+    Some(link_diagnosis(class, lasting, evidence))
 }
 
 /// Returns whether a region has reported well after the start of a failure that a witness has seen for `lasting`.
 fn has_outlived(region: &RegionRecord, witness: &RegionRecord, lasting: Millis) -> bool {
     let times = region.reported_at.zip(witness.reported_at);
-    times.is_some_and(|(reported, witnessed)| reported + lasting >= witnessed + OUTLIVED_BY)
+    times.is_some_and(|(reported, witnessed)| {
+        reported + lasting >= witnessed + ONE_SIDED_FAILURE_GRACE
+    })
 }
 
 /// Diagnoses the link to a region whose reports do not commit, but which a third region still reaches.
-fn link_to_silent(
+fn diagnose_link_to_silent(
     records: &[&RegionRecord],
     a: &RegionRecord,
     b: &RegionRecord,
 ) -> Option<Diagnosis> {
-    let lasting = down(a, &b.name)?;
-    let third = records.iter().find(|c| c.name != a.name && down(c, &b.name).is_none())?;
+    let lasting = outage_duration(a, &b.name)?;
+    let third =
+        records.iter().find(|c| c.name != a.name && outage_duration(c, &b.name).is_none())?;
     let mut evidence = vec![
         reach_text(a, &b.name),
         reach_text(third, &b.name),
         format!("no report of {} comes through", b.name),
     ];
     let told = third.report.hears.get(&b.name).is_some_and(|hears| hears.contains(&a.name));
-    if told && !hears(a, &b.name) {
+    if told && !receives_probes(a, &b.name) {
         evidence.push(format!("{} told {} that it hears {}", b.name, third.name, a.name));
-        return Some(harmless(one_way(b, a), lasting, evidence));
+        return Some(link_diagnosis(one_way(b, a), lasting, evidence));
     }
-    Some(harmless(cut(records, a, b), lasting, evidence))
+    Some(link_diagnosis(link_cut(records, a, b), lasting, evidence))
 }
 
 fn one_way(from: &RegionRecord, to: &RegionRecord) -> Class {
@@ -160,17 +164,17 @@ fn one_way(from: &RegionRecord, to: &RegionRecord) -> Class {
 }
 
 /// Returns whether a region was receiving probes from another region's node at the time of its report.
-fn hears(here: &RegionRecord, of: &RegionName) -> bool {
-    let heard = here.report.control.get(of).and_then(|way| way.heard_ago);
-    heard.is_some_and(|ago| ago <= HEARD_WITHIN)
+fn receives_probes(here: &RegionRecord, of: &RegionName) -> bool {
+    let heard = here.report.control.get(of).and_then(|path| path.heard_ago);
+    heard.is_some_and(|ago| ago <= INBOUND_PROBE_AGE_MAX)
 }
 
-fn cut(records: &[&RegionRecord], a: &RegionRecord, b: &RegionRecord) -> Class {
+fn link_cut(records: &[&RegionRecord], a: &RegionRecord, b: &RegionRecord) -> Class {
     let via = records.iter().find(|c| {
         c.name != a.name
             && c.name != b.name
-            && down(c, &a.name).is_none()
-            && down(c, &b.name).is_none()
+            && outage_duration(c, &a.name).is_none()
+            && outage_duration(c, &b.name).is_none()
     });
     Class::LinkCut {
         a: a.name.clone(),
@@ -179,14 +183,14 @@ fn cut(records: &[&RegionRecord], a: &RegionRecord, b: &RegionRecord) -> Class {
     }
 }
 
-fn harmless(class: Class, lasting: Millis, evidence: Vec<String>) -> Diagnosis {
+fn link_diagnosis(class: Class, lasting: Millis, evidence: Vec<String>) -> Diagnosis {
     let confirmed = lasting >= CONFIRMED_AFTER;
     Diagnosis { class, severity: Severity::Ticket, lasting, confirmed, doubt: None, evidence }
 }
 
 fn reach_text(from: &RegionRecord, to: &RegionName) -> String {
-    let word =
-        |way: Option<&Path>| way.map_or("not probed".to_owned(), |way| way.reach.to_string());
+    let describe =
+        |path: Option<&Path>| path.map_or("not probed".to_owned(), |path| path.reach.to_string());
     let (control, data) = (from.report.control.get(to), from.report.data.get(to));
-    format!("{} to {to}: control {}, data {}", from.name, word(control), word(data))
+    format!("{} to {to}: control {}, data {}", from.name, describe(control), describe(data))
 }

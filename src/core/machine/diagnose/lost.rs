@@ -1,6 +1,6 @@
 //! Diagnoses lost regions and lost holders, which can lead to a failover.
 
-use super::{Class, Diagnosis, clocks, fresh, other_regions, silence};
+use super::{Class, Diagnosis, clocks, fresh_regions, other_regions, region_report_age};
 use crate::machine::Machine;
 use crate::model::config::LIVENESS_SINCE;
 use crate::model::report::RegionRecord;
@@ -10,12 +10,12 @@ use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
 /// A witness that was suspended for longer than this is unreliable, because it missed events.
-const STOOD_STILL_MAX: Millis = Millis::secs(2);
+const MAX_WITNESS_SUSPENSION: Millis = Millis::secs(2);
 /// The longest that a due job waits for its own region to start it. Its processes wait only for a short time.
 const JOB_DETECTION_MAX: Millis = Millis::secs(10);
 
 /// Returns the time since any worker of the region last renewed, through any node.
-fn renewed_ago(machine: &Machine, region: &RegionName) -> Option<Millis> {
+fn last_renewal_age(machine: &Machine, region: &RegionName) -> Option<Millis> {
     let own = machine.sessions().values().filter(|session| session.region == *region);
     own.map(|session| machine.now().log.since(session.renewed_at)).min()
 }
@@ -30,15 +30,15 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
     if !enough {
         return None;
     }
-    let unheard = silence(machine, record)?;
-    let renewed = renewed_ago(machine, region);
-    let mut lasting = unheard.min(renewed.unwrap_or(unheard));
-    let mut evidence = vec![format!("no report of {region} for {unheard}")];
-    let doubt = witnesses.iter().find_map(|witness| doubt(machine, witness));
+    let report_age = region_report_age(machine, record)?;
+    let renewed = last_renewal_age(machine, region);
+    let mut lasting = report_age.min(renewed.unwrap_or(report_age));
+    let mut evidence = vec![format!("no report of {region} for {report_age}")];
+    let doubt = witnesses.iter().find_map(|witness| witness_doubt(machine, witness));
     for witness in witnesses {
         let seen = &witness.report;
         // A report describes the moment when it was written, so add its age to the outage that it saw.
-        let since = silence(machine, witness).unwrap_or_default();
+        let since = region_report_age(machine, witness).unwrap_or_default();
         let control = seen.control.get(region)?.down_for();
         let data = seen.data.get(region).map_or(Millis(u64::MAX), |reach| reach.down_for());
         let arrived = seen.arrived_ago.get(region).copied().unwrap_or(Millis(u64::MAX));
@@ -69,21 +69,22 @@ pub fn region_lost(machine: &Machine, region: &RegionName) -> Option<Diagnosis> 
 
 /// Returns why a witness is unreliable: its clock offset is critical, or it was suspended and missed events. Users may
 /// still act on its reports, but the controller does not.
-fn doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
+fn witness_doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
     let name = &witness.name;
-    let off = clocks::offset(machine, name).filter(|o| o.certain_ms() > clocks::CLOCK_CRITICAL_MS);
+    let off =
+        clocks::offset(machine, name).filter(|o| o.lower_bound_ms() > clocks::CLOCK_CRITICAL_MS);
     if let Some(off) = off {
         return Some(format!("the clock of {name} is {} ms off", off.ms));
     }
-    let stood = witness.report.stood_still;
-    (stood > STOOD_STILL_MAX)
-        .then(|| format!("{name} stood still for {stood} within the last minute"))
+    let suspended = witness.report.stood_still;
+    (suspended > MAX_WITNESS_SUSPENSION)
+        .then(|| format!("{name} stood still for {suspended} within the last minute"))
 }
 
 /// Diagnoses a scope whose region or holder is lost. If both are, returns the loss that has lasted longer, or the only
 /// confirmed one: the log records how long a scope has been vacant, whereas a restarted witness must observe the region
 /// for the whole detection time again.
-pub fn gone(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
+pub fn region_or_holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let region = region_lost(machine, &scope.assigned)
         .map(|it| Diagnosis { confirmed: it.lasting > machine.detection(&scope.id), ..it });
     match (region, holder_lost(machine, scope)) {
@@ -100,18 +101,18 @@ pub fn gone(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
 /// count as lost, because the node reports, another region reaches it, or there are too few witnesses.
 pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let now = machine.now().log;
-    let left = scope.phase == Phase::Vacant && !scope.history.is_empty();
+    let is_vacated = scope.phase == Phase::Vacant && !scope.history.is_empty();
     let detection = machine.detection(&scope.id);
     let (since, detection) = match scope.kept_until {
-        _ if !left => return None,
+        _ if !is_vacated => return None,
         _ if scope.is_idle() => (machine.awaited_since(scope)?, detection.min(JOB_DETECTION_MAX)),
         Some(until) if now < until => return None,
         _ => (scope.phase_since, detection),
     };
-    let reports = fresh(machine).any(|record| record.name == scope.assigned);
+    let reports = fresh_regions(machine).any(|record| record.name == scope.assigned);
     let node = if reports { "reports" } else { "does not report, and not all have lost it" };
     let lasting = now.since(since);
-    let is_planned = lasting <= detection && moves_at_once(machine, scope);
+    let is_planned = lasting <= detection && fails_over_immediately(machine, scope);
     Some(Diagnosis {
         class: Class::HolderLost { scope: scope.id.clone(), region: scope.assigned.clone() },
         severity: if is_planned { Severity::Info } else { Severity::Page },
@@ -126,7 +127,7 @@ pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis>
 }
 
 /// Returns whether a program in mode `auto` has released its lease, and only other regions have a standby.
-fn moves_at_once(machine: &Machine, scope: &Scope) -> bool {
+fn fails_over_immediately(machine: &Machine, scope: &Scope) -> bool {
     let has_standby = |region: &RegionName| machine.sink_of(region, &scope.id).is_some();
     machine.has_cluster_version(LIVENESS_SINCE)
         && scope.id.is_application()

@@ -3,10 +3,10 @@
 //! [`current_faults`] derives the faults from the latest reports. The state machine records since when each fault has
 //! appeared in every report, and a diagnosis is confirmed once the fault has lasted too long to be transient.
 
-use super::{CLOCK_CRITICAL_MS, CLOCK_RIGHT_FOR, CLOCK_TARGET_MS, CLOCK_WARN_MS};
-use super::{Class, Diagnosis, clocks, fresh, other_regions};
-use crate::machine::{Machine, STALLED_MAX};
-use crate::model::report::{DiskState, RegionRecord, RegionReport, Trouble};
+use super::{CLOCK_CRITICAL_MS, CLOCK_RECOVERY_PERIOD, CLOCK_TARGET_MS, CLOCK_WARN_MS};
+use super::{Class, Diagnosis, clocks, fresh_regions, other_regions};
+use crate::machine::{MAX_STALLED_RENEWALS, Machine};
+use crate::model::report::{DiskState, RegionFault, RegionRecord, RegionReport};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, Stall};
 use crate::model::severity::Severity;
@@ -16,69 +16,71 @@ use crate::types::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum number of responses for an error rate to be meaningful.
-const ANSWERS_MIN: u64 = 20;
+const MIN_RESPONSES_FOR_RATE: u64 = 20;
 /// A round trip is an outlier if it exceeds twice the usual time by more than this margin.
-const LATE_US: u64 = 50_000;
+const RTT_OUTLIER_MARGIN_US: u64 = 50_000;
 /// A node is overloaded if it was suspended for longer than this at once. Its own work does not take that long.
-const STOOD_STILL: Millis = Millis::secs(1);
+const MAX_SINGLE_SUSPENSION: Millis = Millis::secs(1);
 /// A node is also overloaded if it was suspended for longer than this in total during the last minute.
-const HELD_UP: Millis = Millis::secs(6);
+const MAX_TOTAL_SUSPENSION: Millis = Millis::secs(6);
 /// How long a fault must last to be confirmed.
 const CONFIRMED_AFTER: Millis = Millis::secs(10);
 /// How long a venue must be silent for its failure to be confirmed (the playbook's feed detection time).
 const VENUE_CONFIRMED_AFTER: Millis = Millis::secs(30);
 
 /// Returns a region's current faults, from its own last report and those of the other regions.
-pub fn troubles(machine: &Machine, region: &RegionName) -> BTreeSet<Trouble> {
+pub fn current_faults(machine: &Machine, region: &RegionName) -> BTreeSet<RegionFault> {
     let mut found = BTreeSet::new();
     let Some(record) = machine.regions().get(region) else { return found };
     let report = &record.report;
     if report.disk != DiskState::Ok {
-        found.insert(Trouble::Disk);
+        found.insert(RegionFault::Disk);
     }
     let answers = report.answers;
-    if answers.all >= ANSWERS_MIN
+    if answers.all >= MIN_RESPONSES_FOR_RATE
         && answers.errors_permille() > machine.limits().errors_max_permille
     {
-        found.insert(Trouble::Errors);
+        found.insert(RegionFault::Errors);
     }
-    let off = clocks::worst(machine, region).map_or(0, |(offset, _)| offset.certain_ms());
+    let off =
+        clocks::worst_offset(machine, region).map_or(0, |(offset, _)| offset.lower_bound_ms());
     if off > CLOCK_TARGET_MS || record.clock_wrong_at.is_some() {
-        found.insert(Trouble::Clock);
+        found.insert(RegionFault::Clock);
     }
-    if stands_still(report) || answers_late(machine, region).is_some() {
-        found.insert(Trouble::Load);
+    if was_suspended(report) || slow_response_evidence(machine, region).is_some() {
+        found.insert(RegionFault::Load);
     }
     let silent = report.feeds.iter().filter(|(_, feed)| !feed.live);
-    found.extend(silent.map(|(venue, _)| Trouble::Venue(venue.clone())));
+    found.extend(silent.map(|(venue, _)| RegionFault::Venue(venue.clone())));
     found
 }
 
-fn stands_still(report: &RegionReport) -> bool {
-    report.stood_still > STOOD_STILL || report.held_up > HELD_UP
+fn was_suspended(report: &RegionReport) -> bool {
+    report.stood_still > MAX_SINGLE_SUSPENSION || report.held_up > MAX_TOTAL_SUSPENSION
 }
 
 /// Returns the current and the usual round-trip time in microseconds, if the current one is an outlier.
-fn is_late(from: &RegionRecord, to: &RegionName) -> Option<(u64, u64)> {
-    let way = from.report.control.get(to)?;
-    let Reach::Up { rtt_us } = way.reach else { return None };
-    let late = way.usual_us > 0 && rtt_us > (2 * way.usual_us).saturating_add(LATE_US);
-    late.then_some((rtt_us, way.usual_us))
+fn rtt_outlier(from: &RegionRecord, to: &RegionName) -> Option<(u64, u64)> {
+    let path = from.report.control.get(to)?;
+    let Reach::Up { rtt_us } = path.reach else { return None };
+    let late =
+        path.usual_us > 0 && rtt_us > (2 * path.usual_us).saturating_add(RTT_OUTLIER_MARGIN_US);
+    late.then_some((rtt_us, path.usual_us))
 }
 
 /// Returns evidence if a region responds slowly to all other regions while they respond to each other as usual, which
 /// rules out the links as the cause.
-fn answers_late(machine: &Machine, region: &RegionName) -> Option<Vec<String>> {
+fn slow_response_evidence(machine: &Machine, region: &RegionName) -> Option<Vec<String>> {
     let witnesses: Vec<&RegionRecord> = other_regions(machine, region).collect();
     if witnesses.len() < 2 {
         return None;
     }
     let among = witnesses.iter().flat_map(|a| witnesses.iter().map(move |b| (a, b)));
-    if among.filter(|(a, b)| a.name != b.name).any(|(a, b)| is_late(a, &b.name).is_some()) {
+    if among.filter(|(a, b)| a.name != b.name).any(|(a, b)| rtt_outlier(a, &b.name).is_some()) {
         return None;
     }
     let sees = |witness: &&RegionRecord| {
-        let (now, usual) = is_late(witness, region)?;
+        let (now, usual) = rtt_outlier(witness, region)?;
         Some(format!(
             "{} waits {} ms for it, usually {} ms",
             witness.name,
@@ -90,12 +92,12 @@ fn answers_late(machine: &Machine, region: &RegionName) -> Option<Vec<String>> {
 }
 
 /// Diagnoses the disk, error, clock and load faults of the regions with fresh reports.
-pub(super) fn inside(machine: &Machine) -> Vec<Diagnosis> {
+pub(super) fn region_faults(machine: &Machine) -> Vec<Diagnosis> {
     let mut found = Vec::new();
-    for record in fresh(machine) {
+    for record in fresh_regions(machine) {
         // A worker reports its disk together with the checks that it fails, before its node repeats it.
         let mut troubles = record.troubles.clone();
-        troubles.entry(Trouble::Disk).or_insert(machine.now().log);
+        troubles.entry(RegionFault::Disk).or_insert(machine.now().log);
         for (trouble, since) in &troubles {
             let Some((class, severity, evidence)) = class_of(machine, record, trouble) else {
                 continue;
@@ -118,11 +120,11 @@ pub fn worst_disk(machine: &Machine, region: &RegionName) -> DiskState {
 fn class_of(
     machine: &Machine,
     record: &RegionRecord,
-    trouble: &Trouble,
+    trouble: &RegionFault,
 ) -> Option<(Class, Severity, Vec<String>)> {
     let (report, region) = (&record.report, record.name.clone());
     Some(match trouble {
-        Trouble::Disk => {
+        RegionFault::Disk => {
             let (severity, what) = match worst_disk(machine, &region) {
                 DiskState::Ok => return None,
                 DiskState::Slow => (Severity::Ticket, "its syncs take longer than a second"),
@@ -131,7 +133,7 @@ fn class_of(
             };
             (Class::SlowDisk { region }, severity, vec![what.to_owned()])
         }
-        Trouble::Errors => {
+        RegionFault::Errors => {
             let answers = report.answers;
             let what = format!(
                 "{} of {} answers of the last minute were errors, {} in a thousand",
@@ -141,9 +143,9 @@ fn class_of(
             );
             (Class::ErrorsHigh { region }, Severity::Ticket, vec![what])
         }
-        Trouble::Clock => {
-            let (offset, whose) = clocks::worst(machine, &region)?;
-            let severity = match offset.certain_ms() {
+        RegionFault::Clock => {
+            let (offset, whose) = clocks::worst_offset(machine, &region)?;
+            let severity = match offset.lower_bound_ms() {
                 off if off <= CLOCK_WARN_MS => Severity::Info,
                 off if off <= CLOCK_CRITICAL_MS => Severity::Ticket,
                 _ => Severity::Page,
@@ -155,39 +157,39 @@ fn class_of(
             let quarantine = record.clock_wrong_at.map(|at| {
                 let right_for = machine.now().log.since(at);
                 format!(
-                    "in quarantine until it has been right for {CLOCK_RIGHT_FOR}: {right_for} now"
+                    "in quarantine until it has been right for {CLOCK_RECOVERY_PERIOD}: {right_for} now"
                 )
             });
             let evidence = [what].into_iter().chain(quarantine).collect();
             (Class::ClockBad { region }, severity, evidence)
         }
-        Trouble::Load => {
-            let mut evidence = answers_late(machine, &region).unwrap_or_default();
-            if stands_still(report) {
+        RegionFault::Load => {
+            let mut evidence = slow_response_evidence(machine, &region).unwrap_or_default();
+            if was_suspended(report) {
                 let (longest, all) = (report.stood_still, report.held_up);
                 evidence.push(format!("it stood still for {longest} at once, {all} of a minute"));
             }
             (Class::Overloaded { region }, Severity::Ticket, evidence)
         }
-        Trouble::Venue(_) => return None, // Needs the reports of several regions; see `venue_faults`.
+        RegionFault::Venue(_) => return None, // Needs the reports of several regions; see `venue_faults`.
     })
 }
 
 /// Diagnoses venues that fail in one region or in several.
-pub(super) fn venues(machine: &Machine) -> Vec<Diagnosis> {
+pub(super) fn venue_faults(machine: &Machine) -> Vec<Diagnosis> {
     let mut silent: BTreeMap<&String, Vec<(&RegionRecord, Millis)>> = BTreeMap::new();
-    for record in fresh(machine) {
+    for record in fresh_regions(machine) {
         for (trouble, since) in &record.troubles {
-            if let Trouble::Venue(venue) = trouble {
+            if let RegionFault::Venue(venue) = trouble {
                 let lasting = machine.now().log.since(*since);
                 silent.entry(venue).or_default().push((record, lasting));
             }
         }
     }
-    silent.into_iter().map(|(venue, regions)| venue_fails(machine, venue, regions)).collect()
+    silent.into_iter().map(|(venue, regions)| diagnose_venue(machine, venue, regions)).collect()
 }
 
-fn venue_fails(
+fn diagnose_venue(
     machine: &Machine,
     venue: &str,
     mut regions: Vec<(&RegionRecord, Millis)>,
@@ -197,9 +199,11 @@ fn venue_fails(
         .iter()
         .map(|(record, lasting)| format!("nothing that counts in {} for {lasting}", record.name))
         .collect();
-    let hears =
+    let receives_venue =
         |record: &&RegionRecord| record.report.feeds.get(venue).is_some_and(|feed| feed.live);
-    evidence.extend(fresh(machine).filter(hears).map(|r| format!("{} hears it", r.name)));
+    evidence.extend(
+        fresh_regions(machine).filter(receives_venue).map(|r| format!("{} hears it", r.name)),
+    );
     let venue = venue.to_owned();
     let (class, severity, lasting) = match regions.as_slice() {
         [(only, lasting)] => {
@@ -217,11 +221,14 @@ fn venue_fails(
 }
 
 /// Diagnoses holders that renew their leases but do not process their input.
-pub(super) fn stalled(machine: &Machine) -> Vec<Diagnosis> {
+pub(super) fn stalled_workers(machine: &Machine) -> Vec<Diagnosis> {
     // Skip workers with a faulty disk: it explains the lack of progress, and has its own diagnosis.
-    let sound = machine.live_sessions().filter(|session| session.report.disk == DiskState::Ok);
-    sound
-        .flat_map(|session| session.stalled.keys().filter_map(|id| stands(machine, session, id)))
+    let with_healthy_disk =
+        machine.live_sessions().filter(|session| session.report.disk == DiskState::Ok);
+    with_healthy_disk
+        .flat_map(|session| {
+            session.stalled.keys().filter_map(|id| diagnose_stall(machine, session, id))
+        })
         .collect()
 }
 
@@ -229,7 +236,7 @@ pub(super) fn stalled(machine: &Machine) -> Vec<Diagnosis> {
 /// for the detection time, it justifies an emergency promotion.
 pub fn stalled_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let session = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
-    let mut found = stands(machine, session, &scope.id)?;
+    let mut found = diagnose_stall(machine, session, &scope.id)?;
     found.confirmed = found.lasting > machine.detection(&scope.id);
     match session.report.disk {
         DiskState::Ok => {}
@@ -241,15 +248,15 @@ pub fn stalled_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
 }
 
 /// Returns the diagnosis for which the controller would request a move: the holder is lost, read-only or stalled.
-pub fn cause(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
-    super::gone(machine, scope)
+pub fn failover_cause(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
+    super::region_or_holder_lost(machine, scope)
         .or_else(|| super::degraded_holder(machine, scope))
         .or_else(|| stalled_holder(machine, scope))
 }
 
-fn stands(machine: &Machine, session: &Session, scope: &ScopeId) -> Option<Diagnosis> {
+fn diagnose_stall(machine: &Machine, session: &Session, scope: &ScopeId) -> Option<Diagnosis> {
     let Stall { renewals, since } = *session.stalled.get(scope)?;
-    if renewals < STALLED_MAX {
+    if renewals < MAX_STALLED_RENEWALS {
         return None;
     }
     let lasting = machine.now().log.since(since);

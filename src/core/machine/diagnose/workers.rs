@@ -1,7 +1,7 @@
 //! Diagnoses workers that are down or were started twice. Older clients cannot read these classes, so they are reported
 //! from cluster version 4.
 
-use super::{Class, Diagnosis, fresh, other_regions};
+use super::{Class, Diagnosis, fresh_regions, other_regions};
 use crate::machine::Machine;
 use crate::model::report::RegionRecord;
 use crate::model::session::Session;
@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 const CONFIRMED_AFTER: Millis = Millis::secs(10);
 
 /// Returns the regions whose node reports, but where no worker renews or is reachable from other regions.
-pub(super) fn down(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
-    let records = fresh(machine).filter(|_| machine.has_cluster_version(4));
+pub(super) fn down_workers(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
+    let records = fresh_regions(machine).filter(|_| machine.has_cluster_version(4));
     records.filter_map(|record| Some((&record.name, worker_down(machine, record)?))).collect()
 }
 

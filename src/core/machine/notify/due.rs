@@ -1,12 +1,13 @@
 //! Derives the current notices, the drivers that each one goes to, and the calls that are not delivered yet.
 
-use super::incidents::{as_follow_up, current_page, of_record};
+use super::incidents::{as_follow_up, current_page, incident_notice};
 use crate::machine::Machine;
 use crate::machine::shares_page;
 use crate::machine::traffic;
 use crate::model::break_glass::BrokenGlass;
 use crate::model::notify::{
-    Call, CallKey, Event, LONG_ISOLATED, Notice, NoticeKey, Notify, RELEVANT, Reach, Receipt,
+    Audience, CallKey, Event, ISOLATION_CRITICAL_AFTER, NOTICE_AGE_MAX, Notice, NoticeKey, Notify,
+    PendingDelivery, Receipt,
 };
 use crate::model::promotion::{Outcome, Promotion, State};
 use crate::model::rules::RuleChange;
@@ -24,58 +25,60 @@ const LONG_PAUSE: Millis = Millis::mins(60);
 
 /// Returns all current notices, delivered or not.
 pub fn notices(machine: &Machine) -> Vec<Notice> {
-    relevant(machine, machine.recent_promotions(RELEVANT))
+    recent_notices(machine, machine.recent_promotions(NOTICE_AGE_MAX))
 }
 
-fn relevant(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
-    let (now, mut found) = (machine.now(), all(machine, promotions));
-    found.retain(|notice| now.log.since(notice.at.log) < RELEVANT);
+fn recent_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
+    let (now, mut found) = (machine.now(), all_notices(machine, promotions));
+    found.retain(|notice| now.log.since(notice.at.log) < NOTICE_AGE_MAX);
     found
 }
 
 /// Returns the current notices, including those that are older than [`RELEVANT`] but whose condition persists.
-pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
+pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
     let now = machine.now();
     let mut found = Vec::new();
     for promotion in promotions {
         let last = promotion.ended.unwrap_or(now);
-        if now.log.since(last.log) < RELEVANT {
+        if now.log.since(last.log) < NOTICE_AGE_MAX {
             let shares_page = shares_page(machine, promotion);
-            let own = of_promotion(machine, promotion).into_iter();
+            let own = promotion_notices(machine, promotion).into_iter();
             found.extend(own.filter(|it| !(shares_page && it.key.event == Event::Asked)));
         }
     }
     if machine.has_cluster_version(4) {
-        found.extend(machine.open_promotions().filter_map(|it| of_overdue(machine, it)));
+        found.extend(machine.open_promotions().filter_map(|it| overdue_notice(machine, it)));
     }
-    found.extend(machine.incidents().values().filter_map(|record| of_record(machine, record)));
-    found.extend(machine.rules().values().filter_map(|rule| of_rule(now, rule)));
-    found.extend(machine.schedule().values().filter_map(of_scheduled));
-    found.extend(machine.unreviewed_break_glass().values().map(of_glass));
+    found
+        .extend(machine.incidents().values().filter_map(|record| incident_notice(machine, record)));
+    found.extend(machine.rules().values().filter_map(|rule| rule_change_notice(now, rule)));
+    found.extend(machine.schedule().values().filter_map(missed_switchover_notice));
+    found.extend(machine.unreviewed_break_glass().values().map(break_glass_notice));
     for (name, region) in machine.regions() {
         let Link::Isolated { since } = region.link else { continue };
-        if machine.quiet(name).is_some() {
+        if machine.silencing_drain(name).is_some() {
             continue; // The user who drained the region expects this.
         }
         let key = |event| NoticeKey { subject: name.0.clone(), event, at: since };
         let at = now.earlier(now.log.since(since));
-        let last_heard = now.earlier(now.log.since(region.reported_at.unwrap_or(since).min(since)));
-        let text = format!("{name} is cut off from the others since {}", last_heard.wall);
+        let last_report =
+            now.earlier(now.log.since(region.reported_at.unwrap_or(since).min(since)));
+        let text = format!("{name} is cut off from the others since {}", last_report.wall);
         let notice = Notice::new(key(Event::Isolated), at, text);
-        let told = match machine.open_incident(name.as_str()) {
+        let message = match machine.open_incident(name.as_str()) {
             Some(record) => {
                 let Notice { summary, command, .. } = current_page(machine, record);
                 Notice { summary, command, ..notice }
             }
             None => notice,
         };
-        let told = with_requests(machine, name, told);
-        found.push(told.urgent(Reach::Ladder));
-        if now.log.since(since) >= LONG_ISOLATED {
+        let message = with_requests(machine, name, message);
+        found.push(message.urgent(Audience::Escalating));
+        if now.log.since(since) >= ISOLATION_CRITICAL_AFTER {
             let text = format!("{name} has been cut off for {}", now.log.since(since));
-            let at = now.earlier(Millis(now.log.since(since).0 - LONG_ISOLATED.0));
-            let told = Notice::new(key(Event::StillIsolated), at, text);
-            found.push(told.urgent(Reach::Everybody));
+            let at = now.earlier(Millis(now.log.since(since).0 - ISOLATION_CRITICAL_AFTER.0));
+            let message = Notice::new(key(Event::StillIsolated), at, text);
+            found.push(message.urgent(Audience::AllLevels));
         }
     }
     for (id, scope) in machine.scopes() {
@@ -120,30 +123,31 @@ fn with_requests(machine: &Machine, region: &RegionName, notice: Notice) -> Noti
     }
 }
 
-fn of_overdue(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
+fn overdue_notice(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     let (now, Promotion { id, scope, to, .. }) = (machine.now(), promotion);
     let (step, due) = promotion.overdue(now.log, machine.session_expiry())?;
     let key = NoticeKey { subject: Name::new(id.to_string()), event: Event::Overdue, at: due };
     let text = format!("{id} of {scope} to {to}: step {step} has missed its deadline");
-    let told = Notice::new(key, now.earlier(now.log.since(due)), text).urgent(Reach::Ladder);
+    let message =
+        Notice::new(key, now.earlier(now.log.since(due)), text).urgent(Audience::Escalating);
     let command = Some(format!("cryptorun replication history {id}"));
-    Some(Notice { scope: Some(scope.clone()), command, ..told })
+    Some(Notice { scope: Some(scope.clone()), command, ..message })
 }
 
 /// Returns the notice about a scheduled switchover that was missed.
-fn of_scheduled(it: &Scheduled) -> Option<Notice> {
+fn missed_switchover_notice(it: &Scheduled) -> Option<Notice> {
     let missed = it.missed?;
     let subject = Name::new(it.rule.to_string());
     let key = NoticeKey { subject, event: Event::Ended, at: missed.log };
     let text = format!("{}: {} did not go to {} at {}", it.rule, it.scope, it.to, it.at);
     let command =
         format!("cryptorun replication switchover --tier {} --to {}", it.scope.tier, it.to);
-    let told = Notice::new(key, missed, text).urgent(Reach::First);
-    Some(Notice { scope: Some(it.scope.clone()), command: Some(command), ..told })
+    let message = Notice::new(key, missed, text).urgent(Audience::FirstLevel);
+    Some(Notice { scope: Some(it.scope.clone()), command: Some(command), ..message })
 }
 
 /// Returns the notice about a break-glass promotion, which goes to all escalation levels at once.
-fn of_glass(glass: &BrokenGlass) -> Notice {
+fn break_glass_notice(glass: &BrokenGlass) -> Notice {
     let id = glass.promotion;
     let key =
         NoticeKey { subject: Name::new(id.to_string()), event: Event::Alone, at: glass.at.log };
@@ -151,22 +155,22 @@ fn of_glass(glass: &BrokenGlass) -> Notice {
     let command = Some(format!("cryptorun replication review {id}"));
     // A separate alert, so that the end of the promotion does not resolve it.
     let alert = Name::new(format!("{id}/alone"));
-    Notice { command, alert, ..Notice::new(key, glass.at, text).urgent(Reach::Everybody) }
+    Notice { command, alert, ..Notice::new(key, glass.at, text).urgent(Audience::AllLevels) }
 }
 
 /// Returns the page for a rule change that waits for approval. Its end only resolves the alert, and pages no one.
-fn of_rule(now: Stamp, rule: &RuleChange) -> Option<Notice> {
+fn rule_change_notice(now: Stamp, rule: &RuleChange) -> Option<Notice> {
     if !rule.is_open() {
-        let ended = rule.ended.filter(|at| now.log.since(at.log) < RELEVANT)?;
+        let ended = rule.ended.filter(|at| now.log.since(at.log) < NOTICE_AGE_MAX)?;
         let key = NoticeKey {
             subject: Name::new(rule.id.to_string()),
             event: Event::Resolved,
             at: ended.log,
         };
         let notice = Notice::new(key, ended, format!("{} no longer waits for approval", rule.id));
-        return Some(Notice { resolves: true, reach: Reach::Nobody, ..notice });
+        return Some(Notice { resolves: true, audience: Audience::NoLevel, ..notice });
     }
-    let (id, people) = (rule.id, more_people(rule.people_missing()));
+    let (id, people) = (rule.id, more_people(rule.approvals_missing()));
     let reason = rule.reason.as_deref().unwrap_or("no reason given");
     let key =
         NoticeKey { subject: Name::new(id.to_string()), event: Event::Asked, at: rule.opened.log };
@@ -174,13 +178,13 @@ fn of_rule(now: Stamp, rule: &RuleChange) -> Option<Notice> {
     Some(Notice {
         command: Some(format!("cryptorun replication approve {id}")),
         until: rule.expires.map(|(_, wall)| wall),
-        ..Notice::new(key, rule.opened, text).urgent(Reach::Ladder)
+        ..Notice::new(key, rule.opened, text).urgent(Audience::Escalating)
     })
 }
 
-fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
+fn promotion_notices(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     let now = machine.now();
-    if p.was_agreed_before() && p.state != State::Waiting && !p.was_rolled_back() {
+    if p.is_preapproved() && p.state != State::Waiting && !p.was_rolled_back() {
         return Vec::new(); // A pre-approved switchover needs no notice unless it is rolled back.
     }
     let what = format!("{} {} {} {} → {}", p.id, p.kind, p.scope, p.from, p.to);
@@ -199,7 +203,7 @@ fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
     }
     match &p.state {
         State::Waiting => {
-            let missing = p.people_missing();
+            let missing = p.approvals_missing();
             let reason = p.reason.as_deref().unwrap_or("no reason given");
             let people = more_people(missing);
             let waits = Notice {
@@ -208,8 +212,10 @@ fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                 until: Some(p.expires_wall),
                 ..make(Event::Asked, p.opened, String::new())
             };
-            let asked = format!("{what} waits for {people}: {reason}");
-            found.push(Notice { summary: asked, ..waits.clone() }.urgent(Reach::Ladder));
+            let request_text = format!("{what} waits for {people}: {reason}");
+            found.push(
+                Notice { summary: request_text, ..waits.clone() }.urgent(Audience::Escalating),
+            );
             let left = p.expires_log.since(now.log);
             let soon = Millis(EXPIRES_SOON.0.min(p.expires_log.since(p.opened.log).0 / 3));
             if left <= soon {
@@ -217,24 +223,25 @@ fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
                     format!("{what} expires at {}, and waits for {people}", p.expires_wall);
                 let at = now.earlier(Millis(soon.0 - left.0));
                 let key = NoticeKey { event: Event::Expiring, ..waits.key.clone() };
-                let told = Notice { key, at, summary: expiring, ..waits };
-                found.push(told.urgent(Reach::Everybody));
+                let message = Notice { key, at, summary: expiring, ..waits };
+                found.push(message.urgent(Audience::AllLevels));
             }
         }
         State::Running => {}
         State::Ended(outcome) => {
-            let word = outcome.as_str();
-            let told = make(Event::Ended, p.ended.unwrap_or(p.opened), format!("{what}: {word}"));
+            let outcome_name = outcome.as_str();
+            let message =
+                make(Event::Ended, p.ended.unwrap_or(p.opened), format!("{what}: {outcome_name}"));
             found.push(match outcome {
                 Outcome::RolledBack { why } => Notice {
-                    summary: format!("{what}: {word}: {why}"),
-                    ..told.urgent(Reach::First)
+                    summary: format!("{what}: {outcome_name}: {why}"),
+                    ..message.urgent(Audience::FirstLevel)
                 },
-                Outcome::Void { .. } | Outcome::Expired => told.urgent(Reach::First),
+                Outcome::Void { .. } | Outcome::Expired => message.urgent(Audience::FirstLevel),
                 Outcome::Done
                 | Outcome::Superseded { .. }
                 | Outcome::Denied { .. }
-                | Outcome::Cancelled { .. } => Notice { resolves: true, ..told },
+                | Outcome::Cancelled { .. } => Notice { resolves: true, ..message },
             });
         }
     }
@@ -242,27 +249,33 @@ fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
 }
 
 /// Returns the calls that are due and not delivered yet, in the order of their events.
-pub fn calls(machine: &Machine) -> Vec<Call> {
-    calls_about(machine, machine.promotions_to_notify())
+pub fn calls(machine: &Machine) -> Vec<PendingDelivery> {
+    calls_for_promotions(machine, machine.promotions_to_notify())
 }
 
 /// Returns the same calls as [`calls`], but considers only the given promotions.
-pub(crate) fn calls_about(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Call> {
+pub(crate) fn calls_for_promotions(
+    machine: &Machine,
+    promotions: Vec<&Promotion>,
+) -> Vec<PendingDelivery> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let notify = &cluster.config.notify;
     // Cluster version 1 cannot record that a call was delivered.
     if cluster.version < 2 {
         return Vec::new();
     }
-    let mut due: Vec<Call> = traffic::calls(machine).collect();
-    let people = if notify.drivers.is_empty() { Vec::new() } else { relevant(machine, promotions) };
+    let mut due: Vec<PendingDelivery> = traffic::calls(machine).collect();
+    let people =
+        if notify.drivers.is_empty() { Vec::new() } else { recent_notices(machine, promotions) };
     for notice in people {
-        for driver in reached(machine, notify, &notice) {
-            let call = Call { notice: notice.clone(), driver, failed: None };
+        for driver in escalated_drivers(machine, notify, &notice) {
+            let call = PendingDelivery { notice: notice.clone(), driver, failed: None };
             match machine.receipts().get(&call.key()) {
                 None => due.push(call),
                 Some(Receipt { failed: None, .. }) => {}
-                Some(Receipt { failed, .. }) => due.push(Call { failed: failed.clone(), ..call }),
+                Some(Receipt { failed, .. }) => {
+                    due.push(PendingDelivery { failed: failed.clone(), ..call })
+                }
             }
         }
     }
@@ -273,29 +286,31 @@ pub(crate) fn calls_about(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
 /// Returns whether all calls about an ended promotion were delivered. No more calls are due unless the drivers change.
 pub(crate) fn is_delivered(machine: &Machine, promotion: &Promotion) -> bool {
     let Some(cluster) = machine.cluster() else { return false };
-    of_promotion(machine, promotion).iter().all(|notice| {
-        let mut drivers = reached(machine, &cluster.config.notify, notice).into_iter();
-        drivers.all(|driver| is_taken(machine, &CallKey { notice: notice.key.clone(), driver }))
+    promotion_notices(machine, promotion).iter().all(|notice| {
+        let mut drivers = escalated_drivers(machine, &cluster.config.notify, notice).into_iter();
+        drivers.all(|driver| {
+            is_call_delivered(machine, &CallKey { notice: notice.key.clone(), driver })
+        })
     })
 }
 
-pub(super) fn is_taken(machine: &Machine, call: &CallKey) -> bool {
+pub(super) fn is_call_delivered(machine: &Machine, call: &CallKey) -> bool {
     machine.receipts().get(call).is_some_and(|receipt| receipt.failed.is_none())
 }
 
 /// Returns the distinct drivers to which a notice has escalated so far.
-pub(super) fn reached(machine: &Machine, notify: &Notify, notice: &Notice) -> Vec<Name> {
+pub(super) fn escalated_drivers(machine: &Machine, notify: &Notify, notice: &Notice) -> Vec<Name> {
     let lasting = machine.now().log.since(notice.at.log);
     let mut found: Vec<Name> = Vec::new();
-    let mut nobody = true;
+    let mut all_failed = true;
     for (place, level) in notify.ladder.iter().enumerate() {
-        let due = match notice.reach {
-            Reach::Everybody => true,
-            Reach::Nobody => false,
+        let due = match notice.audience {
+            Audience::AllLevels => true,
+            Audience::NoLevel => false,
             _ if place == 0 => true,
-            Reach::Within(span) => nobody || span >= level.after,
-            Reach::First => nobody,
-            Reach::Ladder => nobody || lasting >= level.after,
+            Audience::Within(span) => all_failed || span >= level.after,
+            Audience::FirstLevel => all_failed,
+            Audience::Escalating => all_failed || lasting >= level.after,
         };
         if !due {
             break;
@@ -309,7 +324,7 @@ pub(super) fn reached(machine: &Machine, notify: &Notify, notice: &Notice) -> Ve
             let call = CallKey { notice: notice.key.clone(), driver: driver.clone() };
             machine.receipts().get(&call).is_some_and(|receipt| receipt.failed.is_some())
         };
-        nobody = found.iter().all(failed);
+        all_failed = found.iter().all(failed);
     }
     // Any driver that keeps alerts may have received the page, and resolving an alert that is not open is harmless.
     for (name, driver) in notify.drivers.iter().filter(|_| notice.resolves) {

@@ -5,7 +5,7 @@ use crate::machine::SHARED_PAGE_WITHIN;
 use crate::model::incident::{
     INCIDENTS_SINCE, IncidentRecord, OpenIncident, is_automatic_failover,
 };
-use crate::model::notify::{Event, Notice, NoticeKey, Reach};
+use crate::model::notify::{Audience, Event, Notice, NoticeKey};
 use crate::model::promotion::Outcome;
 use crate::model::promotion::{Kind, Promotion, State};
 use crate::model::scope::ScopeId;
@@ -18,7 +18,7 @@ pub fn page(incident: &OpenIncident, at: Stamp) -> Notice {
     let OpenIncident { headline, effect, action, command, scopes, .. } = incident;
     let scope = scopes.first().filter(|_| scopes.len() == 1).cloned();
     let notice = Notice::new(key, at, format!("{headline}: {effect}. Next: {action}"));
-    Notice { scope, command: command.clone(), ..notice }.urgent(Reach::Ladder)
+    Notice { scope, command: command.clone(), ..notice }.urgent(Audience::Escalating)
 }
 
 /// Returns the notice that resolves an incident's page.
@@ -27,12 +27,12 @@ pub fn resolve(record: &IncidentRecord, ended: Stamp) -> Notice {
     let key =
         NoticeKey { subject: opening.subject.clone(), event: Event::Resolved, at: opened.log };
     let text = format!("resolved after {}: {}", ended.wall.since(began.wall), opening.headline);
-    let reach = Reach::Within(ended.log.since(opened.log));
-    Notice { resolves: true, reach, ..Notice::new(key, ended, text) }
+    let audience = Audience::Within(ended.log.since(opened.log));
+    Notice { resolves: true, audience, ..Notice::new(key, ended, text) }
 }
 
 /// Returns the current notice of a recorded incident. A lost region and an overdue step have their own page.
-pub(super) fn of_record(machine: &Machine, record: &IncidentRecord) -> Option<Notice> {
+pub(super) fn incident_notice(machine: &Machine, record: &IncidentRecord) -> Option<Notice> {
     match record.ended {
         Some(ended) => Some(resolve(record, ended)),
         None if matches!(record.opening.cause.as_str(), "region_lost" | "promotion_overdue") => {
@@ -78,7 +78,7 @@ pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Not
 pub(crate) fn approval(machine: &Machine, scopes: &[ScopeId]) -> Option<Action> {
     let waiting: Vec<&Promotion> =
         failovers(machine, scopes).filter(|it| it.state == State::Waiting).collect();
-    let needs = more_people(waiting.iter().map(|it| it.people_missing()).max()?);
+    let needs = more_people(waiting.iter().map(|it| it.approvals_missing()).max()?);
     let command = match waiting.as_slice() {
         [only] => format!("cryptorun replication approve {}", only.id),
         all => format!("cryptorun region failover {}", all.first()?.from),

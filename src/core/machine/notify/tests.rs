@@ -6,7 +6,7 @@ use crate::machine::tests::world::{World, warm};
 use crate::model::command::{Approve, Command, NotificationResult, PauseScope, SetLink};
 use crate::model::config::CLUSTER_VERSION;
 use crate::model::notify::OnSilence;
-use crate::model::notify::{Call, Driver, EscalationLevel, Event, Notify, Way};
+use crate::model::notify::{Driver, EscalationLevel, Event, Notify, PendingDelivery, Way};
 use crate::model::promotion::{Kind, Outcome, PromotionId, State};
 use crate::model::refusal::Refusal;
 use crate::model::scope::Mode;
@@ -44,7 +44,7 @@ fn world(on_silence: Option<OnSilence>) -> World {
 }
 
 /// Returns a world in which the holder's region is lost and the controller has just requested a failover.
-fn asked(on_silence: Option<OnSilence>) -> World {
+fn world_with_failover_request(on_silence: Option<OnSilence>) -> World {
     let mut world = world(on_silence);
     let now = world.now;
     world.lost.insert(EAST.into(), now);
@@ -58,22 +58,26 @@ fn asked(on_silence: Option<OnSilence>) -> World {
 }
 
 fn due(world: &World) -> Vec<(Event, String)> {
-    let of_scope = |call: &Call| call.notice.scope.is_some();
+    let of_scope = |call: &PendingDelivery| call.notice.scope.is_some();
     let calls = calls(&world.machine).into_iter().filter(of_scope);
     calls.map(|call| (call.notice.key.event, call.driver.to_string())).collect()
 }
 
 /// Records a result for every call that is due.
-fn answer(world: &mut World, failed: Option<&str>) {
+fn respond_to_calls(world: &mut World, failed: Option<&str>) {
     for call in calls(&world.machine) {
         let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
         world.propose(Actor::Controller, result).answer.unwrap();
     }
 }
 
-fn approve(world: &mut World, who: &str, promotion: PromotionId) -> crate::model::command::Answer {
+fn approve(
+    world: &mut World,
+    who: &str,
+    promotion: PromotionId,
+) -> crate::model::command::CommandResult {
     let reason = Some("seen".to_owned());
-    world.by(who, Command::Approve(Approve { promotion, reason, certificate: None }))
+    world.run_as_user(who, Command::Approve(Approve { promotion, reason, certificate: None }))
 }
 
 fn notifications(world: &World) -> Vec<String> {
@@ -81,19 +85,19 @@ fn notifications(world: &World) -> Vec<String> {
     entries.map(|entry| format!("{} {}", entry.subject, entry.detail)).collect()
 }
 
-fn silent(max_loss_rows: u64) -> OnSilence {
+fn silence_policy(max_loss_rows: u64) -> OnSilence {
     let kinds = vec![Kind::Failover, Kind::Emergency];
     OnSilence { after: Millis::mins(10), kinds, people: 1, max_loss_rows }
 }
 
 #[test]
-fn the_first_is_notified_at_once_the_next_while_nobody_answers_and_nobody_twice() {
-    let mut world = asked(None);
+fn unapproved_request_escalates_and_notifies_each_level_once() {
+    let mut world = world_with_failover_request(None);
     let pager = |event| (event, "pager".to_owned());
     let phone = |event| (event, "phone".to_owned());
     assert_eq!(due(&world), [pager(Event::Asked)]);
     assert_eq!(due(&world), [pager(Event::Asked)], "due until it is delivered");
-    answer(&mut world, None);
+    respond_to_calls(&mut world, None);
     assert_eq!(due(&world), []);
     world.advance(Millis::mins(4));
     assert_eq!(due(&world), []);
@@ -102,22 +106,25 @@ fn the_first_is_notified_at_once_the_next_while_nobody_answers_and_nobody_twice(
     world.advance(Millis::mins(1));
     // Only one of two approvers has responded, so the request escalates.
     assert_eq!(due(&world), [phone(Event::Asked), pager(Event::Approved)]);
-    answer(&mut world, None);
+    respond_to_calls(&mut world, None);
     world.advance(Millis::mins(21));
     assert_eq!(due(&world), [pager(Event::Expiring), phone(Event::Expiring)]);
-    answer(&mut world, None);
+    respond_to_calls(&mut world, None);
     world.advance(Millis::mins(4));
     let ended = world.machine.promotions()[&P1].state.clone();
     assert_eq!(ended, State::Ended(Outcome::Expired));
     let first: Vec<_> = due(&world).into_iter().take(2).collect();
     assert_eq!(first, [pager(Event::Ended), pager(Event::Asked)], "a new request notifies again");
-    let told = notifications(&world);
-    assert!(told.contains(&"P-1 asked: phone (command) took it, 1 try".to_owned()), "{told:?}");
+    let observed = notifications(&world);
+    assert!(
+        observed.contains(&"P-1 asked: phone (command) took it, 1 try".to_owned()),
+        "{observed:?}"
+    );
 }
 
 #[test]
-fn where_nobody_is_reached_the_next_is_notified_at_once_and_the_first_is_tried_again() {
-    let mut world = asked(None);
+fn failed_call_escalates_at_once_and_is_retried() {
+    let mut world = world_with_failover_request(None);
     for _ in 0..3 {
         let call = calls(&world.machine).remove(0);
         let result = Command::NotificationResult(NotificationResult::new(
@@ -133,13 +140,13 @@ fn where_nobody_is_reached_the_next_is_notified_at_once_and_the_first_is_tried_a
     let failed: Vec<_> =
         notifications(&world).into_iter().filter(|line| line.starts_with("P-1 asked")).collect();
     assert_eq!(failed, ["P-1 asked: pager (command) did not take it: connection refused"]);
-    answer(&mut world, None);
+    respond_to_calls(&mut world, None);
     assert_eq!(due(&world), []);
     assert!(world.machine.promotions()[&P1].rung.is_some());
 }
 
 #[test]
-fn an_isolated_region_notifies_at_once_and_everybody_after_half_an_hour() {
+fn isolation_notifies_at_once_and_all_levels_after_30_minutes() {
     let mut world = world(None);
     let link = Link::Isolated { since: world.now };
     let set = SetLink { region: "eu-west-1".into(), link };
@@ -149,13 +156,13 @@ fn an_isolated_region_notifies_at_once_and_everybody_after_half_an_hour() {
         calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<Vec<_>>()
     };
     assert_eq!(due(&world), [(Event::Isolated, "pager".to_owned())]);
-    answer(&mut world, None);
+    respond_to_calls(&mut world, None);
     world.now = world.now + Millis::mins(30);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
-    let told: BTreeSet<_> = due(&world).into_iter().collect();
-    let everybody = ["pager", "phone"].map(|name| (Event::StillIsolated, name.to_owned()));
+    let observed: BTreeSet<_> = due(&world).into_iter().collect();
+    let all_levels = ["pager", "phone"].map(|name| (Event::StillIsolated, name.to_owned()));
     let later = (Event::Isolated, "phone".to_owned());
-    assert_eq!(told, everybody.into_iter().chain([later]).collect());
+    assert_eq!(observed, all_levels.into_iter().chain([later]).collect());
     world.now = world.now + Millis::mins(120);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
     assert_eq!(due(&world), [], "old events cause no notification");
@@ -163,9 +170,9 @@ fn an_isolated_region_notifies_at_once_and_everybody_after_half_an_hour() {
 }
 
 #[test]
-fn what_stands_is_known_however_long_ago_it_began_until_it_ends() {
+fn alert_keeps_firing_until_its_condition_ends() {
     let mut world = world(None);
-    let stands = |world: &World| {
+    let firing_alerts = |world: &World| {
         let calls = firing(&world.machine).into_iter();
         calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<BTreeSet<_>>()
     };
@@ -175,40 +182,40 @@ fn what_stands_is_known_however_long_ago_it_began_until_it_ends() {
     };
     let since = world.now;
     cut(&mut world, Link::Isolated { since });
-    assert_eq!(stands(&world), [(Event::Isolated, "pager".to_owned())].into());
-    answer(&mut world, None);
+    assert_eq!(firing_alerts(&world), [(Event::Isolated, "pager".to_owned())].into());
+    respond_to_calls(&mut world, None);
     world.now = world.now + Millis::mins(300);
     world.propose(Actor::Controller, Command::Tick).answer.unwrap();
     assert_eq!(calls(&world.machine), [], "old events cause no new call");
     let both = [Event::Isolated, Event::StillIsolated];
-    let everybody =
+    let all_levels =
         both.iter().flat_map(|event| ["pager", "phone"].map(|driver| (*event, driver.to_owned())));
-    assert_eq!(stands(&world), everybody.collect());
+    assert_eq!(firing_alerts(&world), all_levels.collect());
     cut(&mut world, Link::Connected);
-    assert_eq!(stands(&world), BTreeSet::new());
+    assert_eq!(firing_alerts(&world), BTreeSet::new());
 }
 
 #[test]
-fn a_pause_that_lasts_is_told_once() {
+fn long_pause_is_notified_once() {
     let mut world = world(None);
     let pause = PauseScope { scope: warm(), reason: "works".to_owned(), span: Millis::mins(180) };
-    world.by("ana", Command::Pause(pause)).unwrap();
+    world.run_as_user("ana", Command::Pause(pause)).unwrap();
     assert_eq!(due(&world), []);
     world.advance(Millis::mins(60));
     assert_eq!(due(&world), [(Event::LongPause, "pager".to_owned())]);
-    answer(&mut world, None);
+    respond_to_calls(&mut world, None);
     world.advance(Millis::mins(30));
     assert_eq!(due(&world), []);
 }
 
 #[test]
-fn after_silence_one_is_enough_and_not_a_moment_before() {
-    let mut world = asked(Some(silent(10_000)));
+fn one_approval_suffices_only_after_the_silence_delay() {
+    let mut world = world_with_failover_request(Some(silence_policy(10_000)));
     let agreed = |world: &World| world.machine.promotions()[&P1].agreed.is_some();
     approve(&mut world, "ana", P1).unwrap();
     world.advance(Millis::mins(11));
     assert!(!agreed(&world), "the delay starts only at the first delivery");
-    answer(&mut world, None);
+    respond_to_calls(&mut world, None);
     let rung = world.machine.promotions()[&P1].rung.unwrap().log;
     while world.now < rung + Millis::mins(10) {
         assert!(!agreed(&world));
@@ -224,32 +231,35 @@ fn after_silence_one_is_enough_and_not_a_moment_before() {
 }
 
 #[test]
-fn silence_is_no_answer_for_nobody_at_too_large_a_loss_or_for_another_kind() {
-    let never = |mut world: World, who: Option<&str>| {
-        answer(&mut world, None);
+fn on_silence_needs_an_approval_small_loss_and_matching_kind() {
+    let assert_keeps_waiting = |mut world: World, who: Option<&str>| {
+        respond_to_calls(&mut world, None);
         if let Some(who) = who {
             approve(&mut world, who, P1).unwrap();
         }
         world.advance(Millis::mins(15));
         assert_eq!(world.machine.promotions()[&P1].state, State::Waiting);
     };
-    never(asked(Some(silent(10_000))), None);
-    never(asked(None), Some("ana"));
+    assert_keeps_waiting(world_with_failover_request(Some(silence_policy(10_000))), None);
+    assert_keeps_waiting(world_with_failover_request(None), Some("ana"));
     let kinds = vec![Kind::Switchover];
-    never(asked(Some(OnSilence { kinds, ..silent(10_000) })), Some("ana"));
-    let mut world = asked(Some(silent(10)));
+    assert_keeps_waiting(
+        world_with_failover_request(Some(OnSilence { kinds, ..silence_policy(10_000) })),
+        Some("ana"),
+    );
+    let mut world = world_with_failover_request(Some(silence_policy(10)));
     let promotion = world.machine.promotions.get_mut(&P1).unwrap();
     (promotion.loss.rows, promotion.loss.records) = (11, 1);
     promotion.bound.loss_ceiling = promotion.loss.clone();
-    never(world, Some("ana"));
-    let mut world = asked(Some(silent(10)));
+    assert_keeps_waiting(world, Some("ana"));
+    let mut world = world_with_failover_request(Some(silence_policy(10)));
     world.machine.promotions.get_mut(&P1).unwrap().loss.known = false;
-    never(world, Some("ana"));
+    assert_keeps_waiting(world, Some("ana"));
 }
 
 #[test]
-fn receipts_are_written_by_the_controller_alone_and_tries_by_people() {
-    let mut world = asked(None);
+fn controller_records_receipts_and_users_record_test_calls() {
+    let mut world = world_with_failover_request(None);
     let call = calls(&world.machine).remove(0).key();
     let result = |call: &crate::model::notify::CallKey| {
         Command::NotificationResult(NotificationResult::new(call.clone(), 1, None))
@@ -282,8 +292,8 @@ proptest! {
     /// Whichever calls fail, each call is delivered once and is not due afterwards. Once a request has waited through
     /// the whole ladder, every driver on it is due or was notified.
     #[test]
-    fn everybody_on_the_ladder_is_notified_once(taken in prop::collection::vec(any::<bool>(), 60)) {
-        let mut world = asked(None);
+    fn every_escalation_level_is_notified_once(taken in prop::collection::vec(any::<bool>(), 60)) {
+        let mut world = world_with_failover_request(None);
         world.is_random = true;
         let mut done: BTreeSet<crate::model::notify::CallKey> = BTreeSet::new();
         let mut tries = taken.iter().cycle();
@@ -299,7 +309,7 @@ proptest! {
             }
             world.advance(Millis::secs(20));
         }
-        let open: Vec<_> = calls(&world.machine).iter().map(Call::key).collect();
+        let open: Vec<_> = calls(&world.machine).iter().map(PendingDelivery::key).collect();
         let asked = |key: &&crate::model::notify::CallKey| key.notice.event == Event::Asked;
         let rung: BTreeSet<_> = done.iter().chain(&open).filter(asked).map(|key| &key.driver).collect();
         prop_assert_eq!(rung.len(), 2);
@@ -307,7 +317,7 @@ proptest! {
 }
 
 #[test]
-fn regions_are_named_by_their_own_name() {
+fn notice_key_uses_the_region_name_as_subject() {
     let region = RegionName::from(EAST);
     let key = crate::model::notify::NoticeKey {
         subject: region.0,

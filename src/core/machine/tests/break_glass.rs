@@ -2,7 +2,7 @@
 
 use super::world::World;
 use crate::machine::notify::due::notices;
-use crate::model::command::{Answer, BreakGlass, Command, Outcome, ReviewGlass};
+use crate::model::command::{BreakGlass, Command, CommandResult, Outcome, ReviewGlass};
 use crate::model::notify::Event;
 use crate::model::promotion::PromotionId;
 use crate::model::scope::Mode;
@@ -11,7 +11,7 @@ use crate::types::time::Millis;
 const EAST: &str = "us-east-1";
 
 /// Loses the holder's region, and waits until the controller requests a failover.
-fn lost(world: &mut World) -> PromotionId {
+fn lose_holder_region(world: &mut World) -> PromotionId {
     let (now, before) = (world.now, world.machine.promotions().len());
     let holder = world.holder().unwrap();
     world.lost.insert(holder, now);
@@ -24,48 +24,53 @@ fn lost(world: &mut World) -> PromotionId {
     panic!("the controller requested no failover");
 }
 
-fn alone(world: &mut World, who: &str, promotion: PromotionId, reason: &str) -> Answer {
+fn break_glass(
+    world: &mut World,
+    who: &str,
+    promotion: PromotionId,
+    reason: &str,
+) -> CommandResult {
     let reason = reason.to_owned();
-    world.by(who, Command::BreakGlass(BreakGlass { promotion, reason, certificate: None }))
+    world.run_as_user(who, Command::BreakGlass(BreakGlass { promotion, reason, certificate: None }))
 }
 
-fn review(world: &mut World, who: &str, promotion: PromotionId) -> Answer {
+fn review(world: &mut World, who: &str, promotion: PromotionId) -> CommandResult {
     let reason = "the region was gone".to_owned();
-    world.by(who, Command::ReviewGlass(ReviewGlass { promotion, reason }))
+    world.run_as_user(who, Command::ReviewGlass(ReviewGlass { promotion, reason }))
 }
 
 #[test]
-fn one_person_moves_what_is_lost_and_answers_for_it() {
+fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     let mut world = World::current(Mode::Approve);
-    let id = lost(&mut world);
-    assert!(alone(&mut world, "guest", id, "me").is_err());
-    assert!(alone(&mut world, "ana", id, " ").unwrap_err().to_string().contains("reason"));
-    let went = alone(&mut world, "ana", id, "nobody answers");
-    assert_eq!(went, Ok(Outcome::Promotion { id, people_missing: 0 }));
+    let id = lose_holder_region(&mut world);
+    assert!(break_glass(&mut world, "guest", id, "me").is_err());
+    assert!(break_glass(&mut world, "ana", id, " ").unwrap_err().to_string().contains("reason"));
+    let response = break_glass(&mut world, "ana", id, "nobody answers");
+    assert_eq!(response, Ok(Outcome::Promotion { id, people_missing: 0 }));
     world.advance(Millis::secs(30));
     assert_ne!(world.holder(), Some(EAST.into()));
-    let told = notices(&world.machine).into_iter().find(|notice| notice.key.event == Event::Alone);
-    assert!(told.unwrap().summary.contains("promotion by ana: nobody answers"));
+    let alert = notices(&world.machine).into_iter().find(|notice| notice.key.event == Event::Alone);
+    assert!(alert.unwrap().summary.contains("promotion by ana: nobody answers"));
 
     // The same user cannot use break-glass again until another approver has reviewed the first use.
     world.lost.clear();
     world.workers.get_mut(EAST).unwrap().restart();
     world.advance(Millis::mins(12));
-    let second = lost(&mut world);
-    let barred = alone(&mut world, "ana", second, "again").unwrap_err().to_string();
+    let second = lose_holder_region(&mut world);
+    let barred = break_glass(&mut world, "ana", second, "again").unwrap_err().to_string();
     assert!(barred.contains("cryptorun replication review P-1"), "{barred}");
     assert!(review(&mut world, "ana", id).is_err(), "a user cannot review their own break-glass");
     review(&mut world, "ben", id).unwrap();
     assert!(world.machine.unreviewed_break_glass().is_empty());
-    alone(&mut world, "ana", second, "again").unwrap();
+    break_glass(&mut world, "ana", second, "again").unwrap();
     assert!(world.machine.promotions()[&second].agreed.is_some());
     assert!(review(&mut world, "ben", id).unwrap_err().to_string().contains("was reviewed"));
 }
 
 #[test]
-fn what_can_wait_is_not_moved_alone() {
+fn break_glass_is_refused_for_a_switchover() {
     let mut world = World::current(Mode::Approve);
     let id = world.switchover("us-west-2");
-    let refused = alone(&mut world, "ana", id, "now").unwrap_err().to_string();
+    let refused = break_glass(&mut world, "ana", id, "now").unwrap_err().to_string();
     assert!(refused.contains("a switchover can wait"), "{refused}");
 }

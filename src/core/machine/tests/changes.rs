@@ -18,23 +18,23 @@ const OTHERS: [&str; 2] = ["us-west-2", "eu-west-1"];
 
 /// The faults of a generated world, and the request that is made in it.
 #[derive(Clone, Debug)]
-struct Wrong {
-    observe: bool,
+struct Scenario {
+    observe_mode: bool,
     /// Whether the holder's whole region is lost (or only its worker), and for how many seconds.
-    gone: Option<(bool, u64)>,
-    target_down: bool,
-    third_down: bool,
+    holder_lost: Option<(bool, u64)>,
+    target_worker_down: bool,
+    third_worker_down: bool,
     /// For how many seconds the target has been cut off from the other regions.
-    behind: Option<u64>,
-    clock: bool,
-    checks: bool,
+    target_lag_secs: Option<u64>,
+    clock_skewed: bool,
+    check_fails: bool,
     isolated: bool,
     paused: bool,
     kind: Kind,
-    person: bool,
+    by_user: bool,
 }
 
-fn wrong() -> impl Strategy<Value = Wrong> {
+fn any_scenario() -> impl Strategy<Value = Scenario> {
     let rarely = || prop::bool::weighted(0.25);
     let world = (
         rarely(),
@@ -45,30 +45,31 @@ fn wrong() -> impl Strategy<Value = Wrong> {
     );
     let more = (rarely(), rarely(), rarely(), rarely());
     let asked = (prop::sample::select(Kind::ALL.to_vec()), any::<bool>());
-    (world, more, asked).prop_map(|(world, more, (kind, person))| {
-        let (observe, gone, target_down, third_down, behind) = world;
-        let (clock, checks, isolated, paused) = more;
-        Wrong {
-            observe,
-            gone,
-            target_down,
-            third_down,
-            behind,
-            clock,
-            checks,
+    (world, more, asked).prop_map(|(world, more, (kind, by_user))| {
+        let (observe_mode, holder_lost, target_worker_down, third_worker_down, target_lag_secs) =
+            world;
+        let (clock_skewed, check_fails, isolated, paused) = more;
+        Scenario {
+            observe_mode,
+            holder_lost,
+            target_worker_down,
+            third_worker_down,
+            target_lag_secs,
+            clock_skewed,
+            check_fails,
             isolated,
             paused,
             kind,
-            person,
+            by_user,
         }
     })
 }
 
-fn built(wrong: &Wrong) -> World {
-    let mut world = World::running(if wrong.observe { Mode::Observe } else { Mode::Approve });
+fn build_world(wrong: &Scenario) -> World {
+    let mut world = World::running(if wrong.observe_mode { Mode::Observe } else { Mode::Approve });
     world.is_random = true;
     let [target, third] = OTHERS.map(RegionName::from);
-    if let Some(secs) = wrong.behind.filter(|_| !wrong.target_down) {
+    if let Some(secs) = wrong.target_lag_secs.filter(|_| !wrong.target_worker_down) {
         let now = world.now;
         for other in [HOLDER.into(), third.clone()] {
             world.cut.insert((other, target.clone()), now);
@@ -76,25 +77,25 @@ fn built(wrong: &Wrong) -> World {
         world.advance(Millis::secs(secs));
     }
     // The faults of a worker that is down cannot be observed.
-    if wrong.clock && !wrong.target_down {
+    if wrong.clock_skewed && !wrong.target_worker_down {
         world.offsets.insert(target.clone(), 1500);
     }
-    if wrong.checks && !wrong.target_down {
-        world.worker_says.insert(target.clone(), |report| {
+    if wrong.check_fails && !wrong.target_worker_down {
+        world.worker_report_overrides.insert(target.clone(), |report| {
             for scope in report.scopes.values_mut() {
                 scope.checks.insert("C2".to_owned(), Verdict::No);
             }
         });
     }
-    for (down, region) in [(wrong.target_down, &target), (wrong.third_down, &third)] {
+    for (down, region) in [(wrong.target_worker_down, &target), (wrong.third_worker_down, &third)] {
         if down {
             world.workers.get_mut(region).unwrap().up = false;
         }
     }
-    if wrong.target_down || wrong.third_down {
+    if wrong.target_worker_down || wrong.third_worker_down {
         world.advance(Millis::secs(15));
     }
-    if let Some((region, secs)) = wrong.gone {
+    if let Some((region, secs)) = wrong.holder_lost {
         match region {
             true => drop(world.lost.insert(HOLDER.into(), world.now)),
             false => world.workers.get_mut(HOLDER).unwrap().up = false,
@@ -110,16 +111,16 @@ fn built(wrong: &Wrong) -> World {
     if wrong.paused {
         let span = Millis::mins(60);
         let pause = PauseScope { scope: warm(), reason: "disks".to_owned(), span };
-        world.by("ana", Command::Pause(pause)).unwrap();
+        world.run_as_user("ana", Command::Pause(pause)).unwrap();
     }
     world
 }
 
 /// Applies one suggested change to the world or to the request.
-fn make_so(world: &mut World, ask: &mut MoveRequest, change: &Change) {
+fn apply_change(world: &mut World, request: &mut MoveRequest, change: &Change) {
     match change {
-        Change::AskFor { kind } => ask.kind = *kind,
-        Change::PersonAsks => ask.by = Requester::Person("ben".into()),
+        Change::AskFor { kind } => request.kind = *kind,
+        Change::PersonAsks => request.by = Requester::Person("ben".into()),
         Change::MorePeople { .. } => {} // Checked against the decision instead.
         Change::Silence { region, span } => {
             let renews = world.workers[region].up;
@@ -136,7 +137,7 @@ fn make_so(world: &mut World, ask: &mut MoveRequest, change: &Change) {
                 worker.restart();
             }
             for _ in 0..4 {
-                world.context();
+                world.run_round();
             }
         }
         Change::CatchUp { region, .. } => {
@@ -144,8 +145,8 @@ fn make_so(world: &mut World, ask: &mut MoveRequest, change: &Change) {
             world.catch_up(region);
         }
         Change::ChecksPass { region, .. } => {
-            world.worker_says.remove(region);
-            world.context();
+            world.worker_report_overrides.remove(region);
+            world.run_round();
         }
         Change::Level { region } => {
             let set = Command::SetLink(SetLink { region: region.clone(), link: Link::Connected });
@@ -153,10 +154,10 @@ fn make_so(world: &mut World, ask: &mut MoveRequest, change: &Change) {
         }
         Change::ClockRight { region } => {
             world.offsets.remove(region);
-            world.context();
+            world.run_round();
         }
         Change::PauseEnds { .. } => {
-            world.by("ana", Command::Unpause(Unpause { scope: warm() })).unwrap();
+            world.run_as_user("ana", Command::Unpause(Unpause { scope: warm() })).unwrap();
         }
         Change::HigherIncarnation
         | Change::RestoreAgreed { .. }
@@ -167,16 +168,16 @@ fn make_so(world: &mut World, ask: &mut MoveRequest, change: &Change) {
 }
 
 /// Returns whether the move is allowed after these changes, with exactly the number of approvals that they name.
-fn goes(world: &World, ask: &MoveRequest, changes: &[&Change]) -> (bool, Decision) {
-    let (mut world, mut ask) = (world.clone(), ask.clone());
+fn is_allowed_after(world: &World, request: &MoveRequest, changes: &[&Change]) -> (bool, Decision) {
+    let (mut world, mut request) = (world.clone(), request.clone());
     for change in changes {
-        make_so(&mut world, &mut ask, change);
+        apply_change(&mut world, &mut request, change);
     }
     let people = changes.iter().find_map(|change| match change {
         Change::MorePeople { missing } => Some(*missing),
         _ => None,
     });
-    let decision = decide::decide(&world.machine, &ask).unwrap();
+    let decision = decide::decide(&world.machine, &request).unwrap();
     let goes = match decision.choice {
         Choice::Act => people.is_none(),
         Choice::Ask => people == Some(decision.people.1),
@@ -189,26 +190,26 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn with_all_changes_it_goes_and_without_any_one_it_does_not(wrong in wrong()) {
+    fn suggested_changes_are_sufficient_and_minimal(wrong in any_scenario()) {
         // The lag of a worker that is down cannot be observed.
-        prop_assume!(!(wrong.target_down && wrong.kind == Kind::Emergency));
-        let world = built(&wrong);
+        prop_assume!(!(wrong.target_worker_down && wrong.kind == Kind::Emergency));
+        let world = build_world(&wrong);
         let ask = MoveRequest {
             kind: wrong.kind,
             scope: warm(),
             to: OTHERS[0].into(),
-            by: wrong.person.then(|| "ana".into()).into(),
+            by: wrong.by_user.then(|| "ana".into()).into(),
             promotion: None,
         };
         let decision = decide::decide(&world.machine, &ask).unwrap();
         prop_assert_eq!(decision.choice == Choice::Act, decision.changes.is_empty(), "{:?}", decision);
         let all: Vec<&Change> = decision.changes.iter().collect();
-        let (went, then) = goes(&world, &ask, &all);
+        let (went, then) = is_allowed_after(&world, &ask, &all);
         prop_assert!(went, "{:?}\nof {:#?}\nthen {:#?}", all, decision, then);
         for left_out in 0..all.len() {
             let mut rest = all.clone();
             let change = rest.remove(left_out);
-            let (went, _) = goes(&world, &ask, &rest);
+            let (went, _) = is_allowed_after(&world, &ask, &rest);
             prop_assert!(!went, "allowed without {change:?} of {all:?}");
         }
     }

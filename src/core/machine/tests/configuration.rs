@@ -1,7 +1,7 @@
 //! Tests of configuration changes, which need the approval of several users.
 
 use super::world::{World, warm};
-use crate::model::command::{Answer, Outcome};
+use crate::model::command::{CommandResult, Outcome};
 use crate::model::config::ClusterConfig;
 use crate::model::config::edit::Edit;
 use crate::model::notify::{Driver, Way};
@@ -23,8 +23,8 @@ pub(super) fn edits(world: &World, change: impl FnOnce(&mut ClusterConfig)) -> V
     was.edits_to(&becomes).unwrap()
 }
 
-pub(super) fn ask(world: &mut World, who: &str, edits: Vec<Edit>) -> Answer {
-    world.ask_for(who, Change::Configuration { edits })
+pub(super) fn propose_edits(world: &mut World, who: &str, edits: Vec<Edit>) -> CommandResult {
+    world.propose_rule(who, Change::Configuration { edits })
 }
 
 fn approver() -> Person {
@@ -32,7 +32,7 @@ fn approver() -> Person {
 }
 
 /// Returns the names of the changed facts that made a promotion void.
-fn void_for(world: &World, id: PromotionId) -> Vec<String> {
+fn void_fields(world: &World, id: PromotionId) -> Vec<String> {
     match &world.machine.promotions()[&id].state {
         State::Ended(End::Void { differences }) => {
             differences.iter().map(|difference| difference.field.clone()).collect()
@@ -42,82 +42,85 @@ fn void_for(world: &World, id: PromotionId) -> Vec<String> {
 }
 
 #[test]
-fn somebody_joins_when_two_people_agree_and_what_waits_goes_on_waiting() {
+fn adding_a_user_needs_two_approvals_and_keeps_waiting_promotions() {
     let mut world = World::current(Mode::Approve);
-    let waits = world.switchover("us-west-2");
+    let waiting = world.switchover("us-west-2");
     let newcomer =
         edits(&world, |config| drop(config.people.insert("newcomer".into(), approver())));
-    assert!(matches!(ask(&mut world, "ana", newcomer.clone()), Err(Refusal::NotAllowed { .. })));
-    let asked = ask(&mut world, "root", newcomer);
-    assert_eq!(asked, Ok(Outcome::Rule { id: RuleId(1), people_missing: 1 }));
-    assert!(matches!(world.approve("newcomer", waits), Err(Refusal::NotAllowed { .. })));
+    assert!(matches!(
+        propose_edits(&mut world, "ana", newcomer.clone()),
+        Err(Refusal::NotAllowed { .. })
+    ));
+    let response = propose_edits(&mut world, "root", newcomer);
+    assert_eq!(response, Ok(Outcome::Rule { id: RuleId(1), people_missing: 1 }));
+    assert!(matches!(world.approve("newcomer", waiting), Err(Refusal::NotAllowed { .. })));
     let before = config(&world).version;
-    world.agree("ben", 1).unwrap();
+    world.approve_rule("ben", 1).unwrap();
     assert_eq!(config(&world).version, before + 1);
     let last = world.machine.audit().values().rev().find(|entry| entry.action == "configure");
     assert_eq!(last.unwrap().detail, "people.newcomer: – → approver (R-1)");
     // A new approver may approve a request that was opened before they were added.
-    world.approve("newcomer", waits).unwrap();
+    world.approve("newcomer", waiting).unwrap();
     world.advance(Millis::secs(20));
     assert_eq!(world.holder(), Some("us-west-2".into()));
 }
 
 #[test]
-fn whoever_leaves_takes_their_name_along() {
+fn removing_an_approver_voids_their_promotion() {
     let mut world = World::current(Mode::Approve);
-    let waits = world.switchover("us-west-2");
+    let waiting = world.switchover("us-west-2");
     let gone = edits(&world, |config| drop(config.people.remove(&"ana".into())));
-    ask(&mut world, "root", gone).unwrap();
-    world.agree("ben", 1).unwrap();
-    assert_eq!(void_for(&world, waits), ["people.ana"]);
-    assert!(matches!(world.approve("eve", waits), Err(Refusal::Ended { .. })));
+    propose_edits(&mut world, "root", gone).unwrap();
+    world.approve_rule("ben", 1).unwrap();
+    assert_eq!(void_fields(&world, waiting), ["people.ana"]);
+    assert!(matches!(world.approve("eve", waiting), Err(Refusal::Ended { .. })));
 }
 
 #[test]
-fn other_rules_are_another_plan() {
+fn policy_change_voids_a_waiting_promotion() {
     let mut world = World::current(Mode::Approve);
-    let waits = world.switchover("us-west-2");
+    let waiting = world.switchover("us-west-2");
     let strict = edits(&world, |config| {
         let policy = config.scopes.get_mut(&warm()).unwrap();
         (policy.people, policy.mode) = (3, Mode::Observe);
     });
-    ask(&mut world, "root", strict).unwrap();
-    world.agree("ben", 1).unwrap();
+    propose_edits(&mut world, "root", strict).unwrap();
+    world.approve_rule("ben", 1).unwrap();
     let scope = &world.machine.scopes()[&warm()];
     assert_eq!((scope.mode, scope.policy.people), (Mode::Observe, 3));
-    assert_eq!(void_for(&world, waits), ["plan"]);
-    assert!(matches!(world.approve("ben", waits), Err(Refusal::Ended { .. })));
+    assert_eq!(void_fields(&world, waiting), ["plan"]);
+    assert!(matches!(world.approve("ben", waiting), Err(Refusal::Ended { .. })));
     // Rule changes now need three users, too.
     let back = edits(&world, |config| config.scopes.get_mut(&warm()).unwrap().people = 2);
-    let asked = ask(&mut world, "root", back);
-    assert_eq!(asked, Ok(Outcome::Rule { id: RuleId(2), people_missing: 2 }));
+    let response = propose_edits(&mut world, "root", back);
+    assert_eq!(response, Ok(Outcome::Rule { id: RuleId(2), people_missing: 2 }));
 }
 
 #[test]
-fn an_edit_of_what_has_changed_since_is_void() {
+fn edit_of_an_outdated_value_is_refused() {
     let mut world = World::current(Mode::Approve);
     let longer =
         |span| move |config: &mut ClusterConfig| config.limits.detection = Millis::secs(span);
     let (first, second) = (edits(&world, longer(30)), edits(&world, longer(90)));
-    ask(&mut world, "root", first.clone()).unwrap();
-    let waits = ask(&mut world, "root", second.clone());
-    assert_eq!(waits, Err(Refusal::RuleWaits { rule: RuleId(1) }));
-    world.agree("ben", 1).unwrap();
-    let late = ask(&mut world, "root", second).unwrap_err().to_string();
+    propose_edits(&mut world, "root", first.clone()).unwrap();
+    let waiting = propose_edits(&mut world, "root", second.clone());
+    assert_eq!(waiting, Err(Refusal::RuleWaits { rule: RuleId(1) }));
+    world.approve_rule("ben", 1).unwrap();
+    let late = propose_edits(&mut world, "root", second).unwrap_err().to_string();
     assert!(late.contains("limits is not what it was"), "{late}");
     // The inverse edits revert the change.
     let back = first.into_iter().map(Edit::inverse).collect();
-    ask(&mut world, "root", back).unwrap();
-    world.agree("ben", 2).unwrap();
+    propose_edits(&mut world, "root", back).unwrap();
+    world.approve_rule("ben", 2).unwrap();
     assert_eq!(config(&world).limits.detection, Millis::secs(60));
 }
 
 #[test]
-fn nobody_is_locked_out_and_no_data_leaves_by_an_edit() {
+fn edits_cannot_lock_users_out_or_break_residency() {
     let mut world = World::current(Mode::Approve);
     let mut refused = |change: fn(&mut ClusterConfig)| {
         let edits = edits(&world, change);
-        ask(&mut world, "root", edits).unwrap_err().to_string()
+        propose_edits(&mut world, "root", edits).unwrap_err().to_string()
     };
     let no_admin = refused(|config| drop(config.people.remove(&"root".into())));
     assert!(no_admin.contains("nobody would be admin"), "{no_admin}");
@@ -132,41 +135,41 @@ fn nobody_is_locked_out_and_no_data_leaves_by_an_edit() {
     let (was, mut moved) = (config(&world), config(&world));
     moved.scopes.get_mut(&eu).unwrap().members.push("us-east-1".into());
     let edits = was.edits_to(&moved).unwrap();
-    let spread = ask(&mut world, "root", edits).unwrap_err().to_string();
+    let spread = propose_edits(&mut world, "root", edits).unwrap_err().to_string();
     assert!(spread.contains("eu-west-1"), "{spread}");
     moved.scopes.get_mut(&eu).unwrap().residency = None;
     assert!(was.edits_to(&moved).is_err());
 }
 
 #[test]
-fn somebody_who_left_does_not_change_the_rules() {
+fn removing_the_requester_voids_their_rule_change() {
     let mut world = World::current(Mode::Approve);
     let second = edits(&world, |config| drop(config.people.insert("max".into(), approver())));
-    ask(&mut world, "root", second).unwrap();
-    world.agree("ben", 1).unwrap();
+    propose_edits(&mut world, "root", second).unwrap();
+    world.approve_rule("ben", 1).unwrap();
     let change = Change::Drain { region: "us-west-2".into(), span: Millis::mins(5) };
-    world.ask_for("max", change).unwrap();
+    world.propose_rule("max", change).unwrap();
     let gone = edits(&world, |config| drop(config.people.remove(&"max".into())));
-    ask(&mut world, "root", gone).unwrap();
-    world.agree("ana", 3).unwrap();
-    let late = world.agree("ben", 2).unwrap_err().to_string();
+    propose_edits(&mut world, "root", gone).unwrap();
+    world.approve_rule("ana", 3).unwrap();
+    let late = world.approve_rule("ben", 2).unwrap_err().to_string();
     assert!(late.contains("people.max may not any more"), "{late}");
     let state = &world.machine.rules()[&RuleId(2)].state;
     assert!(matches!(state, rules::State::Ended(rules::Outcome::Void { .. })), "{state:?}");
 }
 
 #[test]
-fn the_audit_holds_no_address_that_lets_somebody_in() {
+fn audit_log_masks_secrets_in_addresses() {
     let mut world = World::current(Mode::Approve);
     let way = Way::Webhook { url: "https://hooks.example/s3cret".to_owned() };
     let driver = Driver { way, bearer_file: None, may_refuse: false };
     let edits = edits(&world, |config| drop(config.traffic.insert("balancer".into(), driver)));
-    ask(&mut world, "root", edits).unwrap();
-    world.agree("ben", 1).unwrap();
-    let told: Vec<&str> = world.machine.audit().values().map(|entry| &*entry.detail).collect();
+    propose_edits(&mut world, "root", edits).unwrap();
+    world.approve_rule("ben", 1).unwrap();
+    let details: Vec<&str> = world.machine.audit().values().map(|entry| &*entry.detail).collect();
     let shown = "traffic.balancer: – → webhook https://hooks.example/***R-1";
-    assert_eq!(told.iter().filter(|detail| detail.contains(shown)).count(), 3, "{told:#?}");
-    assert!(!told.iter().any(|detail| detail.contains("s3cret")), "{told:#?}");
+    assert_eq!(details.iter().filter(|detail| detail.contains(shown)).count(), 3, "{details:#?}");
+    assert!(!details.iter().any(|detail| detail.contains("s3cret")), "{details:#?}");
 }
 
 #[test]
@@ -182,11 +185,11 @@ fn a_scope_is_added_while_the_cluster_runs() {
     if let Edit::NewScope { policy, .. } = &mut lost[0] {
         policy.members.push("mars-1".into());
     }
-    let strange = ask(&mut world, "root", lost).unwrap_err().to_string();
+    let strange = propose_edits(&mut world, "root", lost).unwrap_err().to_string();
     assert!(strange.contains("mars-1, which is no region"), "{strange}");
-    ask(&mut world, "root", edits).unwrap();
+    propose_edits(&mut world, "root", edits).unwrap();
     assert!(!world.machine.scopes().contains_key(&cold), "one person is not enough");
-    world.agree("ben", 1).unwrap();
+    world.approve_rule("ben", 1).unwrap();
     let scope = &world.machine.scopes()[&cold];
     assert_eq!(scope.policy, config(&world).scopes[&cold]);
 }

@@ -20,100 +20,116 @@ const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
 const EU: &str = "eu-west-1";
 
-fn classes(world: &World) -> Vec<String> {
+fn confirmed_classes(world: &World) -> Vec<String> {
     let confirmed = diagnose(&world.machine).into_iter().filter(|found| found.confirmed);
     confirmed.map(|found| found.class.to_string()).collect()
 }
 
-fn only(world: &World) -> Diagnosis {
+fn only_diagnosis(world: &World) -> Diagnosis {
     let mut all = diagnose(&world.machine);
     assert_eq!(all.len(), 1, "{all:?}");
     all.remove(0)
 }
 
-fn say(world: &mut World, region: &str, what: fn(&mut RegionReport)) {
-    world.says.insert(region.into(), what);
+fn override_report(world: &mut World, region: &str, edit: fn(&mut RegionReport)) {
+    world.report_overrides.insert(region.into(), edit);
 }
 
-fn feed(report: &mut RegionReport, live: bool) {
+fn set_feed(report: &mut RegionReport, live: bool) {
     report.feeds.insert("kraken".to_owned(), FeedState { live, ..FeedState::default() });
 }
 
-fn silent(report: &mut RegionReport) {
-    feed(report, false);
+fn feed_down(report: &mut RegionReport) {
+    set_feed(report, false);
 }
 
-fn heard(report: &mut RegionReport) {
-    feed(report, true);
+fn feed_up(report: &mut RegionReport) {
+    set_feed(report, true);
 }
 
 #[test]
-fn a_venue_that_fails_in_two_regions_is_the_venue_and_in_one_the_way_there() {
+fn venue_failure_is_local_in_one_region_and_outage_in_two() {
     let mut world = World::running(Mode::Approve);
-    for (region, what) in [(EAST, silent as fn(&mut _)), (WEST, heard), (EU, heard)] {
-        say(&mut world, region, what);
+    for (region, edit) in [(EAST, feed_down as fn(&mut _)), (WEST, feed_up), (EU, feed_up)] {
+        override_report(&mut world, region, edit);
     }
     world.advance(Millis::secs(20));
-    assert_eq!(classes(&world), Vec::<String>::new(), "a brief feed failure is not an outage");
+    assert_eq!(
+        confirmed_classes(&world),
+        Vec::<String>::new(),
+        "a brief feed failure is not an outage"
+    );
     world.advance(Millis::secs(20));
-    assert_eq!(classes(&world), ["provider_degraded_local kraken in us-east-1"]);
-    assert!(only(&world).evidence.contains(&"us-west-2 hears it".to_owned()));
-    say(&mut world, WEST, silent);
+    assert_eq!(confirmed_classes(&world), ["provider_degraded_local kraken in us-east-1"]);
+    assert!(only_diagnosis(&world).evidence.contains(&"us-west-2 hears it".to_owned()));
+    override_report(&mut world, WEST, feed_down);
     world.advance(Millis::secs(40));
-    let outage = only(&world);
+    let outage = only_diagnosis(&world);
     assert_eq!((outage.class.as_str(), outage.severity), ("provider_outage", Severity::Page));
     // The outage is timed from the second region's failure, not the first.
     assert!(outage.confirmed && outage.lasting < Millis::secs(45), "{outage:?}");
-    say(&mut world, EAST, heard);
-    say(&mut world, WEST, heard);
+    override_report(&mut world, EAST, feed_up);
+    override_report(&mut world, WEST, feed_up);
     world.advance(Millis::secs(6));
     assert_eq!(diagnose(&world.machine), []);
 }
 
 #[test]
-fn a_silent_venue_was_so_as_long_as_its_workers_say_whatever_kept_their_reports() {
+fn venue_outage_lasts_as_long_as_workers_report() {
     let mut world = World::running(Mode::Approve);
-    fn for_40_s(report: &mut RegionReport) {
+    fn silent_for_40_s(report: &mut RegionReport) {
         let silent = Millis::secs(40);
         let feed = FeedState { silent, ..FeedState::default() };
         report.feeds.insert("kraken".to_owned(), feed);
     }
     let no_worker: fn(&mut RegionReport) = |report| report.feeds.clear();
-    each_says(&mut world, [for_40_s, for_40_s, no_worker]);
+    override_reports(&mut world, [silent_for_40_s, silent_for_40_s, no_worker]);
     world.advance(Millis::secs(6));
-    let outage = only(&world);
+    let outage = only_diagnosis(&world);
     assert_eq!(outage.class.as_str(), "provider_outage");
     assert!(outage.confirmed && outage.lasting >= Millis::secs(40), "{outage:?}");
-    each_says(&mut world, [no_worker; 3]);
+    override_reports(&mut world, [no_worker; 3]);
     world.advance(Millis::secs(6));
-    assert_eq!(classes(&world), Vec::<String>::new(), "no region reports a feed");
-    each_says(&mut world, [no_worker, for_40_s, for_40_s]);
+    assert_eq!(confirmed_classes(&world), Vec::<String>::new(), "no region reports a feed");
+    override_reports(&mut world, [no_worker, silent_for_40_s, silent_for_40_s]);
     world.advance(Millis::secs(6));
-    assert!(only(&world).confirmed, "the outage's duration does not restart");
+    assert!(only_diagnosis(&world).confirmed, "the outage's duration does not restart");
 }
 
 #[test]
-fn a_disk_and_a_rate_of_errors_degrade_their_region_and_lose_nobody() {
+fn disk_faults_and_errors_degrade_a_region_without_failover() {
     let mut world = World::running(Mode::Approve);
-    say(&mut world, WEST, |report| report.disk = DiskState::Slow);
-    say(&mut world, EU, |report| report.answers = Answers { all: 19, errors: 19 });
+    override_report(&mut world, WEST, |report| report.disk = DiskState::Slow);
+    override_report(&mut world, EU, |report| report.answers = Answers { all: 19, errors: 19 });
     world.advance(Millis::secs(15));
-    assert_eq!(classes(&world), ["slow_disk us-west-2"], "19 responses are too few for a rate");
-    say(&mut world, WEST, |report| report.disk = DiskState::Full);
-    say(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 51 });
+    assert_eq!(
+        confirmed_classes(&world),
+        ["slow_disk us-west-2"],
+        "19 responses are too few for a rate"
+    );
+    override_report(&mut world, WEST, |report| report.disk = DiskState::Full);
+    override_report(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 51 });
     world.advance(Millis::secs(15));
-    assert_eq!(classes(&world), ["slow_disk us-west-2", "errors_high eu-west-1"]);
+    assert_eq!(confirmed_classes(&world), ["slow_disk us-west-2", "errors_high eu-west-1"]);
     assert_eq!(diagnose(&world.machine)[0].severity, Severity::Page);
     assert_eq!(health(&world.machine, &WEST.into()).0, 0);
-    say(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 50 });
+    override_report(&mut world, EU, |report| report.answers = Answers { all: 1000, errors: 50 });
     world.advance(Millis::secs(6));
-    assert_eq!(classes(&world), ["slow_disk us-west-2"], "the error rate is exactly at the limit");
-    say(&mut world, WEST, |report| {
+    assert_eq!(
+        confirmed_classes(&world),
+        ["slow_disk us-west-2"],
+        "the error rate is exactly at the limit"
+    );
+    override_report(&mut world, WEST, |report| {
         report.disk = DiskState::Slow;
         report.answers = Answers { all: 1000, errors: 300 };
     });
     world.advance(Millis::secs(15));
-    assert_eq!(classes(&world), ["slow_disk us-west-2"], "the slow disk explains the errors");
+    assert_eq!(
+        confirmed_classes(&world),
+        ["slow_disk us-west-2"],
+        "the slow disk explains the errors"
+    );
     let evidence = diagnose(&world.machine)[0].evidence.concat();
     assert!(evidence.contains("300 of 1000 answers"), "{evidence}");
     assert_eq!(world.holder(), Some(EAST.into()));
@@ -128,9 +144,9 @@ fn west_is_ahead(report: &mut RegionReport, own: &str) {
     }
 }
 
-fn each_says(world: &mut World, what: [fn(&mut RegionReport); 3]) {
-    for (region, what) in [EAST, WEST, EU].into_iter().zip(what) {
-        say(world, region, what);
+fn override_reports(world: &mut World, edit: [fn(&mut RegionReport); 3]) {
+    for (region, edit) in [EAST, WEST, EU].into_iter().zip(edit) {
+        override_report(world, region, edit);
     }
 }
 
@@ -146,18 +162,18 @@ fn lose(world: &mut World, region: &str) {
 }
 
 #[test]
-fn a_third_clock_says_which_of_two_is_wrong() {
+fn third_clock_identifies_the_wrong_one() {
     let mut world = World::running(Mode::Approve);
-    each_says(&mut world, WEST_IS_AHEAD);
+    override_reports(&mut world, WEST_IS_AHEAD);
     world.advance(Millis::secs(15));
-    let found = only(&world);
+    let found = only_diagnosis(&world);
     assert_eq!(
         (found.class.to_string().as_str(), found.severity),
         ("clock_bad us-west-2", Severity::Page)
     );
     let off = |world: &World, region: &str| offset(&world.machine, &region.into());
     let west = off(&world, WEST).unwrap();
-    assert_eq!((west.ms, west.certain_ms()), (1500, 1465));
+    assert_eq!((west.ms, west.lower_bound_ms()), (1500, 1465));
     assert_eq!([off(&world, EAST), off(&world, EU)], [Some(Offset::default()); 2]);
     // Once the clock is known to be wrong, one witness confirms it, and that witness's own clock is not blamed.
     lose(&mut world, EU);
@@ -173,54 +189,54 @@ fn misdated(report: &mut WorkerReport) {
 }
 
 #[test]
-fn what_a_clock_in_quarantine_stamped_tells_no_age_until_it_was_right_for_a_minute() {
+fn quarantined_clock_is_ignored_until_correct_for_a_minute() {
     let mut world = World::running(Mode::Approve);
     for region in [EAST, WEST, EU] {
-        world.worker_says.insert(region.into(), misdated);
+        world.worker_report_overrides.insert(region.into(), misdated);
     }
     world.advance(Millis::secs(10));
     let age = |world: &World| {
         let (_, report) = world.machine.sink_of(&WEST.into(), &warm()).unwrap();
         decide::age(&world.machine, world.scope(), report, world.machine.now().wall).unwrap()
     };
-    let told = |world: &World| {
+    let quarantined_regions = |world: &World| {
         let (session, _) = world.machine.sink_of(&WEST.into(), &warm()).unwrap();
         let all = crate::controller::directive::for_session(&world.machine, &session.key);
         all.into_iter().find(|it| it.scope == warm()).unwrap().quarantined
     };
-    assert!(age(&world) > Millis::mins(14) && told(&world).is_empty());
+    assert!(age(&world) > Millis::mins(14) && quarantined_regions(&world).is_empty());
     world.offsets.insert(EAST.into(), -9_900);
     world.advance(Millis::secs(10));
-    assert!(told(&world).is_empty(), "not yet");
+    assert!(quarantined_regions(&world).is_empty(), "not yet");
     world.offsets.insert(EAST.into(), -900_000);
     world.advance(Millis::secs(10));
-    assert_eq!(told(&world), [EAST.into()]);
+    assert_eq!(quarantined_regions(&world), [EAST.into()]);
     assert!(age(&world) < Millis::secs(10), "by the venue's time");
 
     world.offsets.clear();
     world.advance(Millis::secs(50));
-    assert_eq!(told(&world), [EAST.into()]);
-    let evidence = only(&world).evidence.concat();
+    assert_eq!(quarantined_regions(&world), [EAST.into()]);
+    let evidence = only_diagnosis(&world).evidence.concat();
     assert!(evidence.contains("in quarantine until it has been right for 60 s"), "{evidence}");
     world.advance(Millis::secs(20));
-    assert!(told(&world).is_empty() && diagnose(&world.machine).is_empty());
+    assert!(quarantined_regions(&world).is_empty() && diagnose(&world.machine).is_empty());
     assert_eq!((world.holder(), world.machine.promotions().len()), (Some(EAST.into()), 0));
 }
 
 #[test]
-fn of_two_clocks_none_is_blamed() {
+fn two_disagreeing_clocks_blame_neither() {
     let mut world = World::running(Mode::Approve);
     lose(&mut world, EU);
     world.advance(Millis::secs(20));
-    each_says(&mut world, WEST_IS_AHEAD);
+    override_reports(&mut world, WEST_IS_AHEAD);
     world.advance(Millis::secs(20));
     assert_eq!([EAST, WEST].map(|region| offset(&world.machine, &region.into())), [None; 2]);
 }
 
 #[test]
-fn a_witness_with_a_wrong_clock_opens_nothing_and_bars_nobody() {
+fn unreliable_witness_blocks_the_controller_but_not_users() {
     let mut world = World::running(Mode::Approve);
-    each_says(&mut world, WEST_IS_AHEAD);
+    override_reports(&mut world, WEST_IS_AHEAD);
     world.advance(Millis::secs(15));
     lose(&mut world, EAST);
     world.advance(Millis::secs(90));
@@ -232,37 +248,37 @@ fn a_witness_with_a_wrong_clock_opens_nothing_and_bars_nobody() {
     assert_eq!(doubt(&world).as_deref(), Some("the clock of us-west-2 is 1500 ms off"));
     assert_eq!(world.machine.promotions().len(), 0, "the controller requests no failover");
 
-    let ask = |by: Option<&str>| MoveRequest {
+    let request = |by: Option<&str>| MoveRequest {
         kind: Kind::Failover,
         scope: warm(),
         to: EU.into(),
         by: by.map(Into::into).into(),
         promotion: None,
     };
-    let own = decide::decide(&world.machine, &ask(None)).unwrap();
+    let own = decide::decide(&world.machine, &request(None)).unwrap();
     assert_eq!(own.choice, Choice::Refuse);
     let names: Vec<_> = own.blocking().map(|p| p.name).collect();
     assert_eq!(names, [PredicateName::Witnesses]);
     assert_eq!(own.changes[0], Change::PersonAsks);
-    let person = decide::decide(&world.machine, &ask(Some("ana"))).unwrap();
+    let person = decide::decide(&world.machine, &request(Some("ana"))).unwrap();
     assert_eq!(person.choice, Choice::Ask);
     let shown = person.predicates.iter().find(|p| p.name == PredicateName::Witnesses).unwrap();
     assert_eq!((shown.verdict, shown.hard), (Verdict::No, false));
 
     // A witness that was suspended is unreliable too.
-    each_says(&mut world, [|_| {}, |report| report.stood_still = Millis::secs(3), |_| {}]);
+    override_reports(&mut world, [|_| {}, |report| report.stood_still = Millis::secs(3), |_| {}]);
     world.advance(Millis::secs(10));
     let stood = "us-west-2 stood still for 3.0 s within the last minute";
     assert_eq!(doubt(&world).as_deref(), Some(stood));
     assert_eq!(world.machine.promotions().len(), 0);
 
     // Once the witness is reliable again the controller opens the request, and a later suspension does not void it.
-    say(&mut world, WEST, |_| {});
+    override_report(&mut world, WEST, |_| {});
     world.advance(Millis::secs(10));
     let open: Vec<_> = world.machine.promotions().values().filter(|p| p.is_open()).collect();
     assert_eq!(open.len(), 1);
     let id = open[0].id;
-    say(&mut world, WEST, |report| report.stood_still = Millis::secs(3));
+    override_report(&mut world, WEST, |report| report.stood_still = Millis::secs(3));
     world.advance(Millis::secs(10));
     let promotion = &world.machine.promotions()[&id];
     assert!(promotion.is_open());
@@ -270,106 +286,118 @@ fn a_witness_with_a_wrong_clock_opens_nothing_and_bars_nobody() {
 }
 
 /// Reports slow round trips to the given regions, and normal ones to the others.
-fn late(report: &mut RegionReport, whom: &[&str]) {
-    for (to, way) in &mut report.control {
-        let rtt_us = if whom.contains(&to.as_str()) { 300_000 } else { 70_000 };
-        *way = Path { reach: Reach::Up { rtt_us }, ..*way };
+fn set_slow_paths(report: &mut RegionReport, slow_regions: &[&str]) {
+    for (to, path) in &mut report.control {
+        let rtt_us = if slow_regions.contains(&to.as_str()) { 300_000 } else { 70_000 };
+        *path = Path { reach: Reach::Up { rtt_us }, ..*path };
     }
 }
 
 #[test]
-fn who_answers_everybody_late_is_overloaded_and_one_slow_link_is_not() {
+fn region_is_overloaded_only_if_slow_to_all_others() {
     let mut world = World::running(Mode::Approve);
-    each_says(&mut world, [|r| late(r, &[WEST]), |_| {}, |_| {}]);
+    override_reports(&mut world, [|r| set_slow_paths(r, &[WEST]), |_| {}, |_| {}]);
     world.advance(Millis::secs(20));
-    assert_eq!(classes(&world), Vec::<String>::new(), "one link is slow");
-    each_says(&mut world, [|r| late(r, &[WEST]), |_| {}, |r| late(r, &[WEST])]);
+    assert_eq!(confirmed_classes(&world), Vec::<String>::new(), "one link is slow");
+    override_reports(
+        &mut world,
+        [|r| set_slow_paths(r, &[WEST]), |_| {}, |r| set_slow_paths(r, &[WEST])],
+    );
     world.advance(Millis::secs(20));
-    assert_eq!(classes(&world), ["overloaded us-west-2"]);
-    each_says(&mut world, [|r| late(r, &[WEST, EU]), |_| {}, |r| late(r, &[WEST, EAST])]);
+    assert_eq!(confirmed_classes(&world), ["overloaded us-west-2"]);
+    override_reports(
+        &mut world,
+        [|r| set_slow_paths(r, &[WEST, EU]), |_| {}, |r| set_slow_paths(r, &[WEST, EAST])],
+    );
     world.advance(Millis::secs(20));
-    assert_eq!(classes(&world), Vec::<String>::new(), "everything is slow");
-    each_says(&mut world, [|_| {}, |r| r.stood_still = Millis(1500), |_| {}]);
+    assert_eq!(confirmed_classes(&world), Vec::<String>::new(), "everything is slow");
+    override_reports(&mut world, [|_| {}, |r| r.stood_still = Millis(1500), |_| {}]);
     world.advance(Millis::secs(20));
-    assert_eq!(classes(&world), ["overloaded us-west-2"]);
+    assert_eq!(confirmed_classes(&world), ["overloaded us-west-2"]);
     assert!(
-        only(&world)
+        only_diagnosis(&world)
             .evidence
             .contains(&"it stood still for 1.5 s at once, 0 ms of a minute".to_owned())
     );
 }
 
 #[test]
-fn a_link_that_goes_and_comes_is_flapping_whatever_it_is_now() {
+fn unstable_link_is_flapping_regardless_of_its_current_state() {
     let mut world = World::running(Mode::Approve);
-    fn changed(report: &mut RegionReport, to: &str) {
-        report.control.get_mut(to).into_iter().for_each(|way| way.changes = 4);
+    fn set_flapping(report: &mut RegionReport, to: &str) {
+        report.control.get_mut(to).into_iter().for_each(|path| path.changes = 4);
     }
-    say(&mut world, EAST, |report| changed(report, WEST));
+    override_report(&mut world, EAST, |report| set_flapping(report, WEST));
     world.advance(Millis::secs(6));
-    assert_eq!(classes(&world), Vec::<String>::new(), "the other end was restarted");
-    say(&mut world, WEST, |report| changed(report, EAST));
+    assert_eq!(confirmed_classes(&world), Vec::<String>::new(), "the other end was restarted");
+    override_report(&mut world, WEST, |report| set_flapping(report, EAST));
     world.advance(Millis::secs(6));
-    assert_eq!(only(&world).class, Class::Flapping { a: EAST.into(), b: WEST.into() });
+    assert_eq!(only_diagnosis(&world).class, Class::Flapping { a: EAST.into(), b: WEST.into() });
     let now = world.now;
     world.cut.insert((RegionName::from(EAST), RegionName::from(WEST)), now);
     world.advance(Millis::secs(6));
-    assert_eq!(only(&world).class.as_str(), "flapping");
-    say(&mut world, EAST, |_| {});
+    assert_eq!(only_diagnosis(&world).class.as_str(), "flapping");
+    override_report(&mut world, EAST, |_| {});
     world.advance(Millis::secs(6));
-    assert_eq!(only(&world).class.as_str(), "link_cut");
+    assert_eq!(only_diagnosis(&world).class.as_str(), "link_cut");
 }
 
 #[test]
-fn a_failure_that_one_end_sees_is_a_bad_link_only_if_the_other_end_reports_afterwards() {
+fn one_sided_failure_counts_only_if_the_other_end_reports() {
     let seen_after = |is_east_silent: bool| {
         let mut world = World::running(Mode::Approve);
         if is_east_silent {
-            world.mute.insert(EAST.into());
+            world.muted.insert(EAST.into());
         }
         world.advance(Millis::secs(3));
-        say(&mut world, WEST, |report| {
+        override_report(&mut world, WEST, |report| {
             report.control.insert(EAST.into(), Path::down(Millis::secs(6)));
         });
         world.advance(Millis::secs(1));
-        classes(&world)
+        confirmed_classes(&world)
     };
     assert_eq!(seen_after(false), ["one_way_link us-west-2 ↛ us-east-1"]);
     assert_eq!(seen_after(true), [""; 0]);
 }
 
 #[test]
-fn whose_probes_still_come_in_says_which_way_a_link_fails() {
+fn received_probes_show_the_direction_of_a_link_failure() {
     let mut world = World::running(Mode::Approve);
     let now = world.now;
     world.cut.insert((RegionName::from(EAST), RegionName::from(WEST)), now);
-    let hears_west = |report: &mut RegionReport| {
-        if let Some(way) = report.control.get_mut(WEST) {
-            way.heard_ago = Some(Millis(900));
+    let receives_west = |report: &mut RegionReport| {
+        if let Some(path) = report.control.get_mut(WEST) {
+            path.heard_ago = Some(Millis(900));
         }
     };
-    say(&mut world, EAST, hears_west);
+    override_report(&mut world, EAST, receives_west);
     world.advance(Millis::secs(15));
-    assert_eq!(classes(&world), ["one_way_link us-east-1 ↛ us-west-2"]);
-    say(&mut world, EAST, |_| {});
+    assert_eq!(confirmed_classes(&world), ["one_way_link us-east-1 ↛ us-west-2"]);
+    override_report(&mut world, EAST, |_| {});
     world.advance(Millis::secs(6));
-    assert_eq!(classes(&world), ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]);
+    assert_eq!(
+        confirmed_classes(&world),
+        ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]
+    );
     // us-west-2 can no longer report, but tells eu-west-1 that it receives us-east-1's probes.
-    world.mute.insert(WEST.into());
-    say(&mut world, EU, |report| {
+    world.muted.insert(WEST.into());
+    override_report(&mut world, EU, |report| {
         report.hears.insert(WEST.into(), [EAST.into(), EU.into()].into());
     });
     world.advance(Millis::secs(20));
-    assert_eq!(classes(&world), ["one_way_link us-west-2 ↛ us-east-1"]);
-    say(&mut world, EAST, hears_west);
+    assert_eq!(confirmed_classes(&world), ["one_way_link us-west-2 ↛ us-east-1"]);
+    override_report(&mut world, EAST, receives_west);
     world.advance(Millis::secs(6));
-    assert_eq!(classes(&world), ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]);
+    assert_eq!(
+        confirmed_classes(&world),
+        ["link_cut us-east-1 ⇹ us-west-2, relayed via eu-west-1"]
+    );
 }
 
 #[test]
-fn a_holder_that_renews_and_does_nothing_is_stalled() {
+fn holder_that_renews_without_progress_is_stalled() {
     let mut world = World::running(Mode::Approve);
-    world.worker_says.insert(EAST.into(), |report| {
+    world.worker_report_overrides.insert(EAST.into(), |report| {
         for scope in report.scopes.values_mut() {
             scope.watermark = WallTime(1);
         }
@@ -383,11 +411,11 @@ fn a_holder_that_renews_and_does_nothing_is_stalled() {
 }
 
 #[test]
-fn nobody_is_lost_while_only_something_is_wrong() {
+fn degraded_regions_do_not_count_as_lost() {
     let mut world = World::running(Mode::Auto);
     for region in [EAST, WEST, EU] {
-        say(&mut world, region, |report| {
-            silent(report);
+        override_report(&mut world, region, |report| {
+            feed_down(report);
             report.disk = DiskState::Full;
             report.answers = Answers { all: 100, errors: 100 };
             report.stood_still = Millis::secs(40);
@@ -396,7 +424,7 @@ fn nobody_is_lost_while_only_something_is_wrong() {
     world.advance(Millis::mins(10));
     assert_eq!(world.holder(), Some(EAST.into()));
     assert_eq!(world.machine.promotions().len(), 0);
-    let ask = world.by(
+    let request = world.run_as_user(
         "ana",
         Command::RequestPromotion(RequestPromotion {
             kind: Kind::Failover,
@@ -407,11 +435,11 @@ fn nobody_is_lost_while_only_something_is_wrong() {
             plan: None,
         }),
     );
-    assert!(matches!(ask, Err(Refusal::Predicates { .. })), "{ask:?}");
+    assert!(matches!(request, Err(Refusal::Predicates { .. })), "{request:?}");
 }
 
 #[test]
-fn a_witness_that_was_started_anew_takes_no_certainty_away() {
+fn restarted_witness_does_not_block_a_failover() {
     let mut world = World::running(Mode::Approve);
     world.lost.insert(EAST.into(), world.now);
     world.advance(Millis::mins(2));
@@ -423,22 +451,22 @@ fn a_witness_that_was_started_anew_takes_no_certainty_away() {
         .find(|d| !d.confirmed)
         .expect("the loss is not confirmed yet");
     assert_eq!(unsure.class, Class::RegionLost { region: EAST.into() });
-    let ask = MoveRequest {
+    let request = MoveRequest {
         kind: Kind::Failover,
         scope: warm(),
         to: EU.into(),
         by: Requester::Person("ana".into()),
         promotion: None,
     };
-    let decision = decide::decide(&world.machine, &ask).unwrap();
+    let decision = decide::decide(&world.machine, &request).unwrap();
     assert_eq!(decision.blocking().count(), 0, "{decision:#?}");
 }
 
 #[test]
-fn a_holder_that_does_nothing_is_asked_about_once_its_data_is_old_and_moved_by_people() {
+fn stalled_holder_causes_an_emergency_request_once_data_is_old() {
     let mut world = World::running(Mode::Approve);
     world.hung.insert(EAST.into());
-    world.worker_says.insert(EAST.into(), |report| {
+    world.worker_report_overrides.insert(EAST.into(), |report| {
         for scope in report.scopes.values_mut() {
             scope.watermark = WallTime(1);
         }
@@ -460,7 +488,7 @@ fn a_holder_that_does_nothing_is_asked_about_once_its_data_is_old_and_moved_by_p
     for person in ["ana", "ben"] {
         let approve =
             Approve { promotion: promotion.id, reason: Some("seen".to_owned()), certificate: None };
-        world.by(person, Command::Approve(approve)).unwrap();
+        world.run_as_user(person, Command::Approve(approve)).unwrap();
     }
     world.advance(Millis::secs(40));
     assert_eq!(world.holder(), Some(promotion.to.clone()));

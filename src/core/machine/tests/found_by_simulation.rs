@@ -13,9 +13,9 @@ use crate::types::time::Millis;
 const P1: PromotionId = PromotionId(1);
 
 /// Returns a world with an approved switchover that the controller has not advanced yet.
-fn agreed() -> World {
+fn world_with_approved_switchover() -> World {
     let mut world = World::running(Mode::Approve);
-    let ask = RequestPromotion {
+    let request = RequestPromotion {
         kind: Kind::Switchover,
         scope: warm(),
         from: None,
@@ -23,8 +23,8 @@ fn agreed() -> World {
         reason: Some("a drill".to_owned()),
         plan: None,
     };
-    says(&mut world, "ana", Command::RequestPromotion(ask));
-    says(&mut world, "ben", approval());
+    propose_as(&mut world, "ana", Command::RequestPromotion(request));
+    propose_as(&mut world, "ben", approval());
     world
 }
 
@@ -33,23 +33,23 @@ fn approval() -> Command {
 }
 
 /// Applies one command of a user, without running the workers or the controller.
-fn says(world: &mut World, person: &str, command: Command) {
+fn propose_as(world: &mut World, person: &str, command: Command) {
     let applied = world.propose(Actor::Person(person.into()), command);
     applied.answer.expect("the command is accepted");
 }
 
 /// Advances the promotion entry by entry, until the step is in the wanted state.
-fn until(world: &mut World, step: Step, wanted: &StepState) {
+fn run_until_step(world: &mut World, step: Step, wanted: &StepState) {
     for _ in 0..600 {
         for command in steps::advance(&world.machine) {
             let promotion = &world.machine.promotions()[&P1];
-            if promotion.current().is_some_and(|r| r.step == step && r.state == *wanted) {
+            if promotion.current_step().is_some_and(|r| r.step == step && r.state == *wanted) {
                 return;
             }
             drop(world.propose(Actor::Controller, command));
         }
         world.now = world.now + Millis(100);
-        world.everybody_works();
+        world.run_workers();
     }
     panic!("never at {step}: {:?}", world.machine.promotions()[&P1]);
 }
@@ -65,13 +65,13 @@ fn rolled_back(world: &World) -> bool {
 }
 
 #[test]
-fn a_promotion_denied_while_its_reserve_was_on_the_way_reserves_nothing() {
-    let mut world = agreed();
-    until(&mut world, Step::Reserve, &StepState::Started);
+fn denial_before_an_in_flight_reserve_prevents_the_reservation() {
+    let mut world = world_with_approved_switchover();
+    run_until_step(&mut world, Step::Reserve, &StepState::Started);
     let mut commands = steps::advance(&world.machine).into_iter();
     let reserve = commands.find(|c| matches!(c, Command::Reserve(_))).expect("comes next");
     let deny = Deny { promotion: P1, reason: "not now".to_owned() };
-    says(&mut world, "eve", Command::Deny(deny));
+    propose_as(&mut world, "eve", Command::Deny(deny));
     assert!(world.propose(Actor::Controller, reserve).answer.is_err());
     assert_eq!(world.scope().reservation, None);
     world.advance(Millis::secs(60));
@@ -79,9 +79,9 @@ fn a_promotion_denied_while_its_reserve_was_on_the_way_reserves_nothing() {
 }
 
 #[test]
-fn a_candidate_that_is_gone_before_it_has_the_tail_ends_the_promotion() {
-    let mut world = agreed();
-    until(&mut world, Step::FetchTail, &StepState::Started);
+fn losing_the_candidate_during_fetch_tail_rolls_back() {
+    let mut world = world_with_approved_switchover();
+    run_until_step(&mut world, Step::FetchTail, &StepState::Started);
     let candidate = world.machine.promotions()[&P1].candidate.clone().expect("was named");
     end_session(&mut world, candidate);
     world.advance(Millis::secs(60));
@@ -90,9 +90,9 @@ fn a_candidate_that_is_gone_before_it_has_the_tail_ends_the_promotion() {
 }
 
 #[test]
-fn a_holder_that_is_gone_before_it_is_asked_to_stop_ends_the_switchover() {
-    let mut world = agreed();
-    until(&mut world, Step::Drain, &StepState::Pending);
+fn losing_the_holder_before_the_drain_rolls_back() {
+    let mut world = world_with_approved_switchover();
+    run_until_step(&mut world, Step::Drain, &StepState::Pending);
     let holder = world.scope().lease.as_ref().map(|lease| lease.holder.clone()).expect("is held");
     end_session(&mut world, holder);
     world.advance(Millis::secs(60));

@@ -13,22 +13,22 @@ use crate::types::time::Millis;
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
 
-fn set_up(world: &mut World, region: &str, is_up: bool) {
+fn set_worker_up(world: &mut World, region: &str, is_up: bool) {
     world.workers.get_mut(region).unwrap().up = is_up;
 }
 
-fn last(world: &World) -> &Promotion {
+fn last_promotion(world: &World) -> &Promotion {
     world.machine.promotions().values().next_back().unwrap()
 }
 
 /// Returns how many of six expiries the holder's region recovers from.
 fn regrants(report: fn(&mut WorkerReport)) -> usize {
     let mut world = World::current(Mode::Approve);
-    world.worker_says.insert(EAST.into(), report);
+    world.worker_report_overrides.insert(EAST.into(), report);
     let recovers = |_: &u32| {
-        set_up(&mut world, EAST, false);
+        set_worker_up(&mut world, EAST, false);
         world.advance(Millis::secs(12));
-        set_up(&mut world, EAST, true);
+        set_worker_up(&mut world, EAST, true);
         world.advance(Millis::secs(3));
         world.holder().is_some()
     };
@@ -44,12 +44,12 @@ fn outages_do_not_count_as_crashes() {
 /// Returns a world in which the controller has failed over, and the new holder is lost as well.
 fn lost_twice() -> World {
     let mut world = World::current(Mode::Auto);
-    set_up(&mut world, EAST, false);
+    set_worker_up(&mut world, EAST, false);
     world.advance(Millis::secs(100));
     let second = world.holder().unwrap();
-    set_up(&mut world, EAST, true);
+    set_worker_up(&mut world, EAST, true);
     world.advance(Millis::secs(30));
-    set_up(&mut world, second.as_str(), false);
+    set_worker_up(&mut world, second.as_str(), false);
     world.advance(Millis::secs(80));
     world
 }
@@ -57,11 +57,11 @@ fn lost_twice() -> World {
 #[test]
 fn cooldown_asks_for_approval_and_ends_by_itself() {
     let mut world = lost_twice();
-    let request = last(&world).clone();
+    let request = last_promotion(&world).clone();
     assert_eq!((&request.state, request.people_needed), (&State::Waiting, 2));
     assert!(request.reason.unwrap().contains("may not fail over by itself now (cooldown"));
     world.advance(Millis::mins(9));
-    assert!(world.holder().is_some() && last(&world).people_needed == 0);
+    assert!(world.holder().is_some() && last_promotion(&world).people_needed == 0);
 }
 
 #[test]
@@ -78,10 +78,13 @@ fn request_in_the_cooldown_can_be_approved() {
 fn denied_request_is_not_repeated_during_the_cooldown() {
     let mut world = lost_twice();
     world
-        .by("ana", Command::Deny(Deny { promotion: PromotionId(2), reason: "wait".into() }))
+        .run_as_user(
+            "ana",
+            Command::Deny(Deny { promotion: PromotionId(2), reason: "wait".into() }),
+        )
         .unwrap();
     world.advance(Millis::mins(2));
-    assert_eq!(last(&world).id, PromotionId(2));
+    assert_eq!(last_promotion(&world).id, PromotionId(2));
 }
 
 #[test]
@@ -98,7 +101,7 @@ fn scope_has_its_own_detection_time() {
 #[test]
 fn clean_release_lets_users_promote_at_once() {
     let mut world = World::current(Mode::Approve);
-    set_up(&mut world, EAST, false);
+    set_worker_up(&mut world, EAST, false);
     let lease = world.scope().lease.clone().unwrap();
     let (end, keep_for) = (world.workers[EAST].end, Some(Millis::secs(60)));
     let release =
@@ -118,7 +121,7 @@ fn clean_release_lets_users_promote_at_once() {
         reason,
         plan: None,
     };
-    world.by("ana", Command::RequestPromotion(request)).unwrap();
+    world.run_as_user("ana", Command::RequestPromotion(request)).unwrap();
     world.approve("ben", PromotionId(1)).unwrap();
     world.advance(Millis::secs(5));
     assert_eq!(world.holder(), Some(WEST.into()));
@@ -127,25 +130,28 @@ fn clean_release_lets_users_promote_at_once() {
 #[test]
 fn promotion_ends_when_its_grant_ends() {
     let mut world = World::current(Mode::Approve);
-    world.worker_says.insert(WEST.into(), |report| {
+    world.worker_report_overrides.insert(WEST.into(), |report| {
         report.scopes.values_mut().for_each(|it| it.first_visible = None);
     });
     let id = world.switchover(WEST);
     world.approve("ben", id).unwrap();
     world.advance(Millis::secs(10));
-    assert!(last(&world).is_at(Step::Activate));
-    set_up(&mut world, WEST, false);
+    assert!(last_promotion(&world).is_at_step(Step::Activate));
+    set_worker_up(&mut world, WEST, false);
     world.advance(Millis::secs(12));
-    assert_eq!(last(&world).state, State::Ended(Outcome::Done));
-    assert!(matches!(last(&world).step(Step::Activate).unwrap().state, StepState::Failed { .. }));
+    assert_eq!(last_promotion(&world).state, State::Ended(Outcome::Done));
+    assert!(matches!(
+        last_promotion(&world).step(Step::Activate).unwrap().state,
+        StepState::Failed { .. }
+    ));
 }
 
 #[test]
 fn failover_records_the_length_of_the_outage() {
     let mut world = World::current(Mode::Auto);
-    set_up(&mut world, EAST, false);
+    set_worker_up(&mut world, EAST, false);
     world.advance(Millis::secs(100));
-    let outage = last(&world).measured.write_pause_ms.unwrap();
+    let outage = last_promotion(&world).measured.write_pause_ms.unwrap();
     assert!((60_000..80_000).contains(&outage), "{outage}");
 }
 
@@ -160,12 +166,12 @@ fn an_idle_job_is_switched_over_without_a_lease_once_it_is_approved() {
     world.advance(Millis::secs(5));
     assert_eq!(world.scope().assigned.as_str(), EAST);
     for user in ["ben", "eve"] {
-        if last(&world).state == State::Waiting {
+        if last_promotion(&world).state == State::Waiting {
             world.approve(user, id).unwrap();
         }
     }
     world.advance(Millis::secs(5));
-    assert_eq!(last(&world).state, State::Ended(Outcome::Done));
+    assert_eq!(last_promotion(&world).state, State::Ended(Outcome::Done));
     assert_eq!(world.scope().assigned.as_str(), WEST);
     assert!(world.scope().is_idle() && world.holder().is_none());
 }

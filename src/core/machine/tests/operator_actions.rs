@@ -4,7 +4,7 @@ use super::world::{World, config, warm};
 use crate::machine::diagnose::{Class, Diagnosis, diagnose};
 use crate::machine::notify::due::notices;
 use crate::model::command::{
-    Answer, Approve, Command, EndSession, Found, Initialize, OpenSession, Outcome, Release,
+    Approve, Command, CommandResult, EndSession, Found, Initialize, OpenSession, Outcome, Release,
     RequestPromotion,
 };
 use crate::model::config::{CLUSTER_VERSION, ClusterId};
@@ -51,22 +51,22 @@ fn restart_without_release(world: &mut World) {
     start_worker(world);
 }
 
-fn ask_in_place(world: &mut World) -> Answer {
+fn request_grant_in_place(world: &mut World) -> CommandResult {
     let (kind, scope, to) = (Kind::Failover, warm(), EAST.into());
     let request = RequestPromotion { kind, scope, from: None, to, reason: None, plan: None };
-    world.by("ana", Command::RequestPromotion(request))
+    world.run_as_user("ana", Command::RequestPromotion(request))
 }
 
-fn open_second_process(world: &mut World, random: u64) -> Answer {
+fn open_second_process(world: &mut World, random: u64) -> CommandResult {
     let worker = format!("w-{EAST}");
     let session =
-        SessionKey { worker: worker.as_str().into(), boot: SessionKey::boot_of(7, random) };
+        SessionKey { worker: worker.as_str().into(), boot: SessionKey::boot_id(7, random) };
     let addresses = WorkerAddresses { api: "second:1".into(), data: "second:2".into() };
     let open = OpenSession { session, region: EAST.into(), addresses };
     world.propose(Actor::Worker(worker), Command::OpenSession(open)).answer
 }
 
-fn confirmed(world: &World) -> Vec<Diagnosis> {
+fn confirmed_diagnoses(world: &World) -> Vec<Diagnosis> {
     diagnose(&world.machine).into_iter().filter(|found| found.confirmed).collect()
 }
 
@@ -120,19 +120,22 @@ fn stop_without_release_counts_only_if_the_holder_knew_of_its_lease() {
 #[test]
 fn vacant_scope_is_granted_in_place_with_approval() {
     let mut world = World::current(Mode::Approve);
-    assert!(matches!(ask_in_place(&mut world), Err(Refusal::AlreadyThere { .. })));
+    assert!(matches!(request_grant_in_place(&mut world), Err(Refusal::AlreadyThere { .. })));
     (0..=world.machine.limits().regrant_max).for_each(|_| crash_and_restart(&mut world));
-    let Ok(Outcome::Promotion { id, people_missing: 1 }) = ask_in_place(&mut world) else {
+    let Ok(Outcome::Promotion { id, people_missing: 1 }) = request_grant_in_place(&mut world)
+    else {
         panic!("the request was not opened");
     };
     world.advance(Millis::secs(5));
     assert_eq!(world.holder(), None, "it needs its approvals");
     let approval = Approve { promotion: id, reason: Some("repaired".into()), certificate: None };
-    world.by("ben", Command::Approve(approval)).unwrap();
+    world.run_as_user("ben", Command::Approve(approval)).unwrap();
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), Some(EAST.into()));
     assert_eq!(world.machine.promotions()[&id].state, State::Ended(promotion::Outcome::Done));
-    assert!(world.machine.open_reviews().next().is_none() && confirmed(&world).is_empty());
+    assert!(
+        world.machine.open_reviews().next().is_none() && confirmed_diagnoses(&world).is_empty()
+    );
     crash_and_restart(&mut world);
     assert_eq!(world.holder(), Some(EAST.into()), "the limit starts anew");
 }
@@ -142,8 +145,8 @@ fn second_process_with_the_same_certificate_is_refused_and_named() {
     let mut world = World::current(Mode::Auto);
     let (lease, audited) = (world.scope().lease.clone(), world.machine.audit_head().end.seq);
     assert!(matches!(open_second_process(&mut world, 0), Err(Refusal::SessionOpen { .. })));
-    assert_eq!(confirmed(&world), [], "the first process may have crashed");
-    let answers: Vec<Answer> = (1..30)
+    assert_eq!(confirmed_diagnoses(&world), [], "the first process may have crashed");
+    let answers: Vec<CommandResult> = (1..30)
         .map(|attempt| {
             world.advance(Millis::secs(1));
             open_second_process(&mut world, attempt)
@@ -152,15 +155,17 @@ fn second_process_with_the_same_certificate_is_refused_and_named() {
     assert!(matches!(answers.last(), Some(Err(Refusal::DuplicateWorker { .. }))), "{answers:?}");
     assert_eq!(world.machine.audit_head().end.seq, audited + 1, "one entry for all attempts");
     world.advance(Millis::mins(1));
-    let [found] = &confirmed(&world)[..] else { panic!("{:?}", confirmed(&world)) };
+    let [found] = &confirmed_diagnoses(&world)[..] else {
+        panic!("{:?}", confirmed_diagnoses(&world))
+    };
     assert!(found.sentence().contains("second:1 has the same certificate"), "{}", found.sentence());
     assert_eq!(world.scope().lease, lease);
     world.advance(Millis::mins(5));
-    assert_eq!((confirmed(&world), world.machine.sessions().len()), (vec![], 3));
+    assert_eq!((confirmed_diagnoses(&world), world.machine.sessions().len()), (vec![], 3));
 }
 
 #[test]
-fn worker_that_moved_to_another_host_gets_a_session_once_the_old_one_has_expired() {
+fn moved_worker_gets_a_session_once_the_old_one_expires() {
     let mut world = World::current(Mode::Auto);
     stop_worker(&mut world);
     let opened = (0..60).find(|attempt| {
@@ -177,14 +182,15 @@ fn worker_that_moved_to_another_host_gets_a_session_once_the_old_one_has_expired
 fn activation_that_misses_its_deadline_pages_until_it_finishes() {
     let mut world = World::current(Mode::Approve);
     let id = world.switchover("us-west-2");
-    world.worker_says.insert("us-west-2".into(), |report| {
+    world.worker_report_overrides.insert("us-west-2".into(), |report| {
         report.scopes.values_mut().for_each(|scope| scope.first_visible = None);
     });
     world.approve("ben", id).unwrap();
     world.advance(Millis::secs(50));
-    assert_eq!(confirmed(&world), []);
+    assert_eq!(confirmed_diagnoses(&world), []);
     world.advance(Millis::secs(30));
-    let classes: Vec<Class> = confirmed(&world).into_iter().map(|found| found.class).collect();
+    let classes: Vec<Class> =
+        confirmed_diagnoses(&world).into_iter().map(|found| found.class).collect();
     assert_eq!(
         classes,
         [Class::PromotionOverdue { promotion: id, scope: warm(), step: Step::Activate }]
@@ -193,23 +199,24 @@ fn activation_that_misses_its_deadline_pages_until_it_finishes() {
         notices(&world.machine).iter().any(|it| it.key.event == Event::Overdue && it.urgent)
     };
     assert!(is_notified(&world));
-    world.worker_says.clear();
+    world.worker_report_overrides.clear();
     world.advance(Millis::secs(5));
-    assert!(confirmed(&world).is_empty() && !is_notified(&world));
+    assert!(confirmed_diagnoses(&world).is_empty() && !is_notified(&world));
 }
 
 #[test]
-fn stopped_worker_is_not_called_a_broken_link() {
+fn stopped_worker_is_not_diagnosed_as_a_link_fault() {
     let mut world = World::current(Mode::Approve);
     world.workers.get_mut("eu-west-1").unwrap().up = false;
     for region in [EAST, "us-west-2"] {
-        world.says.insert(region.into(), |report| {
+        world.report_overrides.insert(region.into(), |report| {
             let path = report.data.get_mut("eu-west-1").unwrap();
             path.reach = crate::types::link_stats::Reach::Down { for_ms: Millis::secs(20) };
         });
     }
     world.advance(Millis::secs(20));
-    let mut classes: Vec<Class> = confirmed(&world).into_iter().map(|found| found.class).collect();
+    let mut classes: Vec<Class> =
+        confirmed_diagnoses(&world).into_iter().map(|found| found.class).collect();
     classes.retain(|class| !matches!(class, Class::HolderLost { .. }));
     assert_eq!(classes, [Class::WorkerDown { region: "eu-west-1".into() }]);
 }

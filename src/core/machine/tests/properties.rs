@@ -18,12 +18,12 @@ use proptest::prelude::*;
 enum Event {
     Advance(u64),
     Lose(usize),
-    Find(usize),
+    Recover(usize),
     Cut(usize, usize),
     Heal,
     Kill(usize),
     Start(usize),
-    Ask(usize, usize, usize),
+    Request(usize, usize, usize),
     Approve(u64, usize),
     Deny(u64, usize),
 }
@@ -33,24 +33,24 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         6 => (1u64..90).prop_map(Event::Advance),
         1 => r.clone().prop_map(Event::Lose),
-        1 => r.clone().prop_map(Event::Find),
+        1 => r.clone().prop_map(Event::Recover),
         1 => (r.clone(), r.clone()).prop_map(|(a, b)| Event::Cut(a, b)),
         1 => Just(Event::Heal),
         1 => r.clone().prop_map(Event::Kill),
         2 => r.clone().prop_map(Event::Start),
-        2 => (r.clone(), r.clone(), 0usize..3).prop_map(|(k, to, who)| Event::Ask(k, to, who)),
+        2 => (r.clone(), r.clone(), 0usize..3).prop_map(|(k, to, who)| Event::Request(k, to, who)),
         3 => (1u64..8, r.clone()).prop_map(|(id, who)| Event::Approve(id, who)),
         1 => (1u64..8, r).prop_map(|(id, who)| Event::Deny(id, who)),
     ]
 }
 
-const PEOPLE: [&str; 3] = ["ana", "ben", "eve"];
+const USERS: [&str; 3] = ["ana", "ben", "eve"];
 
 fn region(i: usize) -> RegionName {
     SHIPPED_ALIASES[i].0.into()
 }
 
-fn play(world: &mut World, event: &Event) {
+fn apply_event(world: &mut World, event: &Event) {
     match event {
         Event::Advance(secs) => world.advance(Millis::secs(*secs)),
         Event::Lose(i) => {
@@ -60,7 +60,7 @@ fn play(world: &mut World, event: &Event) {
                 world.lost.insert(region(*i), now);
             }
         }
-        Event::Find(i) => drop(world.lost.remove(&region(*i))),
+        Event::Recover(i) => drop(world.lost.remove(&region(*i))),
         Event::Cut(a, b) if a != b => {
             let now = world.now;
             world.cut.clear();
@@ -69,8 +69,8 @@ fn play(world: &mut World, event: &Event) {
         Event::Cut(..) | Event::Heal => world.cut.clear(),
         Event::Kill(i) => world.workers.get_mut(&region(*i)).unwrap().up = false,
         Event::Start(i) => world.workers.get_mut(&region(*i)).unwrap().restart(),
-        Event::Ask(kind, to, who) => {
-            let ask = RequestPromotion {
+        Event::Request(kind, to, who) => {
+            let request = RequestPromotion {
                 kind: [Kind::Switchover, Kind::Failover, Kind::Emergency][*kind],
                 scope: warm(),
                 from: None,
@@ -78,15 +78,15 @@ fn play(world: &mut World, event: &Event) {
                 reason: Some("asked by the test".to_owned()),
                 plan: None,
             };
-            let _ = world.by(PEOPLE[*who], Command::RequestPromotion(ask));
+            let _ = world.run_as_user(USERS[*who], Command::RequestPromotion(request));
         }
         Event::Approve(id, who) => {
             let approve = Approve { promotion: PromotionId(*id), reason: None, certificate: None };
-            let _ = world.by(PEOPLE[*who], Command::Approve(approve));
+            let _ = world.run_as_user(USERS[*who], Command::Approve(approve));
         }
         Event::Deny(id, who) => {
             let deny = Deny { promotion: PromotionId(*id), reason: "no".to_owned() };
-            let _ = world.by(PEOPLE[*who], Command::Deny(deny));
+            let _ = world.run_as_user(USERS[*who], Command::Deny(deny));
         }
     }
 }
@@ -106,13 +106,13 @@ proptest! {
 
     /// A scope never changes region without two approvals, and every promotion that started ends.
     #[test]
-    fn no_region_changes_without_people_and_every_promotion_ends(
+    fn region_changes_need_approvals_and_promotions_end(
         events in prop::collection::vec(event(), 1..25),
     ) {
         let mut world = World::running(Mode::Approve);
         world.is_random = true;
         for event in &events {
-            play(&mut world, event);
+            apply_event(&mut world, event);
         }
         heal(&mut world);
         world.advance(Millis::mins(8));
@@ -132,13 +132,13 @@ proptest! {
 
     /// After all faults are healed, the scope gets a holder again, or a user can request a promotion.
     #[test]
-    fn a_healed_world_has_a_holder_or_an_open_verb(
+    fn healed_cluster_has_a_holder_or_an_allowed_promotion(
         events in prop::collection::vec(event(), 1..25),
     ) {
         let mut world = World::running(Mode::Approve);
         world.is_random = true;
         for event in &events {
-            play(&mut world, event);
+            apply_event(&mut world, event);
         }
         heal(&mut world);
         world.advance(Millis::mins(3));
@@ -157,20 +157,20 @@ proptest! {
         let mut world = World::running(Mode::Approve);
         world.is_random = true;
         for event in &events {
-            play(&mut world, event);
+            apply_event(&mut world, event);
             let (mut at_once, mut by_steps) = (world.machine.clone(), world.machine.clone());
             let first = steps::advance(&world.machine);
-            let chain = steps::ahead(&world.machine, world.index(), &[], steps::advance);
+            let chain = steps::plan_ahead(&world.machine, world.index(), &[], steps::advance);
             prop_assert!(chain.starts_with(&first));
             for (n, command) in chain.into_iter().enumerate() {
-                let answer = steps::take(&mut at_once, world.index(), &command);
+                let answer = steps::apply_as_controller(&mut at_once, world.index(), &command);
                 prop_assert!(answer.is_ok() || n < first.len());
             }
             let mut done = Vec::new();
             loop {
                 let next = steps::advance(&by_steps).into_iter().find(|c| !done.contains(c));
                 let Some(command) = next else { break };
-                let _ = steps::take(&mut by_steps, world.index(), &command);
+                let _ = steps::apply_as_controller(&mut by_steps, world.index(), &command);
                 done.push(command);
             }
             prop_assert_eq!(at_once.scopes(), by_steps.scopes());
@@ -193,7 +193,7 @@ proptest! {
 
     /// From 60 s after the holder's region is lost, some kind of promotion is allowed at every instant.
     #[test]
-    fn a_lost_region_always_leaves_a_verb_open(
+    fn lost_region_always_allows_some_promotion(
         i in 0usize..3, healthy in 0u64..60, after in 62u64..1500,
     ) {
         let mut world = World::running(Mode::Approve);
@@ -212,18 +212,19 @@ proptest! {
 
 /// The five commands between the last approval and the workers' seals are proposed together.
 #[test]
-fn what_waits_for_no_worker_is_proposed_at_once() {
+fn steps_that_need_no_worker_are_proposed_together() {
     let mut world = World::running(Mode::Approve);
     let (from, now) = (world.scope().assigned.clone(), world.now);
     world.lost.insert(from, now);
     world.advance(Millis::secs(100));
-    let asked = world.machine.promotions().keys().next().copied().expect("the controller asked");
+    let requested =
+        world.machine.promotions().keys().next().copied().expect("the controller asked");
     for person in ["ben", "eve"] {
-        let approve = Approve { promotion: asked, reason: None, certificate: None };
+        let approve = Approve { promotion: requested, reason: None, certificate: None };
         let actor = Actor::Person(person.into());
         world.propose(actor, Command::Approve(approve)).answer.unwrap();
     }
-    let chain = steps::ahead(&world.machine, world.index(), &[], steps::advance);
+    let chain = steps::plan_ahead(&world.machine, world.index(), &[], steps::advance);
     let words: Vec<String> = chain
         .iter()
         .map(|command| match command {
@@ -241,13 +242,13 @@ fn what_waits_for_no_worker_is_proposed_at_once() {
 
 /// The far end of a cut link cannot report if the leader is at the near end, so the third region's report decides.
 #[test]
-fn a_cut_from_the_leaders_region_is_named_through_the_third() {
+fn cut_from_the_leader_is_diagnosed_through_the_third_region() {
     use crate::machine::diagnose::{Class, diagnose};
     let mut world = World::running(Mode::Approve);
     let (a, b) = (region(0), region(2));
     let now = world.now;
     world.cut.insert((a.clone(), b.clone()), now);
-    world.mute.insert(b.clone());
+    world.muted.insert(b.clone());
     world.advance(Millis::secs(30));
     let found = diagnose(&world.machine);
     assert_eq!(found.len(), 1, "{found:?}");
@@ -263,7 +264,7 @@ fn a_region_whose_worker_renews_is_not_lost() {
     for other in [region(1), region(2)] {
         world.cut.insert((hidden.clone(), other), now);
     }
-    world.mute.insert(hidden.clone());
+    world.muted.insert(hidden.clone());
     let is_lost = |world: &World| {
         let lost = Class::RegionLost { region: hidden.clone() };
         diagnose(&world.machine).into_iter().any(|found| found.class == lost)
@@ -278,12 +279,12 @@ fn a_region_whose_worker_renews_is_not_lost() {
 /// An unreachable holder may resume writing after its barrier while its lease is live. Only its own sealed sink proves
 /// where it ended, so the lease's expiry alone must not complete a switchover.
 #[test]
-fn a_switchover_is_undone_when_its_holder_falls_silent_before_its_sink_is_sealed() {
+fn switchover_rolls_back_if_the_holder_is_lost_before_sealing() {
     use crate::model::plan::Step;
     use crate::model::promotion::Outcome;
     let mut world = World::running(Mode::Approve);
     let (from, others) = (world.scope().assigned.clone(), [region(1), region(2)]);
-    let ask = RequestPromotion {
+    let request = RequestPromotion {
         kind: Kind::Switchover,
         scope: warm(),
         from: None,
@@ -292,18 +293,18 @@ fn a_switchover_is_undone_when_its_holder_falls_silent_before_its_sink_is_sealed
         plan: None,
     };
     let id = PromotionId(1);
-    world.propose(Actor::Person("ana".into()), Command::RequestPromotion(ask)).answer.unwrap();
+    world.propose(Actor::Person("ana".into()), Command::RequestPromotion(request)).answer.unwrap();
     let approve = Approve { promotion: id, reason: None, certificate: None };
     world.propose(Actor::Person("eve".into()), Command::Approve(approve)).answer.unwrap();
     let before = world.scope().history.clone();
     while world.machine.promotions()[&id].token.is_none() {
-        world.work(&from);
-        others.iter().for_each(|name| world.work(name));
+        world.run_worker(&from);
+        others.iter().for_each(|name| world.run_worker(name));
         for command in steps::advance(&world.machine) {
             let _ = world.propose(Actor::Controller, command);
         }
     }
-    assert_eq!(world.machine.promotions()[&id].current().map(|s| s.step), Some(Step::Seal));
+    assert_eq!(world.machine.promotions()[&id].current_step().map(|s| s.step), Some(Step::Seal));
     let now = world.now;
     world.lost.insert(from, now);
     world.advance(Millis::secs(40));

@@ -12,7 +12,7 @@ const WEST: &str = "us-west-2";
 const EU: &str = "eu-west-1";
 
 /// Requests two switchovers, and approves and completes the first.
-fn first_of_two(world: &mut World) -> (PromotionId, PromotionId) {
+fn complete_first_of_two_switchovers(world: &mut World) -> (PromotionId, PromotionId) {
     let (first, second) = (world.switchover(WEST), world.switchover(EU));
     world.approve("ben", first).unwrap();
     world.advance(Millis::secs(20));
@@ -21,15 +21,18 @@ fn first_of_two(world: &mut World) -> (PromotionId, PromotionId) {
 }
 
 #[test]
-fn a_rival_ends_with_the_move_asks_nobody_and_blocks_nothing() {
+fn competing_promotion_is_superseded_and_neither_notifies_nor_blocks() {
     let mut world = World::current(Mode::Approve);
-    let (first, second) = first_of_two(&mut world);
+    let (first, second) = complete_first_of_two_switchovers(&mut world);
     let rival = &world.machine.promotions()[&second];
     assert_eq!(rival.state, State::Ended(Outcome::Superseded { by: first }));
-    let asked = |event| matches!(event, Event::Asked | Event::Expiring);
+    let is_request = |event| matches!(event, Event::Asked | Event::Expiring);
     let subject = second.to_string();
-    let told = notices(&world.machine);
-    assert!(!told.iter().any(|it| it.key.subject == subject && asked(it.key.event)), "{told:?}");
+    let current_notices = notices(&world.machine);
+    assert!(
+        !current_notices.iter().any(|it| it.key.subject == subject && is_request(it.key.event)),
+        "{current_notices:?}"
+    );
     let late = world.approve("eve", second).unwrap_err();
     assert_eq!(late.to_string(), "P-2 is over: superseded by P-1");
     let third = world.switchover(EU);
@@ -39,7 +42,7 @@ fn a_rival_ends_with_the_move_asks_nobody_and_blocks_nothing() {
 }
 
 #[test]
-fn a_rival_that_was_undone_takes_nobody_along() {
+fn failed_promotion_does_not_end_its_competitor() {
     let mut world = World::current(Mode::Approve);
     let (first, second) = (world.switchover(WEST), world.switchover(EU));
     world.workers.get_mut(WEST).unwrap().up = false;
@@ -50,8 +53,8 @@ fn a_rival_that_was_undone_takes_nobody_along() {
 }
 
 #[test]
-fn before_the_upgrade_is_finished_a_rival_waits_as_every_node_has_it() {
+fn competing_promotion_keeps_waiting_before_the_upgrade() {
     let mut world = World::running(Mode::Approve);
-    let (_, second) = first_of_two(&mut world);
+    let (_, second) = complete_first_of_two_switchovers(&mut world);
     assert_eq!(world.machine.promotions()[&second].state, State::Waiting);
 }

@@ -2,9 +2,11 @@
 
 use super::world::{World, warm};
 use crate::machine::notify::due::notices;
-use crate::model::command::{Answer, CancelRules, Command, Outcome, PauseScope, RestoreRegion};
+use crate::model::command::{
+    CancelRules, Command, CommandResult, Outcome, PauseScope, RestoreRegion,
+};
 use crate::model::rules::{Change, RuleId, State};
-use crate::model::schedule::WINDOW;
+use crate::model::schedule::ATTEMPT_WINDOW;
 use crate::model::scope::Mode;
 use crate::types::time::Millis;
 
@@ -12,18 +14,18 @@ const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
 const HOUR: Millis = Millis::mins(60);
 
-fn ask(world: &mut World, to: &str, ahead: Millis) -> Answer {
+fn request_scheduled(world: &mut World, to: &str, ahead: Millis) -> CommandResult {
     let at = world.wall() + ahead;
     let change = Change::Switchover { scope: warm(), to: to.into(), at };
-    world.ask_for("ana", change)
+    world.propose_rule("ana", change)
 }
 
 #[test]
-fn it_goes_at_its_time_under_the_names_of_those_who_agreed() {
+fn scheduled_switchover_starts_on_time_with_its_original_approvals() {
     let mut world = World::current(Mode::Approve);
-    let asked = ask(&mut world, WEST, HOUR);
-    assert_eq!(asked, Ok(Outcome::Rule { id: RuleId(1), people_missing: 1 }));
-    world.agree("ben", 1).unwrap();
+    let response = request_scheduled(&mut world, WEST, HOUR);
+    assert_eq!(response, Ok(Outcome::Rule { id: RuleId(1), people_missing: 1 }));
+    world.approve_rule("ben", 1).unwrap();
     world.advance(Millis(HOUR.0 - 5_000));
     assert_eq!(world.holder(), Some(EAST.into()), "not before its time");
     world.advance(Millis::secs(30));
@@ -36,35 +38,35 @@ fn it_goes_at_its_time_under_the_names_of_those_who_agreed() {
 }
 
 #[test]
-fn what_left_a_drained_region_stays_where_people_sent_it_since() {
+fn scheduled_move_cancels_the_return_to_a_drained_region() {
     let mut world = World::current(Mode::Approve);
-    world.ask_for("ana", Change::Drain { region: EAST.into(), span: HOUR }).unwrap();
-    world.agree("ben", 1).unwrap();
+    world.propose_rule("ana", Change::Drain { region: EAST.into(), span: HOUR }).unwrap();
+    world.approve_rule("ben", 1).unwrap();
     world.advance(Millis::secs(20));
     let first = world.holder().unwrap();
     let third = if first.as_str() == WEST { "eu-west-1" } else { WEST };
-    ask(&mut world, third, Millis::mins(5)).unwrap();
-    world.agree("ben", 2).unwrap();
+    request_scheduled(&mut world, third, Millis::mins(5)).unwrap();
+    world.approve_rule("ben", 2).unwrap();
     world.advance(Millis::mins(6));
     assert_eq!(world.holder(), Some(third.into()));
     let restore = Command::RestoreRegion(RestoreRegion { region: EAST.into() });
-    world.by("ana", restore).unwrap();
+    world.run_as_user("ana", restore).unwrap();
     world.advance(Millis::secs(60));
     assert_eq!(world.holder(), Some(third.into()));
 }
 
 #[test]
-fn what_cannot_go_then_is_tried_for_a_while_and_told() {
+fn blocked_switchover_is_retried_and_then_reported_as_missed() {
     let mut world = World::current(Mode::Approve);
-    ask(&mut world, WEST, HOUR).unwrap();
-    world.agree("ben", 1).unwrap();
+    request_scheduled(&mut world, WEST, HOUR).unwrap();
+    world.approve_rule("ben", 1).unwrap();
     world.workers.get_mut(WEST).unwrap().up = false;
-    world.advance(Millis(HOUR.0 + WINDOW.0));
+    world.advance(Millis(HOUR.0 + ATTEMPT_WINDOW.0));
     world.advance(Millis::secs(5));
     assert_eq!(world.holder(), Some(EAST.into()));
-    let told: Vec<String> = notices(&world.machine).into_iter().map(|it| it.summary).collect();
-    assert!(told.iter().any(|it| it.contains("did not go to us-west-2")), "{told:?}");
-    assert!(came_to(&world, 1).contains("did not go to us-west-2"));
+    let notified: Vec<String> = notices(&world.machine).into_iter().map(|it| it.summary).collect();
+    assert!(notified.iter().any(|it| it.contains("did not go to us-west-2")), "{notified:?}");
+    assert!(rule_state(&world, 1).contains("did not go to us-west-2"));
     world.workers.get_mut(WEST).unwrap().restart();
     world.advance(Millis::mins(70));
     assert_eq!(world.holder(), Some(EAST.into()), "a missed switchover is not retried");
@@ -72,26 +74,28 @@ fn what_cannot_go_then_is_tried_for_a_while_and_told() {
 }
 
 #[test]
-fn it_is_taken_back_and_asked_for_once() {
+fn schedule_rejects_invalid_or_second_requests_and_can_be_cancelled() {
     let mut world = World::current(Mode::Approve);
-    let refused = |answer: Answer| answer.unwrap_err().to_string();
-    assert!(refused(ask(&mut world, "mars", HOUR)).contains("may not keep it"));
-    assert!(refused(ask(&mut world, WEST, Millis::ZERO)).contains("that is over"));
-    assert!(refused(ask(&mut world, WEST, Millis(HOUR.0 * 24 * 8))).contains("ahead"));
-    ask(&mut world, WEST, HOUR).unwrap();
-    world.agree("ben", 1).unwrap();
-    let second = refused(ask(&mut world, "eu-west-1", HOUR));
+    let refused = |answer: CommandResult| answer.unwrap_err().to_string();
+    assert!(refused(request_scheduled(&mut world, "mars", HOUR)).contains("may not keep it"));
+    assert!(refused(request_scheduled(&mut world, WEST, Millis::ZERO)).contains("that is over"));
+    assert!(
+        refused(request_scheduled(&mut world, WEST, Millis(HOUR.0 * 24 * 8))).contains("ahead")
+    );
+    request_scheduled(&mut world, WEST, HOUR).unwrap();
+    world.approve_rule("ben", 1).unwrap();
+    let second = refused(request_scheduled(&mut world, "eu-west-1", HOUR));
     assert!(second.contains("cryptorun replication cancel R-1"), "{second}");
     let cancel = || Command::CancelRules(CancelRules { rule: RuleId(1) });
-    assert!(world.by("guest", cancel()).is_err());
-    world.by("ana", cancel()).unwrap();
-    assert_eq!(came_to(&world, 1), "cancelled by ana");
+    assert!(world.run_as_user("guest", cancel()).is_err());
+    world.run_as_user("ana", cancel()).unwrap();
+    assert_eq!(rule_state(&world, 1), "cancelled by ana");
     world.advance(Millis::mins(70));
     assert_eq!(world.holder(), Some(EAST.into()));
 }
 
 /// Returns the state of a rule change, as `history R-n` shows it.
-fn came_to(world: &World, rule: u64) -> String {
+fn rule_state(world: &World, rule: u64) -> String {
     match &world.machine.rules()[&RuleId(rule)].state {
         State::Waiting => "waiting".to_owned(),
         State::Ended(outcome) => outcome.to_string(),
@@ -99,25 +103,25 @@ fn came_to(world: &World, rule: u64) -> String {
 }
 
 #[test]
-fn a_request_whose_time_passes_before_people_agree_is_over_and_holds_up_no_other() {
+fn unapproved_request_expires_at_its_scheduled_time() {
     let mut world = World::current(Mode::Approve);
-    ask(&mut world, WEST, Millis::mins(2)).unwrap();
+    request_scheduled(&mut world, WEST, Millis::mins(2)).unwrap();
     world.advance(Millis::mins(1));
-    assert_eq!(came_to(&world, 1), "waiting");
+    assert_eq!(rule_state(&world, 1), "waiting");
     world.advance(Millis::secs(62));
-    assert_eq!(came_to(&world, 1), "expired");
-    let told = notices(&world.machine);
-    assert!(told.iter().all(|it| it.resolves), "{told:?}");
-    ask(&mut world, WEST, HOUR).unwrap();
+    assert_eq!(rule_state(&world, 1), "expired");
+    let notified = notices(&world.machine);
+    assert!(notified.iter().all(|it| it.resolves), "{notified:?}");
+    request_scheduled(&mut world, WEST, HOUR).unwrap();
 }
 
 #[test]
-fn whoever_pauses_the_scope_meanwhile_holds_it_up() {
+fn pause_delays_a_scheduled_switchover() {
     let mut world = World::current(Mode::Approve);
-    ask(&mut world, WEST, HOUR).unwrap();
-    world.agree("ben", 1).unwrap();
+    request_scheduled(&mut world, WEST, HOUR).unwrap();
+    world.approve_rule("ben", 1).unwrap();
     let pause = PauseScope { scope: warm(), reason: "a look".to_owned(), span: Millis::mins(70) };
-    world.by("eve", Command::Pause(pause)).unwrap();
+    world.run_as_user("eve", Command::Pause(pause)).unwrap();
     world.advance(Millis::mins(69));
     assert_eq!((world.holder(), world.machine.promotions().len()), (Some(EAST.into()), 0));
     world.advance(Millis::mins(2));
@@ -125,7 +129,7 @@ fn whoever_pauses_the_scope_meanwhile_holds_it_up() {
 }
 
 #[test]
-fn what_binds_the_controller_does_not_bind_those_who_agreed() {
+fn mode_and_cooldown_do_not_block_a_scheduled_switchover() {
     for mode in [Mode::Observe, Mode::Auto] {
         let mut world = World::current(mode);
         if mode == Mode::Auto {
@@ -137,8 +141,8 @@ fn what_binds_the_controller_does_not_bind_those_who_agreed() {
         }
         let from = world.holder().unwrap();
         let to = if from.as_str() == WEST { "eu-west-1" } else { WEST };
-        ask(&mut world, to, Millis::mins(1)).unwrap();
-        world.agree("ben", 1).unwrap();
+        request_scheduled(&mut world, to, Millis::mins(1)).unwrap();
+        world.approve_rule("ben", 1).unwrap();
         world.advance(Millis::mins(2));
         assert_eq!(world.holder(), Some(to.into()), "{mode}, from {from}");
     }

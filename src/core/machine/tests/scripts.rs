@@ -21,13 +21,13 @@ fn run(script: &str) -> String {
         let (commands, _) = block.split_once("\n----").unwrap_or((block, ""));
         let mut answers = Vec::new();
         for line in commands.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
-            answers.extend(one(&mut world, line));
+            answers.extend(run_line(&mut world, line));
         }
         let _ = writeln!(out, "{commands}\n----");
         for entry in world.machine.audit().range(seen + 1..).map(|(_, entry)| entry) {
             // Omit evidence entries, which would dominate the output.
-            let told = entry.action != "evidence";
-            if told && !(entry.action == "grant" && entry.subject == "warm/eu") {
+            let is_shown = entry.action != "evidence";
+            if is_shown && !(entry.action == "grant" && entry.subject == "warm/eu") {
                 let at = entry.at.log.0 / 1000;
                 let _ = writeln!(
                     out,
@@ -45,7 +45,7 @@ fn run(script: &str) -> String {
     out.trim_end().to_owned() + "\n"
 }
 
-fn one(world: &mut World, line: &str) -> Option<String> {
+fn run_line(world: &mut World, line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let region = |i: usize| RegionName::from(words[i]);
     let promotion = |i: usize| words[i].parse::<PromotionId>().unwrap();
@@ -96,19 +96,21 @@ fn one(world: &mut World, line: &str) -> Option<String> {
             return Some(match explained {
                 Err(refusal) => refusal,
                 Ok(explained) => {
-                    let open = explained.command.unwrap_or_else(|| match explained.opens_in {
-                        Some(span) => format!("nothing yet, {span} to wait"),
-                        None => {
-                            let changes = explained.decision.changes.iter();
-                            let changes: Vec<String> = changes.map(ToString::to_string).collect();
-                            format!("needs {}", changes.join(", "))
-                        }
-                    });
+                    let open =
+                        explained.command.unwrap_or_else(|| match explained.time_until_allowed {
+                            Some(span) => format!("nothing yet, {span} to wait"),
+                            None => {
+                                let changes = explained.decision.changes.iter();
+                                let changes: Vec<String> =
+                                    changes.map(ToString::to_string).collect();
+                                format!("needs {}", changes.join(", "))
+                            }
+                        });
                     format!("{:?} {}: {open}", explained.decision.choice, explained.decision.kind)
                 }
             });
         }
-        "switchover" | "failover" | "emergency" => world.by(
+        "switchover" | "failover" | "emergency" => world.run_as_user(
             words[2],
             Command::RequestPromotion(RequestPromotion {
                 kind: words[0].parse().unwrap(),
@@ -119,7 +121,7 @@ fn one(world: &mut World, line: &str) -> Option<String> {
                 plan: None,
             }),
         ),
-        "approve" => world.by(
+        "approve" => world.run_as_user(
             words[2],
             Command::Approve(Approve {
                 promotion: promotion(1),
@@ -127,12 +129,14 @@ fn one(world: &mut World, line: &str) -> Option<String> {
                 certificate: None,
             }),
         ),
-        "deny" => world.by(
+        "deny" => world.run_as_user(
             words[2],
             Command::Deny(Deny { promotion: promotion(1), reason: rest(3).unwrap_or_default() }),
         ),
-        "cancel" => world.by(words[2], Command::Cancel(Cancel { promotion: promotion(1) })),
-        "pause" => world.by(
+        "cancel" => {
+            world.run_as_user(words[2], Command::Cancel(Cancel { promotion: promotion(1) }))
+        }
+        "pause" => world.run_as_user(
             words[2],
             Command::Pause(PauseScope {
                 scope: warm(),
@@ -140,7 +144,7 @@ fn one(world: &mut World, line: &str) -> Option<String> {
                 span: Millis::mins(words[1].trim_end_matches('m').parse().unwrap()),
             }),
         ),
-        "resume" => world.by(words[1], Command::Unpause(Unpause { scope: warm() })),
+        "resume" => world.run_as_user(words[1], Command::Unpause(Unpause { scope: warm() })),
         other => panic!("no script command '{other}'"),
     };
     answer.err().map(|refusal| format!("refused {}: {refusal}", refusal.kind()))

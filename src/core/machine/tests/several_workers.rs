@@ -13,12 +13,12 @@ fn holder(world: &World) -> Option<SessionKey> {
     Some(world.machine.live_lease(&warm())?.holder.clone())
 }
 
-fn ends(world: &World) -> Vec<u64> {
+fn end_positions(world: &World) -> Vec<u64> {
     world.workers.values().map(|worker| worker.end.seq).collect()
 }
 
 #[test]
-fn the_worker_that_joined_last_goes_on_with_the_scopes_that_it_keeps() {
+fn newest_worker_takes_over_the_scopes_that_it_keeps() {
     let mut world = World::current(Mode::Approve);
     let first = holder(&world).unwrap();
     world.join(EAST, "second");
@@ -37,7 +37,7 @@ fn the_worker_that_joined_last_goes_on_with_the_scopes_that_it_keeps() {
     // The new holder continues where the old one ended. The old one keeps a copy, and takes over if the new one is
     // lost.
     world.advance(Millis::mins(1));
-    let ends = ends(&world);
+    let ends = end_positions(&world);
     assert!(ends.iter().all(|end| end.abs_diff(ends[0]) <= 1), "{ends:?}");
     assert_eq!(holder(&world), Some(second), "the lease does not alternate between the workers");
     world.workers.get_mut("second").unwrap().up = false;
@@ -46,25 +46,25 @@ fn the_worker_that_joined_last_goes_on_with_the_scopes_that_it_keeps() {
 }
 
 #[test]
-fn a_region_speaks_by_whichever_worker_keeps_the_scope() {
+fn region_is_represented_by_the_worker_that_keeps_the_scope() {
     for region in [EAST, WEST] {
         let mut world = World::current(Mode::Approve);
         let holder_before = holder(&world);
         world.join(region, "others");
-        world.worker_says.insert("others".into(), |report| report.scopes.clear());
+        world.worker_report_overrides.insert("others".into(), |report| report.scopes.clear());
         world.advance(Millis::mins(2));
         assert_eq!(holder(&world), holder_before);
         let worker = &world.machine.sink_of(&region.into(), &warm()).unwrap().0.key;
         assert_eq!(worker.worker.to_string(), format!("w-{region}"));
-        let told = directive::for_session(&world.machine, &holder_before.unwrap());
-        let told = told.into_iter().find(|directive| directive.scope == warm()).unwrap();
-        assert!(matches!(told.want, Want::Primary { .. }), "{told:?}");
-        assert!(told.peers.iter().all(|peer| !peer.worker.contains("others")), "{told:?}");
+        let sent = directive::for_session(&world.machine, &holder_before.unwrap());
+        let sent = sent.into_iter().find(|directive| directive.scope == warm()).unwrap();
+        assert!(matches!(sent.want, Want::Primary { .. }), "{sent:?}");
+        assert!(sent.peers.iter().all(|peer| !peer.worker.contains("others")), "{sent:?}");
     }
 }
 
 #[test]
-fn a_scope_moves_between_regions_whoever_keeps_it_there() {
+fn switchover_works_with_several_workers_per_region() {
     let mut world = World::current(Mode::Approve);
     world.join(WEST, "second");
     world.join(EAST, "third");
@@ -76,6 +76,6 @@ fn a_scope_moves_between_regions_whoever_keeps_it_there() {
     let scope = &world.machine.scopes()[&warm()];
     assert_eq!(scope.assigned.as_str(), WEST);
     world.advance(Millis::secs(30));
-    let ends = ends(&world);
+    let ends = end_positions(&world);
     assert!(ends.iter().all(|end| end.abs_diff(ends[0]) <= 1), "{ends:?}");
 }

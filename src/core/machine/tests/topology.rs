@@ -1,6 +1,6 @@
 //! Tests of changing symbols, scopes and regions in a running cluster, and of adopting workers' data in a new cluster.
 
-use super::configuration::{ask, config, edits};
+use super::configuration::{config, edits, propose_edits};
 use super::world::{self, World, warm};
 use crate::model::command::{Command, Found, Outcome, codec};
 use crate::model::config::market::{Assignment, Listing};
@@ -19,8 +19,8 @@ fn listing(symbols: &[&str]) -> Listing {
 
 fn apply(world: &mut World, change: impl FnOnce(&mut ClusterConfig)) {
     let edits = edits(world, change);
-    let Outcome::Rule { id, .. } = ask(world, "root", edits).unwrap() else { panic!() };
-    world.agree("ben", id.0).unwrap();
+    let Outcome::Rule { id, .. } = propose_edits(world, "root", edits).unwrap() else { panic!() };
+    world.approve_rule("ben", id.0).unwrap();
 }
 
 fn assignment(world: &World, region: &str) -> Assignment {
@@ -42,12 +42,15 @@ fn an_approved_symbol_reaches_every_region_and_moves_no_lease() {
 }
 
 #[test]
-fn symbols_wait_for_the_cluster_version_that_older_nodes_cannot_join() {
+fn configuring_symbols_requires_cluster_version_4() {
     let mut world = World::current(Mode::Approve);
     world.machine.cluster.as_mut().unwrap().version = 3;
     let edits =
         edits(&world, |config| drop(config.market.scopes.insert(warm(), listing(&["BTC/USD"]))));
-    assert_eq!(ask(&mut world, "root", edits), Err(Refusal::Version { needs: 4, has: 3 }));
+    assert_eq!(
+        propose_edits(&mut world, "root", edits),
+        Err(Refusal::Version { needs: 4, has: 3 })
+    );
     assert_eq!(Assignment::of(&world.machine, &"us-east-1".into()), None);
 }
 
@@ -61,7 +64,7 @@ fn a_configuration_with_symbols_survives_the_log_encoding() {
 }
 
 #[test]
-fn a_retired_scope_writes_its_last_batch_and_its_tokens_continue_if_it_returns() {
+fn retired_scope_writes_its_last_batch_and_keeps_its_tokens() {
     let mut world = World::current(Mode::Approve);
     let (policy, token) = (config(&world).scopes[&warm()].clone(), world.scope().highest);
     let written = world.workers[&RegionName::from("us-west-2")].end.seq;
@@ -98,7 +101,7 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
         policy.primary = "us-west-2".into();
     };
     let early = edits(&world, replace);
-    let refusal = ask(&mut world, "root", early).unwrap_err().to_string();
+    let refusal = propose_edits(&mut world, "root", early).unwrap_err().to_string();
     assert!(refusal.contains("region failover us-east-1"), "{refusal}");
 
     let moved = world.switchover("us-west-2");
@@ -117,7 +120,7 @@ fn a_region_is_replaced_only_after_its_scopes_have_left() {
 #[test]
 fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
     let mut world = World::current(Mode::Approve);
-    let nothing = world.ask_for("root", Change::Adopt).unwrap_err().to_string();
+    let nothing = world.propose_rule("root", Change::Adopt).unwrap_err().to_string();
     assert!(nothing.contains("no worker reports data from another cluster"), "{nothing}");
     let moved = world.switchover("us-west-2");
     world.approve("ben", moved).unwrap();
@@ -133,10 +136,10 @@ fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
     assert_eq!(world.holder(), None);
     assert_eq!(world.machine.foreign_token(world.scope()), Some(token));
 
-    world.ask_for("root", Change::Adopt).unwrap();
+    world.propose_rule("root", Change::Adopt).unwrap();
     world.advance(Millis::secs(30));
     assert_eq!(world.holder(), None, "one approval is not enough");
-    world.agree("ben", 1).unwrap();
+    world.approve_rule("ben", 1).unwrap();
     assert_eq!(world.holder(), None, "a lease of the earlier cluster may still be live");
     world.advance(Millis::secs(90));
     assert!(world.holder().is_some() && world.scope().highest > token);

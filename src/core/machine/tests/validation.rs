@@ -4,7 +4,7 @@ use super::world::{World, warm};
 use crate::machine::decide::{MoveRequest, decide};
 use crate::machine::diagnose::is_verified;
 use crate::machine::diagnose::{Class, Diagnosis, diagnose};
-use crate::model::checks::{Check, CheckResult, Validated};
+use crate::model::checks::{Check, CheckResult, ValidationProgress};
 use crate::model::command::{AuditDataAct, Command, Outcome};
 use crate::model::data_act::DataAct;
 use crate::model::decision::Choice;
@@ -25,7 +25,7 @@ fn scope_report(report: &mut WorkerReport) -> &mut ScopeReport {
 fn report(report: &mut WorkerReport, check: Check, result: CheckResult) {
     let scope = scope_report(report);
     scope.set_check(check, &result);
-    scope.set_validated(Validated { round: u64::MAX, is_current: true });
+    scope.set_validated(ValidationProgress { round: u64::MAX, is_current: true });
     scope.set_cache_token(scope.token);
 }
 
@@ -51,7 +51,7 @@ fn cannot_write(it: &mut WorkerReport) {
 
 fn never_finishes_a_round(it: &mut WorkerReport) {
     passes(it);
-    scope_report(it).set_validated(Validated { round: 0, is_current: true });
+    scope_report(it).set_validated(ValidationProgress { round: 0, is_current: true });
 }
 
 fn keeps_its_cache(it: &mut WorkerReport) {
@@ -60,12 +60,12 @@ fn keeps_its_cache(it: &mut WorkerReport) {
 }
 
 /// Returns a healthy world in which `edit` modifies the reports of the worker in `region`.
-fn world_where(mode: Mode, region: &str, says: fn(&mut WorkerReport)) -> World {
+fn world_with_report(mode: Mode, region: &str, edit: fn(&mut WorkerReport)) -> World {
     let mut world = World::current(mode);
     for name in world.workers.keys() {
-        world.worker_says.insert(name.clone(), passes);
+        world.worker_report_overrides.insert(name.clone(), passes);
     }
-    world.worker_says.insert(region.into(), says);
+    world.worker_report_overrides.insert(region.into(), edit);
     world.advance(Millis::secs(5));
     world
 }
@@ -84,7 +84,7 @@ fn audited(world: &World, action: &str) -> Vec<String> {
 fn start_switchover(world: &mut World) -> PromotionId {
     let id = world.switchover(WEST);
     for person in ["ben", "eve"] {
-        if world.machine.promotions()[&id].people_missing() > 0 {
+        if world.machine.promotions()[&id].approvals_missing() > 0 {
             world.approve(person, id).unwrap();
         }
     }
@@ -97,20 +97,20 @@ fn is_done(world: &World, id: PromotionId) -> bool {
 
 #[test]
 fn a_damaged_copy_cannot_become_the_holder() {
-    let world = world_where(Mode::Approve, WEST, differs);
+    let world = world_with_report(Mode::Approve, WEST, differs);
     assert_eq!(choice(&world, Kind::Switchover), Choice::Refuse);
     let failed = Class::CheckFailed { scope: warm(), region: WEST.into() };
     assert!(diagnose(&world.machine).iter().any(|found| found.class == failed));
 }
 
 #[test]
-fn a_market_anomaly_or_missing_evidence_blocks_nothing_and_is_never_recorded_as_a_pass() {
+fn anomaly_or_inconclusive_check_neither_blocks_nor_passes() {
     let cases = [
         (sees_an_anomaly as fn(&mut WorkerReport), "0 pass; anomaly fails (okx is 9 % away)"),
         (cannot_compare, "0 pass; digest inconclusive (no region answers)"),
     ];
-    for (says, summary) in cases {
-        let mut world = world_where(Mode::Approve, WEST, says);
+    for (edit, summary) in cases {
+        let mut world = world_with_report(Mode::Approve, WEST, edit);
         let id = start_switchover(&mut world);
         world.advance(Millis::secs(10));
         assert!(is_done(&world, id));
@@ -121,11 +121,11 @@ fn a_market_anomaly_or_missing_evidence_blocks_nothing_and_is_never_recorded_as_
 }
 
 #[test]
-fn damage_found_by_the_round_before_the_drain_leaves_the_holder_in_place() {
-    let mut world = world_where(Mode::Approve, WEST, never_finishes_a_round);
+fn damage_found_in_preflight_leaves_the_holder_in_place() {
+    let mut world = world_with_report(Mode::Approve, WEST, never_finishes_a_round);
     let id = start_switchover(&mut world);
     world.advance(Millis::secs(2));
-    world.worker_says.insert(WEST.into(), differs);
+    world.worker_report_overrides.insert(WEST.into(), differs);
     world.advance(Millis::secs(60));
     let promotion = &world.machine.promotions()[&id];
     assert!(!promotion.is_open() && promotion.barrier.is_none(), "{promotion:?}");
@@ -134,7 +134,7 @@ fn damage_found_by_the_round_before_the_drain_leaves_the_holder_in_place() {
 
 #[test]
 fn a_round_that_never_finishes_is_recorded_as_inconclusive() {
-    let mut world = world_where(Mode::Approve, WEST, never_finishes_a_round);
+    let mut world = world_with_report(Mode::Approve, WEST, never_finishes_a_round);
     let id = start_switchover(&mut world);
     world.advance(Millis::secs(60));
     assert!(is_done(&world, id));
@@ -144,33 +144,33 @@ fn a_round_that_never_finishes_is_recorded_as_inconclusive() {
 
 #[test]
 fn a_promotion_waits_until_the_caches_are_dropped() {
-    let mut world = world_where(Mode::Approve, EAST, keeps_its_cache);
+    let mut world = world_with_report(Mode::Approve, EAST, keeps_its_cache);
     let id = start_switchover(&mut world);
     world.advance(Millis::secs(10));
-    let step = world.machine.promotions()[&id].current().map(|record| record.step);
+    let step = world.machine.promotions()[&id].current_step().map(|record| record.step);
     assert_eq!(step, Some(crate::model::plan::Step::InvalidateCaches));
     assert_eq!(world.holder(), Some(WEST.into()), "writes do not wait");
-    world.worker_says.insert(EAST.into(), passes);
+    world.worker_report_overrides.insert(EAST.into(), passes);
     world.advance(Millis::secs(3));
     assert!(is_done(&world, id));
 }
 
 #[test]
 fn a_check_is_audited_when_it_fails_and_when_it_clears() {
-    let mut world = world_where(Mode::Approve, WEST, differs);
+    let mut world = world_with_report(Mode::Approve, WEST, differs);
     world.advance(Millis::secs(20));
     assert_eq!(audited(&world, "check_failed"), ["digest in us-west-2: BTC/USD differs"]);
-    world.worker_says.insert(WEST.into(), passes);
+    world.worker_report_overrides.insert(WEST.into(), passes);
     world.advance(Millis::secs(20));
     assert_eq!(audited(&world, "check_cleared"), ["digest in us-west-2 passes"]);
 }
 
 #[test]
-fn a_holder_that_cannot_write_is_named_and_can_be_left_at_once() {
-    let healthy = world_where(Mode::Approve, EAST, passes);
+fn read_only_holder_is_diagnosed_and_allows_immediate_failover() {
+    let healthy = world_with_report(Mode::Approve, EAST, passes);
     assert_eq!(choice(&healthy, Kind::Failover), Choice::Refuse);
 
-    let world = world_where(Mode::Approve, EAST, cannot_write);
+    let world = world_with_report(Mode::Approve, EAST, cannot_write);
     let degraded = Class::HolderDegraded { scope: warm(), region: EAST.into() };
     let found = diagnose(&world.machine).into_iter().find(|found| found.class == degraded);
     assert_eq!(found.unwrap().evidence, ["w-us-east-1 cannot write: the disk is full"]);
@@ -179,7 +179,7 @@ fn a_holder_that_cannot_write_is_named_and_can_be_left_at_once() {
 
 #[test]
 fn only_the_worker_itself_can_audit_a_known_act() {
-    let mut world = world_where(Mode::Approve, EAST, passes);
+    let mut world = world_with_report(Mode::Approve, EAST, passes);
     let session = world.machine.live_lease(&warm()).unwrap().holder.clone();
     let act = |action: &str, detail: &str| {
         let (action, by, detail) = (action.to_owned(), "ana".to_owned(), detail.to_owned());
@@ -196,13 +196,13 @@ fn only_the_worker_itself_can_audit_a_known_act() {
 }
 
 #[test]
-fn a_region_is_verified_only_by_a_current_validation_without_a_difference() {
+fn region_is_verified_only_by_a_current_matching_validation() {
     fn was_cut_off(it: &mut WorkerReport) {
         passes(it);
-        scope_report(it).set_validated(Validated { round: 0, is_current: false });
+        scope_report(it).set_validated(ValidationProgress { round: 0, is_current: false });
     }
     let verified =
-        |says| is_verified(&world_where(Mode::Approve, WEST, says).machine, &WEST.into());
+        |edit| is_verified(&world_with_report(Mode::Approve, WEST, edit).machine, &WEST.into());
     assert_eq!([verified(passes), verified(was_cut_off), verified(differs)], [true, false, false]);
 }
 
@@ -215,20 +215,20 @@ fn failed_checks(world: &World) -> Vec<(String, Severity)> {
 }
 
 #[test]
-fn a_hole_that_both_replicas_report_names_the_holder() {
+fn gap_in_both_replicas_is_blamed_on_the_holder() {
     fn has_hole(it: &mut WorkerReport) {
         report(it, Check::Coverage, CheckResult::Fail("202 trades missing".into()));
     }
-    let mut world = world_where(Mode::Approve, WEST, has_hole);
+    let mut world = world_with_report(Mode::Approve, WEST, has_hole);
     assert_eq!(failed_checks(&world), [(WEST.to_owned(), Severity::Ticket)]);
-    world.worker_says.insert("eu-west-1".into(), has_hole);
+    world.worker_report_overrides.insert("eu-west-1".into(), has_hole);
     world.advance(Millis::secs(5));
     assert_eq!(failed_checks(&world), [(EAST.to_owned(), Severity::Ticket)]);
 }
 
 #[test]
 fn a_check_that_keeps_failing_after_a_split_brain_pages() {
-    let world = world_where(Mode::Approve, WEST, |it| {
+    let world = world_with_report(Mode::Approve, WEST, |it| {
         differs(it);
         scope_report(it).set_escalated();
     });

@@ -6,9 +6,9 @@
 use crate::controller::directive::{self, HandOver, Want};
 use crate::controller::steps;
 use crate::machine::notify::due;
-use crate::machine::{Applied, Machine};
+use crate::machine::{ApplyOutput, Machine};
 use crate::model::command::{
-    Answer, Approve, ApproveRules, Command, Entry, Found, Handover, OpenSession, Outcome,
+    Approve, ApproveRules, Command, CommandResult, Entry, Found, Handover, OpenSession, Outcome,
     ProposeRules, Renew, Report, RequestPromotion,
 };
 use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig};
@@ -32,12 +32,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// 2025-01-01T00:00:00Z.
-const START: u64 = 1_735_689_600_000;
-const STEP: Millis = Millis(500);
+const START_WALL_MS: u64 = 1_735_689_600_000;
+const TIME_STEP: Millis = Millis(500);
 /// How often a primary seals a batch.
-const SEAL: Millis = Millis::secs(20);
+const BATCH_INTERVAL: Millis = Millis::secs(20);
 /// Ticks, renewals and reports are checked against copies of the state machine only at every n-th log index.
-const COPIED_EVERY: u64 = 16;
+const COPY_CHECK_INTERVAL: u64 = 16;
 
 pub(crate) fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
@@ -62,7 +62,7 @@ pub(crate) struct Worker {
     first_visible: Option<WallTime>,
     last_visible: Option<WallTime>,
     batch_due: LogTime,
-    carried: Option<ReconcileResult>,
+    merge_result: Option<ReconcileResult>,
     /// Batches by number, so that others can fetch them.
     chain: BTreeMap<u64, (Position, u64, WallTime)>,
     pub up: bool,
@@ -83,17 +83,17 @@ pub(crate) struct World {
     /// The audit chain up to here has been verified.
     audited: Position,
     /// Regions whose node's reports do not reach the leader. Their workers renew through the third region.
-    pub mute: std::collections::BTreeSet<RegionName>,
+    pub muted: std::collections::BTreeSet<RegionName>,
     /// Regions whose worker renews and does nothing else.
     pub hung: std::collections::BTreeSet<RegionName>,
     /// Clock offset of each worker, in milliseconds.
     pub offsets: BTreeMap<RegionName, i64>,
     /// Functions that modify each report of a region's node.
-    pub says: BTreeMap<RegionName, fn(&mut RegionReport)>,
+    pub report_overrides: BTreeMap<RegionName, fn(&mut RegionReport)>,
     /// Functions that modify each report of a worker.
-    pub worker_says: BTreeMap<RegionName, fn(&mut WorkerReport)>,
+    pub worker_report_overrides: BTreeMap<RegionName, fn(&mut WorkerReport)>,
     /// The result that a holder reports for a fork merge.
-    pub settles: End,
+    pub merge_outcome: End,
     /// Set by property tests, whose audit entries are too varied to compare with `sentences.txt`.
     pub is_random: bool,
 }
@@ -161,7 +161,7 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
 
 impl World {
     pub fn new(mode: Mode) -> Self {
-        Self::found(warm(), config(mode))
+        Self::initialize(warm(), config(mode))
     }
 
     /// Returns a world whose workers keep the given scope instead of `warm/global`.
@@ -171,10 +171,10 @@ impl World {
             let primary = primary.into();
             config.scopes.insert(id.clone(), ScopePolicy { primary, ..policy });
         }
-        Self::found(id, config)
+        Self::initialize(id, config)
     }
 
-    fn found(id: ScopeId, config: ClusterConfig) -> Self {
+    fn initialize(id: ScopeId, config: ClusterConfig) -> Self {
         let mut world = Self {
             machine: Machine::default(),
             id,
@@ -187,13 +187,13 @@ impl World {
             lost: BTreeMap::new(),
             cut: BTreeMap::new(),
             audited: Position::START,
-            mute: Default::default(),
+            muted: Default::default(),
             hung: Default::default(),
             offsets: BTreeMap::new(),
-            says: BTreeMap::new(),
-            worker_says: BTreeMap::new(),
+            report_overrides: BTreeMap::new(),
+            worker_report_overrides: BTreeMap::new(),
             is_random: false,
-            settles: End::Settled { fates: Fates::default(), trades: 0, at: Position::START },
+            merge_outcome: End::Settled { fates: Fates::default(), trades: 0, at: Position::START },
         };
         let found = Found { id: ClusterId(1), config };
         world.propose(Actor::Node(1), Command::Found(found)).answer.unwrap();
@@ -226,14 +226,17 @@ impl World {
             .insert(name.into(), Worker { name: name.into(), ..Worker::new(region.into()) });
     }
 
-    pub fn ask_for(&mut self, who: &str, change: Change) -> Answer {
+    pub fn propose_rule(&mut self, who: &str, change: Change) -> CommandResult {
         let reason = Some("disks".to_owned());
-        self.by(who, Command::ProposeRules(ProposeRules { change, reason }))
+        self.run_as_user(who, Command::ProposeRules(ProposeRules { change, reason }))
     }
 
-    pub fn agree(&mut self, who: &str, rule: u64) -> Answer {
+    pub fn approve_rule(&mut self, who: &str, rule: u64) -> CommandResult {
         let rule = RuleId(rule);
-        self.by(who, Command::ApproveRules(ApproveRules { rule, reason: None, certificate: None }))
+        self.run_as_user(
+            who,
+            Command::ApproveRules(ApproveRules { rule, reason: None, certificate: None }),
+        )
     }
 
     /// Requests a switchover of the world's scope as the user `ana`.
@@ -246,14 +249,17 @@ impl World {
             reason: Some("nearer".to_owned()),
             plan: None,
         };
-        match self.by("ana", Command::RequestPromotion(request)) {
+        match self.run_as_user("ana", Command::RequestPromotion(request)) {
             Ok(Outcome::Promotion { id, .. }) => id,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn approve(&mut self, who: &str, promotion: PromotionId) -> Answer {
-        self.by(who, Command::Approve(Approve { promotion, reason: None, certificate: None }))
+    pub fn approve(&mut self, who: &str, promotion: PromotionId) -> CommandResult {
+        self.run_as_user(
+            who,
+            Command::Approve(Approve { promotion, reason: None, certificate: None }),
+        )
     }
 
     /// Returns the index of the last applied entry.
@@ -262,11 +268,11 @@ impl World {
     }
 
     pub fn wall(&self) -> WallTime {
-        WallTime(START + self.now.0)
+        WallTime(START_WALL_MS + self.now.0)
     }
 
     /// Applies one entry, and checks the invariants that every entry must preserve.
-    pub fn propose(&mut self, actor: Actor, command: Command) -> Applied {
+    pub fn propose(&mut self, actor: Actor, command: Command) -> ApplyOutput {
         self.index += 1;
         let entry = Entry {
             stamp: Stamp { log: self.now, wall: self.wall() },
@@ -278,7 +284,7 @@ impl World {
         // Most entries are routine, and copying the whole state is the slowest part of these tests.
         let routine =
             matches!(entry.command, Command::Tick | Command::Renew(_) | Command::Report(_));
-        let copies = (!routine || self.index.is_multiple_of(COPIED_EVERY)).then(|| {
+        let copies = (!routine || self.index.is_multiple_of(COPY_CHECK_INTERVAL)).then(|| {
             // Models a node that installed a snapshot: its index is rebuilt from the records.
             let mut twin = Machine::default();
             let records = self.machine.keys();
@@ -286,24 +292,24 @@ impl World {
             records.for_each(|record| twin.load(record.to_record()));
             (self.machine.clone(), twin)
         });
-        let before = (self.machine.last_change(), told(&self.machine));
+        let before = (self.machine.last_change(), all_directives(&self.machine));
         let next = |machine: &Machine, in_flight: &[Arc<Entry>]| {
-            steps::ahead(machine, self.index, in_flight, steps::advance)
+            steps::plan_ahead(machine, self.index, in_flight, steps::advance)
         };
-        let foreseen = (steps::is_under_way(&self.machine)
+        let predicted = (steps::is_under_way(&self.machine)
             && self.machine.may_change_state(&entry.command))
         .then(|| next(&self.machine, &[Arc::new(entry.clone())]));
         let applied = self.machine.apply(self.index, &entry);
-        if let Some(foreseen) = foreseen {
+        if let Some(predicted) = predicted {
             assert_eq!(
-                foreseen,
+                predicted,
                 next(&self.machine, &[]),
                 "lookahead predicts the commands that follow an entry"
             );
         }
         if self.machine.last_change() == before.0 {
             assert_eq!(
-                told(&self.machine),
+                all_directives(&self.machine),
                 before.1,
                 "directives change only when last_change does"
             );
@@ -320,11 +326,11 @@ impl World {
             }
             assert_eq!(shadow, self.machine, "changed names exactly the records that differ");
         }
-        if applied.answer.is_ok() && is_begin(&entry.command) {
+        if applied.answer.is_ok() && begins_restore(&entry.command) {
             self.audited = self.machine.audit_start().end;
         }
-        let recent = self.machine.recent_promotions(notify::RELEVANT);
-        let due = due::calls_about(&self.machine, recent);
+        let recent = self.machine.recent_promotions(notify::NOTICE_AGE_MAX);
+        let due = due::calls_for_promotions(&self.machine, recent);
         assert_eq!(due::calls(&self.machine), due, "the index omits no due call");
         self.check_tokens();
         applied
@@ -364,20 +370,20 @@ impl World {
     pub fn advance(&mut self, span: Millis) {
         let end = self.now + span;
         while self.now < end {
-            self.now = (self.now + STEP).min(end);
-            self.context();
+            self.now = (self.now + TIME_STEP).min(end);
+            self.run_round();
         }
     }
 
     /// Runs one round at the current time: workers renew and follow their directives, nodes report, and the controller
     /// proposes its commands.
-    pub fn context(&mut self) {
+    pub fn run_round(&mut self) {
         let names: Vec<RegionName> = self.workers.keys().cloned().collect();
         for name in &names {
-            self.work(name);
+            self.run_worker(name);
         }
         for name in &names {
-            self.observe(name);
+            self.propose_node_report(name);
         }
         self.propose(Actor::Node(1), Command::Tick);
         for _ in 0..40 {
@@ -389,19 +395,19 @@ impl World {
                 let _ = self.propose(Actor::Controller, command);
             }
             for name in &names {
-                self.work(name);
+                self.run_worker(name);
             }
         }
     }
 
     /// Lets each worker renew once and follow its directives.
-    pub fn everybody_works(&mut self) {
+    pub fn run_workers(&mut self) {
         let names: Vec<RegionName> = self.workers.keys().cloned().collect();
-        names.iter().for_each(|name| self.work(name));
+        names.iter().for_each(|name| self.run_worker(name));
     }
 
     /// Lets a worker renew and follow its directives, if it is up and reachable.
-    pub fn work(&mut self, name: &RegionName) {
+    pub fn run_worker(&mut self, name: &RegionName) {
         let Some(mut worker) = self.workers.remove(name) else { return };
         if worker.up && self.reachable(name) {
             self.renew(&mut worker);
@@ -433,13 +439,13 @@ impl World {
         }
         let report = self.worker_report(worker);
         let Some(leases) = &mut worker.leases else { return };
-        let seq = leases.attempt(boot_ns);
+        let seq = leases.begin_attempt(boot_ns);
         let session = leases.session().clone();
         let actor = Actor::Worker(session.worker.to_string());
         let command = Command::Renew(Renew { session: session.clone(), seq, report });
         match self.propose(actor, command).answer {
             Ok(Outcome::Renewed(renewed)) => {
-                leases.answered(&renewed);
+                leases.apply_response(&renewed);
             }
             _ => {
                 worker.leases = None;
@@ -450,15 +456,15 @@ impl World {
         for directive in directive::for_session(&self.machine, &session) {
             if !hung && directive.scope == self.id {
                 if let Some(order) = directive.reconcile {
-                    worker.carried =
-                        Some(ReconcileResult { order: order.id, end: self.settles.clone() });
+                    worker.merge_result =
+                        Some(ReconcileResult { order: order.id, end: self.merge_outcome.clone() });
                 }
-                self.obey(worker, directive.want, boot_ns);
+                self.follow_directive(worker, directive.want, boot_ns);
             }
         }
     }
 
-    fn obey(&mut self, worker: &mut Worker, want: Want, boot_ns: u64) {
+    fn follow_directive(&mut self, worker: &mut Worker, want: Want, boot_ns: u64) {
         let Some(leases) = &mut worker.leases else { return };
         match want {
             Want::Idle => {}
@@ -469,7 +475,7 @@ impl World {
                         "a primary has every record before its epoch"
                     );
                     worker.barrier = None;
-                    worker.become_primary(token, self.now, WallTime(START + self.now.0));
+                    worker.become_primary(token, self.now, WallTime(START_WALL_MS + self.now.0));
                 }
             }
             Want::Replica { upstream, token } => {
@@ -499,7 +505,7 @@ impl World {
             Want::Drain { .. } => {
                 worker.role = Role::Replica;
                 if worker.barrier.is_none() {
-                    worker.append(0, WallTime(START + self.now.0));
+                    worker.append(0, WallTime(START_WALL_MS + self.now.0));
                     worker.barrier = Some(worker.end);
                 }
             }
@@ -523,7 +529,7 @@ impl World {
                     self.workers.get(region).filter(|w| w.up).map(|w| w.chain.clone())
                 });
                 if let Some(chain) = source {
-                    worker.take(&chain, to.seq);
+                    worker.copy_records(&chain, to.seq);
                 }
             }
         }
@@ -561,7 +567,7 @@ impl World {
             checks: BTreeMap::from([("C1".to_owned(), Verdict::Yes)]),
             first_visible: worker.first_visible,
             last_visible: worker.last_visible,
-            carried: worker.carried.clone(),
+            carried: worker.merge_result.clone(),
             ..ScopeReport::default()
         };
         let mut report = WorkerReport {
@@ -569,16 +575,16 @@ impl World {
             clock_offset_ms: self.offsets.get(&worker.region).copied().unwrap_or(0),
             ..WorkerReport::default()
         };
-        if let Some(more) = self.worker_says.get(&worker.name) {
+        if let Some(more) = self.worker_report_overrides.get(&worker.name) {
             more(&mut report);
         }
         report
     }
 
     /// Proposes a node's report of which regions it reaches.
-    fn observe(&mut self, name: &RegionName) {
+    fn propose_node_report(&mut self, name: &RegionName) {
         let regions = self.machine.regions();
-        if !self.reachable(name) || self.mute.contains(name) || !regions.contains_key(name) {
+        if !self.reachable(name) || self.muted.contains(name) || !regions.contains_key(name) {
             return;
         }
         let mut report = RegionReport { wall: self.wall(), ..RegionReport::default() };
@@ -588,16 +594,16 @@ impl World {
                 .get(&(name.clone(), other.clone()))
                 .or_else(|| self.cut.get(&(other.clone(), name.clone())))
                 .or_else(|| self.lost.get(other));
-            let way = match cut {
+            let path = match cut {
                 Some(since) => Path::down(Millis(self.now.since(*since).0.max(1))),
                 None => Path::up(70_000),
             };
             let ago = cut.map_or(Millis(200), |since| self.now.since(*since));
-            report.control.insert(other.clone(), way);
-            report.data.insert(other.clone(), way);
+            report.control.insert(other.clone(), path);
+            report.data.insert(other.clone(), path);
             report.arrived_ago.insert(other.clone(), ago);
         }
-        if let Some(more) = self.says.get(name) {
+        if let Some(more) = self.report_overrides.get(name) {
             more(&mut report);
         }
         let command = Command::Report(Report { region: name.clone(), report });
@@ -610,9 +616,9 @@ impl World {
         let Some(most) = self.workers.values().max_by_key(|worker| worker.end.seq) else { return };
         let (chain, to) = (most.chain.clone(), most.end.seq);
         if let Some(worker) = self.workers.get_mut(region) {
-            worker.take(&chain, to);
+            worker.copy_records(&chain, to);
         }
-        self.context();
+        self.run_round();
     }
 
     /// Returns the scope that the workers keep.
@@ -625,9 +631,13 @@ impl World {
         self.machine.live_lease(&self.id).map(|_| self.scope().assigned.clone())
     }
 
-    pub fn by(&mut self, person: &str, command: Command) -> crate::model::command::Answer {
+    pub fn run_as_user(
+        &mut self,
+        person: &str,
+        command: Command,
+    ) -> crate::model::command::CommandResult {
         let answer = self.propose(Actor::Person(person.into()), command).answer;
-        self.context();
+        self.run_round();
         answer
     }
 }
@@ -650,7 +660,7 @@ impl Worker {
             first_visible: None,
             last_visible: None,
             batch_due: LogTime(0),
-            carried: None,
+            merge_result: None,
             chain: BTreeMap::new(),
             up: true,
         }
@@ -665,7 +675,7 @@ impl Worker {
     fn copy(&self) -> Self {
         Self {
             leases: None,
-            carried: None,
+            merge_result: None,
             chain: self.chain.clone(),
             name: self.name.clone(),
             region: self.region.clone(),
@@ -697,17 +707,17 @@ impl Worker {
         self.highest = self.highest.max(token);
         self.append(0, wall); // The epoch's opening record.
         self.first_visible = Some(wall);
-        self.batch_due = now + SEAL;
+        self.batch_due = now + BATCH_INTERVAL;
     }
 
     fn seal_if_due(&mut self, now: LogTime, wall: WallTime) {
         if self.role == Role::Primary && now >= self.batch_due {
             self.append(4, wall);
-            self.batch_due = now + SEAL;
+            self.batch_due = now + BATCH_INTERVAL;
         }
     }
 
-    fn take(&mut self, chain: &BTreeMap<u64, (Position, u64, WallTime)>, to: u64) {
+    fn copy_records(&mut self, chain: &BTreeMap<u64, (Position, u64, WallTime)>, to: u64) {
         if to <= self.end.seq {
             return;
         }
@@ -726,12 +736,12 @@ impl Worker {
             self.rows = self.chain.get(&cut.seq).map_or(0, |(_, rows, _)| *rows);
         }
         self.token = token;
-        self.take(&source.chain, source.end.seq);
+        self.copy_records(&source.chain, source.end.seq);
     }
 }
 
 /// Returns the directives of every known session.
-fn told(machine: &Machine) -> Vec<Vec<crate::controller::directive::Directive>> {
+fn all_directives(machine: &Machine) -> Vec<Vec<crate::controller::directive::Directive>> {
     machine
         .sessions()
         .keys()
@@ -755,7 +765,7 @@ impl Machine {
             Key::Scope(id) => {
                 if let Some(scope) = self.scopes.remove(id) {
                     let holder = scope.lease.map(|lease| lease.holder);
-                    self.index.passed(id, holder.as_ref(), None);
+                    self.index.update_holder(id, holder.as_ref(), None);
                 }
             }
             Key::Promotion(id) => drop(self.promotions.remove(id)),
@@ -769,7 +779,7 @@ impl Machine {
             Key::Preference => self.preference.clear(),
             Key::Receipt(call) => drop(self.receipts.remove(call)),
             Key::Drain(region) => drop(self.drains.remove(region)),
-            Key::Glass(id) => drop(self.glass.remove(id)),
+            Key::Glass(id) => drop(self.unreviewed_break_glass.remove(id)),
             Key::Scheduled(id) => drop(self.schedule.remove(id)),
             Key::Reconciliation(id) => drop(self.reconciliations.remove(id)),
             Key::AuditMarks => self.audit_marks.clear(),
@@ -778,7 +788,7 @@ impl Machine {
 }
 
 /// Returns whether a command begins a restore, which also resets the audit log.
-fn is_begin(command: &Command) -> bool {
+fn begins_restore(command: &Command) -> bool {
     use crate::model::restore::Act;
     matches!(command, Command::Restore(restore) if matches!(restore.act, Act::Begin(_)))
 }

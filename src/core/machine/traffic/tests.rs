@@ -32,7 +32,7 @@ fn due(world: &World) -> Vec<(String, Lead)> {
     warm.map(|call| (call.driver.to_string(), call.notice.leads.unwrap())).collect()
 }
 
-fn answer(world: &mut World, driver: &str, failed: Option<&str>) {
+fn respond_to_calls(world: &mut World, driver: &str, failed: Option<&str>) {
     let all: Vec<_> = calls(&world.machine).filter(|call| *call.driver == *driver).collect();
     for call in all {
         let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
@@ -46,19 +46,19 @@ fn switchover(world: &mut World) -> PromotionId {
     id
 }
 
-fn redirect(world: &World, id: PromotionId) -> StepState {
+fn redirect_state(world: &World, id: PromotionId) -> StepState {
     let steps = &world.machine.promotions()[&id].steps;
     steps.iter().find(|record| record.step == Step::Redirect).unwrap().state.clone()
 }
 
 #[test]
-fn each_driver_follows_once_and_the_promotion_waits_for_it() {
+fn promotion_waits_until_each_driver_has_redirected() {
     let mut world = world();
     let first = due(&world);
     assert_eq!(first.len(), 2, "both drivers are sent the initial primary");
     assert_eq!((first[0].1.region.as_str(), &first[0].1.from), (EAST, &None));
-    answer(&mut world, "balancer", None);
-    answer(&mut world, "dns", None);
+    respond_to_calls(&mut world, "balancer", None);
+    respond_to_calls(&mut world, "dns", None);
     assert_eq!(due(&world), []);
 
     let id = switchover(&mut world);
@@ -68,38 +68,42 @@ fn each_driver_follows_once_and_the_promotion_waits_for_it() {
     assert_eq!((led.len(), led[0].1.region.as_str()), (2, WEST));
     assert_eq!(led[0].1.from, Some(EAST.into()));
     assert!(led[0].1.token > first[0].1.token);
-    assert_eq!(redirect(&world, id), StepState::Started);
-    answer(&mut world, "balancer", None);
+    assert_eq!(redirect_state(&world, id), StepState::Started);
+    respond_to_calls(&mut world, "balancer", None);
     world.advance(Millis::secs(2));
-    assert_eq!((due(&world).len(), redirect(&world, id)), (1, StepState::Started));
-    answer(&mut world, "dns", None);
+    assert_eq!((due(&world).len(), redirect_state(&world, id)), (1, StepState::Started));
+    respond_to_calls(&mut world, "dns", None);
     world.advance(Millis::secs(20));
-    assert!(matches!(redirect(&world, id), StepState::Done { .. }), "{:?}", redirect(&world, id));
+    assert!(
+        matches!(redirect_state(&world, id), StepState::Done { .. }),
+        "{:?}",
+        redirect_state(&world, id)
+    );
     assert_eq!(world.machine.promotions()[&id].state, State::Ended(promotion::Outcome::Done));
 }
 
 #[test]
-fn a_driver_that_fails_holds_up_no_promotion_and_is_tried_on() {
+fn failing_driver_is_retried_without_blocking_the_promotion() {
     let mut world = world();
     let id = switchover(&mut world);
     world.advance(Millis::secs(10));
-    answer(&mut world, "balancer", None);
-    answer(&mut world, "dns", Some("no such zone"));
+    respond_to_calls(&mut world, "balancer", None);
+    respond_to_calls(&mut world, "dns", Some("no such zone"));
     world.advance(Millis::secs(60));
-    let StepState::Done { note } = redirect(&world, id) else {
+    let StepState::Done { note } = redirect_state(&world, id) else {
         panic!("the redirect step did not finish")
     };
     assert_eq!(note, "not following yet: dns: no such zone");
     assert_eq!(due(&world).len(), 1, "the call stays due until it succeeds");
-    let told = world.machine.audit().values().any(|entry| entry.action == "redirect");
-    assert!(told, "the redirect is audited");
+    let audited = world.machine.audit().values().any(|entry| entry.action == "redirect");
+    assert!(audited, "the redirect is audited");
 }
 
 #[test]
-fn whoever_is_configured_later_learns_it_and_who_knows_is_not_told_again() {
+fn only_a_newly_configured_driver_is_called() {
     let mut world = world();
     let drivers = world.machine.cluster.as_mut().unwrap().config.traffic.split_off("dns");
-    answer(&mut world, "balancer", None);
+    respond_to_calls(&mut world, "balancer", None);
     world.advance(Millis::mins(5 * 60));
     assert_eq!(due(&world), []);
     world.machine.cluster.as_mut().unwrap().config.traffic.extend(drivers);
@@ -108,9 +112,9 @@ fn whoever_is_configured_later_learns_it_and_who_knows_is_not_told_again() {
 }
 
 #[test]
-fn a_restart_in_the_same_region_leads_nobody_anywhere() {
+fn restart_in_the_same_region_causes_no_redirect() {
     let mut world = world();
-    ["balancer", "dns"].into_iter().for_each(|driver| answer(&mut world, driver, None));
+    ["balancer", "dns"].into_iter().for_each(|driver| respond_to_calls(&mut world, driver, None));
     world.workers.get_mut(EAST).unwrap().restart();
     world.advance(Millis::secs(60));
     assert!(world.machine.scopes()[&warm()].history.len() > 1, "the scope was regranted");
@@ -118,17 +122,17 @@ fn a_restart_in_the_same_region_leads_nobody_anywhere() {
 }
 
 /// Returns a world in which the balancer may refuse a move, and the DNS driver only redirects.
-fn asking() -> World {
+fn world_with_veto() -> World {
     let mut world = world();
     let traffic = &mut world.machine.cluster.as_mut().unwrap().config.traffic;
     traffic.get_mut("balancer").unwrap().may_refuse = true;
     for driver in ["balancer", "dns"] {
-        answer(&mut world, driver, None);
+        respond_to_calls(&mut world, driver, None);
     }
     world
 }
 
-fn say(world: &mut World, failed: Option<&str>, refused: bool) {
+fn respond_to_preflight(world: &mut World, failed: Option<&str>, refused: bool) {
     let call = calls(&world.machine).next().unwrap();
     assert_eq!((call.driver.as_str(), call.notice.key.event), ("balancer", Event::Moving));
     let result = Command::NotificationResult(NotificationResult {
@@ -139,15 +143,15 @@ fn say(world: &mut World, failed: Option<&str>, refused: bool) {
 }
 
 #[test]
-fn whoever_may_refuse_is_asked_before_anything_moves() {
-    let mut world = asking();
+fn driver_that_may_refuse_is_asked_before_the_move() {
+    let mut world = world_with_veto();
     let id = switchover(&mut world);
     world.advance(Millis::secs(3));
     let before = world.machine.scopes()[&warm()].clone();
     assert_eq!((before.assigned.as_str(), before.moving), (EAST, None));
-    say(&mut world, Some("no route to host"), false);
+    respond_to_preflight(&mut world, Some("no route to host"), false);
     assert_eq!(calls(&world.machine).count(), 1, "the call is retried");
-    say(&mut world, None, false);
+    respond_to_preflight(&mut world, None, false);
     world.advance(Millis::secs(10));
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), WEST);
     let note = world.machine.promotions()[&id].step(Step::Preflight).unwrap().state.clone();
@@ -155,10 +159,10 @@ fn whoever_may_refuse_is_asked_before_anything_moves() {
 }
 
 #[test]
-fn a_no_ends_the_promotion_and_is_told() {
-    let mut world = asking();
+fn driver_refusal_ends_the_promotion_and_is_audited() {
+    let mut world = world_with_veto();
     let id = switchover(&mut world);
-    say(&mut world, Some("a sale is on"), true);
+    respond_to_preflight(&mut world, Some("a sale is on"), true);
     assert_eq!(calls(&world.machine).count(), 0, "a refusal is not retried");
     world.advance(Millis::secs(2));
     let promotion::Outcome::RolledBack { why } = ended(&world, id) else {
@@ -166,13 +170,13 @@ fn a_no_ends_the_promotion_and_is_told() {
     };
     assert!(why.contains("balancer refuses: a sale is on"), "{why}");
     assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), EAST);
-    let told = world.machine.audit().values().find(|entry| entry.action == "ask").unwrap();
-    assert_eq!(told.detail, "moving: balancer (command) refuses: a sale is on");
+    let audited = world.machine.audit().values().find(|entry| entry.action == "ask").unwrap();
+    assert_eq!(audited.detail, "moving: balancer (command) refuses: a sale is on");
 }
 
 #[test]
-fn silence_keeps_a_switchover_and_no_failover() {
-    let mut world = asking();
+fn unresponsive_driver_blocks_a_switchover_but_not_a_failover() {
+    let mut world = world_with_veto();
     let id = switchover(&mut world);
     world.advance(Millis::secs(15));
     let promotion::Outcome::RolledBack { why } = ended(&world, id) else {

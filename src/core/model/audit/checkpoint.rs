@@ -3,7 +3,7 @@
 //! A checkpoint is stored out of the cluster's reach, and proves later that no entry up to its end was modified.
 
 use super::AuditEntry;
-use super::tree::{Beside, root_above};
+use super::tree::{Beside, root_from_proof};
 use crate::model::config::ClusterId;
 use crate::types::chain::Chain;
 use crate::types::position::{Hash, Position};
@@ -67,13 +67,13 @@ impl Proof {
     ///
     /// # Errors
     /// Returns a description of the mismatch.
-    pub fn leads_to_root(&self) -> Result<(), &'static str> {
+    pub fn verify_inclusion(&self) -> Result<(), &'static str> {
         let before = self.entry.seq.checked_sub(1).ok_or("entries are counted from one")?;
         let start = Position { seq: before, hash: self.before };
         if Chain::Audit.append(start, &self.entry.body()).hash != self.entry.hash {
             return Err("the entry's content does not match its hash");
         }
-        match root_above(self.entry.hash, &self.beside) == self.under.checkpoint.root {
+        match root_from_proof(self.entry.hash, &self.beside) == self.under.checkpoint.root {
             true => Ok(()),
             false => Err("the entry does not lead to the root that was signed"),
         }

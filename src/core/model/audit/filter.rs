@@ -1,13 +1,13 @@
 //! Filtering of audit entries by actor, subject, text and time.
 
 use super::AuditEntry;
-use crate::model::session::worker_named;
+use crate::model::session::split_worker_name;
 use crate::model::users::Actor;
 use crate::types::time::WallTime;
 
 /// Criteria for audit entries. An entry must meet every criterion that is set, so an empty filter matches all entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Filter {
+pub struct AuditFilter {
     /// The actor of the entry.
     pub by: Option<Actor>,
     /// An object that the entry's subject or detail names, such as `P-7` or `warm/global`.
@@ -20,15 +20,15 @@ pub struct Filter {
     pub until: Option<WallTime>,
 }
 
-impl Filter {
+impl AuditFilter {
     /// Returns whether no criterion is set.
-    pub fn is_open(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    pub fn takes(&self, entry: &AuditEntry) -> bool {
-        self.by.as_ref().is_none_or(|by| means(by, &entry.actor))
-            && self.about.as_ref().is_none_or(|about| entry.names(about))
+    pub fn matches(&self, entry: &AuditEntry) -> bool {
+        self.by.as_ref().is_none_or(|by| actor_matches(by, &entry.actor))
+            && self.about.as_ref().is_none_or(|about| entry.mentions(about))
             && self.since.is_none_or(|since| entry.at.wall >= since)
             && self.until.is_none_or(|until| entry.at.wall <= until)
             && self.search.as_ref().is_none_or(|words| entry.contains_all(words))
@@ -36,12 +36,12 @@ impl Filter {
 }
 
 /// Returns whether the identity that a user typed refers to `actor`. User names are compared case-insensitively.
-fn means(typed: &Actor, actor: &Actor) -> bool {
+fn actor_matches(typed: &Actor, actor: &Actor) -> bool {
     match (typed, actor) {
         (Actor::Person(typed), Actor::Person(id)) => typed.0.eq_ignore_ascii_case(&id.0),
         // A worker id without a region matches that id in every region.
         (Actor::Worker(typed), Actor::Worker(name)) => {
-            typed == name || worker_named(name).1 == typed
+            typed == name || split_worker_name(name).1 == typed
         }
         _ => typed == actor,
     }
@@ -55,18 +55,18 @@ impl AuditEntry {
     }
 
     /// Returns whether `object` is the entry's subject, or one of several such as in `warm/global P-7`.
-    pub fn is_about(&self, what: &str) -> bool {
-        self.subject == what || self.subject.split(' ').any(|word| word == what)
+    pub fn has_subject(&self, object: &str) -> bool {
+        self.subject == object || self.subject.split(' ').any(|word| word == object)
     }
 
     /// Returns whether `object` is a subject of the entry, or occurs as a whole word in its detail.
-    pub fn names(&self, what: &str) -> bool {
+    pub fn mentions(&self, object: &str) -> bool {
         let inside = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '/' | '.');
-        self.is_about(what)
+        self.has_subject(object)
             || self
                 .detail
                 .split(|c: char| !inside(c))
-                .any(|word| word.trim_end_matches('.') == what)
+                .any(|word| word.trim_end_matches('.') == object)
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promotion_is_named_as_a_word_and_not_as_the_beginning_of_another() {
+    fn promotion_id_matches_only_as_a_whole_word() {
         for (subject, detail) in [
             ("P-7", ""),
             ("warm/global P-7", ""),
@@ -99,32 +99,36 @@ mod tests {
             ("P-3", "by P-7"),
             ("P-3", "see P-7."),
         ] {
-            assert!(entry(subject, detail).names("P-7"), "{subject}: {detail}");
+            assert!(entry(subject, detail).mentions("P-7"), "{subject}: {detail}");
         }
         for (subject, detail) in [("P-71", ""), ("P-3", "by P-71"), ("P-3", "P-7-old XP-7")] {
-            assert!(!entry(subject, detail).names("P-7"), "{subject}: {detail}");
+            assert!(!entry(subject, detail).mentions("P-7"), "{subject}: {detail}");
         }
     }
 
     #[test]
     fn search_needs_every_word_in_any_field_and_case() {
         let entry = entry("P-7", "Disk FULL in Zürich");
-        let finds =
-            |words: &str| Filter { search: Some(words.into()), ..Filter::default() }.takes(&entry);
+        let finds = |words: &str| {
+            AuditFilter { search: Some(words.into()), ..AuditFilter::default() }.matches(&entry)
+        };
         assert!(finds(" full  ZÜR ") && finds("Ana refused p-7"));
         assert!(!finds("full ben"));
     }
 
     #[test]
-    fn everything_that_is_given_has_to_hold() {
+    fn entry_must_meet_every_criterion() {
         let entry = entry("P-7", "");
-        let ana = Filter { by: Some("ana".parse().unwrap()), ..Filter::default() };
-        assert!(ana.takes(&entry) && !ana.is_open() && Filter::default().takes(&entry));
-        assert!(Filter { by: Some("Ana".parse().unwrap()), ..Filter::default() }.takes(&entry));
-        assert!(!Filter { about: Some("P-8".to_owned()), ..ana.clone() }.takes(&entry));
+        let ana = AuditFilter { by: Some("ana".parse().unwrap()), ..AuditFilter::default() };
+        assert!(ana.matches(&entry) && !ana.is_empty() && AuditFilter::default().matches(&entry));
+        assert!(
+            AuditFilter { by: Some("Ana".parse().unwrap()), ..AuditFilter::default() }
+                .matches(&entry)
+        );
+        assert!(!AuditFilter { about: Some("P-8".to_owned()), ..ana.clone() }.matches(&entry));
         let at = |ms| Some(WallTime(ms));
-        assert!(Filter { since: at(1000), until: at(1000), ..ana.clone() }.takes(&entry));
-        assert!(!Filter { since: at(1001), ..ana.clone() }.takes(&entry));
-        assert!(!Filter { until: at(999), ..ana }.takes(&entry));
+        assert!(AuditFilter { since: at(1000), until: at(1000), ..ana.clone() }.matches(&entry));
+        assert!(!AuditFilter { since: at(1001), ..ana.clone() }.matches(&entry));
+        assert!(!AuditFilter { until: at(999), ..ana }.matches(&entry));
     }
 }

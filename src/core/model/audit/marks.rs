@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of marks per retention period. An entry outlives the period by about one mark interval: a month if the
 /// period is two years.
-const PARTS: u64 = 24;
+const MARKS_PER_RETENTION: u64 = 24;
 
 /// A saved head of the audit chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,12 +24,18 @@ pub struct Mark {
 
 /// Adds a mark at `head` if one is due, and drops the marks whose entries have all reached the `retention`. Call this
 /// before appending an entry. Returns whether `marks` changed.
-pub fn pass(marks: &mut Vec<Mark>, head: &AuditHead, now: LogTime, kept: Millis) -> bool {
-    let is_due = marks.last().is_none_or(|mark| now.since(mark.at).0 >= kept.0 / PARTS);
+pub fn update_marks(
+    marks: &mut Vec<Mark>,
+    head: &AuditHead,
+    now: LogTime,
+    retention: Millis,
+) -> bool {
+    let is_due =
+        marks.last().is_none_or(|mark| now.since(mark.at).0 >= retention.0 / MARKS_PER_RETENTION);
     if is_due {
         marks.push(Mark { at: now, head: head.clone() });
     }
-    let old = marks.iter().skip(1).take_while(|mark| now.since(mark.at) >= kept).count();
+    let old = marks.iter().skip(1).take_while(|mark| now.since(mark.at) >= retention).count();
     marks.drain(..old);
     is_due || old > 0
 }
@@ -37,7 +43,7 @@ pub fn pass(marks: &mut Vec<Mark>, head: &AuditHead, now: LogTime, kept: Millis)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::audit::tree::root_above;
+    use crate::model::audit::tree::root_from_proof;
     use crate::model::audit::{AuditEntry, ProofBuilder, verify};
     use crate::model::users::Actor;
     use crate::types::position::Hash;
@@ -62,7 +68,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_kept_is_neither_younger_nor_much_older_and_stays_provable(
+        fn retention_drops_only_old_entries_and_keeps_proofs_valid(
             gaps in prop::collection::vec(0..GAP_MAX, 1..120),
         ) {
             let kept = Millis::days(730);
@@ -70,21 +76,21 @@ mod tests {
             let mut now = LogTime(7);
             for gap in gaps {
                 now = now + Millis::days(gap);
-                pass(&mut marks, &head, now, kept);
+                update_marks(&mut marks, &head, now, kept);
                 all.push(head.append(entry(now)));
             }
             let start = &marks[0].head;
             let (gone, rest) = all.split_at(usize::try_from(start.end.seq).unwrap());
             prop_assert!(gone.iter().all(|entry| now.since(entry.at.log) >= kept));
-            let most = kept.0 + kept.0 / PARTS + Millis::days(2 * GAP_MAX).0;
+            let most = kept.0 + kept.0 / MARKS_PER_RETENTION + Millis::days(2 * GAP_MAX).0;
             prop_assert!(rest.iter().all(|entry| now.since(entry.at.log).0 < most));
-            prop_assert!(marks.len() as u64 <= PARTS + 2);
+            prop_assert!(marks.len() as u64 <= MARKS_PER_RETENTION + 2);
 
             prop_assert_eq!(verify(start.end, rest), Ok(head.end));
             let of = &rest[rest.len() / 2];
             let mut way = ProofBuilder::of(of.seq, start.end.seq, &start.tree);
-            rest.iter().for_each(|entry| way.pass(entry.hash));
-            prop_assert_eq!(root_above(of.hash, &way.end().unwrap()), head.tree.root());
+            rest.iter().for_each(|entry| way.push(entry.hash));
+            prop_assert_eq!(root_from_proof(of.hash, &way.finish().unwrap()), head.tree.root());
         }
     }
 }

@@ -12,7 +12,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// Separates the conditions in an `evidence` entry, and never occurs inside a condition.
-const NEXT: &str = " | ";
+const SEPARATOR: &str = " | ";
 
 /// Formats the detail of an `evidence` entry: the evaluated move, then each condition with its verdict, value and
 /// source. The promotion stores the hash of this text.
@@ -22,15 +22,15 @@ pub fn evidence(decision: &Decision) -> String {
     for predicate in predicates {
         let soft = if predicate.hard { "" } else { "; shown only" };
         let line = format!("{} {predicate} ({}{soft})", predicate.verdict, predicate.source);
-        text.push_str(NEXT);
-        text.push_str(&line.replace(NEXT, " "));
+        text.push_str(SEPARATOR);
+        text.push_str(&line.replace(SEPARATOR, " "));
     }
     text
 }
 
 /// Splits the detail of an `evidence` entry into its conditions.
-pub fn conditions(evidence: &str) -> impl Iterator<Item = &str> {
-    evidence.split(NEXT).skip(1)
+pub fn parse_conditions(evidence: &str) -> impl Iterator<Item = &str> {
+    evidence.split(SEPARATOR).skip(1)
 }
 
 /// The detail of a promotion's `request` audit entry.
@@ -64,7 +64,7 @@ impl RequestSummary {
             plan: p.bound.plan.short(),
             loss: p.loss.audited(&p.scope),
             evidence: p.evidence.short(),
-            missing: p.people_missing(),
+            missing: p.approvals_missing(),
         }
     }
 }
@@ -114,13 +114,13 @@ impl FromStr for RequestSummary {
 }
 
 /// Formats the detail of a promotion's `approve` audit entry.
-pub fn approval(p: &Promotion, reason: Option<&str>) -> String {
-    let (reason, missing) = (reason.unwrap_or("none given"), p.people_missing());
+pub fn format_approval(p: &Promotion, reason: Option<&str>) -> String {
+    let (reason, missing) = (reason.unwrap_or("none given"), p.approvals_missing());
     format!("{} {} -> {}: {reason}; {missing} more needed", p.scope, p.from, p.to)
 }
 
 /// Parses the number of approvals still needed from the detail of an `approve` entry.
-pub fn more_needed(detail: &str) -> Option<u32> {
+pub fn parse_approvals_missing(detail: &str) -> Option<u32> {
     detail.rsplit_once("; ")?.1.strip_suffix(" more needed")?.parse().ok()
 }
 
@@ -132,7 +132,7 @@ mod tests {
     proptest! {
         /// The reason may be any text, even text that imitates an audit entry.
         #[test]
-        fn what_was_asked_reads_back(
+        fn request_summary_round_trips(
             reason in prop_oneof![
                 ".*",
                 Just("x; plan 00000000, loss 0, evidence 1, needs 0 more".to_owned()),
@@ -157,11 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn other_sentences_are_not_taken_for_a_request() {
+    fn other_details_do_not_parse_as_a_request() {
         for text in ["", "R-1 something: x", "failover warm/global a -> b: why; plan 1"] {
             assert!(text.parse::<RequestSummary>().is_err(), "{text}");
         }
-        assert_eq!(more_needed("warm/global a -> b: 7 more needed; 1 more needed"), Some(1));
-        assert_eq!(more_needed("by ana: no"), None);
+        assert_eq!(
+            parse_approvals_missing("warm/global a -> b: 7 more needed; 1 more needed"),
+            Some(1)
+        );
+        assert_eq!(parse_approvals_missing("by ana: no"), None);
     }
 }

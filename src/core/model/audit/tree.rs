@@ -55,8 +55,8 @@ fn parent(left: Hash, right: Hash) -> Hash {
 }
 
 /// Computes the Merkle root from an entry's chain hash and the sibling hashes of its inclusion proof.
-pub fn root_above(entry: Hash, way: &[Beside]) -> Hash {
-    way.iter().fold(leaf(entry), |node, beside| match beside {
+pub fn root_from_proof(entry: Hash, proof: &[Beside]) -> Hash {
+    proof.iter().fold(leaf(entry), |node, beside| match beside {
         Beside::Left(left) => parent(*left, node),
         Beside::Right(right) => parent(node, *right),
     })
@@ -84,7 +84,7 @@ impl ProofBuilder {
     }
 
     /// Adds the chain hash of the next entry.
-    pub fn pass(&mut self, entry: Hash) {
+    pub fn push(&mut self, entry: Hash) {
         self.count += 1;
         let mut node = (leaf(entry), self.count == self.entry);
         for _ in 0..self.count.trailing_zeros() {
@@ -95,7 +95,7 @@ impl ProofBuilder {
     }
 
     /// Returns the sibling hashes from the entry up to the root, or `None` if the entry was never added.
-    pub fn end(mut self) -> Option<Vec<Beside>> {
+    pub fn finish(mut self) -> Option<Vec<Beside>> {
         let mut node = self.peaks.pop()?;
         while let Some(left) = self.peaks.pop() {
             node = self.join(left, node);
@@ -128,44 +128,44 @@ mod tests {
         tree
     }
 
-    fn way(of: u64, count: u64) -> Option<Vec<Beside>> {
-        way_after(0, of, count)
+    fn proof(of: u64, count: u64) -> Option<Vec<Beside>> {
+        proof_after(0, of, count)
     }
 
-    fn way_after(gone: u64, of: u64, count: u64) -> Option<Vec<Beside>> {
-        let mut way = ProofBuilder::of(of, gone, &tree(gone));
-        (gone + 1..=count).for_each(|number| way.pass(entry(number)));
-        way.end()
+    fn proof_after(dropped: u64, of: u64, count: u64) -> Option<Vec<Beside>> {
+        let mut proof = ProofBuilder::of(of, dropped, &tree(dropped));
+        (dropped + 1..=count).for_each(|number| proof.push(entry(number)));
+        proof.finish()
     }
 
     proptest! {
         #[test]
-        fn an_entry_is_proven_by_few_hashes_and_no_other_in_its_place(
+        fn proof_is_short_and_verifies_only_its_own_entry(
             count in 1u64..130, of in any::<prop::sample::Index>(), bit in 0usize..8,
         ) {
             let of = of.index(usize::try_from(count).unwrap()) as u64 + 1;
-            let (root, way) = (tree(count).root(), way(of, count).unwrap());
-            prop_assert_eq!(root_above(entry(of), &way), root);
+            let (root, way) = (tree(count).root(), proof(of, count).unwrap());
+            prop_assert_eq!(root_from_proof(entry(of), &way), root);
             prop_assert!(way.len() <= 8);
-            prop_assert_ne!(root_above(entry(of + 1), &way), root);
+            prop_assert_ne!(root_from_proof(entry(of + 1), &way), root);
             // The proof is the same however many earlier entries were dropped.
             for gone in 0..of {
-                prop_assert_eq!(way_after(gone, of, count), Some(way.clone()));
+                prop_assert_eq!(proof_after(gone, of, count), Some(way.clone()));
             }
             for at in 0..way.len() {
                 let mut other = way.clone();
                 let (Beside::Left(hash) | Beside::Right(hash)) = &mut other[at];
                 hash.0[bit] ^= 1 << bit;
-                prop_assert_ne!(root_above(entry(of), &other), root);
+                prop_assert_ne!(root_from_proof(entry(of), &other), root);
             }
         }
     }
 
     #[test]
-    fn nothing_is_proven_of_what_did_not_go_by() {
-        assert_eq!(way(4, 3), None);
-        assert_eq!(way(1, 0), None);
-        assert_eq!(way(1, 1), Some(Vec::new()));
+    fn absent_entry_has_no_proof() {
+        assert_eq!(proof(4, 3), None);
+        assert_eq!(proof(1, 0), None);
+        assert_eq!(proof(1, 1), Some(Vec::new()));
         assert_eq!(tree(0).root(), Hash::ZERO);
     }
 }

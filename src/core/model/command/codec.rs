@@ -3,7 +3,7 @@
 //! Tags are assigned here, so they do not depend on the order of the enum's variants.
 
 use super::Command;
-use crate::types::codec::{CodecError, get, put};
+use crate::types::codec::{ValueCodecError, get, put};
 use crate::types::position::Hash;
 
 /// Generates the encoder, the decoder and the list of tags from one table.
@@ -13,7 +13,7 @@ macro_rules! tags {
         ///
         /// # Errors
         /// Fails if the payload's type has no fixed binary layout.
-        pub fn put_payload(out: &mut Vec<u8>, command: &Command) -> Result<(), CodecError> {
+        pub fn put_payload(out: &mut Vec<u8>, command: &Command) -> Result<(), ValueCodecError> {
             match command {
                 $(Command::$name(payload) => put(out, payload),)*
                 $(Command::$unit => Ok(()),)*
@@ -24,11 +24,11 @@ macro_rules! tags {
         ///
         /// # Errors
         /// Fails if the payload is malformed, or if the tag is from a newer program.
-        pub fn get_payload(tag: u16, bytes: &[u8]) -> Result<Command, CodecError> {
+        pub fn get_payload(tag: u16, bytes: &[u8]) -> Result<Command, ValueCodecError> {
             Ok(match tag {
                 $($tag => Command::$name(get(bytes)?),)*
                 $($unit_tag => get::<()>(bytes).map(|()| Command::$unit)?,)*
-                tag => return Err(CodecError::Newer { what: "command", tag }),
+                tag => return Err(ValueCodecError::Newer { what: "command", tag }),
             })
         }
 
@@ -64,17 +64,17 @@ tags! {
 ///
 /// # Errors
 /// Fails if the payload's type has no fixed binary layout.
-pub fn encode(command: &Command) -> Result<Vec<u8>, CodecError> {
+pub fn encode(command: &Command) -> Result<Vec<u8>, ValueCodecError> {
     let mut bytes = tag(command).to_le_bytes().to_vec();
     put_payload(&mut bytes, command)?;
     Ok(bytes)
 }
 
 /// Decodes a command. Fails if the bytes are not a command that this program knows.
-pub fn decode(bytes: &[u8]) -> Result<Command, CodecError> {
+pub fn decode(bytes: &[u8]) -> Result<Command, ValueCodecError> {
     let (tag, payload) = bytes
         .split_first_chunk()
-        .ok_or_else(|| CodecError::Body { why: "there is no tag".to_owned() })?;
+        .ok_or_else(|| ValueCodecError::Body { why: "there is no tag".to_owned() })?;
     get_payload(u16::from_le_bytes(*tag), payload)
 }
 
@@ -90,7 +90,7 @@ mod tests {
     use crate::model::promotion::PromotionId;
 
     #[test]
-    fn a_command_reads_back_and_is_known_by_its_bytes() {
+    fn command_round_trips_and_hashes_its_encoding() {
         let cancel = |id| Command::Cancel(Cancel { promotion: PromotionId(id) });
         for command in [cancel(7), Command::Tick] {
             let bytes = encode(&command).unwrap();
@@ -98,12 +98,15 @@ mod tests {
             assert!(decode(&bytes[..1]).is_err());
             assert!(matches!(
                 decode(&[&*bytes, &[0]].concat()),
-                Err(CodecError::Trailing { bytes: 1 })
+                Err(ValueCodecError::Trailing { bytes: 1 })
             ));
         }
         let bytes = [12, 0, 3, 0, 0, 0, 0, 0, 0, 0, b'P', b'-', b'7'];
         assert_eq!(encode(&cancel(7)).unwrap(), bytes);
         assert_eq!(hash(&cancel(7)), Hash::of(&bytes));
-        assert_eq!(decode(&[255, 255]), Err(CodecError::Newer { what: "command", tag: 65535 }));
+        assert_eq!(
+            decode(&[255, 255]),
+            Err(ValueCodecError::Newer { what: "command", tag: 65535 })
+        );
     }
 }

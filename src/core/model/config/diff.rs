@@ -11,7 +11,7 @@ impl ClusterConfig {
     /// # Errors
     /// Returns a message for each difference that no edit can make, with the reason or the alternative.
     pub fn edits_to(&self, other: &Self) -> Result<Vec<Edit>, Vec<String>> {
-        let fixed = self.fixed(other);
+        let fixed = self.unsupported_changes(other);
         if !fixed.is_empty() {
             return Err(fixed);
         }
@@ -83,11 +83,11 @@ impl ClusterConfig {
         edits.into_iter().chain(added).chain(details).chain(retired).collect()
     }
 
-    fn fixed(&self, other: &Self) -> Vec<String> {
-        let mut found = Vec::new();
+    fn unsupported_changes(&self, other: &Self) -> Vec<String> {
+        let mut messages = Vec::new();
         let mut differs = |differs: bool, place: &str, why: &str| {
             if differs {
-                found.push(format!("{place}: {why}"));
+                messages.push(format!("{place}: {why}"));
             }
         };
         differs(self.name != other.name, "cluster", "the name is part of every certificate");
@@ -110,15 +110,15 @@ impl ClusterConfig {
             let why = "cannot change; retire the scope and add one with another name";
             differs(policy.residency != other.residency, &format!("scopes.{id}.residency"), why);
         }
-        found
+        messages
     }
 
     /// Returns a message for each multi-region scope that needs more approvers than exist, and so could never be moved.
-    pub fn stuck(&self) -> Vec<String> {
+    pub fn unmovable_scopes(&self) -> Vec<String> {
         let moves = self.scopes.iter().filter(|(_, policy)| policy.members.len() > 1);
         let stuck = moves.filter_map(|(id, policy)| {
-            let able = |person: &&Person| person.has(Role::Approver, Some(id), None);
-            let able = self.humans().filter(able).count();
+            let able = |person: &&Person| person.has_role(Role::Approver, Some(id), None);
+            let able = self.human_users().filter(able).count();
             (able < policy.people as usize).then(|| {
                 let needs = policy.people;
                 format!("{able} may approve for {id}, which needs {needs} people: it could never be moved")
@@ -128,16 +128,16 @@ impl ClusterConfig {
     }
 
     /// Returns the number of distinct approvers that a rule change needs: the highest number that any scope requires.
-    pub fn people_for_rules(&self) -> u32 {
+    pub fn approvals_for_rule_change(&self) -> u32 {
         const DEFAULT: u32 = 2;
         self.scopes.values().map(|policy| policy.people).max().unwrap_or(DEFAULT)
     }
 
     /// Returns why no user could change this configuration again, if it has no global admin or too few global
     /// approvers.
-    pub fn closed(&self) -> Option<String> {
-        let able = |role| self.humans().filter(|person| person.has_everywhere(role)).count();
-        let (approvers, needed) = (able(Role::Approver), self.people_for_rules());
+    pub fn lockout_reason(&self) -> Option<String> {
+        let able = |role| self.human_users().filter(|person| person.has_global_role(role)).count();
+        let (approvers, needed) = (able(Role::Approver), self.approvals_for_rule_change());
         if able(Role::Admin) == 0 {
             return Some(
                 "nobody would be admin everywhere: nothing could be changed again".to_owned(),
@@ -151,7 +151,7 @@ impl ClusterConfig {
     }
 
     /// Returns the configured users without the services, which cannot approve.
-    fn humans(&self) -> impl Iterator<Item = &Person> {
+    fn human_users(&self) -> impl Iterator<Item = &Person> {
         let human = |(id, _): &(&OperatorId, &Person)| !id.0.starts_with("service:");
         self.people.iter().filter(human).map(|(_, person)| person)
     }

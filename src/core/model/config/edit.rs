@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The placeholder for an absent or empty value in an edit's description.
-const NOTHING: &str = "–";
+const EMPTY_PLACEHOLDER: &str = "–";
 
 /// The parts of a scope's policy that can change while it has a holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ impl Ruling {
     }
 
     /// Copies these settings into a scope's policy.
-    pub fn rule(&self, policy: &mut ScopePolicy) {
+    pub fn apply_to(&self, policy: &mut ScopePolicy) {
         policy.mode = self.mode;
         policy.people = self.people;
         policy.partition_writes = self.partition_writes;
@@ -72,7 +72,7 @@ impl Placement {
     }
 
     /// Copies this placement into a scope's policy.
-    pub fn place(&self, policy: &mut ScopePolicy) {
+    pub fn apply_to(&self, policy: &mut ScopePolicy) {
         (policy.primary, policy.members) = (self.primary.clone(), self.members.clone());
     }
 }
@@ -246,15 +246,17 @@ impl Edit {
     }
 
     /// Returns the first cluster version that has this edit.
-    pub fn since(&self) -> u32 {
+    pub fn min_cluster_version(&self) -> u32 {
         match self {
             Self::Detection { .. } => LIVENESS_SINCE,
             Self::Retention { .. } => RETENTION_SINCE,
             Self::Person { becomes: Some(it), .. } if it.has_backup_role() => BACKUP_ROLE_SINCE,
-            Self::Notify { was, becomes } => was.since().max(becomes.since()).max(2),
+            Self::Notify { was, becomes } => {
+                was.min_cluster_version().max(becomes.min_cluster_version()).max(2)
+            }
             Self::Services { .. } => APPLICATIONS_SINCE,
             Self::NewScope { id, .. } if id.is_application() => APPLICATIONS_SINCE,
-            Self::Person { becomes: Some(it), .. } if it.names_applications() => APPLICATIONS_SINCE,
+            Self::Person { becomes: Some(it), .. } if it.has_app_tier_grant() => APPLICATIONS_SINCE,
             Self::Person { .. }
             | Self::Scope { .. }
             | Self::Limits { .. }
@@ -275,39 +277,43 @@ impl Edit {
     /// Returns a message with the setting's path if the current value differs or the scope's placement is invalid.
     pub fn apply(&self, config: &mut ClusterConfig) -> Result<(), String> {
         let done = match self {
-            Self::Person { id, was, becomes } => swap_entry(&mut config.people, id, was, becomes),
+            Self::Person { id, was, becomes } => {
+                compare_and_set_entry(&mut config.people, id, was, becomes)
+            }
             Self::Scope { id, was, becomes } => {
                 let policy = config.scopes.get_mut(id).filter(|policy| Ruling::of(policy) == *was);
-                policy.map(|policy| becomes.rule(policy)).is_some()
+                policy.map(|policy| becomes.apply_to(policy)).is_some()
             }
-            Self::Limits { was, becomes } => swap(&mut config.limits, was, becomes),
-            Self::Notify { was, becomes } => swap(&mut config.notify, was, becomes),
-            Self::Traffic { was, becomes } => swap(&mut config.traffic, was, becomes),
+            Self::Limits { was, becomes } => compare_and_set(&mut config.limits, was, becomes),
+            Self::Notify { was, becomes } => compare_and_set(&mut config.notify, was, becomes),
+            Self::Traffic { was, becomes } => compare_and_set(&mut config.traffic, was, becomes),
             Self::Aliases { region, was, becomes } => {
                 let known = config.regions.get_mut(region);
-                known.is_some_and(|known| swap(&mut known.aliases, was, becomes))
+                known.is_some_and(|known| compare_and_set(&mut known.aliases, was, becomes))
             }
-            Self::NewScope { id, policy } => return add(config, id, policy),
+            Self::NewScope { id, policy } => return add_scope(config, id, policy),
             Self::RetireScope { id, policy } => {
-                swap_entry(&mut config.scopes, id, &Some(policy.clone()), &None)
+                compare_and_set_entry(&mut config.scopes, id, &Some(policy.clone()), &None)
             }
             Self::Listing { id, was, becomes } => {
-                swap_entry(&mut config.market.scopes, id, was, becomes)
+                compare_and_set_entry(&mut config.market.scopes, id, was, becomes)
             }
             Self::Services { id, was, becomes } => {
-                swap_entry(&mut config.services, id, was, becomes)
+                compare_and_set_entry(&mut config.services, id, was, becomes)
             }
             Self::Detection { id, was, becomes } => {
-                swap_entry(&mut config.detection, id, was, becomes)
+                compare_and_set_entry(&mut config.detection, id, was, becomes)
             }
             Self::Retention { id, was, becomes } => {
-                swap_entry(&mut config.retention, id, was, becomes)
+                compare_and_set_entry(&mut config.retention, id, was, becomes)
             }
-            Self::SymbolMaps { was, becomes } => swap(&mut config.market.maps, was, becomes),
+            Self::SymbolMaps { was, becomes } => {
+                compare_and_set(&mut config.market.maps, was, becomes)
+            }
             Self::Region { name, was, becomes } => {
                 let keeps_node =
                     was.as_ref().zip(becomes.as_ref()).is_none_or(|(a, b)| a.node == b.node);
-                keeps_node && swap_entry(&mut config.regions, name, was, becomes)
+                keeps_node && compare_and_set_entry(&mut config.regions, name, was, becomes)
             }
             Self::Placement { id, was, becomes } => {
                 let policy = config.scopes.get_mut(id).filter(|it| Placement::of(it) == *was);
@@ -316,17 +322,17 @@ impl Edit {
                 {
                     return Err(format!("scopes.{id}.members: its data may not leave {home}"));
                 }
-                policy.map(|policy| becomes.place(policy)).is_some()
+                policy.map(|policy| becomes.apply_to(policy)).is_some()
             }
         };
         match done {
             true => Ok(()),
-            false => Err(format!("{} is not what it was", self.place())),
+            false => Err(format!("{} is not what it was", self.yaml_path())),
         }
     }
 
     /// Returns the path of the edited setting in `cluster.yaml`.
-    fn place(&self) -> String {
+    fn yaml_path(&self) -> String {
         match self {
             Self::Person { id, .. } => format!("people.{id}"),
             Self::Scope { id, .. }
@@ -355,35 +361,38 @@ impl Edit {
             Self::Notify { was, becomes } => (notify(was), notify(becomes)),
             Self::Traffic { was, becomes } => (drivers(was), drivers(becomes)),
             Self::Aliases { was, becomes, .. } => {
-                (plain(was.join(", ")), plain(becomes.join(", ")))
+                (single_value(was.join(", ")), single_value(becomes.join(", ")))
             }
-            Self::NewScope { policy, .. } => (Values::new(), placed(policy)),
+            Self::NewScope { policy, .. } => (DisplayValues::new(), policy_values(policy)),
             Self::RetireScope { .. } => {
-                return vec![format!("{}: retired, its data is kept", self.place())];
+                return vec![format!("{}: retired, its data is kept", self.yaml_path())];
             }
             Self::Listing { was, becomes, .. } => {
-                return listing_lines(&self.place(), was.as_ref(), becomes.as_ref());
+                return listing_lines(&self.yaml_path(), was.as_ref(), becomes.as_ref());
             }
             Self::Services { was, becomes, .. } => {
                 let names = |all: &Option<BTreeSet<String>>| {
                     all.iter().flatten().cloned().collect::<Vec<_>>()
                 };
-                (plain(names(was).join(", ")), plain(names(becomes).join(", ")))
+                (single_value(names(was).join(", ")), single_value(names(becomes).join(", ")))
             }
             Self::Retention { was, becomes, .. } => {
-                let span = |span: &Option<Millis>| span.map_or("unlimited".to_owned(), exact);
+                let span =
+                    |span: &Option<Millis>| span.map_or("unlimited".to_owned(), format_duration);
                 let is_shorter = becomes.is_some_and(|new| was.is_none_or(|old| new < old));
                 let effect =
                     if is_shorter { "; older data is removed in every region" } else { "" };
                 return vec![format!(
                     "{}: {} → {}{effect}",
-                    self.place(),
+                    self.yaml_path(),
                     span(was),
                     span(becomes)
                 )];
             }
             Self::Detection { was, becomes, .. } => {
-                let span = |span: &Option<Millis>| plain(span.map(exact).unwrap_or_default());
+                let span = |span: &Option<Millis>| {
+                    single_value(span.map(format_duration).unwrap_or_default())
+                };
                 (span(was), span(becomes))
             }
             Self::SymbolMaps { was, becomes } => (symbol_maps(was), symbol_maps(becomes)),
@@ -392,9 +401,9 @@ impl Edit {
         };
         let keys: BTreeSet<&String> = was.keys().chain(becomes.keys()).collect();
         let differing = keys.into_iter().filter(|key| was.get(*key) != becomes.get(*key));
-        let place = self.place();
+        let place = self.yaml_path();
         let shown = |value: Option<&String>| match value.map(String::as_str) {
-            None | Some("") => NOTHING.to_owned(),
+            None | Some("") => EMPTY_PLACEHOLDER.to_owned(),
             Some(text) => text.to_owned(),
         };
         let line = |key: &String| {
@@ -411,13 +420,13 @@ impl fmt::Display for Edit {
     }
 }
 
-fn add(config: &mut ClusterConfig, id: &ScopeId, policy: &ScopePolicy) -> Result<(), String> {
+fn add_scope(config: &mut ClusterConfig, id: &ScopeId, policy: &ScopePolicy) -> Result<(), String> {
     if config.scopes.contains_key(id) {
         return Err(format!("scopes.{id} is there, and a scope is not taken away"));
     }
-    let strange = policy.members.iter().find(|member| !config.regions.contains_key(*member));
-    if let Some(strange) = strange {
-        return Err(format!("scopes.{id}.members names {strange}, which is no region"));
+    let unknown = policy.members.iter().find(|member| !config.regions.contains_key(*member));
+    if let Some(unknown) = unknown {
+        return Err(format!("scopes.{id}.members names {unknown}, which is no region"));
     }
     let home = policy.residency.iter().chain([&policy.primary]);
     if let Some(outside) = home.into_iter().find(|region| !policy.members.contains(region)) {
@@ -428,28 +437,28 @@ fn add(config: &mut ClusterConfig, id: &ScopeId, policy: &ScopePolicy) -> Result
 }
 
 /// Sets `place` to `becomes` if it equals `was`, and returns whether it did.
-fn swap<T: Clone + PartialEq>(place: &mut T, was: &T, becomes: &T) -> bool {
-    let fits = *place == *was;
-    if fits {
+fn compare_and_set<T: Clone + PartialEq>(place: &mut T, was: &T, becomes: &T) -> bool {
+    let is_expected = *place == *was;
+    if is_expected {
         place.clone_from(becomes);
     }
-    fits
+    is_expected
 }
 
 /// Replaces, adds or removes a map entry if its current value equals `was`, and returns whether it did.
-fn swap_entry<K: Clone + Ord, V: Clone + PartialEq>(
+fn compare_and_set_entry<K: Clone + Ord, V: Clone + PartialEq>(
     map: &mut BTreeMap<K, V>,
     key: &K,
     was: &Option<V>,
     becomes: &Option<V>,
 ) -> bool {
-    let fits = map.get(key) == was.as_ref();
+    let is_expected = map.get(key) == was.as_ref();
     match becomes {
-        Some(value) if fits => drop(map.insert(key.clone(), value.clone())),
-        None if fits => drop(map.remove(key)),
+        Some(value) if is_expected => drop(map.insert(key.clone(), value.clone())),
+        None if is_expected => drop(map.remove(key)),
         _ => {}
     }
-    fits
+    is_expected
 }
 
 /// Describes a listing change by its additions and removals only, because a scope may have a thousand symbols.
@@ -475,14 +484,14 @@ fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) 
     lines
 }
 
-fn symbol_maps(maps: &SymbolMaps) -> Values {
+fn symbol_maps(maps: &SymbolMaps) -> DisplayValues {
     let entries = maps.iter().flat_map(|(venue, map)| {
         map.iter().map(move |(from, to)| (format!("{venue}.map.{from}"), to.clone()))
     });
     entries.collect()
 }
 
-fn region(region: Option<&RegionConfig>) -> Values {
+fn region(region: Option<&RegionConfig>) -> DisplayValues {
     let of = |it: &RegionConfig| {
         values([
             ("node", it.node.to_string()),
@@ -494,19 +503,19 @@ fn region(region: Option<&RegionConfig>) -> Values {
     region.into_iter().flat_map(of).filter(|(_, value)| !value.is_empty()).collect()
 }
 
-fn placement(placement: &Placement) -> Values {
+fn placement(placement: &Placement) -> DisplayValues {
     let members: Vec<&str> = placement.members.iter().map(RegionName::as_str).collect();
     values([("primary", placement.primary.to_string()), ("members", members.join(", "))])
 }
 
 /// The display text of an edit's values, by configuration key.
-type Values = BTreeMap<String, String>;
+type DisplayValues = BTreeMap<String, String>;
 
-fn plain(text: String) -> Values {
+fn single_value(text: String) -> DisplayValues {
     BTreeMap::from([(String::new(), text)])
 }
 
-fn person(person: Option<&Person>) -> Values {
+fn person(person: Option<&Person>) -> DisplayValues {
     let grant = |grant: &Grant| {
         let tier = grant.tier.map(|tier| format!(" for {tier}")).unwrap_or_default();
         let region = grant.region.as_ref().map(|region| format!(" to {region}"));
@@ -514,15 +523,15 @@ fn person(person: Option<&Person>) -> Values {
     };
     let grants =
         person.map(|person| person.grants.iter().map(grant).collect::<Vec<_>>().join(", "));
-    grants.map(plain).unwrap_or_default()
+    grants.map(single_value).unwrap_or_default()
 }
 
-fn ruling(ruling: &Ruling) -> Values {
+fn ruling(ruling: &Ruling) -> DisplayValues {
     let silence = |silence: &OnSilence| {
         let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();
         let OnSilence { after, people, max_loss_rows, .. } = silence;
         let kinds = kinds.join(", ");
-        let after = exact(*after);
+        let after = format_duration(*after);
         format!("{kinds} by {people} after {after}, {max_loss_rows} rows lost at most")
     };
     values([
@@ -533,7 +542,7 @@ fn ruling(ruling: &Ruling) -> Values {
     ])
 }
 
-fn placed(policy: &ScopePolicy) -> Values {
+fn policy_values(policy: &ScopePolicy) -> DisplayValues {
     let members: Vec<String> = policy.members.iter().map(ToString::to_string).collect();
     let residency = policy.residency.as_ref().map(ToString::to_string).unwrap_or_default();
     let placed = [
@@ -545,26 +554,26 @@ fn placed(policy: &ScopePolicy) -> Values {
     all.filter(|(_, value)| !value.is_empty()).collect()
 }
 
-fn limits(limits: &Limits) -> Values {
+fn limits(limits: &Limits) -> DisplayValues {
     values([
-        ("report_fresh", exact(limits.report_fresh)),
-        ("detection", exact(limits.detection)),
-        ("approval", exact(limits.approval)),
-        ("cooldown", exact(limits.cooldown)),
+        ("report_fresh", format_duration(limits.report_fresh)),
+        ("detection", format_duration(limits.detection)),
+        ("approval", format_duration(limits.approval)),
+        ("cooldown", format_duration(limits.cooldown)),
         ("daily_budget", limits.daily_budget.to_string()),
-        ("behind_max", exact(limits.behind_max)),
-        ("emergency_age", exact(limits.emergency_age)),
+        ("behind_max", format_duration(limits.behind_max)),
+        ("emergency_age", format_duration(limits.emergency_age)),
         ("regrant_max", limits.regrant_max.to_string()),
-        ("regrant_window", exact(limits.regrant_window)),
+        ("regrant_window", format_duration(limits.regrant_window)),
         ("error_rate_max", format!("{} permille", limits.errors_max_permille)),
-        ("audit_kept", exact(limits.audit_kept)),
+        ("audit_kept", format_duration(limits.audit_kept)),
     ])
 }
 
-fn notify(notify: &Notify) -> Values {
+fn notify(notify: &Notify) -> DisplayValues {
     let levels = notify.ladder.iter().map(|level| {
         let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
-        format!("{} {}", exact(level.after), ring.join(", "))
+        format!("{} {}", format_duration(level.after), ring.join(", "))
     });
     let ladder = levels.collect::<Vec<_>>().join("; ");
     let drivers = drivers(&notify.drivers).into_iter();
@@ -572,7 +581,7 @@ fn notify(notify: &Notify) -> Values {
     drivers.chain([("ladder".to_owned(), ladder)]).collect()
 }
 
-fn drivers(drivers: &BTreeMap<Name, Driver>) -> Values {
+fn drivers(drivers: &BTreeMap<Name, Driver>) -> DisplayValues {
     let shown = |driver: &Driver| {
         let place = match &driver.way {
             Way::Command { argv } => argv.join(" "),
@@ -586,7 +595,7 @@ fn drivers(drivers: &BTreeMap<Name, Driver>) -> Values {
 }
 
 /// Formats a duration in the syntax of `cluster.yaml`, without rounding: `90s`, `10m`, `730d`.
-pub fn exact(span: Millis) -> String {
+pub fn format_duration(span: Millis) -> String {
     match span.0 {
         ms if ms % 1000 != 0 => format!("{ms}ms"),
         ms if ms == 0 || ms % 60_000 != 0 => format!("{}s", ms / 1000),
@@ -595,6 +604,6 @@ pub fn exact(span: Millis) -> String {
     }
 }
 
-fn values<const N: usize>(of: [(&str, String); N]) -> Values {
+fn values<const N: usize>(of: [(&str, String); N]) -> DisplayValues {
     of.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }

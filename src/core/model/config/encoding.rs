@@ -66,14 +66,14 @@ impl<'de> Deserialize<'de> for ClusterConfig {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         match from.is_human_readable() {
             true => Self::deserialize(from),
-            false => from.deserialize_tuple(FIELDS, Binary),
+            false => from.deserialize_tuple(FIELDS, BinaryVisitor),
         }
     }
 }
 
-struct Binary;
+struct BinaryVisitor;
 
-impl<'de> Visitor<'de> for Binary {
+impl<'de> Visitor<'de> for BinaryVisitor {
     type Value = ClusterConfig;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -72,7 +72,7 @@ pub struct Assignment {
 ///
 /// # Errors
 /// Fails unless both sides are valid currencies or both are valid pairs.
-pub fn map_entry(from: &str, to: &str) -> Result<(String, String), String> {
+pub fn normalize_map_entry(from: &str, to: &str) -> Result<(String, String), String> {
     let pair = |text: &str| text.parse::<Symbol>().map_err(|error| error.to_string());
     let currency = |text: &str| Ok::<_, String>(pair(&format!("A/{text}"))?.quote().to_owned());
     match (from.contains('/'), to.contains('/')) {

@@ -14,34 +14,34 @@ use crate::model::rules::{Change, RuleChange, RuleId};
 use crate::types::name::Name;
 use std::collections::BTreeMap;
 
-const STARS: &str = "***";
-const BEFORE: &str = ".was";
-const NEW: &str = "new";
+const MASK: &str = "***";
+const OLD_TAG_SUFFIX: &str = ".was";
+const NEW_TAG: &str = "new";
 
 type Drivers = BTreeMap<Name, Driver>;
 
 /// Redacts `https://hooks.example/T0/s3cret` to `https://hooks.example/***`, followed by `tag`.
-fn masked(url: &str, which: &str) -> String {
+fn masked(url: &str, tag: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
     let open = host == authority && matches!(path, "" | "/");
-    match scheme == "file" || open || stars(url).is_some() {
+    match scheme == "file" || open || redaction_tag(url).is_some() {
         true => url.to_owned(),
-        false => format!("{scheme}://{host}/{STARS}{which}"),
+        false => format!("{scheme}://{host}/{MASK}{tag}"),
     }
 }
 
 /// Returns the tag after `***`, or `None` if the URL is not redacted.
-fn stars(url: &str) -> Option<&str> {
+fn redaction_tag(url: &str) -> Option<&str> {
     let (_, rest) = url.split_once("://")?;
-    rest.split_once('/')?.1.strip_prefix(STARS)
+    rest.split_once('/')?.1.strip_prefix(MASK)
 }
 
-fn mask(drivers: &mut Drivers, which: impl Fn(&Name, &str) -> String) {
+fn mask(drivers: &mut Drivers, tag: impl Fn(&Name, &str) -> String) {
     for (name, driver) in drivers {
         if let Some(url) = driver.way.url_mut() {
-            *url = masked(url, &which(name, url));
+            *url = masked(url, &tag(name, url));
         }
     }
 }
@@ -80,19 +80,21 @@ impl Edit {
     }
 
     /// Redacts an edit that has not been proposed yet.
-    pub fn shown(&self) -> Self {
-        self.masked("", NEW)
+    pub fn redacted(&self) -> Self {
+        self.masked("", NEW_TAG)
     }
 
     /// Replaces the new URLs that [`Edit::redacted`] hid with the real URLs from the desired configuration.
     pub fn with_addresses_of(mut self, wanted: &ClusterConfig) -> Self {
         if let Some((_, becomes)) = self.drivers_mut() {
             for (name, driver) in becomes {
-                let Some(url) = driver.way.url_mut().filter(|url| stars(url) == Some(NEW)) else {
+                let Some(url) =
+                    driver.way.url_mut().filter(|url| redaction_tag(url) == Some(NEW_TAG))
+                else {
                     continue;
                 };
-                if let Some(meant) = wanted.driver(name).and_then(|it| it.way.url()) {
-                    url.clone_from(meant);
+                if let Some(real_url) = wanted.driver(name).and_then(|it| it.way.url()) {
+                    url.clone_from(real_url);
                 }
             }
         }
@@ -100,17 +102,17 @@ impl Edit {
     }
 
     /// Redacts an edit that belongs to the rule change `rule`.
-    pub fn shown_in(&self, rule: RuleId) -> Self {
-        self.masked(&format!("{rule}{BEFORE}"), &rule.to_string())
+    pub fn redacted_for_rule(&self, rule: RuleId) -> Self {
+        self.masked(&format!("{rule}{OLD_TAG_SUFFIX}"), &rule.to_string())
     }
 }
 
 impl Change {
     /// Returns a copy with redacted URLs, tagged with the id of the rule change.
-    pub fn shown(&self, rule: RuleId) -> Self {
+    pub fn redacted(&self, rule: RuleId) -> Self {
         match self {
             Self::Configuration { edits } => Self::Configuration {
-                edits: edits.iter().map(|edit| edit.shown_in(rule)).collect(),
+                edits: edits.iter().map(|edit| edit.redacted_for_rule(rule)).collect(),
             },
             other => other.clone(),
         }
@@ -119,7 +121,7 @@ impl Change {
 
 impl ClusterConfig {
     /// Returns a copy with redacted driver URLs.
-    pub fn shown(&self) -> Self {
+    pub fn redacted(&self) -> Self {
         let mut config = self.clone();
         mask(&mut config.notify.drivers, |_, _| String::new());
         mask(&mut config.traffic, |_, _| String::new());
@@ -128,24 +130,25 @@ impl ClusterConfig {
 
     /// Prepares this configuration for comparison with `known`. If `known` is redacted, redacts this one too. Otherwise
     /// replaces each redacted URL with the URL in `known` that it stands for.
-    pub fn beside(mut self, known: &Self) -> Self {
-        if known.hidden().is_some() {
-            return self.shown();
+    pub fn comparable_to(mut self, known: &Self) -> Self {
+        if known.first_redacted_driver().is_some() {
+            return self.redacted();
         }
         for (name, driver) in self.notify.drivers.iter_mut().chain(&mut self.traffic) {
             let Some(url) = driver.way.url_mut() else { continue };
-            let meant = known.driver(name).and_then(|it| it.way.url());
-            if let Some(meant) = meant.filter(|meant| masked(meant, "") == *url) {
-                url.clone_from(meant);
+            let real_url = known.driver(name).and_then(|it| it.way.url());
+            if let Some(real_url) = real_url.filter(|real_url| masked(real_url, "") == *url) {
+                url.clone_from(real_url);
             }
         }
         self
     }
 
     /// Returns the name of a driver whose URL is redacted and therefore unusable, if there is one.
-    pub fn hidden(&self) -> Option<&Name> {
+    pub fn first_redacted_driver(&self) -> Option<&Name> {
         let mut drivers = self.notify.drivers.iter().chain(&self.traffic);
-        let hidden = |driver: &Driver| driver.way.url().is_some_and(|url| stars(url).is_some());
+        let hidden =
+            |driver: &Driver| driver.way.url().is_some_and(|url| redaction_tag(url).is_some());
         drivers.find(|(_, driver)| hidden(driver)).map(|(name, _)| name)
     }
 }
@@ -168,8 +171,8 @@ impl Secrets<'_> {
             let Some((was, becomes)) = edit.drivers_mut() else { continue };
             for (name, driver) in was.iter_mut().chain(becomes) {
                 let Some(url) = driver.way.url_mut() else { continue };
-                let Some(which) = stars(url) else { continue };
-                let known = self.find(name, which).filter(|known| masked(known, which) == *url);
+                let Some(tag) = redaction_tag(url) else { continue };
+                let known = self.find(name, tag).filter(|known| masked(known, tag) == *url);
                 *url = known.cloned().ok_or_else(|| {
                     format!("{name}: {url} refers to no known address; write the full URL")
                 })?;
@@ -178,13 +181,13 @@ impl Secrets<'_> {
         Ok(edits)
     }
 
-    fn find(&self, name: &Name, which: &str) -> Option<&String> {
-        if which.is_empty() {
+    fn find(&self, name: &Name, tag: &str) -> Option<&String> {
+        if tag.is_empty() {
             return self.config.driver(name).and_then(|it| it.way.url());
         }
-        let (rule, before) = match which.strip_suffix(BEFORE) {
+        let (rule, before) = match tag.strip_suffix(OLD_TAG_SUFFIX) {
             Some(rule) => (rule, true),
-            None => (which, false),
+            None => (tag, false),
         };
         let rule = self.rules.get(&rule.parse::<RuleId>().ok()?)?;
         let Change::Configuration { edits } = &rule.change else { return None };
@@ -205,7 +208,7 @@ mod tests {
     use crate::model::users::{Actor, OperatorId};
     use crate::types::time::{Millis, Stamp};
 
-    fn with(url: &str, after: Millis) -> ClusterConfig {
+    fn config_with_webhook(url: &str, after: Millis) -> ClusterConfig {
         let way = Way::Webhook { url: url.to_owned() };
         let driver = Driver { way, bearer_file: None, may_refuse: false };
         let ladder = vec![EscalationLevel { after, ring: vec!["pager".into()] }];
@@ -229,18 +232,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_differs_in_nothing_from_what_it_was_taken_from() {
-        let full = with("https://hooks.example/s3cret", Millis::ZERO);
-        let other = with("https://hooks.example/0ther", Millis::ZERO);
-        for known in [&full, &full.shown()] {
-            assert_eq!(full.clone().beside(known), *known);
-            assert_eq!(full.shown().beside(known), *known);
+    fn redacted_config_compares_equal_to_its_original() {
+        let full = config_with_webhook("https://hooks.example/s3cret", Millis::ZERO);
+        let other = config_with_webhook("https://hooks.example/0ther", Millis::ZERO);
+        for known in [&full, &full.redacted()] {
+            assert_eq!(full.clone().comparable_to(known), *known);
+            assert_eq!(full.redacted().comparable_to(known), *known);
         }
-        assert_ne!(other.beside(&full), full, "a new token is a change");
+        assert_ne!(other.comparable_to(&full), full, "a new token is a change");
     }
 
     #[test]
-    fn nothing_of_an_address_is_shown_that_lets_somebody_in() {
+    fn redaction_hides_tokens_and_passwords() {
         for (url, shown) in [
             ("https://hooks.example/T0/s3cret", "https://hooks.example/***"),
             ("https://ana:s3cret@hooks.example:8443", "https://hooks.example:8443/***"),
@@ -254,37 +257,41 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_can_be_edited_and_handed_back_without_changing_a_secret() {
-        let known = with("https://hooks.example/one", Millis::ZERO);
-        let shown = known.shown();
-        assert_eq!(shown.hidden(), Some(&Name::from("pager")));
-        assert_eq!(known.shown().edits_to(&shown), Ok(Vec::new()));
+    fn editing_a_redacted_config_keeps_its_secrets() {
+        let known = config_with_webhook("https://hooks.example/one", Millis::ZERO);
+        let shown = known.redacted();
+        assert_eq!(shown.first_redacted_driver(), Some(&Name::from("pager")));
+        assert_eq!(known.redacted().edits_to(&shown), Ok(Vec::new()));
         let mut wanted = shown.clone();
         wanted.notify.ladder[0].after = Millis::mins(5);
         let secrets = Secrets { config: &known, rules: &BTreeMap::new() };
         let edits = secrets.restore(shown.edits_to(&wanted).unwrap()).unwrap();
         let mut changed = known.clone();
         edits.iter().for_each(|edit| edit.apply(&mut changed).unwrap());
-        assert_eq!(changed, with("https://hooks.example/one", Millis::mins(5)));
+        assert_eq!(changed, config_with_webhook("https://hooks.example/one", Millis::mins(5)));
     }
 
     #[test]
-    fn a_change_of_a_secret_is_told_apart_and_can_be_taken_back() {
+    fn changed_secret_is_tagged_and_can_be_reverted() {
         let (one, two) = ("https://hooks.example/one", "https://hooks.example/two");
-        let (old, new) = (with(one, Millis::ZERO), with(two, Millis::ZERO));
+        let (old, new) =
+            (config_with_webhook(one, Millis::ZERO), config_with_webhook(two, Millis::ZERO));
         let edits = old.edits_to(&new).unwrap();
-        let told = edits[0].shown();
-        let filled = told.clone().with_addresses_of(&new);
+        let redacted_edit = edits[0].redacted();
+        let filled = redacted_edit.clone().with_addresses_of(&new);
         let secrets = Secrets { config: &old, rules: &BTreeMap::new() };
         assert_eq!(
             secrets.restore(vec![filled]).as_ref(),
             Ok(&edits),
             "new URLs come from the desired configuration"
         );
-        let asked = told.to_string();
-        assert!(asked.contains("/*** → ") && asked.contains("/***new"), "{asked}");
+        let description = redacted_edit.to_string();
+        assert!(
+            description.contains("/*** → ") && description.contains("/***new"),
+            "{description}"
+        );
         let rules = BTreeMap::from([(RuleId(7), rule(7, edits.clone()))]);
-        let Change::Configuration { edits: seen } = rules[&RuleId(7)].change.shown(RuleId(7))
+        let Change::Configuration { edits: seen } = rules[&RuleId(7)].change.redacted(RuleId(7))
         else {
             panic!("expected a configuration change")
         };
@@ -293,8 +300,10 @@ mod tests {
         let back: Vec<Edit> = seen.into_iter().map(Edit::inverse).collect();
         let secrets = Secrets { config: &new, rules: &rules };
         assert_eq!(secrets.restore(back), Ok(edits.into_iter().map(Edit::inverse).collect()));
-        let unknown =
-            new.shown().edits_to(&with("https://other.example/***", Millis::ZERO)).unwrap();
+        let unknown = new
+            .redacted()
+            .edits_to(&config_with_webhook("https://other.example/***", Millis::ZERO))
+            .unwrap();
         assert!(secrets.restore(unknown).unwrap_err().contains("write the full URL"));
     }
 }

@@ -66,7 +66,7 @@ fn configs() -> impl Strategy<Value = ClusterConfig> {
 
 proptest! {
     #[test]
-    fn edits_lead_from_one_to_the_other_and_back(one in configs(), other in configs()) {
+    fn edits_transform_a_config_and_their_inverses_revert_it(one in configs(), other in configs()) {
         let edits = one.edits_to(&other).unwrap();
         prop_assert_eq!(edits.is_empty(), one == other);
         let mut config = one.clone();
@@ -87,7 +87,7 @@ proptest! {
 }
 
 #[test]
-fn what_leases_certificates_and_disks_were_made_by_is_no_edit() {
+fn name_timing_node_id_and_primary_cannot_be_edited() {
     let config = config(Mode::Approve);
     let mut other = config.clone();
     other.name = "another".to_owned();
@@ -104,7 +104,7 @@ fn what_leases_certificates_and_disks_were_made_by_is_no_edit() {
 }
 
 #[test]
-fn the_timeline_says_what_follows_a_loss() {
+fn timeline_lists_the_events_after_a_holder_is_lost() {
     let mut config = config(Mode::Approve);
     let way = Way::Command { argv: vec!["/bin/page".to_owned()] };
     config

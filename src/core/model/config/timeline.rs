@@ -4,7 +4,7 @@
 //! users what happens and when.
 
 use super::{ClusterConfig, Limits};
-use crate::model::notify::LONG_ISOLATED;
+use crate::model::notify::ISOLATION_CRITICAL_AFTER;
 use crate::model::scope::{Mode, ScopeId};
 use crate::types::time::Millis;
 use serde::Serialize;
@@ -26,17 +26,18 @@ impl ClusterConfig {
         let policy = self.scopes.get(scope)?;
         let (timing, limits) = (&self.timing, &self.limits);
         let Limits { detection, approval, emergency_age, .. } = *limits;
-        let lost_and = |span: Millis| Millis(detection.0.saturating_add(span.0));
-        let mut moments = Vec::new();
-        let mut say = |after, by, what: String| moments.push(TimelineEvent { after, what, by });
+        let after_detection = |span: Millis| Millis(detection.0.saturating_add(span.0));
+        let mut events = Vec::new();
+        let mut add_event =
+            |after, by, what: String| events.push(TimelineEvent { after, what, by });
         let stops = "the holder, if it is alive, has stopped writing by its own clock".to_owned();
-        say(timing.holder_span(), "profile", stops);
+        add_event(timing.holder_span(), "profile", stops);
         let free = "its lease has expired: a worker in the same region can be granted the scope";
-        say(timing.expiry(), "profile", free.to_owned());
+        add_event(timing.expiry(), "profile", free.to_owned());
         let moves = policy.members.len() > 1;
         if !moves {
             let stays = "it counts as lost; the scope cannot leave its region";
-            say(detection, "limits.detection", stays.to_owned());
+            add_event(detection, "limits.detection", stays.to_owned());
         } else {
             let acts = match policy.mode {
                 Mode::Observe => {
@@ -50,16 +51,16 @@ impl ClusterConfig {
                 }
                 Mode::Auto => "it counts as lost: the controller fails over".to_owned(),
             };
-            say(detection, "limits.detection", acts);
+            add_event(detection, "limits.detection", acts);
             let emergency = "an emergency promotion becomes possible if a failover is refused";
-            say(emergency_age.max(detection), "limits.emergency_age", emergency.to_owned());
+            add_event(emergency_age.max(detection), "limits.emergency_age", emergency.to_owned());
         }
         if moves && policy.mode == Mode::Approve {
             for level in &self.notify.ladder {
                 let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
                 let what =
                     format!("{} is notified if the request is still waiting", ring.join(", "));
-                say(lost_and(level.after), "notify.ladder", what);
+                add_event(after_detection(level.after), "notify.ladder", what);
             }
             if let Some(silence) = &policy.on_silence {
                 let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();
@@ -69,14 +70,14 @@ impl ClusterConfig {
                     kinds.join(", "),
                     silence.max_loss_rows
                 );
-                say(lost_and(silence.after), "on_silence", what);
+                add_event(after_detection(silence.after), "on_silence", what);
             }
             let again = "the request expires, and is repeated while the cause lasts";
-            say(lost_and(approval), "limits.approval", again.to_owned());
+            add_event(after_detection(approval), "limits.approval", again.to_owned());
         }
         let critical = "a region that is still cut off is critical";
-        say(LONG_ISOLATED, "built in", critical.to_owned());
-        moments.sort_by_key(|moment| moment.after);
-        Some(moments)
+        add_event(ISOLATION_CRITICAL_AFTER, "built in", critical.to_owned());
+        events.sort_by_key(|moment| moment.after);
+        Some(events)
     }
 }

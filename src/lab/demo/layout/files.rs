@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 /// The demo's pager: a shell script that appends its input as one line to the file named by its argument.
-const APPEND: &str = r#"printf '%s\n' "$(cat)" >> "$1""#;
+const PAGER_SCRIPT: &str = r#"printf '%s\n' "$(cat)" >> "$1""#;
 
 impl Lab {
     /// Returns the address at which region `from` reaches a service of `to`: the link's relay, or else `direct`.
-    fn seen(&self, from: &str, to: &Site, purpose: &str, direct: SocketAddr) -> SocketAddr {
+    fn address_from(&self, from: &str, to: &Site, purpose: &str, direct: SocketAddr) -> SocketAddr {
         self.routes
             .iter()
             .find(|r| r.from == from && r.to == to.name && r.purpose == purpose)
@@ -24,7 +24,7 @@ impl Lab {
         nodes.sort_by_key(|other| other.name != site.name);
         nodes
             .iter()
-            .map(|node| self.seen(site.name, node, "api", node.node_api).to_string())
+            .map(|node| self.address_from(site.name, node, "api", node.node_api).to_string())
             .collect()
     }
 
@@ -35,9 +35,12 @@ impl Lab {
     ) -> Result<(), DemoError> {
         self.write("cluster.yaml", &self.cluster_yaml(options))?;
         for site in &self.sites {
-            self.write(&format!("{}.yaml", site.node_process()), &self.node_yaml(site, options))?;
+            self.write(
+                &format!("{}.yaml", site.node_process_name()),
+                &self.node_yaml(site, options),
+            )?;
             let text = self.worker_yaml(site, options, venue);
-            self.write(&format!("{}.yaml", site.worker_process()), &text)?;
+            self.write(&format!("{}.yaml", site.worker_process_name()), &text)?;
         }
         Ok(())
     }
@@ -45,11 +48,11 @@ impl Lab {
     fn write(&self, name: &str, text: &str) -> Result<(), DemoError> {
         let path = self.folder.join(name);
         std::fs::write(&path, text)
-            .map_err(|e| DemoError::cannot(format!("cannot write {}", path.display()), e))
+            .map_err(|e| DemoError::cannot_start(format!("cannot write {}", path.display()), e))
     }
 
     fn cluster_yaml(&self, options: &DemoOptions) -> String {
-        let profile = options.profile_word();
+        let profile = options.profile_name();
         let rtt = options.links().0.into_iter().max().unwrap_or_default().as_millis();
         let regions: String = self
             .sites
@@ -66,8 +69,8 @@ impl Lab {
             })
             .collect();
         let fresh = if options.fast { "3s" } else { "10s" };
-        let pages = self.pages().display().to_string();
-        let pager = serde_json::json!(["/bin/sh", "-c", APPEND, "page", pages]);
+        let pages = self.pager_log().display().to_string();
+        let pager = serde_json::json!(["/bin/sh", "-c", PAGER_SCRIPT, "page", pages]);
         let (warm_mode, cold_mode) = (options.mode(Tier::Warm), options.mode(Tier::Cold));
         let cold = match options.tables {
             true => format!(
@@ -93,7 +96,7 @@ impl Lab {
     }
 
     fn node_yaml(&self, site: &Site, options: &DemoOptions) -> String {
-        let profile = options.profile_word();
+        let profile = options.profile_name();
         let peers: String = self
             .sites
             .iter()
@@ -104,20 +107,20 @@ impl Lab {
                     peer.node,
                     peer.name,
                     // Raft traffic must go through the relay, or it would bypass a cut link.
-                    self.seen(site.name, peer, "raft", peer.node_raft),
+                    self.address_from(site.name, peer, "raft", peer.node_raft),
                     // The API address is used to redirect clients, which belong to no region and connect directly.
                     peer.node_api,
                 )
             })
             .collect();
-        let tls = self.identity(&site.node_process());
+        let tls = self.identity_folder(&site.node_process_name());
         format!(
             "node: {}\nregion: {}\nprofile: {profile}\ndata: {}\n{}listen:\n  api: {}\n  raft: {}\n  health: {}\n\
              peers:\n{peers}log:\n  level: info\n  format: text\nlimits:\n  requests_per_second: {}\n\
              programs: [/]\n",
             site.node,
             site.name,
-            self.folder.join(site.node_process()).display(),
+            self.folder.join(site.node_process_name()).display(),
             tls_yaml(&tls),
             site.node_api,
             site.node_raft,
@@ -137,15 +140,15 @@ impl Lab {
                 format!(
                     "  {}: {{ api: \"{}\", data: \"{}\" }}\n",
                     peer.name,
-                    self.seen(site.name, peer, "worker", peer.worker_api),
-                    self.seen(site.name, peer, "data", peer.worker_data),
+                    self.address_from(site.name, peer, "worker", peer.worker_api),
+                    self.address_from(site.name, peer, "data", peer.worker_data),
                 )
             })
             .collect();
         // The simulator applies its rate limits per client name.
         let client = format!("?client={}", site.name);
-        let rest_client = if options.is_released { "" } else { &client };
-        let told = |(name, path): (&str, &str)| {
+        let rest_client = if options.is_old_release { "" } else { &client };
+        let venue_yaml = |(name, path): (&str, &str)| {
             format!(
                 "  {name}:\n    ws: \"ws://{}/{path}{client}\"\n    rest: \"http://{}{rest_client}\"\n",
                 venue.websocket, venue.rest
@@ -163,7 +166,7 @@ impl Lab {
         let symbols = options.symbols().join(", ");
         let venues = match options.live {
             true => String::new(), // The adapter defaults to the public endpoint.
-            false => format!("venues:\n{}", all.map(told).collect::<String>()),
+            false => format!("venues:\n{}", all.map(venue_yaml).collect::<String>()),
         };
         // `warm/eu` is resident in eu-west-1, so no other worker has a sink for it.
         let eu = match site.name {
@@ -193,8 +196,8 @@ impl Lab {
              control:\n{control}peers:\n{peers}{venues}scopes:\n  \
              warm/global: {{ symbols: [{symbols}]{from} }}\n{eu}{cold}{feeds}{times}log: info\n",
             site.name,
-            self.folder.join(site.worker_process()).display(),
-            tls_yaml(&self.identity(&site.worker_process())),
+            self.folder.join(site.worker_process_name()).display(),
+            tls_yaml(&self.identity_folder(&site.worker_process_name())),
             site.worker_api,
             site.worker_data,
             site.worker_health,

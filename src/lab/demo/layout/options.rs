@@ -4,7 +4,7 @@ use super::REGIONS;
 use crate::demo::DemoError;
 use crate::netns::Namespaces;
 use crate::protocol::Exchange;
-use crate::venue::{MarketShape, PAIRS, Standing};
+use crate::venue::{MarketShape, PAIRS, PairListingStatus};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{Millis, Profile, Timing};
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ pub struct RegionLinks(pub [Duration; 3]);
 
 impl RegionLinks {
     /// Returns whether all round trips are zero, in which case the regions connect directly, without relays.
-    pub(super) fn is_none(&self) -> bool {
+    pub(super) fn is_direct(&self) -> bool {
         self.0.iter().all(Duration::is_zero)
     }
 }
@@ -66,16 +66,16 @@ pub struct DemoOptions {
     /// Import simulated history when `hold` is set.
     pub history: bool,
     /// The multiplier of the simulated trade rate.
-    pub busy: u32,
+    pub trade_rate_factor: u32,
     /// The number of pairs that are simulated and ingested.
     pub pairs: u16,
     /// Tiers whose global scope is in mode `auto`.
-    pub automatic: Vec<Tier>,
+    pub auto_tiers: Vec<Tier>,
     /// Keep the default timers from `config/`: profile `wan`, and a table commit every three minutes.
     pub shipped_timers: bool,
     /// Whether `program` is an earlier release. If so, workers start after `cluster init`, and REST requests are not
     /// rate-limited.
-    pub is_released: bool,
+    pub is_old_release: bool,
     /// A network namespace for each region. With `None`, all processes use loopback.
     pub namespaces: Option<Namespaces>,
 }
@@ -103,12 +103,12 @@ impl DemoOptions {
             feeds: false,
             application: false,
             history: false,
-            busy: 1,
+            trade_rate_factor: 1,
             // Enough pairs to include an idle order book, a pair that trades once a day, and a pair that never trades.
             pairs: 12,
-            automatic: Vec::new(),
+            auto_tiers: Vec::new(),
             shipped_timers: false,
-            is_released: false,
+            is_old_release: false,
             namespaces: None,
         }
     }
@@ -123,7 +123,7 @@ impl DemoOptions {
     }
 
     /// Returns the profile's name in configuration files.
-    pub fn profile_word(&self) -> &'static str {
+    pub fn profile_name(&self) -> &'static str {
         match self.profile() {
             Profile::Local => "local",
             Profile::Near => "near",
@@ -133,15 +133,17 @@ impl DemoOptions {
 
     /// Returns the symbols that workers ingest: those that at least one enabled venue trades.
     pub fn symbols(&self) -> Vec<&'static str> {
-        let shape = MarketShape::Realistic { pairs: self.pairs.into(), busy: self.busy };
+        let shape =
+            MarketShape::Realistic { pairs: self.pairs.into(), busy: self.trade_rate_factor };
         let is_traded = |index: &usize| {
-            self.all_venues || shape.standing(Exchange::Kraken, *index) == Standing::Trading
+            self.all_venues
+                || shape.listing_status(Exchange::Kraken, *index) == PairListingStatus::Trading
         };
         (0..shape.pairs()).filter(is_traded).map(|index| PAIRS[index].symbol).collect()
     }
 
     pub(super) fn mode(&self, tier: Tier) -> &'static str {
-        if self.automatic.contains(&tier) { "auto" } else { "approve" }
+        if self.auto_tiers.contains(&tier) { "auto" } else { "approve" }
     }
 
     /// Returns the configured round-trip times, or the defaults.

@@ -1,34 +1,34 @@
 //! Kraken WebSocket v2 messages as text, in the field order the venue uses.
 
-use crate::venue::book::{Window, push_levels};
+use crate::venue::book::{BookLevels, push_levels};
 use crate::venue::pair::{Pair, push_fixed};
-use crate::venue::profile::Standing;
-use crate::venue::schedule::Trade;
+use crate::venue::profile::PairListingStatus;
+use crate::venue::schedule::SimulatedTrade;
 use crate::venue::stamp::rfc3339;
 use serde_json::{Map, Value, json};
 
 pub const HEARTBEAT: &str = r#"{"channel":"heartbeat"}"#;
 
-pub fn system(is_in_maintenance: bool) -> &'static str {
+pub fn system_status(is_in_maintenance: bool) -> &'static str {
     if is_in_maintenance { "maintenance" } else { "online" }
 }
 
-pub fn pair_status(standing: Standing) -> &'static str {
-    match standing {
-        Standing::Trading => "online",
-        Standing::Suspended => "maintenance",
-        Standing::Delisted | Standing::Absent => "delisted",
+pub fn pair_status(listing_status: PairListingStatus) -> &'static str {
+    match listing_status {
+        PairListingStatus::Trading => "online",
+        PairListingStatus::Suspended => "maintenance",
+        PairListingStatus::Delisted | PairListingStatus::Absent => "delisted",
     }
 }
 
 pub fn status(connection: u64, is_in_maintenance: bool) -> String {
-    let system = system(is_in_maintenance);
+    let system = system_status(is_in_maintenance);
     format!(
         r#"{{"channel":"status","type":"update","data":[{{"version":"2.0.10","system":"{system}","api_version":"v2","connection_id":{connection}}}]}}"#
     )
 }
 
-pub fn book(pair: &Pair, kind: &str, window: &Window, checksum: u32, at_us: u64) -> String {
+pub fn book(pair: &Pair, kind: &str, window: &BookLevels, checksum: u32, at_us: u64) -> String {
     let mut out = String::with_capacity(160 + 48 * (window.bids.len() + window.asks.len()));
     out.push_str(r#"{"channel":"book","type":""#);
     out.push_str(kind);
@@ -45,7 +45,7 @@ pub fn book(pair: &Pair, kind: &str, window: &Window, checksum: u32, at_us: u64)
     out
 }
 
-pub fn trades(pair: &Pair, kind: &str, trades: &[Trade]) -> String {
+pub fn trades(pair: &Pair, kind: &str, trades: &[SimulatedTrade]) -> String {
     let mut out = String::with_capacity(64 + 160 * trades.len());
     out.push_str(r#"{"channel":"trade","type":""#);
     out.push_str(kind);
@@ -79,7 +79,7 @@ pub fn trades(pair: &Pair, kind: &str, trades: &[Trade]) -> String {
     out
 }
 
-pub fn instruments(kind: &str, listing: &[(Pair, Standing)]) -> String {
+pub fn instruments(kind: &str, listing: &[(Pair, PairListingStatus)]) -> String {
     let unit = |decimals: u8| {
         let mut text = String::new();
         push_fixed(&mut text, 1, decimals);
@@ -92,13 +92,13 @@ pub fn instruments(kind: &str, listing: &[(Pair, Standing)]) -> String {
             r#"{{"id":"{name}","status":"enabled","precision":{precision},"precision_display":{display},"borrowable":true,"collateral_value":1.00,"margin_rate":0.020000}}"#
         ));
     }
-    for (pair, standing) in listing {
+    for (pair, listing_status) in listing {
         pairs.push(format!(
             r#"{{"symbol":"{}","base":"{}","quote":"{}","status":"{}","qty_precision":{},"qty_increment":{},"price_precision":{},"cost_precision":5,"marginable":false,"has_index":true,"cost_min":0.5,"tick_size":{},"price_increment":{},"qty_min":{}}}"#,
             pair.symbol,
             pair.base,
             pair.quote,
-            pair_status(*standing),
+            pair_status(*listing_status),
             pair.qty_decimals,
             unit(pair.qty_decimals),
             pair.price_decimals,
@@ -124,31 +124,31 @@ pub struct Envelope {
 
 impl Envelope {
     pub fn accepted(&self, method: &str, result: Value) -> String {
-        self.close(json!({ "method": method, "result": result, "success": true }))
+        self.wrap(json!({ "method": method, "result": result, "success": true }))
     }
 
     pub fn refused(&self, method: &str, symbol: Option<&str>, error: &str) -> String {
-        let mut answer = json!({ "error": error, "method": method, "success": false });
+        let mut response = json!({ "error": error, "method": method, "success": false });
         if let Some(symbol) = symbol {
-            answer["symbol"] = symbol.into();
+            response["symbol"] = symbol.into();
         }
-        self.close(answer)
+        self.wrap(response)
     }
 
     pub fn pong(&self) -> String {
-        self.close(json!({ "method": "pong" }))
+        self.wrap(json!({ "method": "pong" }))
     }
 
-    fn close(&self, answer: Value) -> String {
-        let mut answer = match answer {
-            Value::Object(answer) => answer,
+    fn wrap(&self, response: Value) -> String {
+        let mut response = match response {
+            Value::Object(response) => response,
             other => Map::from_iter([("result".to_string(), other)]),
         };
-        answer.insert("time_in".into(), rfc3339(self.in_us).into());
-        answer.insert("time_out".into(), rfc3339(self.out_us).into());
+        response.insert("time_in".into(), rfc3339(self.in_us).into());
+        response.insert("time_out".into(), rfc3339(self.out_us).into());
         if let Some(req_id) = self.req_id {
-            answer.insert("req_id".into(), req_id.into());
+            response.insert("req_id".into(), req_id.into());
         }
-        Value::Object(answer).to_string()
+        Value::Object(response).to_string()
     }
 }

@@ -1,13 +1,15 @@
 //! Simulates Kraken's public REST API.
 
-use super::frames::{pair_status, system};
+use super::frames::{pair_status, system_status};
 use crate::protocol::Exchange::Kraken;
-use crate::venue::book::Level;
+use crate::venue::book::PriceAndQuantity;
 use crate::venue::limits::Limit;
-use crate::venue::market::{Market, Row, Snapshot};
-use crate::venue::pair::{PAIRS, Pair, REST_PRICE_DECIMALS, by_rest_name, fixed, push_fixed};
+use crate::venue::market::{SimulatedBookSnapshot, SimulatedMarket, TradeListRow};
+use crate::venue::pair::{
+    PAIRS, Pair, REST_PRICE_DECIMALS, format_fixed, index_by_rest_name, push_fixed,
+};
 use crate::venue::rest::{BAD_QTY, Cost, Params};
-use crate::venue::shared::Shared;
+use crate::venue::shared::SimulatorState;
 use crate::venue::stamp::{rfc1123, rfc3339};
 use axum::Router;
 use axum::extract::{Query, State};
@@ -20,10 +22,10 @@ const TRADES_MAX: u64 = 1_000;
 const DEPTH_MAX: usize = 500;
 const UNKNOWN_PAIR: &str = "EQuery:Unknown asset pair";
 
-pub fn routes() -> Router<Arc<Shared>> {
+pub fn routes() -> Router<Arc<SimulatorState>> {
     Router::new()
         .route("/0/public/Time", get(time))
-        .route("/0/public/SystemStatus", get(system_status))
+        .route("/0/public/SystemStatus", get(get_system_status))
         .route("/0/public/AssetPairs", get(asset_pairs))
         .route("/0/public/Depth", get(depth))
         .route("/0/public/Trades", get(trades))
@@ -35,32 +37,35 @@ pub fn cost<'a>(path: &str, params: &'a Params) -> Cost<'a> {
     (Limit::new("kraken requests", 12, 10), pair.map_or("", String::as_str), 1)
 }
 
-async fn time(State(shared): State<Arc<Shared>>) -> Response {
+async fn time(State(shared): State<Arc<SimulatorState>>) -> Response {
     let now = shared.market(Kraken).now_us();
-    answer(format!(r#"{{"unixtime":{},"rfc1123":"{}"}}"#, now / 1_000_000, rfc1123(now)))
+    success_response(format!(r#"{{"unixtime":{},"rfc1123":"{}"}}"#, now / 1_000_000, rfc1123(now)))
 }
 
-async fn system_status(State(shared): State<Arc<Shared>>) -> Response {
+async fn get_system_status(State(shared): State<Arc<SimulatorState>>) -> Response {
     let now = rfc3339(shared.market(Kraken).now_us());
-    let status = system(shared.market(Kraken).is_in_maintenance());
-    answer(format!(r#"{{"status":"{status}","timestamp":"{now}"}}"#))
+    let status = system_status(shared.market(Kraken).is_in_maintenance());
+    success_response(format!(r#"{{"status":"{status}","timestamp":"{now}"}}"#))
 }
 
-async fn asset_pairs(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+async fn asset_pairs(
+    State(shared): State<Arc<SimulatorState>>,
+    Query(params): Query<Params>,
+) -> Response {
     let mut wanted = shared.market(Kraken).listing();
     if let Some(names) = params.get("pair") {
         let listed = |name| {
-            let symbol = PAIRS[by_rest_name(name)?].symbol;
+            let symbol = PAIRS[index_by_rest_name(name)?].symbol;
             wanted.iter().find(|(pair, _)| pair.symbol == symbol).copied()
         };
         let Some(named) = names.split(',').map(listed).collect() else {
-            return refused(UNKNOWN_PAIR);
+            return error_response(UNKNOWN_PAIR);
         };
         wanted = named;
     }
     let entries: Vec<String> = wanted
         .into_iter()
-        .map(|(pair, standing)| {
+        .map(|(pair, listing_status)| {
             format!(
                 r#""{}":{{"altname":"{}","wsname":"{}","aclass_base":"currency","base":"{}","aclass_quote":"currency","quote":"{}","lot":"unit","cost_decimals":5,"pair_decimals":{},"lot_decimals":{},"lot_multiplier":1,"ordermin":"{}","costmin":"0.5","tick_size":"{}","status":"{}"}}"#,
                 pair.rest_key,
@@ -71,26 +76,30 @@ async fn asset_pairs(State(shared): State<Arc<Shared>>, Query(params): Query<Par
                 pair.price_decimals,
                 pair.qty_decimals,
                 pair.qty_min,
-                fixed(1, pair.price_decimals),
-                pair_status(standing),
+                format_fixed(1, pair.price_decimals),
+                pair_status(listing_status),
             )
         })
         .collect();
-    answer(format!("{{{}}}", entries.join(",")))
+    success_response(format!("{{{}}}", entries.join(",")))
 }
 
-async fn depth(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+async fn depth(
+    State(shared): State<Arc<SimulatorState>>,
+    Query(params): Query<Params>,
+) -> Response {
     let index = match pair_of(&params, shared.market(Kraken)) {
         Ok(index) => index,
-        Err(refusal) => return refused(&refusal),
+        Err(refusal) => return error_response(&refusal),
     };
     let count = match number_of(&params, "count", 100) {
         Ok(count) => (count as usize).clamp(1, DEPTH_MAX),
-        Err(refusal) => return refused(&refusal),
+        Err(refusal) => return error_response(&refusal),
     };
-    let Snapshot { pair, window, at_us, .. } = shared.market(Kraken).snapshot(index, count);
+    let SimulatedBookSnapshot { pair, window, at_us, .. } =
+        shared.market(Kraken).snapshot(index, count);
     let (pair, second) = (&pair, at_us / 1_000_000);
-    answer(format!(
+    success_response(format!(
         r#"{{"{}":{{"asks":{},"bids":{}}}}}"#,
         pair.rest_key,
         levels(pair, &window.asks, second),
@@ -98,18 +107,21 @@ async fn depth(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) 
     ))
 }
 
-async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+async fn trades(
+    State(shared): State<Arc<SimulatorState>>,
+    Query(params): Query<Params>,
+) -> Response {
     let index = match pair_of(&params, shared.market(Kraken)) {
         Ok(index) => index,
-        Err(refusal) => return refused(&refusal),
+        Err(refusal) => return error_response(&refusal),
     };
     let count = match number_of(&params, "count", TRADES_MAX) {
         Ok(count) => count.clamp(1, TRADES_MAX),
-        Err(refusal) => return refused(&refusal),
+        Err(refusal) => return error_response(&refusal),
     };
     let market = shared.market(Kraken);
     let rows = match params.get("since").map(|since| since_ns(since)) {
-        Some(None) => return refused("EGeneral:Invalid arguments:since"),
+        Some(None) => return error_response("EGeneral:Invalid arguments:since"),
         Some(Some(since)) => {
             // At most one trade shares the cursor's microsecond, so fetch one extra row.
             let first = market.first_at(index, since / 1_000);
@@ -118,15 +130,15 @@ async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>)
         }
         None => market.newest_rows(index, 1..u64::MAX, count),
     };
-    answer(trade_page(&PAIRS[index], &rows, params.get("since")))
+    success_response(trade_page(&PAIRS[index], &rows, params.get("since")))
 }
 
 /// Formats a page of trades. Its cursor is the last trade's time in nanoseconds, and the next page has only later
 /// trades, so pages never overlap.
-fn trade_page(pair: &Pair, listed: &[Row], since: Option<&String>) -> String {
+fn trade_page(pair: &Pair, listed: &[TradeListRow], since: Option<&String>) -> String {
     let mut rows = String::with_capacity(96 * listed.len());
     let mut cursor = since.cloned().unwrap_or_else(|| "0".into());
-    for Row { trade, is_bad } in listed {
+    for TradeListRow { trade, is_bad } in listed {
         if !rows.is_empty() {
             rows.push(',');
         }
@@ -163,7 +175,7 @@ fn since_ns(text: &str) -> Option<u64> {
     number.checked_mul(1_000_000_000)?.checked_add(digits.parse().ok()?)
 }
 
-fn levels(pair: &Pair, levels: &[Level], second: u64) -> String {
+fn levels(pair: &Pair, levels: &[PriceAndQuantity], second: u64) -> String {
     let mut out = String::from("[");
     for (price, qty) in levels {
         if out.len() > 1 {
@@ -184,9 +196,9 @@ fn push_rest_price(out: &mut String, price: i64, decimals: u8) {
     push_fixed(out, price * 10i64.pow(more), REST_PRICE_DECIMALS.max(decimals));
 }
 
-fn pair_of(params: &Params, market: &Market) -> Result<usize, String> {
+fn pair_of(params: &Params, market: &SimulatedMarket) -> Result<usize, String> {
     let name = params.get("pair").ok_or("EGeneral:Invalid arguments")?;
-    market.listed(by_rest_name(name)).ok_or_else(|| UNKNOWN_PAIR.to_owned())
+    market.listed(index_by_rest_name(name)).ok_or_else(|| UNKNOWN_PAIR.to_owned())
 }
 
 fn number_of(params: &Params, key: &str, default: u64) -> Result<u64, String> {
@@ -197,11 +209,11 @@ fn number_of(params: &Params, key: &str, default: u64) -> Result<u64, String> {
 }
 
 /// Returns an error response. Kraken always responds with 200 and reports failures in `error`.
-pub fn refused(error: &str) -> Response {
+pub fn error_response(error: &str) -> Response {
     json(format!(r#"{{"error":["{error}"]}}"#))
 }
 
-fn answer(result: String) -> Response {
+fn success_response(result: String) -> Response {
     json(format!(r#"{{"error":[],"result":{result}}}"#))
 }
 

@@ -1,16 +1,16 @@
 //! Starts and ends the faults that change a venue's market for all clients.
 
 use super::listing::{BookSource, ListedPair};
-use super::{Event, Market, State};
+use super::{MarketEvent, SimulatedMarket, State};
 use crate::protocol::{PairFault, VenueFault};
-use crate::venue::pair::by_symbol;
-use crate::venue::profile::Standing;
+use crate::venue::pair::index_by_symbol;
+use crate::venue::profile::PairListingStatus;
 use std::sync::Arc;
 
-impl Market {
+impl SimulatedMarket {
     /// Forwards a fault to every session, in order with the market events.
     pub fn relay_fault(&self, fault: VenueFault) {
-        self.publish(Event::Fault(Arc::new(fault)));
+        self.publish(MarketEvent::Fault(Arc::new(fault)));
     }
 
     /// Stops all trading for `ms`. The order books keep changing.
@@ -25,24 +25,24 @@ impl Market {
         let now_us = self.advance_locked(&mut state);
         state.pairs.iter_mut().for_each(|listed| pause(listed, now_us, ms));
         state.maintenance_until_us = state.maintenance_until_us.max(Some(end_us(now_us, ms)));
-        self.publish(Event::Maintenance(true));
+        self.publish(MarketEvent::Maintenance(true));
     }
 
     /// Starts a fault of one pair. Returns the reason if the fault cannot be applied.
     pub fn begin_pair_fault(&self, symbol: &str, fault: PairFault, ms: u64) -> Result<(), String> {
         let mut state = self.lock();
         let now_us = self.advance_locked(&mut state);
-        let listed = traded(&mut state, symbol)?;
+        let listed = find_trading_pair(&mut state, symbol)?;
         let until_us = end_us(now_us, ms);
         match fault {
             PairFault::Suspend | PairFault::Delist => {
                 pause(listed, now_us, ms);
-                listed.faults.halt = Some((listed.standing, until_us));
-                listed.standing = match fault {
-                    PairFault::Delist => Standing::Delisted,
-                    _ => Standing::Suspended,
+                listed.faults.halt = Some((listed.listing_status, until_us));
+                listed.listing_status = match fault {
+                    PairFault::Delist => PairListingStatus::Delisted,
+                    _ => PairListingStatus::Suspended,
                 };
-                self.publish(Event::Listing(listed.pair, listed.standing));
+                self.publish(MarketEvent::Listing(listed.pair, listed.listing_status));
             }
             PairFault::Refuse => listed.faults.refused_until_us = until_us,
             PairFault::BadBook => listed.faults.bad_book_until_us = until_us,
@@ -62,7 +62,7 @@ impl Market {
             PairFault::TickSize => {
                 listed.schedule.coarsen(now_us + 1..until_us);
                 listed.faults.coarse_until_us = listed.faults.coarse_until_us.max(until_us);
-                self.follow_tick_size(listed, now_us + 1);
+                self.apply_tick_size(listed, now_us + 1);
             }
         }
         Ok(())
@@ -72,7 +72,7 @@ impl Market {
     pub fn skip_ids(&self, symbol: &str, ids: u32) -> Result<(), String> {
         let mut state = self.lock();
         self.advance_locked(&mut state);
-        let listed = traded(&mut state, symbol)?;
+        let listed = find_trading_pair(&mut state, symbol)?;
         listed.numbering.skip(listed.published + 1, ids.into());
         Ok(())
     }
@@ -81,32 +81,34 @@ impl Market {
     /// precedes its effects.
     pub(super) fn end_faults(&self, state: &mut State, now_us: u64) {
         if state.maintenance_until_us.take_if(|until_us| *until_us <= now_us).is_some() {
-            self.publish(Event::Maintenance(false));
+            self.publish(MarketEvent::Maintenance(false));
         }
         for listed in &mut state.pairs {
-            if let Some((standing, _)) = listed.faults.halt.take_if(|(_, until)| *until <= now_us) {
-                listed.standing = standing;
-                self.publish(Event::Listing(listed.pair, standing));
+            if let Some((listing_status, _)) =
+                listed.faults.halt.take_if(|(_, until)| *until <= now_us)
+            {
+                listed.listing_status = listing_status;
+                self.publish(MarketEvent::Listing(listed.pair, listing_status));
             }
             if (1..=now_us).contains(&listed.faults.coarse_until_us) {
                 listed.faults.coarse_until_us = 0;
-                self.follow_tick_size(listed, now_us);
+                self.apply_tick_size(listed, now_us);
             }
         }
     }
 
     /// Replaces the book with one at the precision that the schedule has at `at_us`.
-    fn follow_tick_size(&self, listed: &mut ListedPair, at_us: u64) {
+    fn apply_tick_size(&self, listed: &mut ListedPair, at_us: u64) {
         self.publish_book(listed.clear_book(at_us));
         listed.pair.price_decimals = listed.schedule.mid(at_us).1;
-        self.publish(Event::Listing(listed.pair, listed.standing));
+        self.publish(MarketEvent::Listing(listed.pair, listed.listing_status));
         self.publish_book(listed.step_book(at_us));
     }
 }
 
-fn traded<'a>(state: &'a mut State, symbol: &str) -> Result<&'a mut ListedPair, String> {
-    let listed = by_symbol(symbol).and_then(|index| state.pairs.get_mut(index));
-    let listed = listed.filter(|it| it.standing == Standing::Trading);
+fn find_trading_pair<'a>(state: &'a mut State, symbol: &str) -> Result<&'a mut ListedPair, String> {
+    let listed = index_by_symbol(symbol).and_then(|index| state.pairs.get_mut(index));
+    let listed = listed.filter(|it| it.listing_status == PairListingStatus::Trading);
     listed.ok_or_else(|| format!("the venue does not trade {symbol} now"))
 }
 

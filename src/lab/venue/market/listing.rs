@@ -1,13 +1,13 @@
 //! The state of one pair at one venue: its book, trades, listing status and active faults.
 
 use crate::protocol::{Exchange, VenuePair};
-use crate::venue::book::{Book, Window, checksum, difference};
+use crate::venue::book::{BookLevels, SimulatedBook, checksum, difference};
 use crate::venue::generator::Generator;
 use crate::venue::numbering::Numbering;
 use crate::venue::pair::{PAIRS, Pair};
-use crate::venue::profile::{MarketShape, Standing};
-use crate::venue::schedule::{Schedule, Trade, Walk, mix};
-use crate::venue::tape::{Played, Tape};
+use crate::venue::profile::{MarketShape, PairListingStatus};
+use crate::venue::schedule::{PriceWalk, SimulatedTrade, TradeSchedule, seeded_hash};
+use crate::venue::tape::{ReplayedFrame, Tape};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Weak;
@@ -19,9 +19,9 @@ pub const ALL_LEVELS: usize = usize::MAX;
 /// A pair that is halted from the start stopped trading this long ago, rounded down to a whole day.
 const HALTED_SINCE_US: u64 = 86_400_000_000;
 /// One in this many frames contains a level twice, as Kraken's frames sometimes do. The later entry wins.
-const TWICE_ONE_IN: u64 = 64;
+const DUPLICATE_LEVEL_ONE_IN: u64 = 64;
 
-pub struct BookFrame {
+pub struct SimulatedBookFrame {
     pub index: usize,
     /// The pair, with the precision that applies to these changes.
     pub pair: Pair,
@@ -29,7 +29,7 @@ pub struct BookFrame {
     pub step: u64,
     pub at_us: u64,
     pub checksum: u32,
-    pub changes: Window,
+    pub changes: BookLevels,
 }
 
 pub enum BookSource {
@@ -42,13 +42,13 @@ pub struct ListedPair {
     seed: u64,
     /// The pair, with its current precision.
     pub pair: Pair,
-    pub standing: Standing,
-    pub schedule: Schedule,
+    pub listing_status: PairListingStatus,
+    pub schedule: TradeSchedule,
     pub numbering: Numbering,
     /// The schedule number of the last published trade.
     pub published: u64,
     pub next_trade_us: u64,
-    pub book: Book,
+    pub book: SimulatedBook,
     pub source: BookSource,
     book_every: Option<Duration>,
     pub step: u64,
@@ -61,7 +61,7 @@ pub struct ListedPair {
 #[derive(Default)]
 pub struct PairFaults {
     /// During a suspension or delisting: the status to restore, and when.
-    pub halt: Option<(Standing, u64)>,
+    pub halt: Option<(PairListingStatus, u64)>,
     pub refused_until_us: u64,
     pub bad_book_until_us: u64,
     pub coarse_until_us: u64,
@@ -83,12 +83,13 @@ impl ListedPair {
     ) -> Self {
         let (pair, activity) = (PAIRS[index], shape.activity(exchange, index));
         // All venues share the price seed, but each has its own trades.
-        let price_seed = mix(seed, 0, index as u64);
+        let price_seed = seeded_hash(seed, 0, index as u64);
         let seed = price_seed.wrapping_add(exchange as u64);
-        let walk = Walk::new(price_seed, tape.as_ref().map_or(pair.anchor, Tape::mid));
-        let mut schedule = Schedule::new(seed, activity.trade_every, walk, pair.price_decimals);
-        let standing = shape.standing(exchange, index);
-        if standing != Standing::Trading {
+        let walk = PriceWalk::new(price_seed, tape.as_ref().map_or(pair.anchor, Tape::mid));
+        let mut schedule =
+            TradeSchedule::new(seed, activity.trade_every, walk, pair.price_decimals);
+        let listing_status = shape.listing_status(exchange, index);
+        if listing_status != PairListingStatus::Trading {
             schedule.pause((now_us / HALTED_SINCE_US - 1) * HALTED_SINCE_US..u64::MAX / 2);
         }
         let source = match tape {
@@ -100,12 +101,12 @@ impl ListedPair {
             index,
             seed,
             pair,
-            standing,
+            listing_status,
             next_trade_us: schedule.at_us(published + 1),
             schedule,
             numbering: Numbering::default(),
             published,
-            book: Book::default(),
+            book: SimulatedBook::default(),
             source,
             book_every: activity.book_every,
             step: 0,
@@ -117,21 +118,21 @@ impl ListedPair {
         listed
     }
 
-    pub fn trade(&self, number: u64) -> Trade {
+    pub fn trade(&self, number: u64) -> SimulatedTrade {
         let (series, id) = self.numbering.id(number);
-        Trade { series, id, ..self.schedule.trade(number) }
+        SimulatedTrade { series, id, ..self.schedule.trade(number) }
     }
 
     /// Advances the book by one step, and returns a frame for each subscribed depth that changed.
-    pub fn step_book(&mut self, now_us: u64) -> Vec<BookFrame> {
+    pub fn step_book(&mut self, now_us: u64) -> Vec<SimulatedBookFrame> {
         let frames = self.change_book(now_us, |listed| match &mut listed.source {
             BookSource::Generated(generator) => {
                 generator.step(&mut listed.book, listed.schedule.mid(now_us).0);
                 None
             }
             BookSource::Recorded(tape) => match tape.step(&mut listed.book) {
-                Played::Changes(changes) => Some((tape.depth, changes)),
-                Played::Replaced => None,
+                ReplayedFrame::Changes(changes) => Some((tape.depth, changes)),
+                ReplayedFrame::Replaced => None,
             },
         });
         let pause_us = match (&self.source, self.book_every) {
@@ -139,7 +140,7 @@ impl ListedPair {
             // Vary the interval between 0.5 and 1.5 times the mean, because real venues do not update at a fixed rate.
             (BookSource::Generated(_), Some(every)) => {
                 let mean_us = (every.as_micros() as u64).max(500);
-                mean_us / 2 + mix(self.seed, 8, self.step) % mean_us
+                mean_us / 2 + seeded_hash(self.seed, 8, self.step) % mean_us
             }
             (BookSource::Generated(_), None) => u64::MAX,
         };
@@ -151,9 +152,9 @@ impl ListedPair {
     }
 
     /// Cancels every order, as a venue does before it changes the tick size.
-    pub fn clear_book(&mut self, now_us: u64) -> Vec<BookFrame> {
+    pub fn clear_book(&mut self, now_us: u64) -> Vec<SimulatedBookFrame> {
         self.change_book(now_us, |listed| {
-            listed.book.cut(0);
+            listed.book.truncate(0);
             None
         })
     }
@@ -164,26 +165,26 @@ impl ListedPair {
     fn change_book(
         &mut self,
         at_us: u64,
-        change: impl FnOnce(&mut Self) -> Option<(usize, Window)>,
-    ) -> Vec<BookFrame> {
+        change: impl FnOnce(&mut Self) -> Option<(usize, BookLevels)>,
+    ) -> Vec<SimulatedBookFrame> {
         self.watched.retain(|_, token| token.strong_count() > 0);
-        let window = |depth: &usize| (*depth != ALL_LEVELS).then(|| self.book.window(*depth));
+        let window = |depth: &usize| (*depth != ALL_LEVELS).then(|| self.book.top_levels(*depth));
         let before: Vec<_> = self.watched.keys().map(|depth| (*depth, window(depth))).collect();
         let recorded = change(self);
         let all = self.book.take_changes();
         self.step += 1;
-        let frame = |(depth, before): (usize, Option<Window>)| {
+        let frame = |(depth, before): (usize, Option<BookLevels>)| {
             let changes = match (&recorded, before) {
                 (_, None) => all.clone(),
                 (Some((recorded_depth, changes)), _) if *recorded_depth == depth => changes.clone(),
                 (_, Some(before)) => {
-                    let changes = difference(&before, &self.book.window(depth), &self.book);
-                    self.sometimes_twice(changes, &before)
+                    let changes = difference(&before, &self.book.top_levels(depth), &self.book);
+                    self.maybe_duplicate_level(changes, &before)
                 }
             };
             let (index, pair, step) = (self.index, self.pair, self.step);
-            let checksum = checksum(&self.book.window(10));
-            (changes != Window::default()).then_some(BookFrame {
+            let checksum = checksum(&self.book.top_levels(10));
+            (changes != BookLevels::default()).then_some(SimulatedBookFrame {
                 index,
                 pair,
                 depth,
@@ -196,9 +197,11 @@ impl ListedPair {
         before.into_iter().filter_map(frame).collect()
     }
 
-    fn sometimes_twice(&self, mut changes: Window, before: &Window) -> Window {
+    fn maybe_duplicate_level(&self, mut changes: BookLevels, before: &BookLevels) -> BookLevels {
         let generated = matches!(self.source, BookSource::Generated(_));
-        if !generated || !mix(self.seed, 7, self.step).is_multiple_of(TWICE_ONE_IN) {
+        if !generated
+            || !seeded_hash(self.seed, 7, self.step).is_multiple_of(DUPLICATE_LEVEL_ONE_IN)
+        {
             return changes;
         }
         // Insert the level's old quantity ahead of its new one.

@@ -22,12 +22,20 @@ struct Pending {
 }
 
 impl FrameFaults {
-    pub fn order(&mut self, fault: &VenueFault) {
+    pub fn add(&mut self, fault: &VenueFault) {
         let (left, frames) = match fault {
-            VenueFault::Drop { channel, frames, .. } => (&mut self.of(*channel).drop, frames),
-            VenueFault::Double { channel, frames, .. } => (&mut self.of(*channel).double, frames),
-            VenueFault::Swap { channel, frames, .. } => (&mut self.of(*channel).swap, frames),
-            VenueFault::Cut { channel, frames, .. } => (&mut self.of(*channel).cut, frames),
+            VenueFault::Drop { channel, frames, .. } => {
+                (&mut self.pending_mut(*channel).drop, frames)
+            }
+            VenueFault::Double { channel, frames, .. } => {
+                (&mut self.pending_mut(*channel).double, frames)
+            }
+            VenueFault::Swap { channel, frames, .. } => {
+                (&mut self.pending_mut(*channel).swap, frames)
+            }
+            VenueFault::Cut { channel, frames, .. } => {
+                (&mut self.pending_mut(*channel).cut, frames)
+            }
             VenueFault::CorruptChecksum { frames, .. } => (&mut self.corrupt, frames),
             _ => return,
         };
@@ -35,8 +43,8 @@ impl FrameFaults {
     }
 
     /// Returns whether the next book frame should carry a wrong checksum.
-    pub fn corrupts(&mut self, counters: &Counters) -> bool {
-        let corrupts = self.books.drop == 0 && take(&mut self.corrupt);
+    pub fn should_corrupt(&mut self, counters: &Counters) -> bool {
+        let corrupts = self.books.drop == 0 && take_one(&mut self.corrupt);
         Counters::add(&counters.corrupted, corrupts.into());
         corrupts
     }
@@ -53,28 +61,28 @@ impl FrameFaults {
             VenueChannel::Book => (&counters.book_dropped, &counters.book),
             VenueChannel::Trade => (&counters.trade_dropped, &counters.trade),
         };
-        let pending = self.of(channel);
-        if take(&mut pending.drop) {
+        let pending = self.pending_mut(channel);
+        if take_one(&mut pending.drop) {
             Counters::add(dropped, 1);
             Counters::add(&counters.trades_dropped, trades);
             return Vec::new();
         }
         Counters::add(sent, 1);
-        if pending.held.is_none() && take(&mut pending.swap) {
-            Counters::add(&counters.bent, 1);
+        if pending.held.is_none() && take_one(&mut pending.swap) {
+            Counters::add(&counters.mangled, 1);
             pending.held = Some(text);
             return Vec::new();
         }
-        if take(&mut pending.cut) {
-            Counters::add(&counters.bent, 1);
+        if take_one(&mut pending.cut) {
+            Counters::add(&counters.mangled, 1);
             text.truncate(text.len() / 2);
         }
-        let again = take(&mut pending.double).then(|| text.clone());
-        Counters::add(&counters.bent, again.is_some().into());
+        let again = take_one(&mut pending.double).then(|| text.clone());
+        Counters::add(&counters.mangled, again.is_some().into());
         [Some(text), again, pending.held.take()].into_iter().flatten().collect()
     }
 
-    fn of(&mut self, channel: VenueChannel) -> &mut Pending {
+    fn pending_mut(&mut self, channel: VenueChannel) -> &mut Pending {
         match channel {
             VenueChannel::Book => &mut self.books,
             VenueChannel::Trade => &mut self.trades,
@@ -83,7 +91,7 @@ impl FrameFaults {
 }
 
 /// Decrements `left` if it is positive, and returns whether it was.
-fn take(left: &mut u32) -> bool {
+fn take_one(left: &mut u32) -> bool {
     let any = *left > 0;
     *left -= u32::from(any);
     any

@@ -1,7 +1,7 @@
 //! Tests that the simulator reproduces the behaviours of real venues, on both WebSocket and REST.
 
-use super::{ANY, Running, WITHIN, busy, start_with};
-use crate::http::{self, CallError};
+use super::{ANY_LOOPBACK_PORT, RunningVenue, TIMEOUT, busy_market, start_with};
+use crate::http::{self, LabHttpError};
 use crate::protocol::{Exchange, ListedTrade, PairFault, VenueFault};
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
@@ -16,17 +16,17 @@ const FOREVER_MS: u64 = 3_600_000;
 struct Stream(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
 impl Stream {
-    async fn open(venue: &Running, exchange: Exchange, client: &str) -> Result<Self, Error> {
+    async fn open(venue: &RunningVenue, exchange: Exchange, client: &str) -> Result<Self, Error> {
         let path = ["v2", "stream", "coinbase", "okx/business"][exchange as usize];
         let url = format!("ws://{}/{path}?client={client}", venue.websocket);
         Ok(Self(tokio_tungstenite::connect_async(url).await?.0))
     }
 
     /// Subscribes to BTC/USD's trades, and waits for the first.
-    async fn of_trades(venue: &Running, exchange: Exchange) -> Self {
+    async fn subscribe_to_trades(venue: &RunningVenue, exchange: Exchange) -> Self {
         let mut stream = Self::open(venue, exchange, "one").await.unwrap();
         stream.send(subscription(exchange)).await;
-        stream.until(|frame| !ids(frame).is_empty()).await;
+        stream.read_until(|frame| !ids(frame).is_empty()).await;
         stream
     }
 
@@ -36,11 +36,11 @@ impl Stream {
 
     /// Returns the next frame, or `None` once the connection has ended.
     async fn next(&mut self) -> Option<Value> {
-        let message = tokio::time::timeout(WITHIN, self.0.next()).await.unwrap()?.ok()?;
+        let message = tokio::time::timeout(TIMEOUT, self.0.next()).await.unwrap()?.ok()?;
         serde_json::from_str(message.to_text().ok()?).ok()
     }
 
-    async fn until(&mut self, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    async fn read_until(&mut self, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             let frame = self.next().await.unwrap();
             if is_wanted(&frame) {
@@ -50,7 +50,7 @@ impl Stream {
     }
 
     /// Reads trades until their ids are not consecutive, and returns the ids on both sides of the jump.
-    async fn jump(&mut self, mut last: u64) -> (u64, u64) {
+    async fn next_id_jump(&mut self, mut last: u64) -> (u64, u64) {
         loop {
             let mut found = ids(&self.next().await.unwrap());
             found.sort_unstable();
@@ -64,7 +64,7 @@ impl Stream {
     }
 
     async fn last_id(&mut self) -> u64 {
-        ids(&self.until(|frame| !ids(frame).is_empty()).await).into_iter().max().unwrap()
+        ids(&self.read_until(|frame| !ids(frame).is_empty()).await).into_iter().max().unwrap()
     }
 }
 
@@ -110,14 +110,14 @@ fn trades_path(exchange: Exchange) -> &'static str {
 }
 
 /// Fetches the REST page that should contain the two trades in `pair`, and returns its ids, oldest first.
-async fn page(venue: &Running, exchange: Exchange, pair: &[ListedTrade]) -> Vec<u64> {
+async fn rest_page_ids(venue: &RunningVenue, exchange: Exchange, pair: &[ListedTrade]) -> Vec<u64> {
     let query = match exchange {
         Exchange::Kraken => format!("count=2&since={}", pair[0].at_us * 1_000 - 1),
         Exchange::Binance => format!("limit=2&fromId={}", pair[0].id),
         Exchange::Coinbase | Exchange::Okx => format!("limit=2&after={}", pair[1].id + 1),
     };
     let path = format!("{}&{query}", trades_path(exchange));
-    let mut found = ids(&http::get(venue.rest, &path, WITHIN).await.unwrap());
+    let mut found = ids(&http::get(venue.rest, &path, TIMEOUT).await.unwrap());
     if matches!(exchange, Exchange::Coinbase | Exchange::Okx) {
         found.reverse();
     }
@@ -125,34 +125,34 @@ async fn page(venue: &Running, exchange: Exchange, pair: &[ListedTrade]) -> Vec<
 }
 
 /// Returns the trade with this id and the next one, from the control API's reference list.
-async fn neighbours(venue: &Running, exchange: Exchange, id: u64) -> Vec<ListedTrade> {
-    let from_us = (std::time::UNIX_EPOCH.elapsed().unwrap() - WITHIN).as_micros();
+async fn neighbours(venue: &RunningVenue, exchange: Exchange, id: u64) -> Vec<ListedTrade> {
+    let from_us = (std::time::UNIX_EPOCH.elapsed().unwrap() - TIMEOUT).as_micros();
     let name = exchange.name();
     let path = format!("/trades?venue={name}&symbol=BTC/USD&from_us={from_us}&to_us={}", u64::MAX);
-    let listed: Vec<ListedTrade> = http::get(venue.control, &path, WITHIN).await.unwrap();
+    let listed: Vec<ListedTrade> = http::get(venue.control, &path, TIMEOUT).await.unwrap();
     listed.into_iter().skip_while(|trade| trade.id != id).take(2).collect()
 }
 
-fn of_btc(venue: Exchange, kind: PairFault, ms: u64) -> VenueFault {
+fn btc_fault(venue: Exchange, kind: PairFault, ms: u64) -> VenueFault {
     VenueFault::Pair { venue, symbol: "BTC/USD".into(), kind, ms }
 }
 
-async fn start() -> Running {
-    start_with((ANY, ANY), busy(20), None).await
+async fn start() -> RunningVenue {
+    start_with((ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT), busy_market(20), None).await
 }
 
 #[tokio::test]
 async fn skipped_ids_are_absent_from_stream_and_rest() {
     let venue = start().await;
     for exchange in Exchange::ALL {
-        let mut stream = Stream::of_trades(&venue, exchange).await;
+        let mut stream = Stream::subscribe_to_trades(&venue, exchange).await;
         let last = stream.last_id().await;
         let symbol = "BTC/USD".into();
         venue.fault(VenueFault::SkipIds { venue: exchange, symbol, ids: 1_500 }).await;
-        let (before, after) = stream.jump(last).await;
+        let (before, after) = stream.next_id_jump(last).await;
         assert_eq!(after - before, 1_501, "{exchange:?}");
         let pair = neighbours(&venue, exchange, before).await;
-        assert_eq!(page(&venue, exchange, &pair).await, [before, after], "{exchange:?}");
+        assert_eq!(rest_page_ids(&venue, exchange, &pair).await, [before, after], "{exchange:?}");
     }
     venue.stop().await;
 }
@@ -161,10 +161,10 @@ async fn skipped_ids_are_absent_from_stream_and_rest() {
 async fn only_kraken_lists_the_old_numbering_after_a_restart() {
     let venue = start().await;
     for exchange in Exchange::ALL {
-        let mut stream = Stream::of_trades(&venue, exchange).await;
+        let mut stream = Stream::subscribe_to_trades(&venue, exchange).await;
         let last = stream.last_id().await;
-        venue.fault(of_btc(exchange, PairFault::RestartIds, 0)).await;
-        let (before, after) = stream.jump(last).await;
+        venue.fault(btc_fault(exchange, PairFault::RestartIds, 0)).await;
+        let (before, after) = stream.next_id_jump(last).await;
         let pair = neighbours(&venue, exchange, before).await;
         assert_eq!((after, pair[0].series, pair[1].series, pair[1].id), (1, 0, 1, 1));
         let listed = match exchange {
@@ -172,7 +172,7 @@ async fn only_kraken_lists_the_old_numbering_after_a_restart() {
             Exchange::Binance => vec![],
             Exchange::Coinbase | Exchange::Okx => vec![1],
         };
-        assert_eq!(page(&venue, exchange, &pair).await, listed, "{exchange:?}");
+        assert_eq!(rest_page_ids(&venue, exchange, &pair).await, listed, "{exchange:?}");
     }
     venue.stop().await;
 }
@@ -181,46 +181,53 @@ async fn only_kraken_lists_the_old_numbering_after_a_restart() {
 async fn silent_trades_are_listed_until_the_history_is_forgotten() {
     let venue = start().await;
     for exchange in Exchange::ALL {
-        let mut stream = Stream::of_trades(&venue, exchange).await;
+        let mut stream = Stream::subscribe_to_trades(&venue, exchange).await;
         let last = stream.last_id().await;
-        venue.fault(of_btc(exchange, PairFault::SilentTrades, 300)).await;
-        let (before, after) = stream.jump(last).await;
+        venue.fault(btc_fault(exchange, PairFault::SilentTrades, 300)).await;
+        let (before, after) = stream.next_id_jump(last).await;
         assert!(after > before + 10, "{exchange:?}: {before}, {after}");
         let pair = neighbours(&venue, exchange, before).await;
-        assert_eq!(page(&venue, exchange, &pair).await, [before, before + 1], "{exchange:?}");
-        venue.fault(of_btc(exchange, PairFault::ForgetHistory, 0)).await;
-        let listed = page(&venue, exchange, &pair).await;
+        assert_eq!(
+            rest_page_ids(&venue, exchange, &pair).await,
+            [before, before + 1],
+            "{exchange:?}"
+        );
+        venue.fault(btc_fault(exchange, PairFault::ForgetHistory, 0)).await;
+        let listed = rest_page_ids(&venue, exchange, &pair).await;
         assert!(listed.iter().all(|id| *id >= after), "{exchange:?}: {listed:?}");
     }
     venue.stop().await;
 }
 
 #[tokio::test]
-async fn blocked_region_gets_the_status_and_others_get_dated_answers() {
+async fn blocked_region_is_rejected_and_others_get_dated_responses() {
     let venue = start().await;
     for exchange in Exchange::ALL {
         let block = |status, rest_only| {
             let region = Some("one".into());
             VenueFault::Block { venue: exchange, status, ms: FOREVER_MS, region, rest_only }
         };
-        let mut stream = Stream::of_trades(&venue, exchange).await;
+        let mut stream = Stream::subscribe_to_trades(&venue, exchange).await;
         venue.fault(block(403, true)).await;
         let path = format!("{}&client=one", trades_path(exchange));
-        let refused = http::get::<Value>(venue.rest, &path, WITHIN).await;
-        assert!(matches!(refused, Err(CallError::Refused { status: 403, .. })), "{refused:?}");
-        Stream::of_trades(&venue, exchange).await;
+        let refused = http::get::<Value>(venue.rest, &path, TIMEOUT).await;
+        assert!(matches!(refused, Err(LabHttpError::Refused { status: 403, .. })), "{refused:?}");
+        Stream::subscribe_to_trades(&venue, exchange).await;
 
         venue.fault(block(451, false)).await;
         while stream.next().await.is_some() {}
         let refused = Stream::open(&venue, exchange, "one").await.err();
         assert!(matches!(&refused, Some(Error::Http(it)) if it.status() == 451), "{refused:?}");
 
-        let (mut socket, mut answer) =
+        let (mut socket, mut response) =
             (TcpStream::connect(venue.rest).await.unwrap(), String::new());
         let request = format!("GET {}&client=two HTTP/1.0\r\n\r\n", trades_path(exchange));
         socket.write_all(request.as_bytes()).await.unwrap();
-        socket.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.0 200") && answer.contains("\r\ndate: "), "{answer}");
+        socket.read_to_string(&mut response).await.unwrap();
+        assert!(
+            response.starts_with("HTTP/1.0 200") && response.contains("\r\ndate: "),
+            "{response}"
+        );
     }
     venue.stop().await;
 }
@@ -236,8 +243,8 @@ async fn subscriptions_are_acknowledged_late_and_pings_at_once() {
     // Send both requests in one write, so that a slow machine cannot delay the ping past the acknowledgement.
     stream.0.feed(Message::text(subscription(Exchange::Kraken).to_string())).await.unwrap();
     stream.send(json!({ "method": "ping" })).await;
-    assert_eq!(stream.until(|frame| frame["method"].is_string()).await["method"], "pong");
-    assert_eq!(stream.until(|frame| frame["method"].is_string()).await["success"], true);
+    assert_eq!(stream.read_until(|frame| frame["method"].is_string()).await["method"], "pong");
+    assert_eq!(stream.read_until(|frame| frame["method"].is_string()).await["success"], true);
     assert!(sent.elapsed() >= Duration::from_millis(500));
     venue.stop().await;
 }
@@ -249,7 +256,7 @@ async fn kraken_refuses_a_burst_and_binance_ignores_a_long_message() {
     for req_id in 1..=200 {
         kraken.send(json!({ "method": "ping", "req_id": req_id })).await;
     }
-    let refusal = kraken.until(|frame| frame["success"] == false).await;
+    let refusal = kraken.read_until(|frame| frame["success"] == false).await;
     assert_eq!(
         (&refusal["error"], &refusal["symbol"]),
         (&"Exceeded msg rate".into(), &Value::Null)

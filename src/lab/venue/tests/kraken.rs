@@ -12,11 +12,11 @@ use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream};
 
-impl Running {
+impl RunningVenue {
     async fn client(&self, name: &str) -> Client {
         let url = format!("ws://{}/v2?client={name}", self.websocket);
         let (socket, _) = tokio_tungstenite::connect_async(url).await.unwrap();
-        let mut client = Client { socket, tally: Tally::default() };
+        let mut client = Client { socket, verifier: FrameVerifier::default() };
         let banner = client.next().await;
         assert_eq!(banner["channel"], "status");
         assert_eq!(banner["data"][0]["system"], "online");
@@ -25,28 +25,28 @@ impl Running {
     }
 
     async fn rest(&self, path: &str) -> Value {
-        http::get(self.rest, path, WITHIN).await.unwrap()
+        http::get(self.rest, path, TIMEOUT).await.unwrap()
     }
 }
 
 struct Client {
     socket: WebSocketStream<MaybeTlsStream<TcpStream>>,
-    tally: Tally,
+    verifier: FrameVerifier,
 }
 
 /// The checksum failures and missing trades that a client at depth 10 has detected.
 #[derive(Default)]
-struct Tally {
-    book: Digits,
-    wrong: u64,
+struct FrameVerifier {
+    book: TextBook,
+    bad_checksums: u64,
     trades_missing: u64,
     last_trade: Option<u64>,
 }
 
-impl Tally {
+impl FrameVerifier {
     fn frame(&mut self, text: &str) {
         if let Some(right) = self.book.apply(text, 10) {
-            self.wrong += u64::from(!right);
+            self.bad_checksums += u64::from(!right);
             return;
         }
         let frame: Value = serde_json::from_str(text).unwrap();
@@ -61,7 +61,7 @@ impl Tally {
 impl Client {
     async fn text(&mut self) -> String {
         loop {
-            let message = tokio::time::timeout(WITHIN, self.socket.next()).await.unwrap();
+            let message = tokio::time::timeout(TIMEOUT, self.socket.next()).await.unwrap();
             if let Message::Text(text) = message.unwrap().unwrap() {
                 return text.as_str().to_owned();
             }
@@ -72,12 +72,12 @@ impl Client {
         serde_json::from_str(&self.text().await).unwrap()
     }
 
-    async fn ask(&mut self, request: &str) {
+    async fn send(&mut self, request: &str) {
         self.socket.send(Message::text(request)).await.unwrap();
     }
 
     async fn subscribe(&mut self, channel: &str, more: &str) -> Value {
-        self.ask(&format!(
+        self.send(&format!(
             r#"{{"method":"subscribe","params":{{"channel":"{channel}","symbol":["BTC/USD"]{more}}},"req_id":7}}"#
         ))
         .await;
@@ -100,7 +100,7 @@ impl Client {
 
 /// An order book that keeps prices and quantities as the digits that it received.
 #[derive(Default)]
-struct Digits {
+struct TextBook {
     bids: BTreeMap<u64, (String, String)>,
     asks: BTreeMap<u64, (String, String)>,
 }
@@ -132,7 +132,7 @@ struct Level<'a> {
     qty: &'a RawValue,
 }
 
-impl Digits {
+impl TextBook {
     /// Applies a book frame and returns whether its checksum is correct. Returns `None` for other channels.
     fn apply(&mut self, frame: &str, depth: usize) -> Option<bool> {
         let frame: Frame = serde_json::from_str(frame).unwrap();
@@ -192,7 +192,7 @@ async fn every_checksum_verifies_at_every_depth() {
         let mut client = venue.client("one").await;
         let ack = client.subscribe("book", &format!(r#","depth":{depth}"#)).await;
         assert_eq!(ack["result"]["depth"], depth);
-        let mut book = Digits::default();
+        let mut book = TextBook::default();
         for frame in 0..200 {
             let text = client.text().await;
             assert_ne!(book.apply(&text, depth), Some(false), "frame {frame}: {text}");
@@ -207,7 +207,7 @@ async fn every_checksum_verifies_at_every_depth() {
 }
 
 #[tokio::test]
-async fn clients_and_rest_agree_on_the_trades_and_a_restarted_venue_goes_on() {
+async fn streams_and_rest_agree_on_trades_across_a_restart() {
     let venue = start(None).await;
     let mut one = venue.client("one").await;
     let mut two = venue.client("two").await;
@@ -252,7 +252,7 @@ async fn clients_and_rest_agree_on_the_trades_and_a_restarted_venue_goes_on() {
     again.stop().await;
 }
 
-async fn rows(venue: &Running, query: &str) -> Vec<Value> {
+async fn rows(venue: &RunningVenue, query: &str) -> Vec<Value> {
     let page = venue.rest(&format!("/0/public/Trades?pair=XBTUSD&{query}")).await;
     assert_eq!(page["error"], Value::Array(Vec::new()), "{page}");
     page["result"]["XXBTZUSD"].as_array().unwrap().clone()
@@ -260,39 +260,42 @@ async fn rows(venue: &Running, query: &str) -> Vec<Value> {
 
 /// Workers close candles by the venue's time, so no earlier trade may follow a timestamp.
 #[tokio::test]
-async fn no_trade_comes_after_a_time_that_lies_behind_it() {
+async fn no_trade_is_older_than_an_earlier_timestamp() {
     let venue = start(None).await;
     let mut client = venue.client("one").await;
     client
-        .ask(
+        .send(
             r#"{"method":"subscribe","params":{"channel":"trade","symbol":["BTC/USD","ETH/USD"]}}"#,
         )
         .await;
     // Trades of two pairs may share a timestamp, but each must be later than any time in an earlier response.
-    let (mut told, mut latest) = (String::new(), String::new());
+    let (mut response_time, mut latest) = (String::new(), String::new());
     let (mut trades, mut times) = (0, 0);
     while trades < 300 || times < 30 {
         let frame = client.next().await;
         if let Some(time) = frame["time_out"].as_str() {
-            told = told.max(time.to_owned());
+            response_time = response_time.max(time.to_owned());
             times += 1;
             continue;
         }
         for trade in frame["data"].as_array().into_iter().flatten() {
             let at = trade["timestamp"].as_str().unwrap();
-            assert!(at > told.as_str() && at >= latest.as_str(), "{at} after {told}, {latest}");
+            assert!(
+                at > response_time.as_str() && at >= latest.as_str(),
+                "{at} after {response_time}, {latest}"
+            );
             latest = at.to_owned();
             trades += 1;
         }
         if trades % 3 == 0 {
-            client.ask(r#"{"method":"ping"}"#).await;
+            client.send(r#"{"method":"ping"}"#).await;
         }
     }
     venue.stop().await;
 }
 
 #[tokio::test]
-async fn bad_requests_are_answered_as_kraken_answers_them() {
+async fn invalid_requests_get_krakens_error_messages() {
     let venue = start(None).await;
     let mut client = venue.client("one").await;
     for (request, error) in [
@@ -315,17 +318,17 @@ async fn bad_requests_are_answered_as_kraken_answers_them() {
             "Channel not supported gossip",
         ),
     ] {
-        client.ask(request).await;
-        let answer = client.next().await;
-        assert_eq!(answer["error"], error, "{request}");
-        assert_eq!(answer["success"], false);
-        assert!(answer["time_in"].is_string() && answer["time_out"].is_string());
+        client.send(request).await;
+        let response = client.next().await;
+        assert_eq!(response["error"], error, "{request}");
+        assert_eq!(response["success"], false);
+        assert!(response["time_in"].is_string() && response["time_out"].is_string());
     }
-    client.ask(r#"{"method":"ping","req_id":5}"#).await;
+    client.send(r#"{"method":"ping","req_id":5}"#).await;
     let pong = client.next().await;
     assert_eq!((&pong["method"], &pong["req_id"]), (&"pong".into(), &5.into()));
 
-    client.ask(r#"{"method":"subscribe","params":{"channel":"instrument"}}"#).await;
+    client.send(r#"{"method":"subscribe","params":{"channel":"instrument"}}"#).await;
     assert_eq!(client.next().await["result"]["channel"], "instrument");
     let instruments = client.next().await;
     let eth = &instruments["data"]["pairs"][1];
@@ -335,7 +338,7 @@ async fn bad_requests_are_answered_as_kraken_answers_them() {
 
     client.subscribe("book", "").await;
     client
-        .ask(r#"{"method":"unsubscribe","params":{"channel":"book","symbol":["BTC/USD"]}}"#)
+        .send(r#"{"method":"unsubscribe","params":{"channel":"book","symbol":["BTC/USD"]}}"#)
         .await;
     while client.next().await["method"] != "unsubscribe" {}
     assert_eq!(client.next().await["channel"], "heartbeat");
@@ -343,7 +346,7 @@ async fn bad_requests_are_answered_as_kraken_answers_them() {
 }
 
 #[tokio::test]
-async fn rest_answers_in_krakens_shape() {
+async fn rest_responses_have_krakens_format() {
     let venue = start(None).await;
     assert_eq!(
         venue.rest("/0/public/Trades?pair=XBTEUR").await["error"][0],
@@ -360,59 +363,59 @@ async fn rest_answers_in_krakens_shape() {
 }
 
 #[tokio::test]
-async fn ordered_faults_happen_to_the_named_client_and_are_counted() {
+async fn faults_affect_only_the_named_client_and_are_counted() {
     let venue = start(None).await;
     let mut hit = venue.client("hit").await;
     let mut spared = venue.client("spared").await;
     hit.subscribe("book", "").await;
-    hit.subscribe_quietly("trade").await;
+    hit.subscribe_while_reading("trade").await;
     spared.subscribe("book", "").await;
-    spared.subscribe_quietly("trade").await;
-    while hit.tally.last_trade.is_none() {
-        hit.careful().await;
+    spared.subscribe_while_reading("trade").await;
+    while hit.verifier.last_trade.is_none() {
+        hit.next_verified().await;
     }
     let client = Some("hit".to_owned());
-    let answer =
+    let response =
         venue.fault(VenueFault::CorruptChecksum { frames: 2, client: client.clone() }).await;
-    assert_eq!(answer.connections, 2);
+    assert_eq!(response.connections, 2);
     venue
         .fault(VenueFault::Drop { channel: VenueChannel::Trade, frames: 3, client: client.clone() })
         .await;
     for _ in 0..400 {
-        hit.careful().await;
-        spared.careful().await;
+        hit.next_verified().await;
+        spared.next_verified().await;
     }
-    assert_eq!((spared.tally.wrong, spared.tally.trades_missing), (0, 0));
-    assert_eq!(hit.tally.wrong, 2);
-    let status: VenueStatus = http::get(venue.control, "/status", WITHIN).await.unwrap();
+    assert_eq!((spared.verifier.bad_checksums, spared.verifier.trades_missing), (0, 0));
+    assert_eq!(hit.verifier.bad_checksums, 2);
+    let status: VenueStatus = http::get(venue.control, "/status", TIMEOUT).await.unwrap();
     assert_eq!(status.faults.checksums_corrupted, 2);
     assert_eq!(status.faults.trade_frames_dropped, 3);
-    assert_eq!(status.faults.trades_dropped, hit.tally.trades_missing);
+    assert_eq!(status.faults.trades_dropped, hit.verifier.trades_missing);
 
     venue.fault(VenueFault::Stall { ms: 3_600_000, client }).await;
     let mut late = venue.client("hit").await;
     late.subscribe("book", "").await;
-    late.ask(r#"{"method":"ping"}"#).await;
+    late.send(r#"{"method":"ping"}"#).await;
     assert_eq!(late.next().await["method"], "pong", "acknowledged, yet no snapshot before this");
     venue.fault(VenueFault::Disconnect { client: Some("spared".into()) }).await;
-    while let Some(Ok(_)) = tokio::time::timeout(WITHIN, spared.socket.next()).await.unwrap() {}
+    while let Some(Ok(_)) = tokio::time::timeout(TIMEOUT, spared.socket.next()).await.unwrap() {}
     venue.stop().await;
 }
 
 impl Client {
     /// Subscribes while frames of another channel arrive.
-    async fn subscribe_quietly(&mut self, channel: &str) {
-        self.ask(&format!(
+    async fn subscribe_while_reading(&mut self, channel: &str) {
+        self.send(&format!(
             r#"{{"method":"subscribe","params":{{"channel":"{channel}","symbol":["BTC/USD"]}}}}"#
         ))
         .await;
-        while self.careful().await["method"] != "subscribe" {}
+        while self.next_verified().await["method"] != "subscribe" {}
     }
 
     /// Reads the next frame and verifies it. Every frame after the snapshot must be read with this method.
-    async fn careful(&mut self) -> Value {
+    async fn next_verified(&mut self) -> Value {
         let text = self.text().await;
-        self.tally.frame(&text);
+        self.verifier.frame(&text);
         serde_json::from_str(&text).unwrap()
     }
 }
@@ -426,7 +429,7 @@ fn sample(name: &str) -> Vec<u8> {
 /// Replays 510 frames that Kraken sent in 2023, from a recording that lost the trailing zeros.
 #[tokio::test]
 #[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
-async fn a_recording_plays_in_a_loop_and_verifies_all_the_way_round() {
+async fn recording_loops_with_valid_checksums() {
     use std::io::Read;
     let packed = sample("python-kraken-sdk/orderbook-v2.json.gz");
     let mut text = String::new();
@@ -447,13 +450,13 @@ async fn a_recording_plays_in_a_loop_and_verifies_all_the_way_round() {
     let mut client = venue.client("one").await;
     let mut shallower = venue.client("two").await;
     shallower
-        .ask(
+        .send(
             r#"{"method":"subscribe","params":{"channel":"book","symbol":["BTC/USD"],"depth":25}}"#,
         )
         .await;
     assert_eq!(shallower.next().await["error"], "Subscription depth not supported");
     client.subscribe("book", "").await;
-    let mut book = Digits::default();
+    let mut book = TextBook::default();
     let mut right = 0;
     while right < 700 {
         match book.apply(&client.text().await, 10) {
@@ -462,7 +465,7 @@ async fn a_recording_plays_in_a_loop_and_verifies_all_the_way_round() {
         }
         right += 1;
     }
-    let status: VenueStatus = http::get(venue.control, "/status", WITHIN).await.unwrap();
+    let status: VenueStatus = http::get(venue.control, "/status", TIMEOUT).await.unwrap();
     assert_eq!(status.pairs["BTC/USD"].book, "recorded");
     assert_eq!(status.pairs["ETH/USD"].book, "generated");
     venue.stop().await;
@@ -482,10 +485,10 @@ fn the_documented_vector_is_reproduced() {
     let to = text.find(r#","checksum_input""#).unwrap();
     let frame = &text[from..to];
     let mut tapes = tape::load(&format!("{{\"recv_ns\":1,\"frame\":{frame}}}")).unwrap();
-    let mut book = book::Book::default();
+    let mut book = book::SimulatedBook::default();
     let _ = tapes[0].as_mut().unwrap().step(&mut book);
-    assert_eq!(book::checksum(&book.window(10)), 3_310_070_434);
-    let written = frames::book(&PAIRS[0], "snapshot", &book.window(10), 3_310_070_434, 0);
+    assert_eq!(book::checksum(&book.top_levels(10)), 3_310_070_434);
+    let written = frames::book(&PAIRS[0], "snapshot", &book.top_levels(10), 3_310_070_434, 0);
     assert!(written.starts_with(frame.split(r#","checksum""#).next().unwrap()));
-    assert_eq!(Digits::default().apply(&written, 10), Some(true));
+    assert_eq!(TextBook::default().apply(&written, 10), Some(true));
 }

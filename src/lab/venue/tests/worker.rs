@@ -1,14 +1,14 @@
 //! Tests of the worker's real venue connections against the simulator.
 
-use super::{ANY, Running, WITHIN, busy, start, start_with};
+use super::{ANY_LOOPBACK_PORT, RunningVenue, TIMEOUT, busy_market, start, start_with};
 use crate::http;
 use crate::protocol::{Exchange, ListedTrade, PairFault, VenueChannel, VenueFault};
-use crate::venue::{MarketShape, PAIRS, Standing};
+use crate::venue::{MarketShape, PAIRS, PairListingStatus};
 use cryptorun_platform::Platform;
 use cryptorun_platform::dial::TcpDial;
 use cryptorun_platform::web::WebClient;
 use cryptorun_worker::ingest::connections::Connections;
-use cryptorun_worker::ingest::feed::{BookGap, Fact, FeedEvent, FeedReport, Gap, SymbolState};
+use cryptorun_worker::ingest::feed::{BookGap, Fact, FeedEvent, FeedGap, FeedReport, SymbolState};
 use cryptorun_worker::ingest::model::{Symbol, VenueId};
 use cryptorun_worker::ingest::sequence::ResumePoints;
 use cryptorun_worker::ingest::session::{EVENTS_MAX, Feed};
@@ -36,21 +36,26 @@ struct Worker {
     _disk: tempfile::TempDir,
 }
 
-fn follow(venue: &Running) -> Worker {
-    follow_as(venue, Exchange::Kraken, "us-east-1", 2)
+fn connect_worker(venue: &RunningVenue) -> Worker {
+    connect_worker_as(venue, Exchange::Kraken, "us-east-1", 2)
 }
 
-async fn start_calm() -> Running {
-    start_with((ANY, ANY), busy(20), None).await
+async fn start_with_slow_books() -> RunningVenue {
+    start_with((ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT), busy_market(20), None).await
 }
 
-fn follow_as(venue: &Running, exchange: Exchange, client: &str, pairs: usize) -> Worker {
-    let (disk, (_, speaks, path)) = (tempfile::tempdir().unwrap(), VENUES[exchange as usize]);
+fn connect_worker_as(
+    venue: &RunningVenue,
+    exchange: Exchange,
+    client: &str,
+    pairs: usize,
+) -> Worker {
+    let (disk, (_, protocol, path)) = (tempfile::tempdir().unwrap(), VENUES[exchange as usize]);
     let settings = VenueSettings {
         symbols: PAIRS[..pairs].iter().map(|pair| pair.symbol.parse().unwrap()).collect(),
         ws_url: format!("ws://{}/{path}?client={client}", venue.websocket),
         rest_url: format!("http://{}?client={client}", venue.rest),
-        ..VenueSettings::of(speaks)
+        ..VenueSettings::of(protocol)
     };
     let (sender, events) = mpsc::channel(EVENTS_MAX);
     let (session, feed) = Connections::open(
@@ -77,9 +82,9 @@ fn follow_as(venue: &Running, exchange: Exchange, client: &str, pairs: usize) ->
 
 impl Worker {
     /// Receives events until `condition` holds. Panics on a duplicate trade.
-    async fn until(&mut self, holds: impl Fn(&Self) -> bool) {
+    async fn receive_until(&mut self, condition: impl Fn(&Self) -> bool) {
         let taking = async {
-            while !holds(self) {
+            while !condition(self) {
                 match self.events.recv().await.unwrap() {
                     FeedEvent::Trade(trade, _) if trade.source.symbol == self.btc => {
                         assert!(self.ids.insert(trade.id), "trade {} came twice", trade.id);
@@ -90,7 +95,7 @@ impl Worker {
                 }
             }
         };
-        let taken = tokio::time::timeout(WITHIN, taking).await;
+        let taken = tokio::time::timeout(TIMEOUT, taking).await;
         taken.unwrap_or_else(|_| panic!("gaps {:?}, {:#?}", self.gaps, self.feed.report.borrow()));
     }
 
@@ -99,7 +104,7 @@ impl Worker {
     }
 
     /// Returns whether BTC/USD is live, has a quote, and has no missing trade.
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         let report = self.report();
         let btc = report.symbols.get(&self.btc);
         self.has_every_id()
@@ -113,19 +118,20 @@ impl Worker {
 }
 
 #[tokio::test]
-async fn the_worker_proves_every_frame_and_repairs_what_is_taken_from_it() {
+async fn worker_verifies_frames_and_repairs_drops_and_bad_checksums() {
     let venue = start(None).await;
-    let mut worker = follow(&venue);
-    worker.until(|worker| worker.report().summary_of_btc().0 > 200).await;
-    assert_eq!(worker.report().summary_of_btc().1, 0, "{:#?}", worker.report());
+    let mut worker = connect_worker(&venue);
+    worker.receive_until(|worker| worker.report().btc_checksum_counts().0 > 200).await;
+    assert_eq!(worker.report().btc_checksum_counts().1, 0, "{:#?}", worker.report());
     assert!(worker.has_every_id() && worker.gaps.is_empty(), "{:?}", worker.gaps);
 
     venue.fault(VenueFault::Drop { channel: VenueChannel::Trade, frames: 4, client: None }).await;
     worker
-        .until(|worker| {
+        .receive_until(|worker| {
             // The four dropped frames may belong to either pair.
-            let closed =
-                |gap: &FeedEvent| matches!(gap, FeedEvent::GapClosed { gap: Gap::Trades(_), .. });
+            let closed = |gap: &FeedEvent| {
+                matches!(gap, FeedEvent::GapClosed { gap: FeedGap::Trades(_), .. })
+            };
             worker.gaps.iter().any(closed) && worker.has_every_id()
         })
         .await;
@@ -135,9 +141,9 @@ async fn the_worker_proves_every_frame_and_repairs_what_is_taken_from_it() {
     worker.gaps.clear();
     venue.fault(VenueFault::CorruptChecksum { frames: 1, client: Some("us-east-1".into()) }).await;
     worker
-        .until(|worker| {
+        .receive_until(|worker| {
             let closed = |gap: &FeedEvent| {
-                matches!(gap, FeedEvent::GapClosed { gap: Gap::Book(BookGap::Checksum), .. })
+                matches!(gap, FeedEvent::GapClosed { gap: FeedGap::Book(BookGap::Checksum), .. })
             };
             worker.gaps.iter().any(closed)
         })
@@ -149,20 +155,21 @@ async fn the_worker_proves_every_frame_and_repairs_what_is_taken_from_it() {
 /// Tests each venue's protocol. With Coinbase, a lost frame's content cannot be determined, so the worker ends the
 /// connection.
 #[tokio::test]
-async fn every_venue_is_whole_after_whatever_was_done_to_its_frames() {
-    let venue = start_calm().await;
-    join_all(Exchange::ALL.map(|exchange| after_each_fault(&venue, exchange))).await;
+async fn worker_recovers_from_every_frame_fault_at_every_venue() {
+    let venue = start_with_slow_books().await;
+    join_all(Exchange::ALL.map(|exchange| check_recovery_from_frame_faults(&venue, exchange)))
+        .await;
     let faults = venue.status().await.faults;
     let dropped = faults.trade_frames_dropped.min(faults.book_frames_dropped);
     assert!(dropped >= 4 && faults.frames_bent >= 4 * 3 * 2, "{faults:?}");
     venue.stop().await;
 }
 
-async fn after_each_fault(venue: &Running, exchange: Exchange) {
-    let speaks = exchange.name();
+async fn check_recovery_from_frame_faults(venue: &RunningVenue, exchange: Exchange) {
+    let protocol = exchange.name();
     for channel in [VenueChannel::Trade, VenueChannel::Book] {
         // Each worker has its own client name, and therefore its own rate limits.
-        let (frames, client) = (2, |number| Some(format!("{channel:?}-{number}/{speaks}")));
+        let (frames, client) = (2, |number| Some(format!("{channel:?}-{number}/{protocol}")));
         let faults = [
             VenueFault::Drop { channel, frames, client: client(0) },
             VenueFault::Double { channel, frames, client: client(1) },
@@ -171,13 +178,16 @@ async fn after_each_fault(venue: &Running, exchange: Exchange) {
         ];
         for (number, fault) in faults.into_iter().enumerate() {
             // Use a new worker, which connects without the previous worker's reconnect backoff.
-            let mut worker = follow_as(venue, exchange, &format!("{channel:?}-{number}"), 2);
-            worker.until(|worker| worker.ids.len() > 60 && worker.is_whole()).await;
-            assert!(worker.gaps.is_empty(), "{speaks}: {:?}", worker.gaps);
+            let mut worker =
+                connect_worker_as(venue, exchange, &format!("{channel:?}-{number}"), 2);
+            worker.receive_until(|worker| worker.ids.len() > 60 && worker.is_complete()).await;
+            assert!(worker.gaps.is_empty(), "{protocol}: {:?}", worker.gaps);
             assert!(venue.fault(fault.clone()).await.connections > 0);
             // Count from the venue's last trade, because on a busy machine the worker may be far behind.
             let later = last_listed_id(venue, exchange).await + 50;
-            worker.until(|worker| worker.ids.last() > Some(&later) && worker.is_whole()).await;
+            worker
+                .receive_until(|worker| worker.ids.last() > Some(&later) && worker.is_complete())
+                .await;
             let lost = worker.gaps.iter().any(|gap| matches!(gap, FeedEvent::GapLost { .. }));
             assert!(!lost, "{fault:?}: {:?}", worker.gaps);
             worker.stop.cancel();
@@ -186,11 +196,11 @@ async fn after_each_fault(venue: &Running, exchange: Exchange) {
 }
 
 #[tokio::test]
-async fn a_connection_that_the_venue_will_end_is_replaced_before_and_no_reader_notices() {
-    let venue = start_calm().await;
-    let mut worker = follow_as(&venue, Exchange::Okx, "us-east-1", 2);
+async fn retiring_connection_is_replaced_without_a_gap() {
+    let venue = start_with_slow_books().await;
+    let mut worker = connect_worker_as(&venue, Exchange::Okx, "us-east-1", 2);
     let is_priced = |report: &FeedReport| report.symbols.values().all(|it| it.quote.is_some());
-    worker.until(|worker| worker.ids.len() > 20 && is_priced(&worker.report())).await;
+    worker.receive_until(|worker| worker.ids.len() > 20 && is_priced(&worker.report())).await;
     let before = worker.report().connections;
     venue.fault(VenueFault::Retire { ms: 600_000, client: None }).await;
     let is_replaced = |worker: &Worker| {
@@ -199,9 +209,9 @@ async fn a_connection_that_the_venue_will_end_is_replaced_before_and_no_reader_n
         assert!(fine, "{:?} {report:#?}", worker.gaps);
         report.connections == 2 * before
     };
-    worker.until(is_replaced).await;
+    worker.receive_until(is_replaced).await;
     let last = worker.ids.last().copied();
-    worker.until(|worker| worker.ids.last().copied() > last && worker.is_whole()).await;
+    worker.receive_until(|worker| worker.ids.last().copied() > last && worker.is_complete()).await;
     assert!(worker.gaps.is_empty(), "{:?}", worker.gaps);
     worker.stop.cancel();
     venue.stop().await;
@@ -209,11 +219,11 @@ async fn a_connection_that_the_venue_will_end_is_replaced_before_and_no_reader_n
 
 /// Reads the numbers of passed and failed checksums of BTC/USD from a feed report.
 trait BtcSummary {
-    fn summary_of_btc(&self) -> (u64, u64);
+    fn btc_checksum_counts(&self) -> (u64, u64);
 }
 
 impl BtcSummary for FeedReport {
-    fn summary_of_btc(&self) -> (u64, u64) {
+    fn btc_checksum_counts(&self) -> (u64, u64) {
         let mut symbols = self.symbols.iter();
         let btc = symbols.find(|(symbol, _)| symbol.as_str() == "BTC/USD");
         btc.map_or((0, 0), |(_, report)| (report.checksums_passed, report.checksums_failed))
@@ -221,16 +231,16 @@ impl BtcSummary for FeedReport {
 }
 
 #[tokio::test]
-async fn a_worker_goes_on_over_a_venue_that_is_killed_and_started_again() {
+async fn worker_resumes_without_a_gap_after_a_venue_restart() {
     let venue = start(None).await;
-    let mut worker = follow(&venue);
-    worker.until(|worker| worker.ids.len() > 80).await;
+    let mut worker = connect_worker(&venue);
+    worker.receive_until(|worker| worker.ids.len() > 80).await;
     let addresses = (venue.websocket, venue.rest);
     venue.stop().await;
-    let again = start_with(addresses, busy(400), None).await;
+    let again = start_with(addresses, busy_market(400), None).await;
     let before = worker.ids.last().copied();
     worker
-        .until(|worker| {
+        .receive_until(|worker| {
             let reconnected = worker.report().connections >= 2;
             reconnected && worker.ids.last() > before.as_ref() && worker.has_every_id()
         })
@@ -239,30 +249,30 @@ async fn a_worker_goes_on_over_a_venue_that_is_killed_and_started_again() {
     again.stop().await;
 }
 
-async fn last_listed_id(venue: &Running, exchange: Exchange) -> u64 {
+async fn last_listed_id(venue: &RunningVenue, exchange: Exchange) -> u64 {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
     let (name, from_us, to_us) = (exchange.name(), now - 5_000_000, u64::MAX);
     let path = format!("/trades?venue={name}&symbol=BTC/USD&from_us={from_us}&to_us={to_us}");
-    let listed: Vec<ListedTrade> = http::get(venue.control, &path, WITHIN).await.unwrap();
+    let listed: Vec<ListedTrade> = http::get(venue.control, &path, TIMEOUT).await.unwrap();
     listed.last().unwrap().id
 }
 
 #[tokio::test]
 async fn realistic_market_is_followed_without_a_gap_and_every_traded_pair_has_a_quote() {
     let shape = MarketShape::Realistic { pairs: 32, busy: 1 };
-    let venue = start_with((ANY, ANY), shape, None).await;
+    let venue = start_with((ANY_LOOPBACK_PORT, ANY_LOOPBACK_PORT), shape, None).await;
     let follow = async |exchange| {
-        let mut worker = follow_as(&venue, exchange, "us-east-1", shape.pairs());
+        let mut worker = connect_worker_as(&venue, exchange, "us-east-1", shape.pairs());
         let is_settled = |worker: &Worker| {
             let report = worker.report();
             PAIRS[..shape.pairs()].iter().enumerate().all(|(index, pair)| {
-                let is_traded = shape.standing(exchange, index) == Standing::Trading;
+                let is_traded = shape.listing_status(exchange, index) == PairListingStatus::Trading;
                 report.symbols.get(&pair.symbol.parse::<Symbol>().unwrap()).is_some_and(|it| {
                     (it.quote.is_some(), it.set_aside.is_none()) == (is_traded, is_traded)
                 })
             })
         };
-        worker.until(|worker| is_settled(worker) && worker.report().live).await;
+        worker.receive_until(|worker| is_settled(worker) && worker.report().live).await;
         assert!(worker.gaps.is_empty(), "{exchange:?}: {:?}", worker.gaps);
         assert_eq!(worker.report().refused, 0, "{exchange:?}");
         worker.stop.cancel();
@@ -273,18 +283,20 @@ async fn realistic_market_is_followed_without_a_gap_and_every_traded_pair_has_a_
 
 #[tokio::test]
 async fn tick_change_and_unreadable_row_cost_only_that_row() {
-    let venue = start_calm().await;
+    let venue = start_with_slow_books().await;
     let follow = async |exchange| {
-        let mut worker = follow_as(&venue, exchange, "us-east-1", 2);
-        worker.until(|worker| worker.ids.len() > 60 && worker.is_whole()).await;
+        let mut worker = connect_worker_as(&venue, exchange, "us-east-1", 2);
+        worker.receive_until(|worker| worker.ids.len() > 60 && worker.is_complete()).await;
         let fault =
             |kind| VenueFault::Pair { venue: exchange, symbol: "BTC/USD".into(), kind, ms: 1_000 };
         venue.fault(fault(PairFault::TickSize)).await;
         let later = last_listed_id(&venue, exchange).await + 150;
-        worker.until(|worker| worker.ids.last() > Some(&later) && worker.is_whole()).await;
+        worker
+            .receive_until(|worker| worker.ids.last() > Some(&later) && worker.is_complete())
+            .await;
         venue.fault(fault(PairFault::BadRow)).await;
         let is_lost = |gap: &FeedEvent| matches!(gap, FeedEvent::GapLost { .. });
-        worker.until(|worker| worker.gaps.iter().any(is_lost)).await;
+        worker.receive_until(|worker| worker.gaps.iter().any(is_lost)).await;
         let span = worker.ids.last().unwrap() - worker.ids.first().unwrap() + 1;
         assert_eq!(worker.ids.len() as u64, span - 1, "{exchange:?}");
         worker.stop.cancel();

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use super::*;
-use crate::disk::{Fault, Keep};
+use crate::disk::{DiskFault, Keep};
 
 /// The writing client's view of the log, against which recovery is checked.
 #[derive(Default)]
-pub struct Knows {
+pub struct WorkloadProgress {
     pub sent: u32,
     pub acked: u32,
     /// Id of the first record that must survive. Earlier records may have been deleted with their segments.
@@ -15,35 +15,36 @@ pub struct Knows {
 }
 
 /// Creates a log, fills three segments and deletes the oldest ones. Stops early if the disk fails.
-pub fn story(disk: &SimDisk, settings: &Settings) -> Knows {
-    story_beside(disk, settings, async {})
+pub fn run_workload(disk: &SimDisk, settings: &Settings) -> WorkloadProgress {
+    run_workload_with(disk, settings, async {})
 }
 
 /// Like `run_workload`, with `background` running concurrently.
-pub fn story_beside(
+pub fn run_workload_with(
     disk: &SimDisk,
     settings: &Settings,
-    beside: impl Future<Output = ()> + Send + 'static,
-) -> Knows {
-    let mut knows = Knows::default();
-    block(async {
-        tokio::spawn(beside);
+    background: impl Future<Output = ()> + Send + 'static,
+) -> WorkloadProgress {
+    let mut progress = WorkloadProgress::default();
+    block_on(async {
+        tokio::spawn(background);
         let Ok((log, _)) = open(disk, settings) else { return };
         for len in [9, 300, 1100, 40, 700, 3, 1500, 600, 90, 2500, 5, 1000] {
             if len % 2 == 1 {
-                log.append(1, |buf| buf.extend(body(knows.sent, len)), None);
-                knows.sent += 1;
+                log.append(1, |buf| buf.extend(body(progress.sent, len)), None);
+                progress.sent += 1;
             }
-            let id = knows.sent;
-            knows.sent += 1;
+            let id = progress.sent;
+            progress.sent += 1;
             if log.append_durable(1, &body(id, len)).await.is_err() {
                 return;
             }
-            knows.acked = knows.sent;
+            progress.acked = progress.sent;
             if len == 90 {
                 let current = log.current_segment();
                 let here = log.read(LogOffset { segment: current, offset: 0 }, usize::MAX);
-                knows.kept_from = here.map_or(0, |here| ids(&here).first().copied().unwrap_or(0));
+                progress.kept_from =
+                    here.map_or(0, |here| ids(&here).first().copied().unwrap_or(0));
                 if log.remove_segments_below(current).is_err() {
                     return;
                 }
@@ -51,36 +52,45 @@ pub fn story_beside(
         }
         let _ = log.close().await;
     });
-    knows
+    progress
 }
 
 /// Asserts that every acknowledged record was recovered, that none is duplicated or altered, and that the log accepts
 /// appends.
-pub fn check(disk: &SimDisk, settings: &Settings, knows: &Knows, what: &str) {
-    let before = match block(async { open(disk, settings).map(|(_, records)| ids(&records)) }) {
+pub fn assert_recovered(
+    disk: &SimDisk,
+    settings: &Settings,
+    progress: &WorkloadProgress,
+    what: &str,
+) {
+    let before = match block_on(async { open(disk, settings).map(|(_, records)| ids(&records)) }) {
         Ok(ids) => ids,
         Err(error) => panic!("{what}: {error}"),
     };
     let from = before.first().copied().unwrap_or(0);
     let to = before.last().map_or(0, |last| last + 1);
     assert_eq!(before, Vec::from_iter(from..to), "{what}");
-    assert!(from <= knows.kept_from, "{what}: lost {} to {from}", knows.kept_from);
-    assert!((knows.acked..=knows.sent).contains(&to), "{what}: {to} of {} acked", knows.acked);
+    assert!(from <= progress.kept_from, "{what}: lost {} to {from}", progress.kept_from);
+    assert!(
+        (progress.acked..=progress.sent).contains(&to),
+        "{what}: {to} of {} acked",
+        progress.acked
+    );
 
     let disk = disk.copy();
-    block(async {
+    block_on(async {
         let (log, _) = open(&disk.restarted(), settings).unwrap();
         log.append_durable(1, &body(to, 70)).await.unwrap();
         let now = ids(&log.read(LogOffset::default(), usize::MAX).unwrap());
         assert_eq!(now, Vec::from_iter(from..=to), "{what}");
     });
     disk.crash(Keep::Nothing);
-    let after = block(async { open(&disk.restarted(), settings).unwrap().1 });
+    let after = block_on(async { open(&disk.restarted(), settings).unwrap().1 });
     assert_eq!(ids(&after), Vec::from_iter(from..=to), "{what}, then lost what was synced");
 }
 
 /// Returns the crash outcomes to test for the disk's pending changes.
-fn endings(disk: &SimDisk, torn_at_each: usize) -> Vec<Keep> {
+fn crash_outcomes(disk: &SimDisk, torn_at_each: usize) -> Vec<Keep> {
     let mut keeps = vec![Keep::Nothing, Keep::Everything];
     let len = disk.last_pending_write();
     // Large writes are mostly zeros, which look the same wherever they are torn, so sample them.
@@ -92,20 +102,25 @@ fn endings(disk: &SimDisk, torn_at_each: usize) -> Vec<Keep> {
     keeps
 }
 
-fn every_crash(settings: &Settings) -> usize {
+fn check_every_crash_point(settings: &Settings) -> usize {
     let whole = SimDisk::new();
-    let knows = story(&whole, settings);
-    assert_eq!(knows.acked, knows.sent);
-    assert!(knows.kept_from > 0);
+    let progress = run_workload(&whole, settings);
+    assert_eq!(progress.acked, progress.sent);
+    assert!(progress.kept_from > 0);
     let mut points = 0;
     for after in 0..=whole.changes() {
         let disk = SimDisk::new();
-        disk.fail_after(after, Fault::Broken);
-        let knows = story(&disk, settings);
-        for keep in endings(&disk, 1) {
+        disk.fail_after(after, DiskFault::Io);
+        let progress = run_workload(&disk, settings);
+        for keep in crash_outcomes(&disk, 1) {
             let disk = disk.copy();
             disk.crash(keep);
-            check(&disk.restarted(), settings, &knows, &format!("change {after}, {keep:?}"));
+            assert_recovered(
+                &disk.restarted(),
+                settings,
+                &progress,
+                &format!("change {after}, {keep:?}"),
+            );
             points += 1;
         }
     }
@@ -114,13 +129,13 @@ fn every_crash(settings: &Settings) -> usize {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_any_crash() {
-    let points = every_crash(&settings(SyncMode::FdataSync, 4096));
+    let points = check_every_crash_point(&settings(SyncMode::FdataSync, 4096));
     assert!(points > 10_000, "{points}");
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_by_any_crash_of_direct_writes() {
-    let points = every_crash(&settings(SyncMode::Direct, 16 << 10));
+    let points = check_every_crash_point(&settings(SyncMode::Direct, 16 << 10));
     assert!(points > 2_000, "{points}");
 }
 
@@ -132,27 +147,27 @@ fn a_crash_inside_recovery_changes_nothing() {
         for seed in 0..8 {
             // Crash during the write of a large, unacknowledged batch.
             let disk = SimDisk::new();
-            let knows = block(async {
+            let progress = block_on(async {
                 let (log, _) = open(&disk, &settings).unwrap();
                 log.append_durable(1, &body(0, 300)).await.unwrap();
                 log.append(1, |buf| buf.extend(body(1, 2000)), Some(Box::new(drop)));
                 while disk.pending() == 0 {
                     tokio::task::yield_now().await;
                 }
-                Knows { sent: 2, acked: 1, kept_from: 0 }
+                WorkloadProgress { sent: 2, acked: 1, kept_from: 0 }
             });
             disk.crash(Keep::Sectors { seed });
             let whole = disk.copy();
-            block(async { open(&whole.restarted(), &settings).map(drop) }).unwrap();
+            block_on(async { open(&whole.restarted(), &settings).map(drop) }).unwrap();
             for after in 0..=whole.changes() {
                 let disk = disk.copy();
-                disk.fail_after(after, Fault::Broken);
-                let _ = block(async { open(&disk.restarted(), &settings).map(drop) });
-                for keep in endings(&disk, 29) {
+                disk.fail_after(after, DiskFault::Io);
+                let _ = block_on(async { open(&disk.restarted(), &settings).map(drop) });
+                for keep in crash_outcomes(&disk, 29) {
                     let disk = disk.copy();
                     disk.crash(keep);
                     let what = format!("seed {seed}, change {after}, {keep:?}");
-                    check(&disk.restarted(), &settings, &knows, &what);
+                    assert_recovered(&disk.restarted(), &settings, &progress, &what);
                     tried += 1;
                 }
             }
@@ -162,10 +177,10 @@ fn a_crash_inside_recovery_changes_nothing() {
 }
 
 #[test]
-fn what_recovery_hands_out_survives_the_next_power_cut() {
+fn recovered_records_survive_a_later_power_failure() {
     let disk = SimDisk::new();
     let settings = settings(SyncMode::FdataSync, 4096);
-    block(async {
+    block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         log.append(1, |buf| buf.extend(body(0, 50)), Some(Box::new(drop)));
         while disk.pending() == 0 {
@@ -175,42 +190,42 @@ fn what_recovery_hands_out_survives_the_next_power_cut() {
     });
     disk.kill();
     let disk = disk.restarted();
-    let found = block(async { open(&disk, &settings).unwrap().1 });
+    let found = block_on(async { open(&disk, &settings).unwrap().1 });
     assert_eq!(ids(&found), [0]);
     disk.crash(Keep::Nothing);
-    let found = block(async { open(&disk.restarted(), &settings).unwrap().1 });
+    let found = block_on(async { open(&disk.restarted(), &settings).unwrap().1 });
     assert_eq!(ids(&found), [0]);
 }
 
 #[test]
-fn what_a_failed_sync_left_in_the_cache_is_not_believed() {
+fn recovery_rewrites_data_cached_after_a_failed_sync() {
     let disk = SimDisk::new();
     let settings = settings(SyncMode::FdataSync, 4096);
-    block(async {
+    block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
-        disk.fail_after(1, Fault::BrokenSync);
+        disk.fail_after(1, DiskFault::LossySync);
         log.append_durable(1, &body(0, 50)).await.unwrap_err();
     });
     disk.heal();
     disk.kill();
     let disk = disk.restarted();
-    let found = block(async { open(&disk, &settings).unwrap().1 });
+    let found = block_on(async { open(&disk, &settings).unwrap().1 });
     assert_eq!(ids(&found), [0], "the record is visible in the page cache");
     disk.crash(Keep::Nothing);
-    let found = block(async { open(&disk.restarted(), &settings).unwrap().1 });
+    let found = block_on(async { open(&disk.restarted(), &settings).unwrap().1 });
     assert_eq!(ids(&found), [0], "the recovered record survives a power failure");
 }
 
 #[test]
 fn an_error_is_reported_once_and_stops_the_log() {
-    for fault in [Fault::Full, Fault::Broken] {
+    for fault in [DiskFault::Full, DiskFault::Io] {
         for after in 0..2 {
-            if fault == Fault::Full && after == 0 {
+            if fault == DiskFault::Full && after == 0 {
                 continue; // A write to a full disk waits instead of failing.
             }
             let disk = SimDisk::new();
             let settings = settings(SyncMode::FdataSync, 4096);
-            block(async {
+            block_on(async {
                 let (log, _) = open(&disk, &settings).unwrap();
                 log.append_durable(1, &body(0, 20)).await.unwrap();
                 log.flush().await.unwrap(); // Let the writer preallocate the next segment.
@@ -228,16 +243,16 @@ fn an_error_is_reported_once_and_stops_the_log() {
                 assert_eq!(disk.changes(), changes, "nothing is written after an error");
             });
             disk.crash(Keep::Nothing);
-            let found = block(async { open(&disk.restarted(), &settings).unwrap().1 });
+            let found = block_on(async { open(&disk.restarted(), &settings).unwrap().1 });
             assert_eq!(ids(&found), [0]);
         }
     }
 }
 
 #[test]
-fn a_writer_that_is_ended_fails_those_who_come_later() {
+fn appends_fail_after_the_writer_task_is_dropped() {
     let disk = SimDisk::new();
-    let log = block(async { open(&disk, &settings(SyncMode::FdataSync, 4096)).unwrap().0 });
-    let error = block(log.append_durable(1, b"nobody writes this")).unwrap_err();
+    let log = block_on(async { open(&disk, &settings(SyncMode::FdataSync, 4096)).unwrap().0 });
+    let error = block_on(log.append_durable(1, b"nobody writes this")).unwrap_err();
     assert!(error.to_string().contains("log stopped"), "{error}");
 }

@@ -1,14 +1,17 @@
 //! Tests that corruption is detected and reported, never returned as data or mistaken for a torn tail.
 
 use super::*;
-use crate::disk::{Fault, Keep};
-use format::{FORMAT, Header, file_name};
+use crate::disk::{DiskFault, Keep};
+use format::{FORMAT, SegmentHeader, file_name};
 
 /// Writes a log of several segments, closes it if `sealed`, and crashes the disk. Returns the disk, the records and the
 /// start of the last batch of records.
-fn log_of(settings: &Settings, sealed: bool) -> (SimDisk, Vec<Record>, LogOffset) {
+fn write_log_and_crash(
+    settings: &Settings,
+    sealed: bool,
+) -> (SimDisk, Vec<SegmentRecord>, LogOffset) {
     let disk = SimDisk::new();
-    let last = block(async {
+    let last = block_on(async {
         let (log, _) = open(&disk, settings).unwrap();
         let mut before_last = LogOffset::default();
         for (id, len) in
@@ -25,18 +28,23 @@ fn log_of(settings: &Settings, sealed: bool) -> (SimDisk, Vec<Record>, LogOffset
     });
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
-    let records = block(async { open(&disk.copy().restarted(), settings).unwrap().1 });
+    let records = block_on(async { open(&disk.copy().restarted(), settings).unwrap().1 });
     (disk, records, last)
 }
 
 /// Corrupts each byte in turn, and passes the result of opening the log to `verdict`.
-fn each_byte(
+fn corrupt_each_byte(
     settings: &Settings,
     sealed: bool,
     change: fn(&mut u8, usize),
-    mut verdict: impl FnMut(LogOffset, LogOffset, &[Record], Result<Vec<Record>, OpenError>),
+    mut verdict: impl FnMut(
+        LogOffset,
+        LogOffset,
+        &[SegmentRecord],
+        Result<Vec<SegmentRecord>, SegmentOpenError>,
+    ),
 ) {
-    let (disk, records, last) = log_of(settings, sealed);
+    let (disk, records, last) = write_log_and_crash(settings, sealed);
     for segment in 0..=last.segment {
         let path = Path::new(DIR).join(file_name(segment));
         let bytes = disk.read(&path).unwrap();
@@ -55,7 +63,7 @@ fn each_byte(
             };
             disk.corrupt(&path, alter).unwrap();
             if changed {
-                let opened = block(async { open(&disk, settings).map(|(_, records)| records) });
+                let opened = block_on(async { open(&disk, settings).map(|(_, records)| records) });
                 let here = LogOffset { segment, offset: at as u64 };
                 verdict(here, last, &records, opened);
             }
@@ -64,10 +72,10 @@ fn each_byte(
 }
 
 #[test]
-fn a_flipped_bit_is_named_and_refused_wherever_a_record_is() {
+fn bit_flip_in_any_record_is_reported_with_its_offset() {
     for (sync, segment) in [(SyncMode::FdataSync, 4096), (SyncMode::Direct, 16 << 10)] {
         let settings = settings(sync, segment);
-        each_byte(
+        corrupt_each_byte(
             &settings,
             false,
             |byte, at| *byte ^= 1 << (at % 8),
@@ -76,7 +84,7 @@ fn a_flipped_bit_is_named_and_refused_wherever_a_record_is() {
                 let tail = here.segment == records.last().unwrap().at.segment
                     && here.offset >= used.unwrap();
                 match opened {
-                    Err(OpenError::Corrupt { segment, offset, .. }) => {
+                    Err(SegmentOpenError::Corrupt { segment, offset, .. }) => {
                         assert!(!tail, "{here:?}");
                         assert_eq!(segment, here.segment, "{here:?}");
                         assert!(offset <= here.offset, "{here:?} named as {offset}");
@@ -98,15 +106,15 @@ fn a_flipped_bit_is_named_and_refused_wherever_a_record_is() {
 }
 
 #[test]
-fn a_byte_that_became_zero_is_damage_before_the_last_batch() {
+fn zeroed_byte_before_the_last_batch_is_corruption() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let mut cut = 0;
-    each_byte(
+    corrupt_each_byte(
         &settings,
         false,
         |byte, _| *byte = 0,
         |here, last, records, opened| match opened {
-            Err(OpenError::Corrupt { segment, .. }) => assert_eq!(segment, here.segment),
+            Err(SegmentOpenError::Corrupt { segment, .. }) => assert_eq!(segment, here.segment),
             Ok(found) => {
                 // Only the last batch's three marker bytes can make it look torn when zeroed.
                 assert!(here >= last, "{here:?}");
@@ -120,24 +128,24 @@ fn a_byte_that_became_zero_is_damage_before_the_last_batch() {
 }
 
 #[test]
-fn a_lost_sector_is_damage_in_a_log_that_was_closed() {
+fn zeroed_sector_in_a_closed_log_is_corruption() {
     let settings = settings(SyncMode::FdataSync, 4096);
-    let (disk, records, _) = log_of(&settings, true);
+    let (disk, records, _) = write_log_and_crash(&settings, true);
     let last = records.last().unwrap().at;
     let path = Path::new(DIR).join(file_name(last.segment));
     let sector = (last.offset as usize).next_multiple_of(512);
     disk.corrupt(&path, |bytes| bytes[sector..sector + 512].fill(0)).unwrap();
-    let error = block(async { open(&disk, &settings).err().unwrap() });
-    let OpenError::Corrupt { segment, offset, .. } = error else { panic!("{error}") };
+    let error = block_on(async { open(&disk, &settings).err().unwrap() });
+    let SegmentOpenError::Corrupt { segment, offset, .. } = error else { panic!("{error}") };
     assert_eq!(LogOffset { segment, offset }, last);
 }
 
 #[test]
-fn bytes_of_a_torn_batch_never_count_later() {
+fn torn_batch_does_not_reappear_after_later_appends() {
     // Write two batches with the same number and offset: the first is torn, and the second is shorter.
     let settings = settings(SyncMode::FdataSync, 16 << 10);
     let disk = SimDisk::new();
-    block(async {
+    block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         for id in 0..6 {
             log.append(1, |buf| buf.extend(body(id, 500)), None);
@@ -152,69 +160,72 @@ fn bytes_of_a_torn_batch_never_count_later() {
     disk.crash(Keep::Everything);
     disk.corrupt(&path, |bytes| bytes[64..600].fill(0)).unwrap();
     let disk = disk.restarted();
-    block(async {
+    block_on(async {
         let (log, records) = open(&disk, &settings).unwrap();
         assert_eq!(records, []);
         log.append_durable(1, &body(100, 5)).await.unwrap();
     });
     disk.crash(Keep::Nothing);
     let disk = disk.restarted();
-    let records = block(async { open(&disk, &settings).unwrap().1 });
+    let records = block_on(async { open(&disk, &settings).unwrap().1 });
     assert_eq!(ids(&records), [100]);
 }
 
 #[test]
-fn each_thing_that_is_wrong_has_its_name() {
+fn each_open_failure_has_its_own_error_variant() {
     let mine = settings(SyncMode::FdataSync, 4096);
-    let (good, _, last) = log_of(&mine, false);
+    let (good, _, last) = write_log_and_crash(&mine, false);
     let open_as = |disk: &SimDisk, settings: &Settings| {
-        block(async { open(disk, settings).err().expect("it opened") })
+        block_on(async { open(disk, settings).err().expect("it opened") })
     };
     let path = |segment| Path::new(DIR).join(file_name(segment));
 
     let other = Settings { owner: Owner::new(7, 2), ..mine.clone() };
     let error = open_as(&good.copy(), &other);
-    assert!(matches!(&error, OpenError::Foreign { path: p, .. } if *p == path(0)), "{error}");
+    assert!(
+        matches!(&error, SegmentOpenError::Foreign { path: p, .. } if *p == path(0)),
+        "{error}"
+    );
 
     let disk = good.copy();
     let newer = |bytes: &mut Vec<u8>| {
-        let header = Header { format: FORMAT + 1, ..Header::decode(bytes).unwrap() };
-        bytes[..format::HEADER].copy_from_slice(&header.encode());
+        let header = SegmentHeader { format: FORMAT + 1, ..SegmentHeader::decode(bytes).unwrap() };
+        bytes[..format::HEADER_BYTES].copy_from_slice(&header.encode());
     };
     disk.corrupt(&path(last.segment), newer).unwrap();
     let error = open_as(&disk, &mine);
     assert!(
-        matches!(&error, OpenError::Newer { path: p, found: 2, .. } if *p == path(last.segment))
+        matches!(&error, SegmentOpenError::Newer { path: p, found: 2, .. } if *p == path(last.segment))
     );
 
     let disk = good.copy();
     disk.remove(&path(1)).unwrap();
     let error = open_as(&disk, &mine);
-    assert!(matches!(error, OpenError::Missing { segment: 1, .. }));
+    assert!(matches!(error, SegmentOpenError::Missing { segment: 1, .. }));
 
     let disk = good.copy();
     disk.rename(&path(0), &path(1)).unwrap();
     let error = open_as(&disk, &mine);
-    assert!(matches!(error, OpenError::Corrupt { segment: 1, offset: 0, .. }));
+    assert!(matches!(error, SegmentOpenError::Corrupt { segment: 1, offset: 0, .. }));
 
     let disk = good.copy();
     disk.corrupt(&path(last.segment), |bytes| bytes.truncate(4000)).unwrap();
     let error = open_as(&disk, &mine);
     assert!(
-        matches!(error, OpenError::Corrupt { segment, offset: 4000, .. } if segment == last.segment)
+        matches!(error, SegmentOpenError::Corrupt { segment, offset: 4000, .. } if segment == last.segment)
     );
 
     let disk = good.copy();
-    disk.fail_after(1, Fault::Denied);
+    disk.fail_after(1, DiskFault::Denied);
     let error = open_as(&disk, &mine);
     assert!(
-        matches!(&error, OpenError::Denied { path: p, .. } if *p == path(last.segment)),
+        matches!(&error, SegmentOpenError::Denied { path: p, .. } if *p == path(last.segment)),
         "{error}"
     );
 }
 
 #[tokio::test]
-async fn damage_under_a_running_log_is_not_handed_out() {
+async fn reads_detect_corruption_in_an_open_log() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, &settings(SyncMode::FdataSync, 16 << 10)).unwrap();
     let mut places = Vec::new();
@@ -227,40 +238,40 @@ async fn damage_under_a_running_log_is_not_handed_out() {
         let copy = disk.read(&path).unwrap();
         disk.corrupt(&path, |bytes| bytes[change].fill(0)).unwrap();
         let error = log.read(LogOffset::default(), usize::MAX).unwrap_err();
-        assert!(matches!(error, ReadError::Corrupt { segment: 0, .. }), "{error}");
+        assert!(matches!(error, SegmentReadError::Corrupt { segment: 0, .. }), "{error}");
         disk.corrupt(&path, |bytes| *bytes = copy).unwrap();
     }
     let error = log.read(LogOffset { segment: 0, offset: places[1].offset + 1 }, 1).unwrap_err();
-    assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
+    assert!(matches!(error, SegmentReadError::Corrupt { .. }), "{error}");
     assert_eq!(ids(&log.read(places[3], usize::MAX).unwrap()), [3, 4]);
 }
 
 /// Structurally invalid segments are rejected with a specific reason, even if their checksums are valid.
 #[test]
-fn what_cannot_be_a_log_is_refused_with_its_reason() {
+fn invalid_segments_are_rejected_with_a_reason() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let whole = SimDisk::new();
-    block(async {
+    block_on(async {
         let (log, _) = open(&whole, &settings).unwrap();
         log.append_durable(1, &body(0, 100)).await.unwrap();
         log.append_durable(1, &body(1, 100)).await.unwrap();
         log.close().await.unwrap();
     });
     whole.crash(Keep::Nothing);
-    let header = |change: fn(&mut format::Header)| {
+    let header = |change: fn(&mut format::SegmentHeader)| {
         move |bytes: &mut Vec<u8>| {
-            let mut header = format::Header::decode(bytes).unwrap();
+            let mut header = format::SegmentHeader::decode(bytes).unwrap();
             change(&mut header);
-            bytes[..format::HEADER].copy_from_slice(&header.encode());
+            bytes[..format::HEADER_BYTES].copy_from_slice(&header.encode());
         }
     };
     let begin = |bytes: u32| {
         move |file: &mut Vec<u8>| {
-            let header = format::Header::decode(file).unwrap();
+            let header = format::SegmentHeader::decode(file).unwrap();
             let mut record = Vec::new();
-            let begin = format::Begin { number: 0, bytes, padded: false };
+            let begin = format::BatchBegin { number: 0, bytes, padded: false };
             format::push_record(&mut record, format::BEGIN, 1, &begin.body());
-            header.salt().close(&mut record, 64);
+            header.salt().write_checksum(&mut record, 64);
             file[64..64 + record.len()].copy_from_slice(&record);
         }
     };
@@ -280,7 +291,7 @@ fn what_cannot_be_a_log_is_refused_with_its_reason() {
         let disk = whole.copy();
         let path = Path::new(DIR).join(format::file_name(0));
         disk.corrupt(&path, change).unwrap();
-        let refused = block(async { open(&disk.restarted(), &settings).err() });
+        let refused = block_on(async { open(&disk.restarted(), &settings).err() });
         let text = refused.map(|error| error.to_string()).unwrap_or_default();
         assert!(text.contains(reason), "{reason}: {text:?}");
         assert!(text.contains("log/00000000000000000000.seg"), "{text}");

@@ -7,14 +7,14 @@ const FILLER: u8 = 9;
 const LENGTHS: [usize; 12] = [40, 700, 1100, 90, 1600, 1900, 30, 800, 1200, 20, 900, 700];
 
 #[derive(Clone, Copy, Debug)]
-enum Harm {
+enum Corruption {
     Flip(usize),
     Zero(usize),
     Truncate(usize),
     Delete,
 }
 
-impl Harm {
+impl Corruption {
     fn all() -> impl Iterator<Item = Self> {
         let flips = (0..160).chain((160..4096).step_by(37)).map(Self::Flip);
         let sectors = (0..4096).step_by(512).map(Self::Zero);
@@ -35,7 +35,7 @@ impl Harm {
     }
 }
 
-async fn written(disk: &SimDisk, settings: &Settings) -> (Log, Vec<Record>) {
+async fn write_log(disk: &SimDisk, settings: &Settings) -> (SegmentedLog, Vec<SegmentRecord>) {
     let (log, _) = open(disk, settings).unwrap();
     for (id, len) in (0..).zip(LENGTHS) {
         log.append_durable(1, &body(id, len)).await.unwrap();
@@ -46,10 +46,10 @@ async fn written(disk: &SimDisk, settings: &Settings) -> (Log, Vec<Record>) {
 }
 
 /// Appends a record, reopens the log without repair, and asserts that only records in the corrupted range were lost.
-async fn assert_mended(
-    (disk, settings, log): (&SimDisk, &Settings, Log),
-    before: &[Record],
-    (segment, harmed): (u64, std::ops::Range<u64>),
+async fn assert_repaired(
+    (disk, settings, log): (&SimDisk, &Settings, SegmentedLog),
+    before: &[SegmentRecord],
+    (segment, corrupted): (u64, std::ops::Range<u64>),
 ) {
     log.append_durable(1, &body(99, 10)).await.unwrap();
     let read = log.read(LogOffset::default(), usize::MAX).unwrap();
@@ -62,57 +62,65 @@ async fn assert_mended(
     for lost in before.iter().filter(|record| !records.contains(record)) {
         let from = lost.at.offset - format::BEGIN_SIZE as u64;
         let to = lost.next.offset + format::END_SIZE as u64;
-        let is_harmed = lost.at.segment == segment && from < harmed.end && harmed.start < to;
-        assert!(is_harmed, "{:?} was lost to damage at {segment}: {harmed:?}", lost.at);
+        let is_harmed = lost.at.segment == segment && from < corrupted.end && corrupted.start < to;
+        assert!(is_harmed, "{:?} was lost to damage at {segment}: {corrupted:?}", lost.at);
     }
 }
 
 #[test]
-fn a_closed_log_opens_after_any_damage_and_loses_only_the_damaged_batches() {
+fn repairing_a_closed_log_loses_only_corrupt_batches() {
     let settings = Settings { at_segment_start: None, ..settings(SyncMode::FdataSync, 4096) };
-    for (segment, harm) in (0..3).flat_map(|segment| Harm::all().map(move |it| (segment, it))) {
-        block(async {
+    for (segment, corruption) in
+        (0..3).flat_map(|segment| Corruption::all().map(move |it| (segment, it)))
+    {
+        block_on(async {
             let disk = SimDisk::new();
-            let (log, before) = written(&disk, &settings).await;
+            let (log, before) = write_log(&disk, &settings).await;
             log.close().await.unwrap();
-            let harmed = harm.apply(&disk, segment);
+            let corrupted = corruption.apply(&disk, segment);
             let log = loop {
                 match open(&disk, &settings) {
                     Ok((log, _)) => break log,
-                    Err(error) => mend_closed(&disk, Path::new(DIR), &settings, FILLER, error)
-                        .unwrap_or_else(|error| panic!("{segment} {harm:?}: {error}")),
+                    Err(error) => {
+                        repair_closed_log(&disk, Path::new(DIR), &settings, FILLER, error)
+                            .unwrap_or_else(|error| panic!("{segment} {corruption:?}: {error}"))
+                    }
                 };
             };
-            assert_mended((&disk, &settings, log), &before, (segment, harmed)).await;
+            assert_repaired((&disk, &settings, log), &before, (segment, corrupted)).await;
         });
     }
 }
 
 #[test]
-fn an_open_log_is_mended_while_it_is_written() {
+fn open_log_is_repaired_without_closing() {
     let settings = Settings { at_segment_start: None, ..settings(SyncMode::FdataSync, 4096) };
-    for (segment, harm) in (0..3).flat_map(|segment| Harm::all().map(move |it| (segment, it))) {
-        block(async {
+    for (segment, corruption) in
+        (0..3).flat_map(|segment| Corruption::all().map(move |it| (segment, it)))
+    {
+        block_on(async {
             let disk = SimDisk::new();
-            let (log, before) = written(&disk, &settings).await;
+            let (log, before) = write_log(&disk, &settings).await;
             // The simulated lock creates no file. Create it as on a real disk, where it shows that the directory still
             // exists.
             crate::disk::replace(&disk, &Path::new(DIR).join("LOCK"), &[]).unwrap();
             let end = log.end();
-            assert!((0..3).all(|segment| log.mend(segment, FILLER).unwrap().is_none()));
-            let harmed = harm.apply(&disk, segment);
-            if segment == end.segment && matches!(harm, Harm::Flip(at) if at as u64 >= end.offset) {
+            assert!((0..3).all(|segment| log.repair(segment, FILLER).unwrap().is_none()));
+            let corrupted = corruption.apply(&disk, segment);
+            if segment == end.segment
+                && matches!(corruption, Corruption::Flip(at) if at as u64 >= end.offset)
+            {
                 return; // The flipped bit is beyond the last record.
             }
             let is_damaged = log.verify(segment).is_err();
-            match log.mend(segment, FILLER) {
-                Ok(mended) => assert_eq!(mended.is_some(), is_damaged, "{segment} {harm:?}"),
+            match log.repair(segment, FILLER) {
+                Ok(mended) => assert_eq!(mended.is_some(), is_damaged, "{segment} {corruption:?}"),
                 Err(_) => {
-                    assert!(segment == end.segment && harmed.contains(&(end.offset - 1)));
+                    assert!(segment == end.segment && corrupted.contains(&(end.offset - 1)));
                     return assert!(log.append_durable(1, b"lost").await.is_err());
                 }
             }
-            assert_mended((&disk, &settings, log), &before, (segment, harmed)).await;
+            assert_repaired((&disk, &settings, log), &before, (segment, corrupted)).await;
         });
     }
 }

@@ -54,7 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 struct Model {
     disk: SimDisk,
-    log: Log,
+    log: SegmentedLog,
     sent: u32,
     acked: u32,
     /// Records with ids below this may have been deleted with their segments.
@@ -62,7 +62,7 @@ struct Model {
 }
 
 impl Model {
-    async fn go(&mut self, step: Step, segment_bytes: u64) {
+    async fn apply(&mut self, step: Step, segment_bytes: u64) {
         match step {
             Step::Append { len, durable: false } => self.send(len),
             Step::Append { len, durable: true } => {
@@ -79,7 +79,7 @@ impl Model {
                 let at = LogOffset { segment: self.log.current_segment(), offset: 0 };
                 let current = self.log.read(at, usize::MAX).unwrap();
                 if at.segment > 0 {
-                    assert_eq!(current[0].kind, RESTATED, "a segment opens with the state");
+                    assert_eq!(current[0].kind, STATE_KIND, "a segment opens with the state");
                 }
                 self.from = ids(&current).first().copied().unwrap_or(self.acked);
                 self.log.remove_segments_below(at.segment).unwrap();
@@ -144,14 +144,14 @@ proptest! {
         steps in prop::collection::vec(step(), 1..40),
         blocks in 1..6_u64,
     ) {
-        block(async {
+        block_on(async {
             let disk = SimDisk::new();
             let segment_bytes = blocks * 4096;
             let settings = settings(SyncMode::FdataSync, segment_bytes);
             let log = open(&disk, &settings).unwrap().0;
             let mut model = Model { disk, log, sent: 0, acked: 0, from: 0 };
             for step in steps {
-                model.go(step, segment_bytes).await;
+                model.apply(step, segment_bytes).await;
             }
         });
     }

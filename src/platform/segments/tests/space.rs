@@ -1,27 +1,27 @@
 //! Tests that the log reports a full disk, waits where that is safe, and resumes automatically.
 
-use super::crash::{check, story};
+use super::crash::{assert_recovered, run_workload};
 use super::*;
-use crate::disk::{Fault, Keep};
+use crate::disk::{DiskFault, Keep};
 
 /// Returns the disk capacity for this many 4 KiB segments.
-fn room(segments: u64) -> Option<u64> {
+fn capacity_for(segments: u64) -> Option<u64> {
     Some(segments * 4096)
 }
 
 #[test]
-fn a_full_disk_is_said_while_the_reserve_lasts_then_waited_out() {
+fn full_disk_is_reported_early_and_appends_wait_for_space() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let disk = SimDisk::new();
-    disk.set_capacity(room(2));
-    block(async {
+    disk.set_capacity(capacity_for(2));
+    block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         log.append_durable(1, &body(0, 1000)).await.unwrap();
         assert_eq!(log.no_space(), None, "the next segment was made ahead");
         for id in 1..4 {
             log.append_durable(1, &body(id, 1000)).await.unwrap();
         }
-        let mut space = log.space();
+        let mut space = log.watch_no_space();
         let short = space.wait_for(Option::is_some).await.unwrap().clone().unwrap();
         assert_eq!((short.needed, short.free), (4096, Some(0)));
         assert_eq!(short.to_string(), "no space for the next 4096 bytes in log (0 are free)",);
@@ -51,8 +51,8 @@ fn a_full_disk_is_said_while_the_reserve_lasts_then_waited_out() {
 fn a_log_that_waits_for_space_can_be_closed() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let disk = SimDisk::new();
-    disk.set_capacity(room(1));
-    block(async {
+    disk.set_capacity(capacity_for(1));
+    block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         for id in 0..3 {
             log.append_durable(1, &body(id, 1000)).await.unwrap();
@@ -67,55 +67,65 @@ fn a_log_that_waits_for_space_can_be_closed() {
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     });
     disk.crash(Keep::Nothing);
-    let found = block(async { open(&disk.restarted(), &settings).unwrap().1 });
+    let found = block_on(async { open(&disk.restarted(), &settings).unwrap().1 });
     assert_eq!(ids(&found), [0, 1, 2]);
 }
 
 /// A full disk stops the log only when it fails a sync of written data. Other operations are retried.
 #[test]
-fn a_full_disk_at_each_change_loses_nothing_and_is_recovered_from_alone() {
+fn full_disk_at_any_operation_loses_no_acknowledged_record() {
     for sync in MODES {
         let settings = settings(sync, 16 << 10);
         let whole = SimDisk::new();
-        story(&whole, &settings);
+        run_workload(&whole, &settings);
         let (mut waited, mut stopped) = (0, 0);
         for after in 0..=whole.changes() {
             let disk = SimDisk::new();
-            disk.fail_after(after, Fault::Full);
+            disk.fail_after(after, DiskFault::Full);
             let healed = disk.clone();
-            let knows = super::crash::story_beside(&disk, &settings, async move {
+            let progress = super::crash::run_workload_with(&disk, &settings, async move {
                 tokio::time::sleep(Duration::from_secs(3)).await;
                 healed.heal();
             });
-            match knows.acked == knows.sent {
+            match progress.acked == progress.sent {
                 true => waited += 1,
                 false => stopped += 1,
             }
             let left = disk.copy();
             left.crash(Keep::Nothing);
-            check(&left.restarted(), &settings, &knows, &format!("full at change {after}"));
+            assert_recovered(
+                &left.restarted(),
+                &settings,
+                &progress,
+                &format!("full at change {after}"),
+            );
             disk.crash(Keep::Everything);
-            check(&disk.restarted(), &settings, &knows, &format!("full at change {after}"));
+            assert_recovered(
+                &disk.restarted(),
+                &settings,
+                &progress,
+                &format!("full at change {after}"),
+            );
         }
         assert!(waited > stopped, "{waited} waited, {stopped} stopped");
     }
 }
 
 #[test]
-fn a_log_cannot_be_founded_without_space_and_can_be_opened_without() {
+fn full_disk_prevents_creating_but_not_opening_a_log() {
     let settings = settings(SyncMode::FdataSync, 4096);
     let disk = SimDisk::new();
     disk.set_capacity(Some(1000));
-    let error = block(async { open(&disk, &settings).err().unwrap() });
-    assert!(matches!(error, OpenError::Full { action: "allocate", .. }), "{error}");
+    let error = block_on(async { open(&disk, &settings).err().unwrap() });
+    assert!(matches!(error, SegmentOpenError::Full { action: "allocate", .. }), "{error}");
     disk.set_capacity(None);
-    block(async {
+    block_on(async {
         let (log, _) = open(&disk, &settings).unwrap();
         log.append_durable(1, &body(0, 100)).await.unwrap();
         log.close().await.unwrap();
     });
     disk.set_capacity(Some(0));
-    block(async {
+    block_on(async {
         let (log, found) = open(&disk, &settings).unwrap();
         assert_eq!(ids(&found), [0]);
         log.append_durable(1, &body(1, 100)).await.unwrap();
@@ -123,12 +133,13 @@ fn a_log_cannot_be_founded_without_space_and_can_be_opened_without() {
 }
 
 #[tokio::test]
-async fn a_thread_waits_too() {
+async fn threaded_writer_waits_for_space() {
     let settings = settings(SyncMode::Direct, 16 << 10);
     let disk = SimDisk::new();
     disk.set_capacity(Some(16 << 10));
-    let (log, _) = Log::open(Arc::new(disk.clone()), DIR, settings, Driver::Thread).unwrap();
-    let mut space = log.space();
+    let (log, _) =
+        SegmentedLog::open(Arc::new(disk.clone()), DIR, settings, WriterMode::Thread).unwrap();
+    let mut space = log.watch_no_space();
     space.wait_for(Option::is_some).await.unwrap();
     let append = |id| {
         let log = log.clone();

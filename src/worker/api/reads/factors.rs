@@ -2,18 +2,18 @@
 //!
 //! The first request starts a task that recomputes them after every change. The task ends when requests stop.
 
-use super::{Api, Refusal, Scopes, asked, encoder, problem, query, with_origin};
+use super::{ErrorResponse, Scopes, WorkerApi, encoder, parse_query, problem, query, with_origin};
 use crate::lock;
-use crate::query::ReadError;
+use crate::query::QueryError;
 use crate::query::candles::CandleReader;
 use crate::query::factors::{self, Factors};
-use crate::query::history::History;
-use crate::query::timelines::Summary;
-use crate::tiers::cold::settled;
+use crate::query::history::TableSnapshot;
+use crate::query::timelines::QualitySummary;
+use crate::tiers::cold::last_replicated_seq;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::Response;
-use cryptorun_archive::export::{Cell, Format, Row};
+use cryptorun_archive::export::{ExportCell, ExportFormat, ExportRow};
 use cryptorun_archive::factors::WINDOW_HOURS;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::{DataOrigin, FactorRow};
@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-const KEPT_FOR: Duration = Duration::from_secs(600);
+const TASK_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Ratio of the pause after a computation to the computation's duration.
 const PAUSE_FACTOR: u32 = 4;
@@ -47,7 +47,7 @@ pub struct FactorsQuery {
     order: Order,
     limit: Option<usize>,
     #[serde(default)]
-    format: Format,
+    format: ExportFormat,
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]
@@ -64,30 +64,32 @@ struct Snapshot {
     /// Includes the position and table versions that the rows were computed from.
     origin: DataOrigin,
     reader: CandleReader,
-    history: Option<History>,
+    history: Option<TableSnapshot>,
     rows: Vec<Factors>,
 }
 
-type Computed = Option<Result<Arc<Snapshot>, String>>;
+type SnapshotResult = Option<Result<Arc<Snapshot>, String>>;
 /// Identifies a task: its scope, and whether it also reads the cold tables.
-type Key = (ScopeId, bool);
+type TaskKey = (ScopeId, bool);
 
 /// The running factor tasks, each with the time of its last request.
 #[derive(Default)]
-pub(super) struct Latest(Mutex<BTreeMap<Key, (Instant, watch::Receiver<Computed>)>>);
+pub(super) struct FactorTasks(Mutex<BTreeMap<TaskKey, (Instant, watch::Receiver<SnapshotResult>)>>);
 
 pub(in crate::api) async fn factors(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<FactorsQuery>, QueryRejection>,
-) -> Result<Response, Refusal> {
-    let q = asked(query)?;
-    api.handle(&peer, None, q.group.as_deref())?;
+) -> Result<Response, ErrorResponse> {
+    let q = parse_query(query)?;
+    api.scope_for_rows(&peer, None, q.group.as_deref())?;
     let scopes = api.scopes(&peer, q.group.as_deref(), true)?;
     let selection = query::sources(q.venues.as_deref(), q.symbols.as_deref())?;
     let sort = q.sort.as_deref().map(factor_named).transpose()?;
-    let snapshot =
-        api.latest_factors(scopes.clone()).await.map_err(|why| problem(503, "unreadable", &why))?;
+    let snapshot = api
+        .latest_factors(scopes.clone())
+        .await
+        .map_err(|reason| problem(503, "unreadable", &reason))?;
     if selection != Selection::everything() {
         query::ensure_known(&selection, api.known_sources(&peer, snapshot.history.as_ref()))?;
         query::ensure_known(
@@ -95,20 +97,20 @@ pub(in crate::api) async fn factors(
             api.known_sources(&peer, None)
                 .chain(snapshot.reader.live.iter().map(|it| it.source.to_string())),
         )
-        .map_err(|_| not_live(&selection))?;
+        .map_err(|_| not_live_error(&selection))?;
     }
     let now = api.session.reader_time();
     let is_selected = |it: &&Factors| {
-        Symbol::exact(it.source().1)
+        Symbol::parse_exact(it.source().1)
             .is_ok_and(|symbol| selection.has_source(it.source().0, &symbol))
     };
     let mut rows: Vec<FactorRow> =
         snapshot.rows.iter().filter(is_selected).map(|it| it.at(now)).collect();
     if let Some(factor) = sort {
         let rank = |row: &FactorRow| match (factor(row), q.order) {
-            (Cell::Float(Some(value)), Order::Asc) => value,
-            (Cell::Float(Some(value)), Order::Desc) => -value,
-            (Cell::Float(Some(value)), Order::Abs) => -value.abs(),
+            (ExportCell::Float(Some(value)), Order::Asc) => value,
+            (ExportCell::Float(Some(value)), Order::Desc) => -value,
+            (ExportCell::Float(Some(value)), Order::Abs) => -value.abs(),
             _ => f64::INFINITY,
         };
         rows.sort_by(|a, b| rank(a).total_cmp(&rank(b)));
@@ -132,12 +134,12 @@ pub(in crate::api) async fn factors(
         ..api.origin(&scopes, None, summary)
     };
     let mut encoder = encoder(q.format, &origin)?;
-    let mut bytes = encoder.encode(&rows).map_err(ReadError::from)?;
-    bytes.extend(encoder.finish().map_err(ReadError::from)?);
+    let mut bytes = encoder.encode(&rows).map_err(QueryError::from)?;
+    bytes.extend(encoder.finish().map_err(QueryError::from)?);
     Ok(with_origin(q.format, &origin, bytes.into()))
 }
 
-fn not_live(selection: &Selection) -> Refusal {
+fn not_live_error(selection: &Selection) -> ErrorResponse {
     let names: Vec<&str> = selection
         .venues
         .iter()
@@ -151,11 +153,11 @@ fn not_live(selection: &Selection) -> Refusal {
     problem(400, "unknown_symbol", &text)
 }
 
-fn factor_named(name: &str) -> Result<fn(&FactorRow) -> Cell<'_>, Refusal> {
+fn factor_named(name: &str) -> Result<fn(&FactorRow) -> ExportCell<'_>, ErrorResponse> {
     let factors = || {
         FactorRow::COLUMNS
             .iter()
-            .filter(|(_, cell)| matches!(cell(&FactorRow::default()), Cell::Float(_)))
+            .filter(|(_, cell)| matches!(cell(&FactorRow::default()), ExportCell::Float(_)))
     };
     factors().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1).ok_or_else(|| {
         let known: Vec<&str> = factors().map(|it| it.0).collect();
@@ -163,32 +165,38 @@ fn factor_named(name: &str) -> Result<fn(&FactorRow) -> Cell<'_>, Refusal> {
     })
 }
 
-impl Api {
+impl WorkerApi {
     async fn latest_factors(&self, scopes: Scopes) -> Result<Arc<Snapshot>, String> {
-        let key = (scopes.first.sink.scope().clone(), scopes.cold.is_some());
+        let key = (scopes.main.sink.scope().clone(), scopes.cold.is_some());
         let mut computed = {
             let mut tasks = lock(&self.reads.factors.0);
-            let (asked_at, computed) = tasks.entry(key.clone()).or_insert_with(|| {
-                let (sender, computed) = watch::channel(None);
-                drop(
-                    self.platform
-                        .spawn
-                        .spawn("factors", Box::pin(self.clone().keep_factors(key, scopes, sender))),
-                );
-                (Instant::now(), computed)
-            });
-            *asked_at = Instant::now();
+            let (requested_at, computed) =
+                tasks.entry(key.clone()).or_insert_with(|| {
+                    let (sender, computed) = watch::channel(None);
+                    drop(self.platform.spawn.spawn(
+                        "factors",
+                        Box::pin(self.clone().run_factor_task(key, scopes, sender)),
+                    ));
+                    (Instant::now(), computed)
+                });
+            *requested_at = Instant::now();
             computed.clone()
         };
         let computed = computed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
-        computed.unwrap_or_else(|| Err(ReadError::Stopped.to_string()))
+        computed.unwrap_or_else(|| Err(QueryError::Stopped.to_string()))
     }
 
-    async fn keep_factors(self, key: Key, scopes: Scopes, computed: watch::Sender<Computed>) {
-        let (mut changes, mut done) = (scopes.first.sink.watch(), None);
+    async fn run_factor_task(
+        self,
+        key: TaskKey,
+        scopes: Scopes,
+        computed: watch::Sender<SnapshotResult>,
+    ) {
+        let (mut changes, mut done) = (scopes.main.sink.watch(), None);
         let inputs = || {
-            let tables = scopes.cold.as_ref().map(|it| settled(&it.sink, &self.session));
-            (scopes.first.sink.view().end, self.facts(&scopes.first).authority, tables)
+            let tables =
+                scopes.cold.as_ref().map(|it| last_replicated_seq(&it.sink, &self.session));
+            (scopes.main.sink.view().end, self.provenance(&scopes.main).authority, tables)
         };
         loop {
             let (before, begun) = (inputs(), Instant::now());
@@ -203,18 +211,21 @@ impl Api {
                 return;
             }
             let mut tasks = lock(&self.reads.factors.0);
-            if tasks.get(&key).is_none_or(|(asked_at, _)| asked_at.elapsed() > KEPT_FOR) {
+            if tasks
+                .get(&key)
+                .is_none_or(|(requested_at, _)| requested_at.elapsed() > TASK_IDLE_TIMEOUT)
+            {
                 tasks.remove(&key);
                 return;
             }
         }
     }
 
-    async fn compute_factors(&self, scopes: &Scopes) -> Result<Snapshot, ReadError> {
+    async fn compute_factors(&self, scopes: &Scopes) -> Result<Snapshot, QueryError> {
         let (reader, history) = self.candle_reader(scopes, &Selection::everything(), None).await?;
         let origin = DataOrigin {
             position: reader.position,
-            ..self.origin(scopes, history.as_ref(), Summary::default())
+            ..self.origin(scopes, history.as_ref(), QualitySummary::default())
         };
         let (rows, reader) = self.offload(move || Ok((factors::latest(&reader)?, reader))).await?;
         Ok(Snapshot { origin, reader, history, rows })

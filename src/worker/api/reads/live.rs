@@ -7,7 +7,7 @@ mod candles;
 mod cursor;
 mod trades;
 
-use super::{Api, Refusal, asked, problem, query};
+use super::{ErrorResponse, WorkerApi, parse_query, problem, query};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderMap;
@@ -16,7 +16,7 @@ use axum::response::{IntoResponse, Response};
 use candles::CandleWatch;
 use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_platform::net::Peer;
-use cursor::{Cursor, Progress, RecordMark, TradeMark};
+use cursor::{CursorAdvance, RecordCursor, StreamCursor, TradeMark};
 use futures_util::stream::{self, StreamExt};
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -37,15 +37,15 @@ pub struct StreamQuery {
 }
 
 /// An event to send, and the cursor advance that goes with it. Either may be absent.
-type Step = (Option<Event>, Option<Progress>);
+type Step = (Option<Event>, Option<CursorAdvance>);
 
 pub(in crate::api) async fn stream(
-    State(api): State<Api>,
+    State(api): State<WorkerApi>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     headers: HeaderMap,
     query: Result<Query<StreamQuery>, QueryRejection>,
-) -> Result<Response, Refusal> {
-    let q = asked(query)?;
+) -> Result<Response, ErrorResponse> {
+    let q = parse_query(query)?;
     let (selection, interval) = (
         query::sources(q.venues.as_deref(), q.symbols.as_deref())?,
         query::interval(q.interval.as_deref())?,
@@ -56,22 +56,27 @@ pub(in crate::api) async fn stream(
         return Err(problem(400, "malformed_query", "events must be trades, candles or both"));
     }
     let after = headers.get("last-event-id").and_then(|id| id.to_str().ok()).or(q.after.as_deref());
-    let after =
-        after.map(str::trim).filter(|id| !id.is_empty()).map(str::parse::<Cursor>).transpose();
+    let after = after
+        .map(str::trim)
+        .filter(|id| !id.is_empty())
+        .map(str::parse::<StreamCursor>)
+        .transpose();
     let after = after
         .map_err(|()| problem(400, "malformed_query", "the event id is not one of this route"))?;
-    let mut cursor = after
-        .unwrap_or(Cursor { record: None, trade: TradeMark::at_time(api.session.reader_time()) });
+    let mut cursor = after.unwrap_or(StreamCursor {
+        record: None,
+        trade: TradeMark::at_time(api.session.reader_time()),
+    });
     let mut parts = Vec::new();
     if wanted.contains("candles") {
-        let end = api.handle(&peer, None, q.group.as_deref())?.sink.view().end;
-        let sent = *cursor.record.get_or_insert(RecordMark::of(end));
+        let end = api.scope_for_rows(&peer, None, q.group.as_deref())?.sink.view().end;
+        let sent = *cursor.record.get_or_insert(RecordCursor::of(end));
         let (api, peer, selection) = (api.clone(), peer.clone(), selection.clone());
         let watch = CandleWatch { api, peer, group: q.group, selection, interval, sent };
         parts.push(stream::unfold(watch, CandleWatch::step).boxed());
     }
     if wanted.contains("trades") {
-        api.access.reads(&peer.id, Some(&ScopeId::new(Tier::Hot, "global")))?;
+        api.access.check_read(&peer.id, Some(&ScopeId::new(Tier::Hot, "global")))?;
         let watch = TradeWatch::new(&api, &peer, &selection, after.map(|it| it.trade));
         parts.push(stream::unfold(watch, TradeWatch::step).boxed());
     }

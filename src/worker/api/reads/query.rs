@@ -1,8 +1,8 @@
 //! Parsing and validation of the read API's query parameters.
 
-use super::{Refusal, problem};
-use cryptorun_archive::export::Format;
-use cryptorun_archive::import::source::Venue;
+use super::{ErrorResponse, problem};
+use cryptorun_archive::export::ExportFormat;
+use cryptorun_archive::import::source::VenueName;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
 use cryptorun_core::types::symbol::Symbol;
@@ -25,13 +25,13 @@ pub struct RowsQuery {
     pub limit: Option<u64>,
     pub at: Option<String>,
     #[serde(default)]
-    pub format: Format,
+    pub format: ExportFormat,
 }
 
 impl RowsQuery {
-    pub(super) fn selection(&self, now: WallTime) -> Result<Selection, Refusal> {
+    pub(super) fn selection(&self, now: WallTime) -> Result<Selection, ErrorResponse> {
         let micros = |text: &Option<String>| {
-            Ok::<_, Refusal>(time(text.as_deref(), now)?.map(|at| at.0.saturating_mul(1000)))
+            Ok::<_, ErrorResponse>(time(text.as_deref(), now)?.map(|at| at.0.saturating_mul(1000)))
         };
         let times = micros(&self.since)?.unwrap_or(0)..micros(&self.until)?.unwrap_or(u64::MAX);
         if times.start > times.end {
@@ -42,14 +42,18 @@ impl RowsQuery {
 }
 
 /// Parses comma-separated lists of venues and symbols. An absent list selects all.
-pub(super) fn sources(venues: Option<&str>, symbols: Option<&str>) -> Result<Selection, Refusal> {
+pub(super) fn sources(
+    venues: Option<&str>,
+    symbols: Option<&str>,
+) -> Result<Selection, ErrorResponse> {
     let venue = |name| {
-        Venue::in_query(name)
+        VenueName::parse_in_query(name)
             .map(|it| it.to_string())
-            .map_err(|why| problem(400, "unknown_venue", &why))
+            .map_err(|reason| problem(400, "unknown_venue", &reason))
     };
     let symbol = |name: &str| {
-        name.parse::<Symbol>().map_err(|why| problem(400, "malformed_symbol", &why.to_string()))
+        name.parse::<Symbol>()
+            .map_err(|reason| problem(400, "malformed_symbol", &reason.to_string()))
     };
     Ok(Selection {
         venues: list(venues).map(venue).collect::<Result<_, _>>()?,
@@ -62,22 +66,22 @@ pub(super) fn list(text: Option<&str>) -> impl Iterator<Item = &str> {
     text.unwrap_or_default().split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
-pub(super) fn interval(text: Option<&str>) -> Result<Interval, Refusal> {
+pub(super) fn interval(text: Option<&str>) -> Result<Interval, ErrorResponse> {
     text.map_or(Ok(Interval::Minute), str::parse)
-        .map_err(|why| problem(400, "unknown_interval", &why))
+        .map_err(|reason| problem(400, "unknown_interval", &reason))
 }
 
-pub(super) fn time(text: Option<&str>, now: WallTime) -> Result<Option<WallTime>, Refusal> {
+pub(super) fn time(text: Option<&str>, now: WallTime) -> Result<Option<WallTime>, ErrorResponse> {
     text.map(|text| parse_past_time(text, now))
         .transpose()
-        .map_err(|why| problem(400, "malformed_time", &why))
+        .map_err(|reason| problem(400, "malformed_time", &reason))
 }
 
 /// Rejects an unknown venue or symbol, because an empty response would look like a quiet market.
 pub(super) fn ensure_known(
     selection: &Selection,
     sources: impl Iterator<Item = String>,
-) -> Result<(), Refusal> {
+) -> Result<(), ErrorResponse> {
     const NAMED_MAX: usize = 20;
     let sources: Vec<String> = sources.collect();
     let (venues, symbols): (BTreeSet<&str>, BTreeSet<&str>) =

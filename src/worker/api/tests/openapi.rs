@@ -91,12 +91,12 @@ const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("get", "/metrics", "", TEXT, "Prometheus metrics"),
 ];
 
-fn parameter(word: &str) -> Value {
+fn parameter(spec: &str) -> Value {
     const TIME: &str = "an RFC 3339 time, a date in UTC, or a span before now such as `1h`";
     let text = |example: &str| json!({ "type": "string", "examples": [example] });
     let choice = |values: &[&str]| json!({ "type": "string", "enum": values });
     let (count, flag) = (json!({ "type": "integer", "minimum": 0 }), json!({ "type": "boolean" }));
-    let name = word.trim_end_matches('!');
+    let name = spec.trim_end_matches('!');
     let (schema, description) = match name {
         "symbols" => (text("BTC/USD,ETH/USD"), "comma-separated; default: all"),
         "venues" => (text("kraken"), "comma-separated; default: all"),
@@ -134,7 +134,7 @@ fn parameter(word: &str) -> Value {
         other => panic!("{other} has no description"),
     };
     let name = name.trim_start_matches("cold_");
-    json!({ "name": name, "in": "query", "required": word.ends_with('!'), "description": description, "schema": schema })
+    json!({ "name": name, "in": "query", "required": spec.ends_with('!'), "description": description, "schema": schema })
 }
 
 fn document() -> Value {
@@ -195,11 +195,11 @@ fn the_served_document_describes_every_route() {
         let name = reference.split('"').next().unwrap();
         assert!(document["components"]["schemas"].get(name).is_some(), "{name} has no schema");
     }
-    let made = serde_json::to_string_pretty(&document).unwrap() + "\n";
+    let generated = serde_json::to_string_pretty(&document).unwrap() + "\n";
     if std::env::var_os("CRYPTORUN_WRITE_OPENAPI").is_some() {
         std::fs::write(
             concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi-worker.json"),
-            &made,
+            &generated,
         )
         .unwrap();
     }

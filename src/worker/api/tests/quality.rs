@@ -4,7 +4,7 @@ use super::*;
 use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Trade;
-use crate::tiers::cold::import::{ImportBatch, Work};
+use crate::tiers::cold::import::{ImportBatch, ImportJob};
 use crate::tiers::cold::writer;
 use cryptorun_archive::import::batch::import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades};
@@ -18,21 +18,21 @@ use std::sync::atomic::Ordering;
 const BTC: &str = "BTC/USD";
 const HOUR_US: u64 = 3_600_000_000;
 
-pub(super) async fn get<T: DeserializeOwned>(lab: &Lab, region: &str, path: &str) -> T {
+pub(super) async fn get<T: DeserializeOwned>(lab: &TestWorkers, region: &str, path: &str) -> T {
     let (api, _folder) = api_of(lab.site(region).shared);
     let reader = SpiffeId::new("test.example", "trial", Class::Person, region, "ana").unwrap();
-    let (status, text) = ask(&api, reader, path).await;
+    let (status, text) = get_text(&api, reader, path).await;
     assert_eq!(status, 200, "{path}: {text}");
     serde_json::from_str(&text).unwrap()
 }
 
 /// Returns the candles of an interval, after checking each complete one against the venue's list.
-pub(super) async fn candles(lab: &Lab, interval: &str, minutes: u64) -> DataCandles {
+pub(super) async fn candles(lab: &TestWorkers, interval: &str, minutes: u64) -> DataCandles {
     let found: DataCandles =
         get(lab, WEST, &format!("/v1/data/candles?interval={interval}&since=30d")).await;
     for row in found.rows.iter().filter(|row| row.complete) {
         let times = row.time.0 * 1000..(row.time.0 + minutes * 60_000) * 1000;
-        let listed = lab.state().listed.iter().filter(|it| times.contains(&it.at_us)).count();
+        let listed = lab.state().venue_trades.iter().filter(|it| times.contains(&it.at_us)).count();
         assert_eq!((row.trades, row.quality), (listed as u64, Some(Quality::Proven)), "{row:?}");
     }
     found
@@ -43,7 +43,7 @@ fn qualities(rows: &[DataCandle]) -> Vec<&str> {
 }
 
 /// Returns the age in seconds that each route reports.
-async fn ages(lab: &Lab) -> [u64; 6] {
+async fn ages(lab: &TestWorkers) -> [u64; 6] {
     let coverage: Vec<SourceCoverage> = get(lab, WEST, "/v1/data/coverage").await;
     [
         get::<DataCandles>(lab, WEST, "/v1/data/candles").await.origin.staleness,
@@ -57,15 +57,20 @@ async fn ages(lab: &Lab) -> [u64; 6] {
 }
 
 /// Imports trades with the ids below the first live one, or reverts that import, and waits for its candles.
-pub(super) async fn import(lab: &Lab, number: u64, trades: Option<&[Trade]>) {
+pub(super) async fn import(lab: &TestWorkers, number: u64, trades: Option<&[Trade]>) {
     import_while_trading(lab, number, trades, &[BTC]).await;
 }
 
-async fn import_while_trading(lab: &Lab, number: u64, trades: Option<&[Trade]>, pairs: &[&str]) {
-    finish(lab, import_work(number, trades), 30, pairs).await;
+async fn import_while_trading(
+    lab: &TestWorkers,
+    number: u64,
+    trades: Option<&[Trade]>,
+    pairs: &[&str],
+) {
+    run_import_job(lab, import_work(number, trades), 30, pairs).await;
 }
 
-fn import_work(number: u64, trades: Option<&[Trade]>) -> Work {
+fn import_work(number: u64, trades: Option<&[Trade]>) -> ImportJob {
     let note =
         ImportNote { id: import_id(number << 24), by: "ana".to_owned(), ..ImportNote::default() };
     match trades {
@@ -75,39 +80,42 @@ fn import_work(number: u64, trades: Option<&[Trade]>) -> Work {
                 venue,
                 symbol,
                 covers: Vec::new(),
-                trades: trades.iter().map(writer::row).collect(),
+                trades: trades.iter().map(writer::to_table_trade).collect(),
             };
-            Work::Batch(ImportBatch {
+            ImportJob::Batch(ImportBatch {
                 groups: vec![group],
                 note: Some(note),
                 ..ImportBatch::default()
             })
         }
-        None => Work::Revert(ImportNote { reverts: true, ..note }),
+        None => ImportJob::Revert(ImportNote { reverts: true, ..note }),
     }
 }
 
 /// Submits a job to the table writer, runs the lab for `seconds`, and checks that the job succeeded.
-async fn finish(lab: &Lab, work: Work, seconds: u64, pairs: &[&str]) {
-    let (answer, answered) = tokio::sync::oneshot::channel();
-    lab.site(EAST).tables().copier.imports.add(work, answer).unwrap();
+async fn run_import_job(lab: &TestWorkers, work: ImportJob, seconds: u64, pairs: &[&str]) {
+    let (reply_tx, reply_rx) = tokio::sync::oneshot::channel();
+    lab.site(EAST).tables().copier.imports.add(work, reply_tx).unwrap();
     lab.run(seconds, pairs).await;
-    answered.await.unwrap().unwrap();
+    reply_rx.await.unwrap().unwrap();
 }
 
 /// Adds trades with the given ids and times to the venue's list, before the first live trade (id 101).
-pub(super) fn history(lab: &Lab, marks: impl Iterator<Item = (u64, u64)>) -> Vec<Trade> {
-    let like = lab.state().listed.last().unwrap().clone();
+pub(super) fn add_earlier_trades(
+    lab: &TestWorkers,
+    marks: impl Iterator<Item = (u64, u64)>,
+) -> Vec<Trade> {
+    let like = lab.state().venue_trades.last().unwrap().clone();
     let trades: Vec<Trade> = marks
         .map(|(id, at_us)| Trade { id, at_us, price: 9_000 + id.cast_signed(), ..like.clone() })
         .collect();
-    lab.state().listed.splice(0..0, trades.clone());
+    lab.state().venue_trades.splice(0..0, trades.clone());
     trades
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minute_in_which_the_trades_stop_is_not_complete_until_they_are_repaired() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn minute_cut_by_an_outage_is_incomplete_until_repaired() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(450, &[BTC]).await;
     lab.state().is_stream_silent = true;
     lab.run(200, &[BTC]).await;
@@ -124,8 +132,8 @@ async fn a_minute_in_which_the_trades_stop_is_not_complete_until_they_are_repair
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn quiet_pair_is_fresh_only_while_the_venue_responds() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(150, &[BTC]).await;
     lab.run(200, &[]).await;
     assert!(ages(&lab).await.iter().all(|age| *age < 25));
@@ -150,10 +158,10 @@ async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down(
     );
     let (api, _folder) = api_of(site.shared);
     let limited = "/v1/warm/candles?symbol=BTC/USD&max_staleness_ms=90000";
-    assert_eq!(ask(&api, id(Class::Person, "ana"), limited).await.0, 409);
+    assert_eq!(get_text(&api, id(Class::Person, "ana"), limited).await.0, 409);
 
     // Deliver the missing trades without a watermark, so that their candles stay open.
-    let repaired = lab.state().listed[150..].to_vec();
+    let repaired = lab.state().venue_trades[150..].to_vec();
     REGIONS.iter().for_each(|region| lab.state().deliver(region, &repaired));
     lab.run(6, &[]).await;
     let [candles, factors, ..] = ages(&lab).await;
@@ -161,8 +169,8 @@ async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down(
 }
 
 #[tokio::test(start_paused = true)]
-async fn skipped_ids_are_no_loss() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn ids_skipped_by_the_venue_are_not_holes() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     // Skip ids both within a minute and between two minutes.
     lab.state().not_issued =
         [IdSet::span(200, 200), IdSet::span(282, 900)].iter().flat_map(IdSet::ranges).collect();
@@ -175,8 +183,8 @@ async fn skipped_ids_are_no_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn withheld_candles_are_named_and_give_no_price() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn withheld_candles_are_listed_and_excluded_from_factors() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(390, &[BTC]).await;
     lab.site(EAST).clock_offset_ms.store(30_000, Ordering::Relaxed);
     lab.run(400, &[BTC]).await;
@@ -186,7 +194,8 @@ async fn withheld_candles_are_named_and_give_no_price() {
         found.rows.iter().all(|row| !row.complete) && found.origin.staleness >= Millis::secs(400)
     );
     let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
-    let price = lab.state().listed.iter().rfind(|it| it.at_us < row.as_of.0 * 1000).unwrap().price;
+    let price =
+        lab.state().venue_trades.iter().rfind(|it| it.at_us < row.as_of.0 * 1000).unwrap().price;
     assert_eq!((row.complete, row.price), (false, price as f64 / 10.0));
 
     lab.site(EAST).clock_offset_ms.store(0, Ordering::Relaxed);
@@ -198,24 +207,24 @@ async fn withheld_candles_are_named_and_give_no_price() {
 }
 
 /// Restarts a worker a minute after its last proof, with a clock 30 s behind and no node responding.
-async fn restart_with_a_slow_clock(lab: &Lab) {
+async fn restart_with_a_slow_clock(lab: &TestWorkers) {
     lab.run(70, &[BTC]).await;
     lab.state().is_stream_silent = true;
     lab.state().is_history_down = true;
     lab.run(60, &[BTC]).await;
-    lab.state().unanswered.insert(WEST);
+    lab.state().without_control_plane.insert(WEST);
     lab.restart(WEST, BTC, |_| {}).await;
     lab.site(WEST).clock_offset_ms.store(-30_000, Ordering::Relaxed);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_starting_worker_waits_for_the_clusters_time_before_it_reports_an_age() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn starting_worker_waits_for_cluster_time_before_reporting_ages() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     restart_with_a_slow_clock(&lab).await;
     lab.state().is_venue_down = true;
     let first_renewal = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        lab.state().unanswered.clear();
+        lab.state().without_control_plane.clear();
         lab.run(1, &[BTC]).await;
     };
     let (ages, ()) = tokio::join!(ages(&lab), first_renewal);
@@ -223,8 +232,8 @@ async fn a_starting_worker_waits_for_the_clusters_time_before_it_reports_an_age(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_that_no_node_has_answered_measures_ages_by_the_venues_clock() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn ages_use_venue_time_until_a_node_responds() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     restart_with_a_slow_clock(&lab).await;
     lab.run(5, &[BTC]).await;
     let ages = ages(&lab).await;
@@ -232,8 +241,8 @@ async fn a_worker_that_no_node_has_answered_measures_ages_by_the_venues_clock() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_holder_serves_its_backlog_at_once_and_an_epoch_resets_no_age() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn new_holder_serves_its_backlog_immediately() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(100, &[BTC]).await;
     lab.kill(EAST);
     lab.run(100, &[BTC]).await;
@@ -248,12 +257,14 @@ async fn a_new_holder_serves_its_backlog_at_once_and_an_epoch_resets_no_age() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn imported_trades_join_the_first_live_minute_and_leave_it_with_their_revert() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn import_completes_the_first_live_minute_until_reverted() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(30, &[]).await;
     lab.run(60, &[BTC]).await;
-    let trades =
-        history(&lab, (1..=100).map(|id| (id, (START_MS + 30_000 - (101 - id) * 7_000) * 1000)));
+    let trades = add_earlier_trades(
+        &lab,
+        (1..=100).map(|id| (id, (START_MS + 30_000 - (101 - id) * 7_000) * 1000)),
+    );
     import(&lab, 1, Some(&trades)).await;
     lab.run(210, &[BTC]).await;
     let seam = |rows: Vec<DataCandle>| {
@@ -266,17 +277,17 @@ async fn imported_trades_join_the_first_live_minute_and_leave_it_with_their_reve
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_longer_candle_that_ends_after_an_import_is_complete_in_its_table_if_the_ids_join() {
+async fn candle_spanning_an_import_is_complete_if_ids_are_contiguous() {
     // The import runs during or after the first live minute. The pair has no later trades.
     for (wait, last_id, expected) in
         [(0, 100, (32, true)), (90, 100, (32, true)), (0, 99, (31, false))]
     {
-        let lab = Lab::seldom_scrubbed(["BTC/USD, ETH/USD"; 3]);
+        let lab = TestWorkers::three_with_hourly_scrub(["BTC/USD, ETH/USD"; 3]);
         lab.run(90, &[]).await;
         lab.run(20, &[BTC]).await;
         lab.run(wait, &[]).await;
         let marks = (1..=100).map(|id| (id, (START_MS + 90_000 - (101 - id) * 7_000) * 1000));
-        import_while_trading(&lab, 1, Some(&history(&lab, marks)[..last_id]), &[]).await;
+        import_while_trading(&lab, 1, Some(&add_earlier_trades(&lab, marks)[..last_id]), &[]).await;
         lab.run(260 - wait, &["ETH/USD"]).await;
         let path = "/v1/data/candles?symbol=BTC/USD&interval=5m&since=30d&at=1s";
         let rows = get::<DataCandles>(&lab, WEST, path).await.rows;
@@ -286,12 +297,14 @@ async fn a_longer_candle_that_ends_after_an_import_is_complete_in_its_table_if_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn factors_are_null_across_a_gap_in_history_and_a_revert_reaches_distant_neighbours() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn history_gap_nulls_factors_and_leaves_adjacent_candles_incomplete() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(30, &[]).await;
     lab.run(100, &[BTC]).await;
-    let trades =
-        history(&lab, (1..=100).map(|id| (id, START_MS * 1000 - (101 - id) * 3 * HOUR_US)));
+    let trades = add_earlier_trades(
+        &lab,
+        (1..=100).map(|id| (id, START_MS * 1000 - (101 - id) * 3 * HOUR_US)),
+    );
     let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
     import(&lab, 1, Some(&trades[..80])).await;
     let row = factors().await;
@@ -325,19 +338,19 @@ async fn factors_are_null_across_a_gap_in_history_and_a_revert_reaches_distant_n
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_factor_spans_imported_trades_whose_candles_are_not_built_yet() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn factors_are_null_until_imported_candles_are_built() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(30, &[]).await;
     lab.run(100, &[BTC]).await;
     // Trades at every second midnight make more days stale than one step can rebuild.
     let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
     let at_us = |id: u64| midnight - (101 - id).min(55) * 48 * HOUR_US + id;
-    let trades = history(&lab, (1..=100).map(|id| (id, at_us(id))));
+    let trades = add_earlier_trades(&lab, (1..=100).map(|id| (id, at_us(id))));
     let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
     // The importing client requests one rebuild step and then stalls.
-    let (answer, _answered) = tokio::sync::oneshot::channel();
-    lab.site(EAST).tables().copier.imports.add(import_work(1, Some(&trades)), answer).unwrap();
-    finish(&lab, Work::Rebuild, 3, &[BTC]).await;
+    let (reply_tx, _reply_rx) = tokio::sync::oneshot::channel();
+    lab.site(EAST).tables().copier.imports.add(import_work(1, Some(&trades)), reply_tx).unwrap();
+    run_import_job(&lab, ImportJob::Rebuild, 3, &[BTC]).await;
     let built = candles_since_2020(&lab).await;
     assert!(built < 55, "{built}");
     let row = factors().await;
@@ -350,14 +363,14 @@ async fn no_factor_spans_imported_trades_whose_candles_are_not_built_yet() {
     assert!(row.complete && error.abs() < 1e-12, "{row:?}");
 }
 
-async fn candles_since_2020(lab: &Lab) -> usize {
+async fn candles_since_2020(lab: &TestWorkers) -> usize {
     let path = "/v1/data/candles?interval=1d&since=2020-01-01&until=1d";
     get::<DataCandles>(lab, WEST, path).await.rows.len()
 }
 
 /// Reads the event stream for `seconds`, and returns each event's kind, data and id.
-async fn listen(
-    lab: &Lab,
+async fn collect_events(
+    lab: &TestWorkers,
     region: &str,
     after: &str,
     seconds: u64,
@@ -377,16 +390,16 @@ async fn listen(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_resumes_here_and_in_another_region_and_sends_what_late_trades_correct() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn stream_resumes_in_any_region_and_resends_revised_candles() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(320, &[BTC]).await;
-    let mut events = listen(&lab, WEST, "", 200).await;
+    let mut events = collect_events(&lab, WEST, "", 200).await;
     // The remaining trades of the second interval arrive late, and no client is connected when the interval closes.
     lab.state().is_stream_silent = true;
     lab.run(130, &[BTC]).await;
-    events.extend(listen(&lab, WEST, &events.last().unwrap().2.clone(), 5).await);
+    events.extend(collect_events(&lab, WEST, &events.last().unwrap().2.clone(), 5).await);
     lab.state().is_stream_silent = false;
-    events.extend(listen(&lab, WEST, &events.last().unwrap().2.clone(), 100).await);
+    events.extend(collect_events(&lab, WEST, &events.last().unwrap().2.clone(), 100).await);
     let of = |events: &[(String, serde_json::Value, String)],
               kind: &str,
               field: &str|
@@ -396,7 +409,7 @@ async fn a_stream_resumes_here_and_in_another_region_and_sends_what_late_trades_
     let mut ids = of(&events, "trade", "id");
     ids.sort_unstable();
     assert!(
-        ids.iter().copied().eq(421..=lab.state().listed.last().unwrap().id),
+        ids.iter().copied().eq(421..=lab.state().venue_trades.last().unwrap().id),
         "each trade once: {ids:?}"
     );
     let second: Vec<_> = events
@@ -413,14 +426,14 @@ async fn a_stream_resumes_here_and_in_another_region_and_sends_what_late_trades_
     );
 
     lab.run(200, &[BTC]).await;
-    let moved = listen(&lab, EAST, &events.last().unwrap().2, 5).await;
+    let moved = collect_events(&lab, EAST, &events.last().unwrap().2, 5).await;
     let repeated: IdSet = of(&moved, "trade", "id")
         .into_iter()
         .flat_map(|id| Vec::from(IdSet::span(id, id)))
         .collect();
     assert!(
         repeated.contains_all(
-            IdSet::span(ids[ids.len() - 1], lab.state().listed.last().unwrap().id)
+            IdSet::span(ids[ids.len() - 1], lab.state().venue_trades.last().unwrap().id)
                 .ranges()
                 .next()
                 .unwrap()
@@ -428,14 +441,18 @@ async fn a_stream_resumes_here_and_in_another_region_and_sends_what_late_trades_
     );
     assert_eq!(of(&moved, "candle", "trades"), [300]);
     assert_eq!(
-        listen(&lab, EAST, "1-0-0-7-7", 2).await.iter().filter(|it| it.0 == "reset").count(),
+        collect_events(&lab, EAST, "1-0-0-7-7", 2)
+            .await
+            .iter()
+            .filter(|it| it.0 == "reset")
+            .count(),
         1
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn records_have_no_proofs_until_the_upgrade_is_finished() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.state().cluster_version = Some(4);
     lab.run(150, &[BTC]).await;
     let proofs = |scope| lab.site(WEST).handle(&scope).sink.view().proofs.newest();
@@ -451,8 +468,8 @@ async fn records_have_no_proofs_until_the_upgrade_is_finished() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watermark_proves_nothing_before_or_after_the_upgrade() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn watermark_never_counts_as_proof_of_completeness() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.state().cluster_version = Some(4);
     lab.run(90, &[BTC]).await;
     lab.state().is_stream_silent = true;

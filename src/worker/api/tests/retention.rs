@@ -1,6 +1,6 @@
 //! Tests that expired data is removed in every region and is not reported as a hole.
 
-use super::quality::{candles, get, history, import};
+use super::quality::{add_earlier_trades, candles, get, import};
 use super::*;
 use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use cryptorun_archive::responses::{DataCandles, DataTrades};
@@ -11,7 +11,7 @@ use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage
 const BTC: &str = "BTC/USD";
 const MINUTE_MS: u64 = 60_000;
 
-async fn assert_no_hole(lab: &Lab) {
+async fn assert_no_hole(lab: &TestWorkers) {
     for region in REGIONS {
         let coverage: Vec<SourceCoverage> = get(lab, region, "/v1/data/coverage").await;
         assert!(coverage.iter().all(|it| it.state == CoverageState::Complete), "{coverage:?}");
@@ -24,13 +24,13 @@ async fn assert_no_hole(lab: &Lab) {
     }
 }
 
-async fn trades(lab: &Lab) -> DataTrades {
+async fn trades(lab: &TestWorkers) -> DataTrades {
     get(lab, WEST, "/v1/data/trades?since=30d").await
 }
 
 #[tokio::test(start_paused = true)]
-async fn candles_that_have_left_the_warm_tier_are_read_from_the_tables() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn expired_warm_candles_are_read_from_the_tables() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.state().retention.insert(warm(), Millis::mins(5));
     lab.run(21 * 60, &[BTC]).await;
     for region in REGIONS {
@@ -47,18 +47,23 @@ async fn candles_that_have_left_the_warm_tier_are_read_from_the_tables() {
     lab.kill(EAST);
     lab.grant(&warm(), WEST);
     lab.run(70, &[BTC]).await;
-    let stored =
-        lab.site(WEST).candles().with(|it| it.candles(&source(BTC), 0, u64::MAX, 1)).unwrap();
+    let stored = lab
+        .site(WEST)
+        .candles()
+        .query_blocking(|it| it.candles(&source(BTC), 0, u64::MAX, 1))
+        .unwrap();
     assert_eq!(stored[0].open_us / 1000, START_MS + 15 * MINUTE_MS, "a new holder refills nothing");
 }
 
 #[tokio::test(start_paused = true)]
 async fn expired_days_leave_the_tables_and_can_be_imported_again() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(30, &[]).await;
     lab.run(60, &[BTC]).await;
-    let old =
-        history(&lab, (1..=50).map(|id| (id, (START_MS - (100 - id) * 60 * MINUTE_MS) * 1000)));
+    let old = add_earlier_trades(
+        &lab,
+        (1..=50).map(|id| (id, (START_MS - (100 - id) * 60 * MINUTE_MS) * 1000)),
+    );
     import(&lab, 1, Some(&old)).await;
     assert_eq!(trades(&lab).await.rows[0].id, Some(1));
 

@@ -1,9 +1,9 @@
 //! Starts and stops an assembled worker's tasks.
 
-use super::{QUEUE, Worker};
-use crate::app::run::StartError;
+use super::{EVENT_LOG_FOLDER, Worker};
+use crate::app::run::WorkerError;
 use crate::query::service_levels;
-use crate::query::worker_state::Shared;
+use crate::query::worker_state::WorkerState;
 use crate::replication::{access, probe};
 use crate::scope::job::job;
 use crate::storage::{event_log, removed_scopes, watchdog};
@@ -17,47 +17,47 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 /// Handles to a running worker's tasks.
-pub struct Running {
+pub struct RunningWorker {
     client: Arc<SessionClient>,
     /// Stops the scopes and the background jobs that feed them.
-    work: CancellationToken,
+    work_stop: CancellationToken,
     /// Stops the session and its support tasks, which the scopes need while they shut down.
-    session: CancellationToken,
+    session_stop: CancellationToken,
     /// Tasks that must finish before the session ends.
-    working: Vec<Task>,
-    renewing: Task,
-    failures: mpsc::Receiver<StartError>,
+    work_tasks: Vec<Task>,
+    renewal_task: Task,
+    failures: mpsc::Receiver<WorkerError>,
 }
 
 impl Worker {
     /// Starts all tasks. Must be called only once.
-    pub fn start(&mut self) -> Running {
-        let Shared { platform, session: state, client, regions, hot, metrics, region, .. } =
+    pub fn start(&mut self) -> RunningWorker {
+        let WorkerState { platform, session: state, client, regions, hot, metrics, region, .. } =
             self.shared.clone();
-        let (spawn, work, session) =
+        let (spawn, work_stop, session_stop) =
             (&platform.spawn, CancellationToken::new(), CancellationToken::new());
         let (failed, failures) = mpsc::channel(1);
         let fail =
             |what: &'static str, why: futures_util::future::BoxFuture<'static, Option<String>>| {
-                let (failed, stop) = (failed.clone(), session.clone());
+                let (failed, stop) = (failed.clone(), session_stop.clone());
                 let watch = async move {
                     if let Some(Some(why)) = stop.run_until_cancelled(why).await {
-                        drop(failed.try_send(StartError::Failed { what, why }));
+                        drop(failed.try_send(WorkerError::Failed { what, why }));
                     }
                 };
                 spawn.spawn("failure", Box::pin(watch));
             };
-        let mut folders = vec![PathBuf::from(QUEUE)];
+        let mut folders = vec![PathBuf::from(EVENT_LOG_FOLDER)];
         for (id, handle) in self.shared.handles.iter() {
             let sink = handle.sink.clone();
-            fail("a scope's log", Box::pin(async move { Some(sink.failed().await) }));
+            fail("a scope's log", Box::pin(async move { Some(sink.wait_for_failure().await) }));
             folders.push(removed_scopes::folder(id).join("log"));
         }
         let host = platform.clone();
         fail(
             "the data folder",
             Box::pin(async move {
-                let gone = watchdog::vanished(&host, &folders).await;
+                let gone = watchdog::wait_for_missing_folder(&host, &folders).await;
                 Some(format!(
                     "{} is gone; start the worker again to copy its data from other regions",
                     gone.display()
@@ -65,43 +65,52 @@ impl Worker {
             }),
         );
         if let Some((mut received, comparisons)) = self.inputs.take() {
-            let Shared { log, hot, session: state, .. } = self.shared.clone();
+            let WorkerState { log, hot, session: state, .. } = self.shared.clone();
             fail(
                 "the queue",
                 Box::pin(async move {
                     let stored = |events: &[_], bytes| {
-                        if state.has_cluster_version(event_log::VIA_SINCE) {
+                        if state.has_cluster_version(event_log::PROVENANCE_SINCE) {
                             log.enable_provenance();
                         }
                         hot.on_stored(events);
-                        hot.stored(bytes);
+                        hot.count_stored_bytes(bytes);
                     };
-                    event_log::fill(&log, &mut received, stored)
+                    event_log::append_feed(&log, &mut received, stored)
                         .await
                         .err()
                         .map(|error| error_chain(&error))
                 }),
             );
-            let report = session
+            let report = session_stop
                 .clone()
                 .run_until_cancelled_owned(Arc::clone(&client).report_comparison(comparisons));
             spawn.spawn("compared", Box::pin(async { _ = report.await }));
         }
-        spawn.spawn("peers", Box::pin(learn_peers(self.shared.clone(), session.clone())));
+        spawn.spawn(
+            "peers",
+            Box::pin(track_peer_addresses(self.shared.clone(), session_stop.clone())),
+        );
         spawn.spawn(
             "people",
-            Box::pin(access::keep(platform.clone(), Arc::clone(&state), session.clone())),
+            Box::pin(access::persist_user_table(
+                platform.clone(),
+                Arc::clone(&state),
+                session_stop.clone(),
+            )),
         );
         spawn.spawn(
             "residency",
-            Box::pin(Arc::clone(&self.shared.access).report_contradictions(session.clone())),
+            Box::pin(Arc::clone(&self.shared.access).log_residency_conflicts(session_stop.clone())),
         );
-        spawn.spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, session.clone())));
+        spawn
+            .spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, session_stop.clone())));
         spawn.spawn(
             "probe",
-            Box::pin(probe::run(platform.clone(), regions, region, metrics, session.clone())),
+            Box::pin(probe::run(platform.clone(), regions, region, metrics, session_stop.clone())),
         );
-        let renewing = spawn.spawn("session", Box::pin(Arc::clone(&client).run(session.clone())));
+        let renewal_task =
+            spawn.spawn("session", Box::pin(Arc::clone(&client).run(session_stop.clone())));
 
         let shared = self.shared.clone();
         let own = [
@@ -109,44 +118,46 @@ impl Worker {
             job("service-levels", |stop| service_levels::run(shared, stop)),
         ];
         for (name, run) in self.jobs.drain(..).chain(own) {
-            spawn.spawn(name, run(work.clone()));
+            spawn.spawn(name, run(work_stop.clone()));
         }
-        let mut working: Vec<Task> =
-            self.scopes.drain(..).map(|run| spawn.spawn("scope", run(work.clone()))).collect();
-        working.push(spawn.spawn("coverage", Arc::clone(&self.shared.coverage).run(work.clone())));
-        Running { client, work, session, working, renewing, failures }
+        let mut work_tasks: Vec<Task> =
+            self.scopes.drain(..).map(|run| spawn.spawn("scope", run(work_stop.clone()))).collect();
+        work_tasks.push(
+            spawn.spawn("coverage", Arc::clone(&self.shared.coverage).run(work_stop.clone())),
+        );
+        RunningWorker { client, work_stop, session_stop, work_tasks, renewal_task, failures }
     }
 }
 
-impl Running {
+impl RunningWorker {
     /// Waits for a fatal error and returns it.
-    pub async fn failure(&mut self) -> StartError {
+    pub async fn failure(&mut self) -> WorkerError {
         tokio::select! {
-            problem = self.client.rejected() => StartError::Duplicate(problem.detail),
+            problem = self.client.rejected() => WorkerError::Duplicate(problem.detail),
             Some(failure) = self.failures.recv() => failure,
         }
     }
 
     /// Waits for the scopes to seal their last batch and release their leases, then ends the session.
     pub async fn stop(self) {
-        self.work.cancel();
-        for task in self.working {
+        self.work_stop.cancel();
+        for task in self.work_tasks {
             task.join().await;
         }
         self.client.end().await;
-        self.session.cancel();
-        self.renewing.join().await;
+        self.session_stop.cancel();
+        self.renewal_task.join().await;
     }
 }
 
 /// Updates peer addresses from each directive. Runs as its own task, so that a busy scope cannot delay it.
-async fn learn_peers(worker: Shared, stop: CancellationToken) {
+async fn track_peer_addresses(worker: WorkerState, stop: CancellationToken) {
     let mut directives = worker.session.watch_directives();
     loop {
         let current = Arc::clone(&directives.borrow_and_update());
         let kept =
             current.values().filter(|directive| worker.handles.contains_key(&directive.scope));
-        kept.for_each(|directive| worker.regions.learn(directive));
+        kept.for_each(|directive| worker.regions.register_peers(directive));
         let Some(Ok(())) = stop.run_until_cancelled(directives.changed()).await else { return };
     }
 }

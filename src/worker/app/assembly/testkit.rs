@@ -1,10 +1,10 @@
 //! Test harness that runs three workers in one process on paused time, with a fake control plane and a fake venue.
 
-use super::{Environment, Running, Worker};
-use crate::app::settings::worker_of;
+use super::{Environment, RunningWorker, Worker};
+use crate::app::settings::read_worker_from;
 use crate::ingest::feed::{Fact, Latest};
 use crate::ingest::feed::{FeedEvent, FeedReport, Via};
-use crate::ingest::history::{History, ListedTrades};
+use crate::ingest::history::{ListedTrades, TradeHistory};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Side, Source, Trade};
 use crate::ingest::region_updates::{RegionUpdate, Update};
@@ -12,14 +12,14 @@ use crate::ingest::sequence::ResumePoints;
 use crate::ingest::session::Feed;
 use crate::ingest::settings::VenueSettings;
 use crate::query::minutes;
-use crate::query::worker_state::Shared;
+use crate::query::worker_state::WorkerState;
 use crate::replication::server::DataService;
 use crate::storage::fenced_log::sqlite::SqliteStore;
-use crate::tiers::handle::{Rows, ScopeHandle};
+use crate::tiers::handle::{ScopeData, ScopeHandle};
 use crate::tiers::store::StoreOptions;
 use crate::tiers::venues::{OpenedVenue, Venues};
 use crate::tiers::warm::candle::{Candle, CandleState};
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::control::{Call, CallFailed, Caller, Control};
@@ -40,7 +40,7 @@ use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::settings::Reader;
 use cryptorun_platform::spawn::TokioSpawn;
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,15 +72,15 @@ pub fn source(symbol: &str) -> Source {
 }
 
 #[derive(Clone)]
-pub struct Lab {
-    began: Instant,
-    state: Arc<Mutex<State>>,
+pub struct TestWorkers {
+    started_at: Instant,
+    state: Arc<Mutex<TestWorkersState>>,
 }
 
 #[derive(Default)]
-pub struct State {
+pub struct TestWorkersState {
     /// Every trade that the venue lists.
-    pub listed: Vec<Trade>,
+    pub venue_trades: Vec<Trade>,
     pub is_history_down: bool,
     /// If set, the venue's streams stay connected but deliver no trades.
     pub is_stream_silent: bool,
@@ -93,9 +93,9 @@ pub struct State {
     /// Regions that can reach neither the venue nor other regions.
     pub cut_off: BTreeSet<&'static str>,
     /// Regions whose workers get no response from the control plane.
-    pub unanswered: BTreeSet<&'static str>,
-    pub sites: BTreeMap<&'static str, Site>,
-    pub running: BTreeMap<&'static str, Running>,
+    pub without_control_plane: BTreeSet<&'static str>,
+    pub sites: BTreeMap<&'static str, TestRegion>,
+    pub running: BTreeMap<&'static str, RunningWorker>,
     /// Extra lines appended to `worker.yaml`.
     pub yaml: String,
     /// Folder for each region's SQLite files. If `None`, the stores are in memory.
@@ -118,33 +118,33 @@ pub struct State {
 }
 
 #[derive(Clone)]
-pub struct Site {
-    pub shared: Shared,
-    pub reporter: Arc<crate::app::report::Sources>,
+pub struct TestRegion {
+    pub shared: WorkerState,
+    pub reporter: Arc<crate::app::report::ReportSources>,
     pub disk: SimDisk,
     /// Offset added to this worker's wall clock.
     pub clock_offset_ms: Arc<AtomicI64>,
 }
 
-impl Site {
+impl TestRegion {
     pub fn handle(&self, scope: &ScopeId) -> &ScopeHandle {
         &self.shared.handles[scope]
     }
 
-    pub fn candles(&self) -> &Candles {
-        let Rows::Candles(candles) = &self.handle(&warm()).rows else { unreachable!() };
+    pub fn candles(&self) -> &CandleStoreHandle {
+        let ScopeData::Candles(candles) = &self.handle(&warm()).rows else { unreachable!() };
         candles
     }
 
     pub fn tables(&self) -> &Arc<crate::tiers::cold::replica::TableReplica> {
-        let Rows::Tables(replica) = &self.handle(&cold()).rows else { unreachable!() };
+        let ScopeData::Tables(replica) = &self.handle(&cold()).rows else { unreachable!() };
         replica
     }
 }
 
-impl Lab {
+impl TestWorkers {
     pub fn new() -> Self {
-        Self { began: Instant::now(), state: Arc::default() }
+        Self { started_at: Instant::now(), state: Arc::default() }
     }
 
     /// Starts three workers with the given symbols, and grants the warm and cold scopes to `EAST`.
@@ -153,7 +153,7 @@ impl Lab {
     }
 
     /// Starts three workers as [`Self::three`] does, but with the production scrub interval of one hour.
-    pub fn seldom_scrubbed(symbols: [&str; 3]) -> Self {
+    pub fn three_with_hourly_scrub(symbols: [&str; 3]) -> Self {
         let lab = Self::new();
         lab.state().scrub_every = Some("1h");
         lab.with_three(symbols)
@@ -165,16 +165,16 @@ impl Lab {
         self
     }
 
-    pub fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    pub fn state(&self) -> std::sync::MutexGuard<'_, TestWorkersState> {
         self.state.lock().unwrap()
     }
 
-    pub fn site(&self, region: &str) -> Site {
+    pub fn site(&self, region: &str) -> TestRegion {
         self.state().sites[region].clone()
     }
 
     pub fn now(&self) -> WallTime {
-        WallTime(START_MS + self.began.elapsed().as_millis() as u64)
+        WallTime(START_MS + self.started_at.elapsed().as_millis() as u64)
     }
 
     /// Assembles a worker on an empty disk.
@@ -195,19 +195,21 @@ impl Lab {
              scopes:\n  warm/global: {{ symbols: [{symbols}] }}\n  cold/global: {{ symbols: [{symbols}] }}\n{}",
             self.state().yaml
         );
-        let settings =
-            worker_of(Reader::parse("worker.yaml", &yaml).unwrap(), Path::new("worker.yaml"))
-                .unwrap();
+        let settings = read_worker_from(
+            Reader::parse("worker.yaml", &yaml).unwrap(),
+            Path::new("worker.yaml"),
+        )
+        .unwrap();
         let clock_offset_ms = Arc::<AtomicI64>::default();
         let platform = Platform {
-            clock: Arc::new(PausedClock(self.began, Arc::clone(&clock_offset_ms))),
+            clock: Arc::new(PausedClock(self.started_at, Arc::clone(&clock_offset_ms))),
             random: Arc::new(SeededRandom::new(1)),
             spawn: Arc::new(TokioSpawn),
             disk: Arc::new(disk.clone()),
         };
-        let edge = Arc::new(Edge { lab: self.clone(), region, peers: Mutex::default() });
+        let edge = Arc::new(FakeConnections { lab: self.clone(), region, peers: Mutex::default() });
         let located = Arc::clone(&edge);
-        let driver = || Driver::Task {
+        let driver = || WriterMode::Task {
             spawn: Arc::new(TokioSpawn),
             sync_delay: Arc::new(|| Duration::ZERO),
         };
@@ -237,7 +239,7 @@ impl Lab {
         let worker = Worker::open(&settings, &platform, environment).unwrap();
         self.state().sites.insert(
             region,
-            Site {
+            TestRegion {
                 shared: worker.shared.clone(),
                 reporter: worker.reporter.clone(),
                 disk,
@@ -269,11 +271,14 @@ impl Lab {
         // The old worker's tasks still hold its stores, so swap in empty ones to close the SQLite files.
         for handle in site.shared.handles.values() {
             match &handle.rows {
-                Rows::Candles(it) => it.with(|store| *store = SqliteStore::in_memory().unwrap()),
-                Rows::Tables(it) => {
-                    it.copier.versions.with(|store| *store = SqliteStore::in_memory().unwrap())
+                ScopeData::Candles(it) => {
+                    it.query_blocking(|store| *store = SqliteStore::in_memory().unwrap())
                 }
-                Rows::None => {}
+                ScopeData::Tables(it) => it
+                    .copier
+                    .versions
+                    .run_query_blocking(|store| *store = SqliteStore::in_memory().unwrap()),
+                ScopeData::None => {}
             }
         }
         change(&disk);
@@ -320,7 +325,7 @@ impl Lab {
     /// Advances time. Each second, the venue issues one trade per symbol and the cluster renews every lease.
     pub async fn run(&self, seconds: u64, symbols: &[&str]) {
         for _ in 0..seconds {
-            self.direct();
+            self.send_directives();
             {
                 let (at_us, mut sent) = (self.now().0 * 1000, Vec::new());
                 let mut state = self.state();
@@ -352,10 +357,12 @@ impl Lab {
         }
     }
 
-    fn direct(&self) {
+    fn send_directives(&self) {
         let mut state = self.state();
         state.rev += 1;
-        for (region, site) in state.sites.iter().filter(|it| !state.unanswered.contains(it.0)) {
+        for (region, site) in
+            state.sites.iter().filter(|it| !state.without_control_plane.contains(it.0))
+        {
             let (session, mut directives, mut extended) =
                 (&site.shared.session, Vec::new(), Vec::new());
             for (scope, epochs) in &state.epochs {
@@ -411,9 +418,9 @@ impl Lab {
     }
 }
 
-impl State {
+impl TestWorkersState {
     fn latest(&self, source: &Source, to_us: u64) -> FeedEvent {
-        let last_id = self.listed.iter().rfind(|it| it.source == *source).map(|it| it.id);
+        let last_id = self.venue_trades.iter().rfind(|it| it.source == *source).map(|it| it.id);
         FeedEvent::Evidence {
             source: source.clone(),
             fact: Fact::Latest(Latest { last_id, to_us, is_halted: false }),
@@ -423,7 +430,7 @@ impl State {
     pub fn issue(&mut self, source: Source, at_us: u64) -> Trade {
         let id = 101
             + self
-                .listed
+                .venue_trades
                 .iter()
                 .rev()
                 .find(|it| it.source == source)
@@ -440,7 +447,7 @@ impl State {
             qty_scale: 2,
             taker: Side::Buy,
         };
-        self.listed.push(trade.clone());
+        self.venue_trades.push(trade.clone());
         trade
     }
 
@@ -478,14 +485,14 @@ impl Clock for PausedClock {
 }
 
 /// One worker's fake connections to its peers, the control plane and the venue.
-struct Edge {
-    lab: Lab,
+struct FakeConnections {
+    lab: TestWorkers,
     region: &'static str,
     peers: Mutex<BTreeMap<u64, String>>,
 }
 
-impl Edge {
-    fn reach(&self, number: u64) -> Result<(Arc<DataService>, Peer), CallError> {
+impl FakeConnections {
+    fn connect(&self, number: u64) -> Result<(Arc<DataService>, Peer), CallError> {
         let (to, state) = (
             self.peers.lock().unwrap().get(&number).cloned().unwrap_or_default(),
             self.lab.state(),
@@ -499,17 +506,17 @@ impl Edge {
 }
 
 #[async_trait]
-impl Peers for Edge {
+impl Peers for FakeConnections {
     async fn call(&self, to: u64, kind: u8, body: Bytes, _: Duration) -> Result<Bytes, CallError> {
         sleep(Duration::from_millis(5)).await;
-        let (service, from) = self.reach(to)?;
+        let (service, from) = self.connect(to)?;
         service.call(&from, kind, body).await.map_err(|error| CallError::Refused(error.0))
     }
 
     /// Allows only file transfers and trade comparisons. Live trade sharing is off, so trades reach other regions only
     /// through repair.
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
-        let ((service, from), (own, other)) = (self.reach(to)?, Duplex::pair(4));
+        let ((service, from), (own, other)) = (self.connect(to)?, Duplex::pair(4));
         if ![crate::tiers::cold::transfer::FILES, crate::tiers::hot::message::COMPARE]
             .contains(&kind)
         {
@@ -521,7 +528,7 @@ impl Peers for Edge {
 }
 
 #[async_trait]
-impl Control for Edge {
+impl Control for FakeConnections {
     fn endpoints(&self) -> usize {
         1
     }
@@ -535,7 +542,7 @@ impl Control for Edge {
     }
 }
 
-impl Venues for Edge {
+impl Venues for FakeConnections {
     fn open(
         &self,
         settings: &VenueSettings,
@@ -544,9 +551,9 @@ impl Venues for Edge {
     ) -> Result<OpenedVenue, String> {
         let sources = settings.symbols.iter().map(|symbol| source(symbol.as_str())).collect();
         self.lab.state().feeds.push((self.region, sources, events.clone()));
-        let (updates, mut told) = mpsc::channel(4);
+        let (updates, mut pending_updates) = mpsc::channel(4);
         let repairs = async move {
-            while let Some(RegionUpdate { region, update }) = told.recv().await {
+            while let Some(RegionUpdate { region, update }) = pending_updates.recv().await {
                 let Update::Repaired(trades) = update else { continue };
                 for trade in trades {
                     drop(events.send(FeedEvent::Trade(trade, Via::Region(region.clone()))).await);
@@ -563,7 +570,7 @@ impl Venues for Edge {
 }
 
 #[async_trait]
-impl History for Lab {
+impl TradeHistory for TestWorkers {
     async fn trades(&self, _: &Source, _: u64, _: u64) -> Result<Vec<Trade>, String> {
         Err("not listed by time".to_owned())
     }
@@ -576,7 +583,7 @@ impl History for Lab {
     ) -> Result<ListedTrades, String> {
         let state = self.state();
         let trades = state
-            .listed
+            .venue_trades
             .iter()
             .filter(|it| it.source == *source && ids.contains(it.id))
             .cloned()
@@ -584,14 +591,14 @@ impl History for Lab {
         (!state.is_history_down)
             .then_some(ListedTrades {
                 trades,
-                answered: IdSet::span(ids.first, ids.last),
+                covered: IdSet::span(ids.first, ids.last),
                 skipped: IdSet::span(ids.first, ids.last).within(&state.not_issued),
             })
             .ok_or("down".to_owned())
     }
 }
 
-impl Lab {
+impl TestWorkers {
     /// Returns a symbol's closed candles as a region serves them, and the open times of withheld candles.
     pub async fn read(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
         let (site, source) = (self.site(region), source(symbol));
@@ -614,7 +621,7 @@ impl Lab {
         let (rows, _) = self.read(region, symbol).await;
         assert!(!rows.is_empty(), "{region} has no closed candle of {symbol}");
         for row in rows.iter().filter(|row| row.complete) {
-            let mut trades = self.state().listed.clone();
+            let mut trades = self.state().venue_trades.clone();
             trades.retain(|it| {
                 it.source == row.source
                     && (row.open_us..row.open_us + row.interval_us).contains(&it.at_us)
@@ -627,8 +634,8 @@ impl Lab {
     }
 
     /// Asserts that every region's candles and trades table match the venue's trade list exactly.
-    pub async fn assert_whole(&self, symbol: &str) {
-        let mut listed = self.state().listed.clone();
+    pub async fn assert_matches_venue(&self, symbol: &str) {
+        let mut listed = self.state().venue_trades.clone();
         listed.retain(|trade| trade.source == source(symbol));
         let listed: Vec<_> =
             listed.iter().map(|it| (it.id, i128::from(it.price) * 10_i128.pow(17))).collect();
@@ -636,8 +643,9 @@ impl Lab {
         for (region, site) in sites {
             assert_eq!(self.incomplete_candles(region, symbol).await, 0, "{region}");
             let (copier, mut stored) = (&site.tables().copier, Vec::new());
-            for kept in copier.versions.ask(|store| store.live_files("trades")).await.unwrap() {
-                let rows = copier.trades("trades", &kept.file).await.unwrap().into_iter();
+            for kept in copier.versions.run_query(|store| store.live_files("trades")).await.unwrap()
+            {
+                let rows = copier.read_trades("trades", &kept.file).await.unwrap().into_iter();
                 stored.extend(
                     rows.filter(|it| it.symbol.as_str() == symbol).map(|it| (it.id, it.price)),
                 );

@@ -7,9 +7,9 @@
 //! The tables' Delta logs are skipped, because the worker regenerates them from its store.
 
 use super::repository::{Manifest, Repository, StoredFile};
-use super::{CLUSTER_STATE, LAST_BACKUP, WORK, at};
+use super::{CLUSTER_STATE, LAST_BACKUP, WORK_FOLDER, with_path};
 use crate::storage::fenced_log::sqlite::Snapshot;
-use crate::tiers::cold::storage::found;
+use crate::tiers::cold::storage::none_if_not_found;
 use cryptorun_archive::version::DataFile;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -31,7 +31,7 @@ struct Capture<'a> {
 }
 
 /// Stores the files of a data folder in the repository, and returns their manifest entries.
-pub(super) fn all(
+pub(super) fn capture_folder(
     data: &Path,
     previous: Option<&Manifest>,
     repository: &mut Repository,
@@ -44,39 +44,40 @@ pub(super) fn all(
     if !folders.iter().any(|it| it == EVENT_LOG) {
         return Err(io::Error::other(format!("{} has no worker's data", data.display())));
     }
-    if let Some(state) = found(File::open(data.join(WORK).join(CLUSTER_STATE)))? {
+    if let Some(state) = none_if_not_found(File::open(data.join(WORK_FOLDER).join(CLUSTER_STATE)))?
+    {
         capture.put(CLUSTER_STATE, state)?;
     }
     for path in files.iter().filter(|it| ![CLUSTER_STATE, LAST_BACKUP].contains(&it.as_str())) {
-        capture.plain(path)?;
+        capture.capture_file(path)?;
     }
-    capture.log(EVENT_LOG, None)?;
+    capture.capture_log(EVENT_LOG, None)?;
     for scope in folders.iter().filter(|it| *it != EVENT_LOG) {
-        capture.scope(scope)?;
+        capture.capture_scope(scope)?;
     }
     Ok(capture.files)
 }
 
 impl Capture<'_> {
-    fn scope(&mut self, folder: &str) -> io::Result<()> {
+    fn capture_scope(&mut self, folder: &str) -> io::Result<()> {
         let (files, folders) = self.list(folder)?;
         let store = files.iter().find(|it| it.ends_with(".sqlite"));
         let pinned = store.map(|path| PinnedStore::open(&self.data.join(path))).transpose()?;
         let log = format!("{folder}/log");
-        self.log(&log, Some(&format!("{log}.start")))?;
+        self.capture_log(&log, Some(&format!("{log}.start")))?;
         if let Some((path, pinned)) = store.zip(pinned) {
             self.put(&format!("{path}-wal"), pinned.wal.as_slice())?;
             self.put(path, &pinned.file)?;
         }
         for path in files.iter().filter(|it| !it.contains(".sqlite") && !it.ends_with("log.start"))
         {
-            self.plain(path)?;
+            self.capture_file(path)?;
         }
-        folders.iter().filter(|it| **it != log).try_for_each(|it| self.tree(it))
+        folders.iter().filter(|it| **it != log).try_for_each(|it| self.capture_tree(it))
     }
 
     /// Stores a log's segments, each up to its last written byte, and the file that records the log's start.
-    fn log(&mut self, folder: &str, start: Option<&str>) -> io::Result<()> {
+    fn capture_log(&mut self, folder: &str, start: Option<&str>) -> io::Result<()> {
         // An open segment stays readable even if the worker deletes it. All lengths are fixed before copying starts,
         // newest first, because an older segment is complete once a newer one has data.
         let mut segments = Vec::new();
@@ -84,22 +85,25 @@ impl Capture<'_> {
             let Some(file) = self.open(&path)? else { break };
             segments.push((path, written_bytes(&file)?, file));
         }
-        start.map_or(Ok(()), |path| self.plain(path))?;
+        start.map_or(Ok(()), |path| self.capture_file(path))?;
         for (path, written, file) in segments {
             self.put(&path, (&file).take(written))?.bytes = file.metadata()?.len();
         }
         Ok(())
     }
 
-    fn tree(&mut self, folder: &str) -> io::Result<()> {
+    fn capture_tree(&mut self, folder: &str) -> io::Result<()> {
         let (files, folders) = self.list(folder)?;
-        files.iter().try_for_each(|path| self.plain(path))?;
-        folders.iter().filter(|it| !it.ends_with("/_delta_log")).try_for_each(|it| self.tree(it))
+        files.iter().try_for_each(|path| self.capture_file(path))?;
+        folders
+            .iter()
+            .filter(|it| !it.ends_with("/_delta_log"))
+            .try_for_each(|it| self.capture_tree(it))
     }
 
     /// Stores a file that is never modified in place. Skips the file if it was deleted after it was listed.
-    fn plain(&mut self, path: &str) -> io::Result<()> {
-        let in_table = path.find("/date=").and_then(|at| DataFile::named(&path[at + 1..]));
+    fn capture_file(&mut self, path: &str) -> io::Result<()> {
+        let in_table = path.find("/date=").and_then(|at| DataFile::from_path(&path[at + 1..]));
         let known =
             self.previous.get(path).filter(|it| in_table.is_some() && self.repository.has(it));
         if let Some(known) = known {
@@ -126,13 +130,15 @@ impl Capture<'_> {
 
     fn open(&self, path: &str) -> io::Result<Option<File>> {
         let path = self.data.join(path);
-        found(File::open(&path)).map_err(at(&path))
+        none_if_not_found(File::open(&path)).map_err(with_path(&path))
     }
 
     /// Returns a folder's files and subfolders, sorted, excluding locks and temporary or damaged files.
     fn list(&self, folder: &str) -> io::Result<(Vec<String>, Vec<String>)> {
         let (mut files, mut folders, path) = (Vec::new(), Vec::new(), self.data.join(folder));
-        for entry in found(fs::read_dir(&path)).map_err(at(&path))?.into_iter().flatten() {
+        for entry in
+            none_if_not_found(fs::read_dir(&path)).map_err(with_path(&path))?.into_iter().flatten()
+        {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_transient = name.starts_with('.')
@@ -164,9 +170,10 @@ struct PinnedStore {
 
 impl PinnedStore {
     fn open(path: &Path) -> io::Result<Self> {
-        let transaction = Snapshot::of(path).map_err(|error| at(path)(io::Error::other(error)))?;
+        let transaction =
+            Snapshot::of(path).map_err(|error| with_path(path)(io::Error::other(error)))?;
         let (file, wal_path) = (File::open(path)?, path.with_extension("sqlite-wal"));
-        let Some(mut log) = found(File::open(&wal_path))? else {
+        let Some(mut log) = none_if_not_found(File::open(&wal_path))? else {
             return Ok(Self { _transaction: transaction, file, wal: Vec::new() });
         };
         for _ in 0..WAL_ATTEMPTS {

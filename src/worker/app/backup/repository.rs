@@ -1,6 +1,6 @@
 //! The storage layout of backups: `backups/NAME.json` and `chunks/HH/HASH`.
 
-use super::{CLUSTER_STATE, at};
+use super::{CLUSTER_STATE, with_path};
 use crate::tiers::cold::storage::{ChunkReader, PART_BYTES, Storage};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
@@ -137,7 +137,7 @@ impl Repository {
             hash.trim() == format!("\"{}\"", Hash::of(json.as_bytes()))
         };
         let (json, _) =
-            text.split_once('\n').filter(is_intact).ok_or_else(|| self.damaged(&object))?;
+            text.split_once('\n').filter(is_intact).ok_or_else(|| self.damaged_error(&object))?;
         let manifest: Manifest = serde_json::from_str(json)?;
         match manifest.format {
             FORMAT => Ok(manifest),
@@ -150,7 +150,11 @@ impl Repository {
     /// Reads a chunk and verifies its hash.
     pub fn chunk(&self, hash: &Hash) -> io::Result<Vec<u8>> {
         let bytes = self.read(&chunk_name(hash))?;
-        if Hash::of(&bytes) == *hash { Ok(bytes) } else { Err(self.damaged(&chunk_name(hash))) }
+        if Hash::of(&bytes) == *hash {
+            Ok(bytes)
+        } else {
+            Err(self.damaged_error(&chunk_name(hash)))
+        }
     }
 
     /// Deletes all but `keep` backups, always retaining `current`, and then the unreferenced chunks.
@@ -170,18 +174,20 @@ impl Repository {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        private::write(&self.staged, bytes).map_err(at(&self.staged))?;
-        self.storage.replace(&self.staged, name).map_err(at(self.storage.address(name).as_ref()))
+        private::write(&self.staged, bytes).map_err(with_path(&self.staged))?;
+        self.storage
+            .replace(&self.staged, name)
+            .map_err(with_path(self.storage.address(name).as_ref()))
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let read = ChunkReader::of(&*self.storage, name).read_to_end(&mut bytes);
-        read.map_err(at(self.storage.address(name).as_ref()))?;
+        read.map_err(with_path(self.storage.address(name).as_ref()))?;
         Ok(bytes)
     }
 
-    fn damaged(&self, name: &str) -> io::Error {
+    fn damaged_error(&self, name: &str) -> io::Error {
         io::Error::new(
             io::ErrorKind::InvalidData,
             format!("{} is damaged", self.storage.address(name)),

@@ -1,8 +1,8 @@
 //! Restores a backup into the data folder of a stopped worker.
 
 use super::repository::{Manifest, StoredFile};
-use super::{Backups, WORK, at, locked};
-use crate::tiers::cold::storage::found;
+use super::{Backups, WORK_FOLDER, lock_file, with_path};
+use crate::tiers::cold::storage::none_if_not_found;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::private;
 use std::fs;
@@ -22,7 +22,7 @@ impl Backups {
         now: WallTime,
         progress: &mut dyn FnMut(&str),
     ) -> io::Result<Option<PathBuf>> {
-        let _worker = locked(&self.data.join("lock"), "the worker is running; stop it first")?;
+        let _worker = lock_file(&self.data.join("lock"), "the worker is running; stop it first")?;
         let present = contents(&self.data)?;
         if !present.is_empty() && !replace {
             let folder = self.data.display();
@@ -30,8 +30,8 @@ impl Backups {
                 "{folder} is not empty; --replace moves its contents aside"
             )));
         }
-        let fetched = self.data.join(WORK).join("restored");
-        found(fs::remove_dir_all(&fetched)).map_err(at(&fetched))?;
+        let fetched = self.data.join(WORK_FOLDER).join("restored");
+        none_if_not_found(fs::remove_dir_all(&fetched)).map_err(with_path(&fetched))?;
         private::create_folder(&fetched)?;
         for file in &manifest.files {
             progress(&file.path);
@@ -58,18 +58,18 @@ impl Backups {
         }
         let path = folder.join(&file.path);
         path.parent().map_or(Ok(()), private::create_folder)?;
-        let mut out = private::create(&path).map_err(at(&path))?;
+        let mut out = private::create(&path).map_err(with_path(&path))?;
         for hash in &file.chunks {
-            out.write_all(&self.repository.chunk(hash)?).map_err(at(&path))?;
+            out.write_all(&self.repository.chunk(hash)?).map_err(with_path(&path))?;
         }
-        out.set_len(file.bytes).map_err(at(&path))
+        out.set_len(file.bytes).map_err(with_path(&path))
     }
 }
 
 /// Lists a folder's entries, excluding the lock, `lost+found` and hidden entries.
 fn contents(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(folder).map_err(at(folder))? {
+    for entry in fs::read_dir(folder).map_err(with_path(folder))? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if !name.starts_with('.') && name != "lock" && name != "lost+found" {
@@ -81,7 +81,7 @@ fn contents(folder: &Path) -> io::Result<Vec<PathBuf>> {
 
 fn move_all(paths: &[PathBuf], folder: &Path) -> io::Result<()> {
     let moved = |path: &PathBuf| {
-        fs::rename(path, folder.join(path.file_name().unwrap_or_default())).map_err(at(path))
+        fs::rename(path, folder.join(path.file_name().unwrap_or_default())).map_err(with_path(path))
     };
     paths.iter().try_for_each(moved)
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::storage::fenced_log::record::{Kind, position_after};
+use crate::storage::fenced_log::record::{BatchKind, position_after};
 use crate::storage::fenced_log::store::Store;
 use crate::tiers::warm::batch::tests::{batch, row};
 use crate::tiers::warm::store::CandleStore;
@@ -66,22 +66,22 @@ impl Host {
 
 fn add_minute(store: &mut CandleStore) {
     let (token, end) = (Token { incarnation: 0, epoch: 1 }, store.position());
-    let bytes = batch(token, end, Kind::Data, vec![row("BTC/USD", end.seq + 1, 5)]).encode();
+    let bytes = batch(token, end, BatchKind::Data, vec![row("BTC/USD", end.seq + 1, 5)]).encode();
     store.apply(&bytes, position_after(end, &bytes).hash).unwrap();
 }
 
 #[test]
-fn a_store_that_is_written_and_checkpointed_during_the_copy_is_restored_as_it_was_at_the_start() {
+fn backup_is_consistent_despite_concurrent_writes_and_checkpoints() {
     for is_checkpointed in [false, true] {
         let host = Host::new();
         let mut store = CandleStore::open(&host.path(STORE)).unwrap();
         (0..50).for_each(|_| add_minute(&mut store));
-        assert!(!is_checkpointed || store.settle().unwrap());
+        assert!(!is_checkpointed || store.try_sync().unwrap());
         let before = store.digest().unwrap();
         let mut write = |path: &str| {
             if path.starts_with("warm-global") {
                 (0..200).for_each(|_| add_minute(&mut store));
-                store.settle().unwrap();
+                store.try_sync().unwrap();
             }
         };
         let (manifest, _) = host.backups("data").create(WallTime(0), &mut write).unwrap();
@@ -93,7 +93,7 @@ fn a_store_that_is_written_and_checkpointed_during_the_copy_is_restored_as_it_wa
 }
 
 #[test]
-fn only_changes_are_written_and_old_backups_leave_with_their_chunks() {
+fn backups_are_incremental_and_pruning_deletes_unused_chunks() {
     let host = Host::new();
     let old = host.add_table_file(b"old trades");
     host.write("cold-global/trades/_delta_log/00000000000000000000.json", b"{}");

@@ -91,7 +91,7 @@ pub(super) fn read(r: &Reader) -> Option<BTreeMap<ScopeId, DeclaredScope>> {
     for (name, scope) in r.entries("scopes") {
         let id = name.parse::<ScopeId>();
         let listing = read_listing(&scope, id.as_ref().ok().map(|id| id.tier));
-        scope.never_empty("residency", "its data could leave its region");
+        scope.reject_empty("residency", "its data could leave its region");
         let residency =
             scope.string("residency").example("eu-west-1").optional().map(RegionName::from);
         match id {
@@ -167,14 +167,14 @@ mod tests {
     fn worker_without_scopes_serves_those_of_its_region() {
         assert!(served("", None).is_empty());
         let known =
-            KnownAssignment::after(None, assignment(&["warm/a"], &["hot/a", "cold/a"], &[]));
+            KnownAssignment::updated(None, assignment(&["warm/a"], &["hot/a", "cold/a"], &[]));
         assert_eq!(served("", Some(&known)), ["hot/a", "warm/a okx:SOL/USDC"]);
     }
 
     #[test]
     fn replicated_list_overrides_the_file_and_retired_scopes_are_dropped() {
         let file = "scopes: {warm/a: &own {symbols: [BTC/USD]}, warm/b: *own, warm/c: *own}";
-        let known = KnownAssignment::after(
+        let known = KnownAssignment::updated(
             None,
             assignment(&["warm/a", "warm/d"], &["warm/b"], &["warm/c"]),
         );
@@ -183,10 +183,10 @@ mod tests {
 
     #[test]
     fn retiring_scope_keeps_its_last_list() {
-        let before = KnownAssignment::after(None, assignment(&["warm/a"], &[], &[]));
-        let retiring = KnownAssignment::after(Some(&before), assignment(&[], &["warm/a"], &[]));
+        let before = KnownAssignment::updated(None, assignment(&["warm/a"], &[], &[]));
+        let retiring = KnownAssignment::updated(Some(&before), assignment(&[], &["warm/a"], &[]));
         assert_eq!(served("", Some(&retiring)), served("", Some(&before)));
-        let retired = KnownAssignment::after(Some(&retiring), assignment(&[], &[], &["warm/a"]));
+        let retired = KnownAssignment::updated(Some(&retiring), assignment(&[], &[], &["warm/a"]));
         assert!(served("", Some(&retired)).is_empty() && retired.earlier.is_empty());
     }
 }

@@ -1,11 +1,11 @@
 //! Parses the settings of external services: S3 buckets, backups and message brokers.
 
 use crate::app::backup::{BackupSettings, Destination};
-use crate::tiers::cold::bucket::{BucketSettings, Credentials, HAS_S3};
+use crate::tiers::cold::bucket::{BucketCredentials, BucketSettings, HAS_S3};
 use crate::tiers::fanout::Fanout;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_fanout::{
-    ClientCertificate, HAS_KAFKA, HAS_NATS, KafkaSettings, NatsLogin, NatsSettings, Target,
+    BrokerTarget, ClientCertificate, HAS_KAFKA, HAS_NATS, KafkaSettings, NatsLogin, NatsSettings,
 };
 use cryptorun_platform::dial::Endpoint;
 use cryptorun_platform::settings::{Reader, parse_address};
@@ -16,7 +16,7 @@ use std::str::FromStr;
 const MAX_NATS_REPLICAS: u32 = 5;
 
 /// Reports that `key` requires a Cargo feature, of the same name, that this build lacks.
-fn not_built_in(r: &Reader, key: &str) {
+fn report_missing_feature(r: &Reader, key: &str) {
     r.problem(key, format!("needs a program that was built with `--features {key}`"), "");
 }
 
@@ -27,7 +27,7 @@ pub(super) fn bucket(
     own: Option<&RegionName>,
 ) -> Option<BucketSettings> {
     if !HAS_S3 {
-        not_built_in(cold, "s3");
+        report_missing_feature(cold, "s3");
     }
     let bucket = s3.string("bucket").example("example-history").check(|name| {
         let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '.');
@@ -48,9 +48,9 @@ pub(super) fn bucket(
     let region = s3.string("region").example("us-east-1").optional();
     let (endpoint, ca) = (endpoint.optional(), s3.path("ca").example("s3-ca.pem").optional());
     let credentials = match s3.path("credentials").example("s3-keys").optional() {
-        None => Credentials::Environment,
-        Some(word) if word == Path::new("instance") => Credentials::Instance,
-        Some(path) => Credentials::File(base.join(path)),
+        None => BucketCredentials::Environment,
+        Some(word) if word == Path::new("instance") => BucketCredentials::Instance,
+        Some(path) => BucketCredentials::File(base.join(path)),
     };
     let kms_key = s3.string("kms_key").example("alias/history").optional();
     Some(BucketSettings {
@@ -82,12 +82,12 @@ pub(super) fn backup(r: &Reader, base: &Path, own: Option<&RegionName>) -> Backu
 }
 
 pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<Fanout> {
-    let to = |key: &str, is_built_in: bool, read: fn(&Reader, &Path) -> Option<Target>| {
+    let to = |key: &str, is_built_in: bool, read: fn(&Reader, &Path) -> Option<BrokerTarget>| {
         if !r.has(key) {
             return None;
         }
         if !is_built_in {
-            not_built_in(r, key);
+            report_missing_feature(r, key);
         }
         let broker = r.map(key);
         let region = broker.string("region").example("us-east-1").optional().map(RegionName::from);
@@ -98,13 +98,13 @@ pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<F
 }
 
 /// Returns the problem with a topic name, if any. Spaces and wildcards are not allowed.
-fn broker_name(text: &str) -> Option<String> {
+fn topic_name_problem(text: &str) -> Option<String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let fits = text.split('.').all(|part| !part.is_empty() && part.chars().all(fits));
     (!fits).then(|| "may have letters, digits, - and _, and dots between them".to_owned())
 }
 
-fn nats(nats: &Reader, base: &Path) -> Option<Target> {
+fn nats(nats: &Reader, base: &Path) -> Option<BrokerTarget> {
     let url = nats.string("url").example("tls://nats.us-east-1.example:4222");
     let url = url.check(|url| match url.split_once("://") {
         Some(("nats" | "tls", to)) if to.contains('@') => {
@@ -114,9 +114,10 @@ fn nats(nats: &Reader, base: &Path) -> Option<Target> {
         _ => Some("must begin with nats:// or tls://".to_owned()),
     });
     let stream = nats.string("stream").example("cryptorun").check(|name| {
-        broker_name(name).or(name.contains('.').then(|| "must not have a dot".to_owned()))
+        topic_name_problem(name).or(name.contains('.').then(|| "must not have a dot".to_owned()))
     });
-    let subject = nats.string("subject").example("cryptorun.trades").check(|it| broker_name(it));
+    let subject =
+        nats.string("subject").example("cryptorun.trades").check(|it| topic_name_problem(it));
     let path = |key: &str, example: &str| {
         nats.path(key).example(example).optional().map(|path| base.join(path))
     };
@@ -147,7 +148,7 @@ fn nats(nats: &Reader, base: &Path) -> Option<Target> {
         nats.problem(key, "only one of `credentials`, `token` and `password` may be set", "");
     }
     let certificate = path("cert", "nats-client.pem").zip(path("key", "nats-client.key"));
-    Some(Target::Nats(NatsSettings {
+    Some(BrokerTarget::Nats(NatsSettings {
         replicas: replicas.default(1) as usize,
         max_bytes: max_bytes.optional(),
         login,
@@ -159,14 +160,15 @@ fn nats(nats: &Reader, base: &Path) -> Option<Target> {
     }))
 }
 
-fn kafka(kafka: &Reader, base: &Path) -> Option<Target> {
-    let brokers: Vec<Reached> = kafka.parsed_list("brokers");
+fn kafka(kafka: &Reader, base: &Path) -> Option<BrokerTarget> {
+    let brokers: Vec<HostPort> = kafka.parsed_list("brokers");
     if brokers.is_empty() {
         kafka.problem("brokers", "names no broker", "[kafka.us-east-1.example:9093]");
     }
-    let topic = kafka.string("topic").example("cryptorun.trades").check(|it| broker_name(it));
+    let topic =
+        kafka.string("topic").example("cryptorun.trades").check(|it| topic_name_problem(it));
     let properties = kafka.path("properties").example("kafka.properties").optional();
-    Some(Target::Kafka(KafkaSettings {
+    Some(BrokerTarget::Kafka(KafkaSettings {
         brokers: brokers.into_iter().map(|reached| reached.0).collect(),
         topic: topic.default("cryptorun.trades".to_owned()),
         properties: properties.map(|path| base.join(path)),
@@ -174,9 +176,9 @@ fn kafka(kafka: &Reader, base: &Path) -> Option<Target> {
 }
 
 /// A validated `host:port` address in a settings list.
-pub(super) struct Reached(pub(super) String);
+pub(super) struct HostPort(pub(super) String);
 
-impl FromStr for Reached {
+impl FromStr for HostPort {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         parse_address(text).map(Self)
@@ -190,8 +192,8 @@ mod tests {
     fn read_nats(keys: &str) -> Result<NatsSettings, String> {
         let reader = Reader::parse("worker.yaml", &format!("{{url: nats://n, {keys}}}")).unwrap();
         match reader.build(|r| nats(r, Path::new("/etc"))).map_err(|all| all.to_string())? {
-            Target::Nats(settings) => Ok(settings),
-            Target::Kafka(_) => unreachable!(),
+            BrokerTarget::Nats(settings) => Ok(settings),
+            BrokerTarget::Kafka(_) => unreachable!(),
         }
     }
 

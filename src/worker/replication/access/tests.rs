@@ -57,54 +57,56 @@ fn open_session(state: &SessionState) {
 }
 
 #[test]
-fn who_left_the_people_table_reads_nothing_from_the_next_answer_on() {
+fn removed_user_is_denied_once_the_new_table_arrives() {
     let (session, ana) = (session(), id(Class::Person, "ana"));
     let access = access(&session, None);
     session.set_people(table(4, &[("ana", None), ("service:grafana", None)]));
-    assert_eq!(access.reads(&ana, Some(&warm())), Ok(()));
-    assert_eq!(access.reads(&id(Class::Service, "grafana"), None), Ok(()));
+    assert_eq!(access.check_read(&ana, Some(&warm())), Ok(()));
+    assert_eq!(access.check_read(&id(Class::Service, "grafana"), None), Ok(()));
     assert!(
-        access.reads(&id(Class::Service, "ana"), None).is_err(),
+        access.check_read(&id(Class::Service, "ana"), None).is_err(),
         "a service does not get the role of a user with its name"
     );
 
     session.set_people(table(5, &[("ben", None)]));
-    assert!(access.reads(&ana, None).unwrap_err().to_string().contains("role reader"));
+    assert!(access.check_read(&ana, None).unwrap_err().to_string().contains("role reader"));
     session.set_people(table(4, &[("ana", None)]));
-    assert!(access.reads(&ana, None).is_err(), "an older table changes nothing");
+    assert!(access.check_read(&ana, None).is_err(), "an older table changes nothing");
     for class in [Class::Worker, Class::Node] {
-        assert_eq!(access.reads(&id(class, "1"), Some(&warm())), Ok(()), "{class:?}");
+        assert_eq!(access.check_read(&id(class, "1"), Some(&warm())), Ok(()), "{class:?}");
     }
 }
 
 #[test]
-fn a_role_for_one_tier_shows_no_other() {
+fn role_for_one_tier_does_not_grant_other_tiers() {
     let session = session();
     session.set_people(table(1, &[("ana", Some(Tier::Cold)), ("ben", Some(Tier::Warm))]));
     let access = access(&session, None);
-    assert!(access.reads(&id(Class::Person, "ana"), Some(&warm())).is_err());
-    assert_eq!(access.reads(&id(Class::Person, "ben"), Some(&warm())), Ok(()));
+    assert!(access.check_read(&id(Class::Person, "ana"), Some(&warm())).is_err());
+    assert_eq!(access.check_read(&id(Class::Person, "ben"), Some(&warm())), Ok(()));
 }
 
 #[test]
-fn a_worker_that_never_heard_the_cluster_shows_people_nothing_and_says_why() {
+fn users_are_denied_with_a_reason_before_first_cluster_contact() {
     let (session, ana) = (session(), id(Class::Person, "ana"));
     let access = access(&session, None);
-    assert_eq!(access.reads(&ana, None), Err(Denied::Unheard(None)));
+    assert_eq!(access.check_read(&ana, None), Err(Denied::NoUserTable(None)));
     assert!(session.in_trouble("nobody listens on h:7400".to_owned()));
     assert!(
         !session.in_trouble("nobody listens on h:7400".to_owned()),
         "the same error is reported once"
     );
-    assert!(access.reads(&ana, None).unwrap_err().to_string().contains("nobody listens on h:7400"));
+    assert!(
+        access.check_read(&ana, None).unwrap_err().to_string().contains("nobody listens on h:7400")
+    );
     // A node of an older release opens sessions but sends no user table.
     open_session(&session);
-    assert_eq!(access.reads(&ana, None), Ok(()));
+    assert_eq!(access.check_read(&ana, None), Ok(()));
     assert_eq!(session.trouble(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_that_starts_while_the_cluster_is_away_knows_who_may_read() {
+async fn user_table_is_saved_for_the_next_start() {
     let disk = SimDisk::new();
     let platform = Platform {
         clock: Arc::new(ManualClock::new(WallTime(0))),
@@ -112,23 +114,23 @@ async fn a_worker_that_starts_while_the_cluster_is_away_knows_who_may_read() {
         spawn: Arc::new(TokioSpawn),
         disk: Arc::new(disk.clone()),
     };
-    assert_eq!(kept(&disk).unwrap(), None);
+    assert_eq!(load_user_table(&disk).unwrap(), None);
     let (session, stop) = (session(), CancellationToken::new());
-    let keeping = tokio::spawn(keep(platform, Arc::clone(&session), stop.clone()));
+    let keeping = tokio::spawn(persist_user_table(platform, Arc::clone(&session), stop.clone()));
     tokio::task::yield_now().await;
     session.set_people(table(4, &[("ana", None)]));
-    while kept(&disk).unwrap().is_none() {
+    while load_user_table(&disk).unwrap().is_none() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     stop.cancel();
     keeping.await.unwrap();
-    assert_eq!(kept(&disk).unwrap(), Some(table(4, &[("ana", None)])));
+    assert_eq!(load_user_table(&disk).unwrap(), Some(table(4, &[("ana", None)])));
 }
 
 #[test]
-fn data_stays_where_the_cluster_or_worker_yaml_keeps_it() {
+fn residencies_of_cluster_and_worker_yaml_both_apply() {
     // Each case: the cluster's residency, the residency in worker.yaml, and the regions that are served.
-    for (told, own, shown) in [
+    for (cluster_residency, own, served_regions) in [
         (None, None, &[EAST, WEST, EU][..]),
         (Some(EAST), None, &[EAST]),
         (None, Some(EAST), &[EAST]),
@@ -137,24 +139,29 @@ fn data_stays_where_the_cluster_or_worker_yaml_keeps_it() {
     ] {
         let session = session();
         let access = access(&session, own);
-        assert!(access.leaves(&warm(), WEST).is_err(), "denied before the first directive");
-        session.direct(vec![directive(told)]);
-        let may = |region: &&str| access.leaves(&warm(), region).is_ok();
+        assert!(
+            access.check_residency(&warm(), WEST).is_err(),
+            "denied before the first directive"
+        );
+        session.direct(vec![directive(cluster_residency)]);
+        let may = |region: &&str| access.check_residency(&warm(), region).is_ok();
         let found: Vec<&str> = [EAST, WEST, EU].into_iter().filter(may).collect();
-        assert_eq!(found, shown, "{told:?} {own:?}");
+        assert_eq!(found, served_regions, "{cluster_residency:?} {own:?}");
     }
 }
 
 #[test]
-fn a_residency_that_the_cluster_contradicts_is_told() {
+fn residency_conflict_with_the_cluster_is_reported() {
     let session = session();
     let access = access(&session, Some(EAST));
     session.set_people(table(1, &[]));
-    for (told, contradicts) in [(Some(EAST), false), (Some(EU), true), (None, true)] {
+    for (cluster_residency, contradicts) in [(Some(EAST), false), (Some(EU), true), (None, true)] {
         let rev = session.directive(&warm()).map_or(1, |known| known.rev + 1);
-        session.direct(vec![Directive { rev, ..directive(told) }]);
-        let said = access.contradictions();
-        assert_eq!(said.len(), usize::from(contradicts), "{said:?}");
-        assert!(said.iter().all(|said| said.contains("correct or remove `residency`")));
+        session.direct(vec![Directive { rev, ..directive(cluster_residency) }]);
+        let conflicts = access.residency_conflicts();
+        assert_eq!(conflicts.len(), usize::from(contradicts), "{conflicts:?}");
+        assert!(
+            conflicts.iter().all(|conflicts| conflicts.contains("correct or remove `residency`"))
+        );
     }
 }

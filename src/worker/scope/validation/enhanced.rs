@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub const INTERVAL: Duration = Duration::from_secs(10);
-const PASSES: u32 = 6;
+const REQUIRED_PASSES: u32 = 6;
 /// A copy that is still fetching what it missed fails `coverage` for some seconds, which must not page.
 const ESCALATE_AFTER: Duration = Duration::from_secs(30);
 
@@ -17,10 +17,10 @@ pub struct EnhancedAlerting {
 
 impl EnhancedAlerting {
     /// Returns the state after one validation, or `None` once enough consecutive validations have passed.
-    pub fn after(self, is_compared: bool, is_failing: bool) -> Option<Self> {
+    pub fn after_validation(self, is_compared: bool, is_failing: bool) -> Option<Self> {
         let passes = if is_compared && !is_failing { self.passes + 1 } else { 0 };
         let failing_since = is_failing.then(|| self.failing_since.unwrap_or_else(Instant::now));
-        (passes < PASSES).then_some(Self { passes, failing_since })
+        (passes < REQUIRED_PASSES).then_some(Self { passes, failing_since })
     }
 
     pub fn is_escalated(self) -> bool {

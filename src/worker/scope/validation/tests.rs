@@ -6,7 +6,7 @@ mod split_brain;
 mod stores;
 mod table_logs;
 
-use crate::app::assembly::testkit::{EAST, EU, Lab, REGIONS, WEST, cold, source, warm};
+use crate::app::assembly::testkit::{EAST, EU, REGIONS, TestWorkers, WEST, cold, source, warm};
 use crate::storage::findings::StoredPart;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::scope::ScopeId;
@@ -17,8 +17,8 @@ const BTC: &str = "BTC/USD";
 
 /// Starts workers with file-backed stores; the first region holds both scopes. With a short `seal_every`, the warm log
 /// soon deletes its oldest segments.
-fn on_files(regions: &[&'static str], seal_every: &'static str) -> Lab {
-    let lab = Lab::new();
+fn start_file_backed_lab(regions: &[&'static str], seal_every: &'static str) -> TestWorkers {
+    let lab = TestWorkers::new();
     lab.state().data = Some(tempfile::tempdir().unwrap());
     lab.state().members = Some(regions.to_vec());
     lab.state().seal_every = Some(seal_every);
@@ -28,16 +28,16 @@ fn on_files(regions: &[&'static str], seal_every: &'static str) -> Lab {
 }
 
 /// Returns a region's count of repairs, as the metrics page shows it.
-fn repairs(lab: &Lab, region: &str, scope: &ScopeId, part: StoredPart) -> u64 {
+fn repairs(lab: &TestWorkers, region: &str, scope: &ScopeId, part: StoredPart) -> u64 {
     let metrics = lab.site(region).shared.metrics;
     metrics.render();
     metrics.repairs_total.get([region, &scope.to_string(), part.as_str()])
 }
 
 /// Lets the last candle close, then compares every copy with the venue and requires that no damage is left.
-async fn assert_recovered(lab: &Lab) {
+async fn assert_recovered(lab: &TestWorkers) {
     lab.run(70, &[]).await;
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
     let sites = lab.state().sites.clone();
     for (region, site) in sites {
         for handle in site.shared.handles.values() {
@@ -50,13 +50,13 @@ async fn assert_recovered(lab: &Lab) {
     }
 }
 
-fn flip(disk: &SimDisk, path: impl AsRef<Path>, at: usize) {
+fn flip_bit(disk: &SimDisk, path: impl AsRef<Path>, at: usize) {
     disk.corrupt(path.as_ref(), |bytes| bytes[at] ^= 4).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn healthy_workers_repair_nothing_across_restarts_and_promotions() {
-    let lab = on_files(&REGIONS, "2s");
+    let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(170, &[BTC]).await;
     lab.restart(WEST, BTC, |_| {}).await;
     lab.run(15, &[BTC]).await;

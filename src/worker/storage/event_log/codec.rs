@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use cryptorun_platform::segments::LogOffset;
 
 use super::LogSummary;
-use crate::ingest::feed::{BookGap, FeedEvent, Gap, Via};
+use crate::ingest::feed::{BookGap, FeedEvent, FeedGap, Via};
 use crate::ingest::model::{IdRange, Side, Source, Symbol, Trade, VenueId};
 use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
 
@@ -21,22 +21,22 @@ pub const GAP_LOST: u8 = 5;
 /// A trade with its provenance.
 pub const TRADE_VIA: u8 = 6;
 /// The log's summary, written at the start of each segment.
-pub const SMALL: u8 = 16;
+pub const SUMMARY: u8 = 16;
 /// A consumer has processed all events before a position.
 pub const ACKNOWLEDGED: u8 = 17;
 /// Written only to check that the disk accepts writes.
-pub const PROOF: u8 = 18;
+pub const DISK_PROBE: u8 = 18;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CodecError {
+pub enum EventCodecError {
     #[error("a record of kind {kind} ends too early")]
-    Short { kind: u8 },
+    Truncated { kind: u8 },
     #[error("a record of kind {kind} has {bytes} bytes too many")]
-    Long { kind: u8, bytes: usize },
+    TrailingBytes { kind: u8, bytes: usize },
     #[error("a record of kind {kind} holds an unknown {what}")]
     Unknown { kind: u8, what: &'static str },
     #[error("records of version {version} are not known here; a newer program wrote them")]
-    Newer { version: u8 },
+    UnsupportedVersion { version: u8 },
 }
 
 /// Returns the record kind for an event, or `None` if the event is not stored. `via` states whether every binary that
@@ -79,15 +79,15 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
         FeedEvent::GapOpened { source, gap } | FeedEvent::GapClosed { source, gap } => {
             write_source(source, to);
             match gap {
-                Gap::Trades(ids) => {
+                FeedGap::Trades(ids) => {
                     to.push(0);
                     write_ids(*ids, to);
                 }
-                Gap::Book(BookGap::Checksum) => to.push(1),
-                Gap::Book(BookGap::Unreadable) => to.push(2),
-                Gap::Book(BookGap::Crossed) => to.push(3),
-                Gap::Book(BookGap::Missing) => to.push(5),
-                Gap::Book(BookGap::NoSnapshot) => to.push(4),
+                FeedGap::Book(BookGap::Checksum) => to.push(1),
+                FeedGap::Book(BookGap::Unreadable) => to.push(2),
+                FeedGap::Book(BookGap::Crossed) => to.push(3),
+                FeedGap::Book(BookGap::Missing) => to.push(5),
+                FeedGap::Book(BookGap::NoSnapshot) => to.push(4),
             }
         }
         FeedEvent::GapLost { source, ids } => {
@@ -99,9 +99,13 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
 }
 
 /// Decodes an event. Returns `None` for the log's internal records.
-pub fn read_event(kind: u8, version: u8, body: &[u8]) -> Result<Option<FeedEvent>, CodecError> {
+pub fn read_event(
+    kind: u8,
+    version: u8,
+    body: &[u8],
+) -> Result<Option<FeedEvent>, EventCodecError> {
     if version != VERSION {
-        return Err(CodecError::Newer { version });
+        return Err(EventCodecError::UnsupportedVersion { version });
     }
     let mut from = Reader { kind, rest: body };
     let event = match kind {
@@ -127,10 +131,10 @@ pub fn read_event(kind: u8, version: u8, body: &[u8]) -> Result<Option<FeedEvent
         GAP_OPENED => FeedEvent::GapOpened { source: from.source()?, gap: from.gap()? },
         GAP_CLOSED => FeedEvent::GapClosed { source: from.source()?, gap: from.gap()? },
         GAP_LOST => FeedEvent::GapLost { source: from.source()?, ids: from.ids()? },
-        SMALL | ACKNOWLEDGED | PROOF => return Ok(None),
+        SUMMARY | ACKNOWLEDGED | DISK_PROBE => return Ok(None),
         _ => return Err(from.unknown("kind")),
     };
-    from.end()?;
+    from.expect_end()?;
     Ok(Some(event))
 }
 
@@ -152,8 +156,8 @@ pub fn write_summary(summary: &LogSummary, to: &mut Vec<u8>) {
     }
 }
 
-pub fn read_summary(body: &[u8]) -> Result<LogSummary, CodecError> {
-    let mut from = Reader { kind: SMALL, rest: body };
+pub fn read_summary(body: &[u8]) -> Result<LogSummary, EventCodecError> {
+    let mut from = Reader { kind: SUMMARY, rest: body };
     let mut acknowledged = BTreeMap::new();
     for _ in 0..from.u32()? {
         let (consumer, position) = from.acknowledged()?;
@@ -169,7 +173,7 @@ pub fn read_summary(body: &[u8]) -> Result<LogSummary, CodecError> {
         }
         resume.insert(source, ResumePoint { last, missing });
     }
-    from.end()?;
+    from.expect_end()?;
     Ok(LogSummary { acknowledged, resume })
 }
 
@@ -179,10 +183,10 @@ pub fn write_acknowledged(consumer: &str, position: LogOffset, to: &mut Vec<u8>)
     to.extend_from_slice(&position.offset.to_le_bytes());
 }
 
-pub fn read_acknowledged(body: &[u8]) -> Result<(String, LogOffset), CodecError> {
+pub fn read_acknowledged(body: &[u8]) -> Result<(String, LogOffset), EventCodecError> {
     let mut from = Reader { kind: ACKNOWLEDGED, rest: body };
     let acknowledged = from.acknowledged()?;
-    from.end()?;
+    from.expect_end()?;
     Ok(acknowledged)
 }
 
@@ -225,41 +229,41 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], EventCodecError> {
         let (bytes, rest) =
-            self.rest.split_first_chunk().ok_or(CodecError::Short { kind: self.kind })?;
+            self.rest.split_first_chunk().ok_or(EventCodecError::Truncated { kind: self.kind })?;
         self.rest = rest;
         Ok(*bytes)
     }
 
-    fn u8(&mut self) -> Result<u8, CodecError> {
+    fn u8(&mut self) -> Result<u8, EventCodecError> {
         Ok(self.take::<1>()?[0])
     }
 
-    fn u32(&mut self) -> Result<u32, CodecError> {
+    fn u32(&mut self) -> Result<u32, EventCodecError> {
         Ok(u32::from_le_bytes(self.take()?))
     }
 
-    fn u64(&mut self) -> Result<u64, CodecError> {
+    fn u64(&mut self) -> Result<u64, EventCodecError> {
         Ok(u64::from_le_bytes(self.take()?))
     }
 
-    fn text(&mut self) -> Result<&str, CodecError> {
+    fn text(&mut self) -> Result<&str, EventCodecError> {
         let len = usize::from(self.u8()?);
-        let short = CodecError::Short { kind: self.kind };
+        let short = EventCodecError::Truncated { kind: self.kind };
         let (bytes, rest) = self.rest.split_at_checked(len).ok_or(short)?;
         self.rest = rest;
         let kind = self.kind;
-        std::str::from_utf8(bytes).map_err(|_| CodecError::Unknown { kind, what: "text" })
+        std::str::from_utf8(bytes).map_err(|_| EventCodecError::Unknown { kind, what: "text" })
     }
 
-    fn source(&mut self) -> Result<Source, CodecError> {
+    fn source(&mut self) -> Result<Source, EventCodecError> {
         let venue = VenueId::from_code(self.u8()?).ok_or_else(|| self.unknown("venue"))?;
-        let symbol = Symbol::exact(self.text()?).ok();
+        let symbol = Symbol::parse_exact(self.text()?).ok();
         Ok(Source { venue, symbol: symbol.ok_or_else(|| self.unknown("symbol"))? })
     }
 
-    fn via(&mut self) -> Result<Via, CodecError> {
+    fn via(&mut self) -> Result<Via, EventCodecError> {
         Ok(match self.u8()? {
             1 => Via::Feed,
             2 => Via::History,
@@ -268,36 +272,36 @@ impl Reader<'_> {
         })
     }
 
-    fn ids(&mut self) -> Result<IdRange, CodecError> {
+    fn ids(&mut self) -> Result<IdRange, EventCodecError> {
         let ids = IdRange { first: self.u64()?, last: self.u64()? };
         if ids.first > ids.last { Err(self.unknown("id range")) } else { Ok(ids) }
     }
 
-    fn gap(&mut self) -> Result<Gap, CodecError> {
+    fn gap(&mut self) -> Result<FeedGap, EventCodecError> {
         Ok(match self.u8()? {
-            0 => Gap::Trades(self.ids()?),
-            1 => Gap::Book(BookGap::Checksum),
-            2 => Gap::Book(BookGap::Unreadable),
-            3 => Gap::Book(BookGap::Crossed),
-            4 => Gap::Book(BookGap::NoSnapshot),
-            5 => Gap::Book(BookGap::Missing),
+            0 => FeedGap::Trades(self.ids()?),
+            1 => FeedGap::Book(BookGap::Checksum),
+            2 => FeedGap::Book(BookGap::Unreadable),
+            3 => FeedGap::Book(BookGap::Crossed),
+            4 => FeedGap::Book(BookGap::NoSnapshot),
+            5 => FeedGap::Book(BookGap::Missing),
             _ => return Err(self.unknown("gap")),
         })
     }
 
-    fn acknowledged(&mut self) -> Result<(String, LogOffset), CodecError> {
+    fn acknowledged(&mut self) -> Result<(String, LogOffset), EventCodecError> {
         let consumer = self.text()?.to_owned();
         Ok((consumer, LogOffset { segment: self.u64()?, offset: self.u64()? }))
     }
 
-    fn unknown(&self, what: &'static str) -> CodecError {
-        CodecError::Unknown { kind: self.kind, what }
+    fn unknown(&self, what: &'static str) -> EventCodecError {
+        EventCodecError::Unknown { kind: self.kind, what }
     }
 
-    fn end(self) -> Result<(), CodecError> {
+    fn expect_end(self) -> Result<(), EventCodecError> {
         match self.rest.len() {
             0 => Ok(()),
-            bytes => Err(CodecError::Long { kind: self.kind, bytes }),
+            bytes => Err(EventCodecError::TrailingBytes { kind: self.kind, bytes }),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A reader of the event log with a durable position.
 
 use super::unconfirmed::Unconfirmed;
-use super::{EventLog, EventLogError, LoggedEvent, codec, event_in, lock};
+use super::{EventLog, EventLogError, LoggedEvent, codec, decode_event, lock};
 use crate::ingest::ids::SourceIds;
 use crate::ingest::model::Trade;
 use cryptorun_platform::boxed;
@@ -11,38 +11,39 @@ use tokio::time::Instant;
 
 /// Minimum interval between reads by a consumer that is caught up, since each read opens a file and wakes a scope. A
 /// writer reads all pending events before it writes, regardless of this interval.
-const READ_EVERY: Duration = Duration::from_millis(250);
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reads events in order, starting at its last acknowledged position.
 pub struct Consumer {
-    queue: EventLog,
+    event_log: EventLog,
     name: String,
     at: LogOffset,
     /// The earliest time for the next read in [`Consumer::next`].
-    due: Instant,
+    next_read_at: Instant,
     /// Trades that were read here and that another region's holder is expected to write.
     unconfirmed: Unconfirmed,
 }
 
 impl Consumer {
-    pub(super) fn new(queue: EventLog, name: &str, at: LogOffset) -> Self {
+    pub(super) fn new(event_log: EventLog, name: &str, at: LogOffset) -> Self {
         let (name, unconfirmed) = (name.to_owned(), Unconfirmed::default());
-        Self { queue, name, at, due: Instant::now(), unconfirmed }
+        Self { event_log, name, at, next_read_at: Instant::now(), unconfirmed }
     }
 
     /// Returns the next events, up to about `max_bytes`. Waits if there are none.
     #[boxed]
     pub async fn next(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
-        let inner = self.queue.inner.clone();
+        let inner = self.event_log.inner.clone();
         loop {
-            tokio::time::sleep_until(self.due).await;
-            let grown = inner.grown.notified();
+            tokio::time::sleep_until(self.next_read_at).await;
+            let grown = inner.events_appended.notified();
             let begun = self.at;
             let found = self.poll(max_bytes)?;
             if !found.is_empty() {
                 let is_behind = self.at.segment > begun.segment
                     || self.at.offset - begun.offset >= max_bytes as u64;
-                self.due = Instant::now() + if is_behind { Duration::ZERO } else { READ_EVERY };
+                self.next_read_at =
+                    Instant::now() + if is_behind { Duration::ZERO } else { MIN_READ_INTERVAL };
                 return Ok(found);
             }
             grown.await;
@@ -52,15 +53,15 @@ impl Consumer {
     /// Like [`Consumer::next`], but does not wait for events. Blocks on the disk read.
     pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
         loop {
-            let kept = lock(&self.queue.inner.summary).acknowledged.get(&self.name).copied();
+            let kept = lock(&self.event_log.inner.summary).acknowledged.get(&self.name).copied();
             self.at = self.at.max(kept.unwrap_or_default()); // The log may have skipped this consumer ahead.
-            let records = self.queue.inner.read(self.at, max_bytes)?;
+            let records = self.event_log.inner.read(self.at, max_bytes)?;
             let Some(last) = records.last() else { return Ok(Vec::new()) };
             self.at = last.next;
             let mut events = Vec::new();
             for record in &records {
                 events.extend(
-                    event_in(record)?.map(|event| LoggedEvent { event, next: record.next }),
+                    decode_event(record)?.map(|event| LoggedEvent { event, next: record.next }),
                 );
             }
             if !events.is_empty() {
@@ -72,7 +73,7 @@ impl Consumer {
     /// Acknowledges that all events before `next` are stored elsewhere. This becomes durable with the next sync, so a
     /// crash may lose the latest acknowledgements.
     pub fn acknowledge(&self, next: LogOffset) {
-        let inner = &self.queue.inner;
+        let inner = &self.event_log.inner;
         {
             let mut summary = lock(&inner.summary);
             let Some(at) = summary.acknowledged.get_mut(&self.name) else { return };
@@ -83,12 +84,12 @@ impl Consumer {
         }
         let fill = |to: &mut Vec<u8>| codec::write_acknowledged(&self.name, next, to);
         inner.log().append(codec::ACKNOWLEDGED, fill, None);
-        inner.delete_acknowledged(inner.settings.keep);
-        inner.say_level();
+        inner.delete_acknowledged(inner.settings.retention);
+        inner.log_level_change();
     }
 
     /// Remembers the trades that were just read and that another region is expected to write.
-    pub fn await_trades<'a>(&mut self, trades: impl Iterator<Item = &'a Trade>) {
+    pub fn track_unconfirmed<'a>(&mut self, trades: impl Iterator<Item = &'a Trade>) {
         self.unconfirmed.add(self.at, trades);
     }
 
@@ -98,9 +99,9 @@ impl Consumer {
             self.acknowledge(position);
         }
         // Trades that no holder writes must not fill the log and stop the feeds. They remain a coverage hole.
-        let inner = &self.queue.inner;
+        let inner = &self.event_log.inner;
         let is_too_old = |at| inner.bytes_from(at, &inner.log()) > inner.settings.bytes_max / 2;
-        if let Some(position) = self.unconfirmed.give_up(is_too_old) {
+        if let Some(position) = self.unconfirmed.drop_too_old(is_too_old) {
             inner.record_skip(&self.name, position);
             self.acknowledge(position);
         }
@@ -109,7 +110,7 @@ impl Consumer {
     /// Returns to the last acknowledged position, so that a new holder reads all unacknowledged events again.
     pub fn rewind(&mut self) {
         self.unconfirmed = Unconfirmed::default();
-        let summary = lock(&self.queue.inner.summary);
+        let summary = lock(&self.event_log.inner.summary);
         self.at = summary.acknowledged.get(&self.name).copied().unwrap_or_default();
     }
 

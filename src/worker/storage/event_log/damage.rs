@@ -3,12 +3,12 @@
 
 use super::{EventLog, EventLogError, Inner, codec};
 use crate::storage::findings::{Findings, StoredPart};
-use cryptorun_platform::segments::{LogOffset, ReadError, Record};
+use cryptorun_platform::segments::{LogOffset, SegmentReadError, SegmentRecord};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The record kind that replaces lost events. Every release skips this kind, regardless of its body.
-pub(super) const FILLER: u8 = codec::PROOF;
+pub(super) const FILLER: u8 = codec::DISK_PROBE;
 
 impl EventLog {
     /// Returns the damage to the event log and the coverage record, and its repairs.
@@ -30,7 +30,7 @@ impl EventLog {
     pub(crate) fn scrub_segment(&self, number: u64) -> Result<(), EventLogError> {
         let log = self.inner.log();
         let Err(error) = log.verify(number) else { return Ok(()) };
-        if self.inner.mend(&error)? {
+        if self.inner.repair_segment(&error)? {
             return Ok(());
         }
         // A reader may have repaired the segment, or it may have been deleted.
@@ -46,7 +46,7 @@ impl Inner {
         &self,
         from: LogOffset,
         max_bytes: usize,
-    ) -> Result<Vec<Record>, EventLogError> {
+    ) -> Result<Vec<SegmentRecord>, EventLogError> {
         let (log, mut at, mut is_retry) = (self.log(), from, false);
         loop {
             match log.read(at, max_bytes) {
@@ -57,21 +57,23 @@ impl Inner {
                         return Ok(records);
                     }
                 },
-                Err(error) if self.mend(&error)? => {}
+                Err(error) if self.repair_segment(&error)? => {}
                 // Another reader has repaired the segment, so `from` may point into filler. Retry from the segment's
                 // start.
-                Err(ReadError::Corrupt { .. }) if !is_retry => (at.offset, is_retry) = (0, true),
+                Err(SegmentReadError::Corrupt { .. }) if !is_retry => {
+                    (at.offset, is_retry) = (0, true)
+                }
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
     /// Repairs the segment if `error` reports damage. Returns whether it was repaired.
-    fn mend(&self, error: &ReadError) -> Result<bool, EventLogError> {
-        let ReadError::Corrupt { segment, path, .. } = error else { return Ok(false) };
-        let mended = self.log().mend(*segment, FILLER).map_err(|source| {
+    fn repair_segment(&self, error: &SegmentReadError) -> Result<bool, EventLogError> {
+        let SegmentReadError::Corrupt { segment, path, .. } = error else { return Ok(false) };
+        let mended = self.log().repair(*segment, FILLER).map_err(|source| {
             self.findings.found(StoredPart::EventLog, error);
-            ReadError::Io { path: path.clone(), source }
+            SegmentReadError::Io { path: path.clone(), source }
         })?;
         if let Some(mended) = &mended {
             self.has_lost_events.store(true, Ordering::Relaxed);

@@ -1,19 +1,19 @@
 //! The event log's retention: decides which segments are deleted, and when.
 
 use super::{Inner, codec, lock};
-use cryptorun_platform::segments::{Log, LogOffset};
+use cryptorun_platform::segments::{LogOffset, SegmentedLog};
 use std::time::Duration;
 
 impl Inner {
     /// Returns the unacknowledged bytes of the slowest consumer, and the end of the log.
-    pub(super) fn waiting(&self) -> (u64, LogOffset) {
+    pub(super) fn backlog(&self) -> (u64, LogOffset) {
         let log = self.log();
         let end = log.end();
         let oldest = lock(&self.summary).acknowledged.values().min().copied().unwrap_or_default();
         (self.bytes_from(oldest, &log), end)
     }
 
-    pub(super) fn bytes_from(&self, at: LogOffset, log: &Log) -> u64 {
+    pub(super) fn bytes_from(&self, at: LogOffset, log: &SegmentedLog) -> u64 {
         let (end, first) = (log.end(), LogOffset { segment: log.first_segment(), offset: 0 });
         let at = at.max(first);
         let segments = end.segment.saturating_sub(at.segment);
@@ -23,7 +23,7 @@ impl Inner {
 
     /// Frees space by skipping ahead the consumers that lag by more than half the size limit, unless all of them do.
     /// Returns whether any was skipped.
-    pub(super) fn pass_over(&self) -> bool {
+    pub(super) fn skip_lagging_consumers(&self) -> bool {
         let log = self.log();
         let (end, half) = (log.end(), self.settings.bytes_max / 2);
         let segments = half.saturating_sub(end.offset) / self.settings.segment_bytes.max(1);
@@ -57,10 +57,10 @@ impl Inner {
         let (first, end) = (log.first_segment(), log.current_segment());
         let most = self.settings.bytes_max / 2 / self.settings.segment_bytes.max(1);
         let now = self.clock.wall();
-        let kept = lock(&self.starts).first_kept(first, done.segment, end, most, keep, now);
+        let kept = lock(&self.segment_starts).first_kept(first, done.segment, end, most, keep, now);
         if kept > first {
             match log.remove_segments_below(kept) {
-                Ok(_) => lock(&self.starts).forget_below(kept),
+                Ok(_) => lock(&self.segment_starts).forget_below(kept),
                 // The next acknowledgement retries the deletion; correctness does not depend on it.
                 Err(error) => {
                     tracing::warn!(
@@ -70,7 +70,7 @@ impl Inner {
                 }
             }
         }
-        self.shrunk.notify_waiters();
+        self.space_freed.notify_waiters();
     }
 
     /// Counts and logs the unprocessed bytes that a consumer is about to skip by moving to `to`.

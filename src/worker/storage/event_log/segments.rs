@@ -12,14 +12,14 @@ pub struct SegmentStarts(BTreeMap<u64, BTreeMap<Source, TradeMark>>);
 
 impl SegmentStarts {
     /// Records the trades that precede `segment`, unless it is already indexed.
-    pub fn begin(&mut self, segment: u64, before: &BTreeMap<Source, ResumePoint>) {
+    pub fn record_start(&mut self, segment: u64, before: &BTreeMap<Source, ResumePoint>) {
         let newest = || before.iter().map(|(source, resume)| (source.clone(), resume.last));
         self.0.entry(segment).or_insert_with(|| newest().collect());
     }
 
     /// Returns the segment from which to read a source's trades from `id` onward. Starts one segment early, because a
     /// segment's summary can lag by one batch.
-    pub fn holding(&self, source: &Source, id: u64) -> u64 {
+    pub fn start_segment_for(&self, source: &Source, id: u64) -> u64 {
         let before = |starts: &BTreeMap<Source, TradeMark>| {
             starts.get(source).is_none_or(|newest| newest.id < id)
         };
@@ -28,7 +28,7 @@ impl SegmentStarts {
     }
 
     /// Returns the segment from which to read all trades from `at_us` onward, if an indexed segment is early enough.
-    pub fn before_time(&self, at_us: u64) -> Option<u64> {
+    pub fn start_segment_for_time(&self, at_us: u64) -> Option<u64> {
         let is_early = |starts: &BTreeMap<Source, TradeMark>| {
             starts.values().all(|newest| newest.at_us < at_us)
         };
@@ -78,12 +78,12 @@ mod tests {
     }
 
     /// Returns an index of ten segments, each with ten trades one second apart.
-    fn ten() -> SegmentStarts {
+    fn ten_segments() -> SegmentStarts {
         let mut starts = SegmentStarts::default();
         for segment in 1..=10 {
             let id = segment * 10 - 1;
             let last = TradeMark { id, at_us: id * 1_000_000 };
-            starts.begin(
+            starts.record_start(
                 segment,
                 &[(source("BTC/USD"), ResumePoint { last, missing: vec![] })].into(),
             );
@@ -92,22 +92,22 @@ mod tests {
     }
 
     #[test]
-    fn a_trade_is_found_at_or_behind_the_segment_that_is_named() {
-        let starts = ten();
+    fn trade_is_in_or_shortly_after_the_returned_segment() {
+        let starts = ten_segments();
         for id in 0..110 {
-            let segment = starts.holding(&source("BTC/USD"), id);
+            let segment = starts.start_segment_for(&source("BTC/USD"), id);
             assert!(segment <= id / 10 && segment + 2 >= id / 10, "{id}: {segment}");
         }
         assert_eq!(
-            starts.holding(&source("ETH/USD"), 5),
+            starts.start_segment_for(&source("ETH/USD"), 5),
             9,
             "no indexed segment has a trade of this source"
         );
     }
 
     #[test]
-    fn what_nobody_needs_stays_until_it_is_old_or_too_much() {
-        let (starts, minute) = (ten(), Duration::from_secs(60));
+    fn acknowledged_segments_are_retained_up_to_age_and_size_limits() {
+        let (starts, minute) = (ten_segments(), Duration::from_secs(60));
         let kept = |done, most, now_s: u64| {
             starts.first_kept(0, done, 10, most, minute, WallTime(now_s * 1000))
         };

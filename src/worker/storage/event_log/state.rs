@@ -1,10 +1,10 @@
 //! The event log's own state: consumers' positions and where each feed resumes.
 
-use super::codec::{self, CodecError};
-use crate::ingest::feed::{FeedEvent, Gap};
+use super::codec::{self, EventCodecError};
+use crate::ingest::feed::{FeedEvent, FeedGap};
 use crate::ingest::model::Source;
 use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
-use cryptorun_platform::segments::{LogOffset, Record};
+use cryptorun_platform::segments::{LogOffset, SegmentRecord};
 use std::collections::BTreeMap;
 
 /// The state that must survive the deletion of old segments.
@@ -17,13 +17,13 @@ pub(super) struct LogSummary {
 
 impl LogSummary {
     /// Updates the summary from a stored record.
-    pub(super) fn take(&mut self, record: &Record) -> Result<(), CodecError> {
+    pub(super) fn apply_record(&mut self, record: &SegmentRecord) -> Result<(), EventCodecError> {
         if let Some(event) = codec::read_event(record.kind, record.version, &record.body)? {
-            self.note(&event);
+            self.apply_event(&event);
             return Ok(());
         }
         match record.kind {
-            codec::SMALL => self.merge(codec::read_summary(&record.body)?),
+            codec::SUMMARY => self.merge(codec::read_summary(&record.body)?),
             codec::ACKNOWLEDGED => {
                 let (consumer, position) = codec::read_acknowledged(&record.body)?;
                 self.acknowledged.insert(consumer, position);
@@ -45,9 +45,9 @@ impl LogSummary {
     /// Merges a stored summary. Its acknowledgements are current and replace the known ones. Its resume points can be
     /// older than the preceding records, because events are summarized only after their sync, so the higher trade id
     /// wins.
-    fn merge(&mut self, restated: Self) {
-        self.acknowledged = restated.acknowledged;
-        for (source, resume) in restated.resume {
+    fn merge(&mut self, stored_summary: Self) {
+        self.acknowledged = stored_summary.acknowledged;
+        for (source, resume) in stored_summary.resume {
             let known = self.resume.get(&source).map(|known| known.last.id);
             if known.is_none_or(|id| id <= resume.last.id) {
                 self.resume.insert(source, resume);
@@ -55,7 +55,7 @@ impl LogSummary {
         }
     }
 
-    pub(super) fn note(&mut self, event: &FeedEvent) {
+    pub(super) fn apply_event(&mut self, event: &FeedEvent) {
         match event {
             FeedEvent::Trade(trade, _) => {
                 let seen = TradeMark { id: trade.id, at_us: trade.at_us };
@@ -67,20 +67,20 @@ impl LogSummary {
                     resume.last = seen;
                 }
             }
-            FeedEvent::GapOpened { source, gap: Gap::Trades(ids) } => {
+            FeedEvent::GapOpened { source, gap: FeedGap::Trades(ids) } => {
                 if let Some(resume) = self.resume.get_mut(source) {
                     let missing = MissingIds { ids: *ids, since_us: resume.last.at_us };
                     resume.missing.retain(|known| known.ids != *ids);
                     resume.missing.push(missing);
                 }
             }
-            FeedEvent::GapClosed { source, gap: Gap::Trades(ids) } => {
+            FeedEvent::GapClosed { source, gap: FeedGap::Trades(ids) } => {
                 if let Some(resume) = self.resume.get_mut(source) {
                     resume.missing.retain(|missing| missing.ids != *ids);
                 }
             }
-            FeedEvent::GapOpened { gap: Gap::Book(_), .. }
-            | FeedEvent::GapClosed { gap: Gap::Book(_), .. }
+            FeedEvent::GapOpened { gap: FeedGap::Book(_), .. }
+            | FeedEvent::GapClosed { gap: FeedGap::Book(_), .. }
             | FeedEvent::GapLost { .. }
             | FeedEvent::Evidence { .. }
             | FeedEvent::Watermark { .. } => {}

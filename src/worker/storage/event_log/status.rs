@@ -34,7 +34,7 @@ impl FillLevel {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QueueStatus {
+pub struct EventLogStatus {
     pub waiting_bytes: u64,
     pub bytes_max: u64,
     pub level: FillLevel,
@@ -51,7 +51,7 @@ pub(super) struct Status {
     pub syncs: u64,
     pub synced_at: Option<BootTime>,
     /// When the oldest pending sync was requested.
-    pub syncing: Option<BootTime>,
+    pub sync_pending_since: Option<BootTime>,
     /// The level that was last logged.
     pub level: FillLevel,
     /// For each consumer, the bytes that it skipped without processing them.
@@ -59,17 +59,17 @@ pub(super) struct Status {
 }
 
 impl EventLog {
-    pub fn status(&self) -> QueueStatus {
-        let (waiting_bytes, end) = self.inner.waiting();
+    pub fn status(&self) -> EventLogStatus {
+        let (waiting_bytes, end) = self.inner.backlog();
         let status = lock(&self.inner.status).clone();
         // A hung sync never completes, so measure how long it has been pending.
         let hangs = |since| self.inner.clock.boot() - since > SLOW_SYNC;
         let disk = match status.disk {
-            DiskState::Ok if status.syncing.is_some_and(hangs) => DiskState::Slow,
+            DiskState::Ok if status.sync_pending_since.is_some_and(hangs) => DiskState::Slow,
             known => known,
         };
         let bytes_max = self.inner.settings.bytes_max;
-        QueueStatus {
+        EventLogStatus {
             waiting_bytes,
             bytes_max,
             level: FillLevel::of(waiting_bytes, bytes_max),
@@ -88,25 +88,25 @@ impl EventLog {
 
 impl Inner {
     /// Records that a sync was requested, and returns the current time.
-    pub(super) fn syncing(&self) -> BootTime {
+    pub(super) fn record_sync_start(&self) -> BootTime {
         let now = self.clock.boot();
-        lock(&self.status).syncing.get_or_insert(now);
+        lock(&self.status).sync_pending_since.get_or_insert(now);
         now
     }
 
-    pub(super) fn synced(&self, begun: BootTime) {
+    pub(super) fn record_sync_success(&self, begun: BootTime) {
         let now = self.clock.boot();
         let state = if now - begun > SLOW_SYNC { DiskState::Slow } else { DiskState::Ok };
         {
             let mut status = lock(&self.status);
             status.syncs += 1;
             status.synced_at = Some(now);
-            status.syncing = None;
+            status.sync_pending_since = None;
         }
-        self.disk_is(state, None);
+        self.set_disk_state(state, None);
     }
 
-    pub(super) fn disk_is(&self, state: DiskState, error: Option<&io::Error>) {
+    pub(super) fn set_disk_state(&self, state: DiskState, error: Option<&io::Error>) {
         let before = std::mem::replace(&mut lock(&self.status).disk, state);
         if before == state {
             return;
@@ -122,8 +122,8 @@ impl Inner {
         }
     }
 
-    pub(super) fn say_level(&self) {
-        let (waiting_bytes, _) = self.waiting();
+    pub(super) fn log_level_change(&self) {
+        let (waiting_bytes, _) = self.backlog();
         let level = FillLevel::of(waiting_bytes, self.settings.bytes_max);
         let before = std::mem::replace(&mut lock(&self.status).level, level);
         if before == level {

@@ -1,6 +1,6 @@
 //! A reader of the event log's trades that does not prevent their deletion.
 
-use super::{EventLog, EventLogError, event_in, lock};
+use super::{EventLog, EventLogError, decode_event, lock};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::Trade;
 use cryptorun_platform::boxed;
@@ -8,7 +8,7 @@ use cryptorun_platform::segments::LogOffset;
 
 const READ_BYTES: usize = 256 << 10;
 
-pub struct Tail {
+pub struct TradeTail {
     log: EventLog,
     at: LogOffset,
 }
@@ -20,31 +20,32 @@ pub struct LoggedTrade {
 
 impl EventLog {
     /// Returns a reader of the trades that arrive from now on.
-    pub fn tail(&self) -> Tail {
-        Tail { log: self.clone(), at: self.inner.log().end() }
+    pub fn tail(&self) -> TradeTail {
+        TradeTail { log: self.clone(), at: self.inner.log().end() }
     }
 
     /// Returns a reader that continues after the trade at `at`, if the record there is a trade with time `at_us`.
     /// Blocks.
-    pub fn tail_after(&self, at: LogOffset, at_us: u64) -> Option<Tail> {
+    pub fn tail_after(&self, at: LogOffset, at_us: u64) -> Option<TradeTail> {
         let record =
             self.inner.log().read(at, 1).ok()?.into_iter().next().filter(|it| it.at == at)?;
-        let is_same = matches!(event_in(&record), Ok(Some(FeedEvent::Trade(trade, _))) if trade.at_us == at_us);
-        is_same.then(|| Tail { log: self.clone(), at: record.next })
+        let is_same = matches!(decode_event(&record), Ok(Some(FeedEvent::Trade(trade, _))) if trade.at_us == at_us);
+        is_same.then(|| TradeTail { log: self.clone(), at: record.next })
     }
 
     /// Returns a reader that begins before every trade from `at_us` on, and whether the log reaches back that far.
-    pub fn tail_since(&self, at_us: u64) -> (Tail, bool) {
-        let (first, wanted) = (self.first_segment(), lock(&self.inner.starts).before_time(at_us));
+    pub fn tail_since(&self, at_us: u64) -> (TradeTail, bool) {
+        let (first, wanted) =
+            (self.first_segment(), lock(&self.inner.segment_starts).start_segment_for_time(at_us));
         let at = LogOffset { segment: wanted.unwrap_or(0).max(first), offset: 0 };
         (
-            Tail { log: self.clone(), at },
+            TradeTail { log: self.clone(), at },
             first == 0 || wanted.is_some_and(|segment| segment >= first),
         )
     }
 }
 
-impl Tail {
+impl TradeTail {
     pub fn position(&self) -> LogOffset {
         self.at
     }
@@ -57,7 +58,7 @@ impl Tail {
     pub async fn next(&mut self) -> Result<Vec<LoggedTrade>, EventLogError> {
         let inner = self.log.inner.clone();
         loop {
-            let grown = inner.grown.notified();
+            let grown = inner.events_appended.notified();
             if self.at.segment < self.log.first_segment() {
                 return Err(EventLogError::Deleted);
             }
@@ -69,7 +70,7 @@ impl Tail {
             self.at = last.next;
             let mut trades = Vec::new();
             for record in &records {
-                if let Some(FeedEvent::Trade(trade, _)) = event_in(record)? {
+                if let Some(FeedEvent::Trade(trade, _)) = decode_event(record)? {
                     trades.push(LoggedTrade { trade, at: record.at });
                 }
             }

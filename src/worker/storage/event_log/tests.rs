@@ -2,27 +2,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
-use cryptorun_platform::disk::{Fault, Keep, SimDisk};
+use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
 use cryptorun_platform::spawn::TokioSpawn;
 use proptest::prelude::*;
 
 use super::*;
-use crate::ingest::feed::Gap;
+use crate::ingest::feed::FeedGap;
 use crate::ingest::feed::{BookGap, Via};
 use crate::ingest::model::IdRange;
 use crate::ingest::sequence::{MissingIds, TradeMark};
 use crate::ingest::test_util::{source, symbol, trade};
 
-const ALL: usize = 1 << 30;
+const UNLIMITED_BYTES: usize = 1 << 30;
 
 fn settings() -> EventLogSettings {
     // About thirty trades per segment, which is deleted as soon as it is fully acknowledged.
     let usual = EventLogSettings::new("queue", Owner::new(1, 2));
-    EventLogSettings { segment_bytes: 4096, keep: Duration::ZERO, ..usual }
+    EventLogSettings { segment_bytes: 4096, retention: Duration::ZERO, ..usual }
 }
 
 fn open(disk: &SimDisk, settings: EventLogSettings) -> Result<EventLog, EventLogError> {
-    let driver: MakeDriver = Arc::new(|| Driver::Task {
+    let driver: MakeDriver = Arc::new(|| WriterMode::Task {
         spawn: Arc::new(TokioSpawn),
         sync_delay: Arc::new(|| Duration::from_millis(1)),
     });
@@ -34,203 +34,209 @@ fn trades(ids: impl IntoIterator<Item = u64>) -> Vec<FeedEvent> {
     ids.into_iter().map(|id| FeedEvent::Trade(trade(id), Via::Log)).collect()
 }
 
-fn ids(queued: &[LoggedEvent]) -> Vec<u64> {
-    let id = |queued: &LoggedEvent| match &queued.event {
+fn ids(logged: &[LoggedEvent]) -> Vec<u64> {
+    let id = |logged: &LoggedEvent| match &logged.event {
         FeedEvent::Trade(trade, _) => Some(trade.id),
         _ => None,
     };
-    queued.iter().filter_map(id).collect()
+    logged.iter().filter_map(id).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_appended_is_read_in_order_until_it_is_acknowledged() {
+async fn events_are_readable_in_order_until_acknowledged() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    queue.append(&trades(0..10)).await.expect("stored");
-    let queued = consumer.next(ALL).await.expect("events");
-    assert_eq!(ids(&queued), (0..10).collect::<Vec<_>>());
-    assert_eq!(consumer.poll(ALL).expect("a read"), []);
-    consumer.acknowledge(queued[3].next);
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    event_log.append(&trades(0..10)).await.expect("stored");
+    let logged = consumer.next(UNLIMITED_BYTES).await.expect("events");
+    assert_eq!(ids(&logged), (0..10).collect::<Vec<_>>());
+    assert_eq!(consumer.poll(UNLIMITED_BYTES).expect("a read"), []);
+    consumer.acknowledge(logged[3].next);
     consumer.rewind();
-    assert_eq!(ids(&consumer.poll(ALL).expect("a read")), [4, 5, 6, 7, 8, 9]);
+    assert_eq!(ids(&consumer.poll(UNLIMITED_BYTES).expect("a read")), [4, 5, 6, 7, 8, 9]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_is_known_behind_which_trade_nothing_is_deleted() {
-    let queue = open(&SimDisk::new(), settings()).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    assert!(queue.complete_after().expect("a read").is_empty());
+async fn complete_after_returns_an_id_whose_successor_is_retained() {
+    let event_log = open(&SimDisk::new(), settings()).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    assert!(event_log.complete_after().expect("a read").is_empty());
     for first in (0..600).step_by(10) {
-        queue.append(&trades(first..first + 10)).await.expect("stored");
-        let queued = consumer.poll(ALL).expect("a read");
-        consumer.acknowledge(queued.last().expect("events").next);
+        event_log.append(&trades(first..first + 10)).await.expect("stored");
+        let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+        consumer.acknowledge(logged.last().expect("events").next);
     }
-    let behind = queue.complete_after().expect("a read")[&source()];
-    let (events, _) = queue.read(LogOffset::default()).expect("a read");
+    let behind = event_log.complete_after().expect("a read")[&source()];
+    let (events, _) = event_log.read(LogOffset::default()).expect("a read");
     let first = trades(behind + 1..behind + 2).remove(0);
     assert!(behind > 400 && events.contains(&first), "{behind}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiting_consumer_wakes_when_something_comes() {
+async fn append_wakes_a_waiting_consumer() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    let waiting = tokio::spawn(async move { consumer.next(ALL).await });
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let waiting = tokio::spawn(async move { consumer.next(UNLIMITED_BYTES).await });
     tokio::task::yield_now().await;
-    queue.append(&trades([7])).await.expect("stored");
+    event_log.append(&trades([7])).await.expect("stored");
     assert_eq!(ids(&waiting.await.expect("a task").expect("events")), [7]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_power_loss_keeps_what_append_answered_for() {
+async fn completed_appends_survive_a_power_loss() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    queue.append(&trades(0..200)).await.expect("stored");
-    let queued = consumer.poll(ALL).expect("a read");
-    consumer.acknowledge(queued[49].next);
-    queue.append(&trades(200..210)).await.expect("stored, and the acknowledgement with it");
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    event_log.append(&trades(0..200)).await.expect("stored");
+    let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+    consumer.acknowledge(logged[49].next);
+    event_log.append(&trades(200..210)).await.expect("stored, and the acknowledgement with it");
     disk.crash(Keep::Nothing);
 
-    let queue = open(&disk.restarted(), settings()).expect("it recovers");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    assert_eq!(ids(&consumer.poll(ALL).expect("a read")), (50..210).collect::<Vec<_>>());
+    let event_log = open(&disk.restarted(), settings()).expect("it recovers");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    assert_eq!(
+        ids(&consumer.poll(UNLIMITED_BYTES).expect("a read")),
+        (50..210).collect::<Vec<_>>()
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_between_deleting_and_the_acknowledgements_sync_leaves_a_queue_that_reads() {
+async fn log_is_readable_after_crash_between_deletion_and_acknowledgement_sync() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    queue.append(&trades(0..200)).await.expect("stored");
-    let queued = consumer.poll(ALL).expect("a read");
-    consumer.acknowledge(queued[179].next);
-    assert!(queue.inner.log().first_segment() > 0, "nothing was deleted");
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    event_log.append(&trades(0..200)).await.expect("stored");
+    let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+    consumer.acknowledge(logged[179].next);
+    assert!(event_log.inner.log().first_segment() > 0, "nothing was deleted");
     disk.crash(Keep::Nothing);
 
-    let queue = open(&disk.restarted(), settings()).expect("it recovers");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    let left = ids(&consumer.poll(ALL).expect("a read"));
+    let event_log = open(&disk.restarted(), settings()).expect("it recovers");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    let left = ids(&consumer.poll(UNLIMITED_BYTES).expect("a read"));
     assert!(left[0] <= 180, "{left:?}");
     assert_eq!(left, (left[0]..200).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledged_segments_go_once_every_consumer_is_past_them() {
+async fn segments_are_deleted_once_every_consumer_has_acknowledged_them() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let mut fast = queue.consumer("warm/global").expect("a name");
-    let mut slow = queue.consumer("warm/eu").expect("a name");
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let mut fast = event_log.consumer("warm/global").expect("a name");
+    let mut slow = event_log.consumer("warm/eu").expect("a name");
     for first in (0..1_000).step_by(20) {
-        queue.append(&trades(first..first + 20)).await.expect("stored");
+        event_log.append(&trades(first..first + 20)).await.expect("stored");
     }
-    let before = queue.status().waiting_bytes;
+    let before = event_log.status().waiting_bytes;
 
-    let queued = fast.poll(ALL).expect("a read");
-    fast.acknowledge(queued[999].next);
-    assert_eq!(queue.inner.log().first_segment(), 0, "the other still needs them");
-    let queued = slow.poll(ALL).expect("a read");
-    slow.acknowledge(queued[499].next);
-    assert!(queue.inner.log().first_segment() > 5);
-    let halfway = queue.status().waiting_bytes;
+    let logged = fast.poll(UNLIMITED_BYTES).expect("a read");
+    fast.acknowledge(logged[999].next);
+    assert_eq!(event_log.inner.log().first_segment(), 0, "the other still needs them");
+    let logged = slow.poll(UNLIMITED_BYTES).expect("a read");
+    slow.acknowledge(logged[499].next);
+    assert!(event_log.inner.log().first_segment() > 5);
+    let halfway = event_log.status().waiting_bytes;
     assert!(halfway < before * 6 / 10, "{halfway} of {before} bytes still wait");
-    queue.dismiss("warm/eu");
-    assert!(queue.status().waiting_bytes < 4096);
+    event_log.remove_consumer("warm/eu");
+    assert!(event_log.status().waiting_bytes < 4096);
 
     // A feed's resume point survives the deletion of old segments.
-    queue.append(&trades(1_000..1_001)).await.expect("stored");
+    event_log.append(&trades(1_000..1_001)).await.expect("stored");
     disk.crash(Keep::Nothing);
-    let queue = open(&disk.restarted(), settings()).expect("it recovers");
-    let resume = &queue.resume(VenueId::Kraken)[&symbol("BTC/USD")];
+    let event_log = open(&disk.restarted(), settings()).expect("it recovers");
+    let resume = &event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")];
     assert_eq!(resume.last, TradeMark { id: 1_000, at_us: 1_000_000_000 });
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_holds_the_queue_is_known_by_name() {
-    let queue = open(&SimDisk::new(), settings()).expect("a new event log");
-    let mut quick = queue.consumer("warm/global").expect("a name");
-    let _slow = queue.consumer("warm/vacant").expect("a name");
-    queue.append(&trades(0..200)).await.expect("stored");
-    let queued = quick.poll(ALL).expect("a read");
-    quick.acknowledge(queued[199].next);
-    let needs = queue.needs();
+async fn backlog_is_reported_per_consumer() {
+    let event_log = open(&SimDisk::new(), settings()).expect("a new event log");
+    let mut quick = event_log.consumer("warm/global").expect("a name");
+    let _slow = event_log.consumer("warm/vacant").expect("a name");
+    event_log.append(&trades(0..200)).await.expect("stored");
+    let logged = quick.poll(UNLIMITED_BYTES).expect("a read");
+    quick.acknowledge(logged[199].next);
+    let needs = event_log.backlog_bytes();
     assert!(needs["warm/global"] < 4096, "{needs:?}");
-    assert_eq!(needs["warm/vacant"], queue.status().waiting_bytes);
+    assert_eq!(needs["warm/vacant"], event_log.status().waiting_bytes);
     assert!(needs["warm/vacant"] > 2 * 4096, "{needs:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_scope_that_nobody_leads_does_not_stop_the_feed_of_the_others() {
+async fn stalled_consumer_does_not_block_the_others() {
     let disk = SimDisk::new();
     let bounded = EventLogSettings { bytes_max: 40_000, ..settings() };
-    let queue = open(&disk, bounded.clone()).expect("a new event log");
-    let mut quick = queue.consumer("warm/global").expect("a name");
-    let mut vacant = queue.consumer("warm/vacant").expect("a name");
+    let event_log = open(&disk, bounded.clone()).expect("a new event log");
+    let mut quick = event_log.consumer("warm/global").expect("a name");
+    let mut vacant = event_log.consumer("warm/vacant").expect("a name");
     let mut read = Vec::new();
     for id in 0..3_000 {
-        queue.append(&trades([id])).await.expect("stored");
-        let queued = quick.poll(ALL).expect("a read");
-        read.extend(ids(&queued));
-        quick.acknowledge(queued.last().expect("an event").next);
+        event_log.append(&trades([id])).await.expect("stored");
+        let logged = quick.poll(UNLIMITED_BYTES).expect("a read");
+        read.extend(ids(&logged));
+        quick.acknowledge(logged.last().expect("an event").next);
     }
     assert_eq!(read, (0..3_000).collect::<Vec<_>>(), "a consumer that keeps up misses nothing");
-    let left = ids(&vacant.poll(ALL).expect("a read"));
+    let left = ids(&vacant.poll(UNLIMITED_BYTES).expect("a read"));
     assert!(left[0] > 1_000, "{}", left[0]);
     assert_eq!(left, (left[0]..3_000).collect::<Vec<_>>(), "no event is missing after the skip");
-    drop(queue);
+    drop(event_log);
     disk.crash(Keep::Nothing);
 
-    let queue = open(&disk.restarted(), bounded).expect("it recovers");
-    let mut vacant = queue.consumer("warm/vacant").expect("a name");
-    assert_eq!(ids(&vacant.poll(ALL).expect("a read")), left);
+    let event_log = open(&disk.restarted(), bounded).expect("it recovers");
+    let mut vacant = event_log.consumer("warm/vacant").expect("a name");
+    assert_eq!(ids(&vacant.poll(UNLIMITED_BYTES).expect("a read")), left);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_open_gap_survives_and_a_closed_one_does_not_come_back() {
+async fn only_open_gaps_are_restored_after_a_crash() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let gap = |first, last| Gap::Trades(IdRange { first, last });
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let gap = |first, last| FeedGap::Trades(IdRange { first, last });
     let opened = |gap| FeedEvent::GapOpened { source: source(), gap };
     let closed = |gap| FeedEvent::GapClosed { source: source(), gap };
-    queue.append(&trades([1])).await.expect("stored");
-    queue.append(&[opened(gap(2, 4)), opened(Gap::Book(BookGap::Crossed))]).await.expect("stored");
-    queue.append(&trades([5])).await.expect("stored");
-    queue.append(&[opened(gap(6, 6))]).await.expect("stored");
-    queue.append(&trades([7, 3, 6])).await.expect("stored");
-    queue.append(&[closed(gap(6, 6))]).await.expect("stored");
+    event_log.append(&trades([1])).await.expect("stored");
+    event_log
+        .append(&[opened(gap(2, 4)), opened(FeedGap::Book(BookGap::Crossed))])
+        .await
+        .expect("stored");
+    event_log.append(&trades([5])).await.expect("stored");
+    event_log.append(&[opened(gap(6, 6))]).await.expect("stored");
+    event_log.append(&trades([7, 3, 6])).await.expect("stored");
+    event_log.append(&[closed(gap(6, 6))]).await.expect("stored");
     disk.crash(Keep::Nothing);
 
-    let queue = open(&disk.restarted(), settings()).expect("it recovers");
-    let resume = queue.resume(VenueId::Kraken)[&symbol("BTC/USD")].clone();
+    let event_log = open(&disk.restarted(), settings()).expect("it recovers");
+    let resume = event_log.resume_points(VenueId::Kraken)[&symbol("BTC/USD")].clone();
     let missing = MissingIds { ids: IdRange { first: 2, last: 4 }, since_us: 1_000_000 };
     let last = TradeMark { id: 7, at_us: 7_000_000 };
     assert_eq!(resume, ResumePoint { last, missing: vec![missing] });
 }
 
 #[tokio::test(start_paused = true)]
-async fn at_the_bound_append_waits_and_nothing_is_shed() {
+async fn append_waits_at_the_size_limit_without_dropping_events() {
     let disk = SimDisk::new();
     let bounded = EventLogSettings { bytes_max: 40_000, ..settings() };
-    let queue = open(&disk, bounded).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
+    let event_log = open(&disk, bounded).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
     let appended = Arc::new(AtomicU64::new(0));
     let feeding = {
-        let (queue, appended) = (queue.clone(), appended.clone());
+        let (event_log, appended) = (event_log.clone(), appended.clone());
         tokio::spawn(async move {
             for id in 0..1_000 {
-                queue.append(&trades([id])).await.expect("stored");
+                event_log.append(&trades([id])).await.expect("stored");
                 appended.store(id + 1, Ordering::Relaxed);
             }
         })
     };
-    let mut levels = vec![queue.status().level];
+    let mut levels = vec![event_log.status().level];
     let full = async {
         while levels.last() != Some(&FillLevel::Full) {
             tokio::time::sleep(Duration::from_millis(1)).await; // The clock is paused.
-            if levels.last() != Some(&queue.status().level) {
-                levels.push(queue.status().level);
+            if levels.last() != Some(&event_log.status().level) {
+                levels.push(event_log.status().level);
             }
         }
     };
@@ -243,45 +249,45 @@ async fn at_the_bound_append_waits_and_nothing_is_shed() {
 
     let mut read = Vec::new();
     while read.len() < 1_000 {
-        let queued = consumer.next(ALL).await.expect("events");
-        read.extend(ids(&queued));
-        consumer.acknowledge(queued[queued.len() - 1].next);
+        let logged = consumer.next(UNLIMITED_BYTES).await.expect("events");
+        read.extend(ids(&logged));
+        consumer.acknowledge(logged[logged.len() - 1].next);
     }
     assert_eq!(read, (0..1_000).collect::<Vec<_>>());
     feeding.await.expect("appending resumes");
-    assert_eq!(queue.status().level, FillLevel::Ok);
+    assert_eq!(event_log.status().level, FillLevel::Ok);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_said_and_waited_out() {
+async fn full_disk_is_reported_and_append_waits_for_space() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    queue.append(&trades(0..20)).await.expect("stored");
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    event_log.append(&trades(0..20)).await.expect("stored");
     disk.set_capacity(Some(0));
     let feeding = {
-        let queue = queue.clone();
-        tokio::spawn(async move { queue.append(&trades(20..400)).await })
+        let event_log = event_log.clone();
+        tokio::spawn(async move { event_log.append(&trades(20..400)).await })
     };
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(queue.status().disk, DiskState::Full);
+    assert_eq!(event_log.status().disk, DiskState::Full);
     assert!(!feeding.is_finished());
-    assert!(queue.prove().await.is_err());
-    let kept = ids(&consumer.poll(ALL).expect("stored events are readable"));
+    assert!(event_log.probe_disk().await.is_err());
+    let kept = ids(&consumer.poll(UNLIMITED_BYTES).expect("stored events are readable"));
     assert_eq!(kept[..20], (0..20).collect::<Vec<_>>());
 
     disk.set_capacity(None);
     feeding.await.expect("a task").expect("appending resumes");
-    assert_eq!(queue.status().disk, DiskState::Ok);
-    queue.prove().await.expect("the disk accepts writes");
+    assert_eq!(event_log.status().disk, DiskState::Ok);
+    event_log.probe_disk().await.expect("the disk accepts writes");
     consumer.rewind();
     let mut all = Vec::new();
     loop {
-        let queued = consumer.poll(ALL).expect("a read");
-        if queued.is_empty() {
+        let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+        if logged.is_empty() {
             break;
         }
-        all.extend(ids(&queued));
+        all.extend(ids(&logged));
     }
     all.sort_unstable();
     all.dedup(); // The batch in flight may be stored twice.
@@ -289,63 +295,63 @@ async fn a_full_disk_is_said_and_waited_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_other_error_of_the_disk_is_final() {
+async fn disk_error_other_than_full_is_fatal() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    disk.fail_after(0, Fault::Broken);
-    assert!(matches!(queue.append(&trades([1])).await, Err(EventLogError::Failed(_))));
-    assert_eq!(queue.status().disk, DiskState::Failed);
+    let event_log = open(&disk, settings()).expect("a new event log");
+    disk.fail_after(0, DiskFault::Io);
+    assert!(matches!(event_log.append(&trades([1])).await, Err(EventLogError::Failed(_))));
+    assert_eq!(event_log.status().disk, DiskState::Failed);
 }
 
 #[tokio::test(start_paused = true)]
-async fn proofs_count_and_are_not_read() {
+async fn disk_probes_count_as_syncs_and_are_hidden_from_consumers() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
     for _ in 0..5 {
-        queue.prove().await.expect("stored");
+        event_log.probe_disk().await.expect("stored");
     }
-    assert_eq!(queue.status().syncs, 5);
-    assert_eq!(consumer.poll(ALL).expect("a read"), []);
-    assert!(matches!(queue.consumer(""), Err(EventLogError::Name)));
+    assert_eq!(event_log.status().syncs, 5);
+    assert_eq!(consumer.poll(UNLIMITED_BYTES).expect("a read"), []);
+    assert!(matches!(event_log.consumer(""), Err(EventLogError::Name)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_feed_is_filled_in_until_it_ends() {
+async fn feed_is_appended_until_it_ends() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
+    let event_log = open(&disk, settings()).expect("a new event log");
     let (sender, mut events) = mpsc::channel(4);
     let filling = {
-        let queue = queue.clone();
-        tokio::spawn(async move { fill(&queue, &mut events, |_, _| {}).await })
+        let event_log = event_log.clone();
+        tokio::spawn(async move { append_feed(&event_log, &mut events, |_, _| {}).await })
     };
     for event in trades(0..50) {
         sender.send(event).await.expect("the event is sent");
     }
     drop(sender);
     filling.await.expect("a task").expect("stored");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
-    assert_eq!(ids(&consumer.poll(ALL).expect("a read")), (0..50).collect::<Vec<_>>());
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
+    assert_eq!(ids(&consumer.poll(UNLIMITED_BYTES).expect("a read")), (0..50).collect::<Vec<_>>());
 }
 
 /// Environment variable with the folder that the child process appends to until it is killed.
-const CHILD: &str = "CRYPTORUN_TEST_QUEUE_CHILD";
+const CHILD_DIR_ENV: &str = "CRYPTORUN_TEST_QUEUE_CHILD";
 
-fn open_for_real(dir: &std::path::Path) -> EventLog {
+fn open_on_real_disk(dir: &std::path::Path) -> EventLog {
     let disk = Arc::new(cryptorun_platform::disk::RealDisk::new(dir));
     let clock = Arc::new(cryptorun_platform::clock::SystemClock);
-    let driver: MakeDriver = Arc::new(|| Driver::Thread);
+    let driver: MakeDriver = Arc::new(|| WriterMode::Thread);
     EventLog::open(clock, disk, settings(), driver).expect("an event log")
 }
 
 #[test]
 fn a_child_that_appends_until_it_is_killed() {
-    let Some(dir) = std::env::var_os(CHILD) else { return };
+    let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else { return };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
-        let queue = open_for_real(dir.as_ref());
+        let event_log = open_on_real_disk(dir.as_ref());
         for first in (0..).step_by(20) {
-            queue.append(&trades(first..first + 20)).await.expect("stored");
+            event_log.append(&trades(first..first + 20)).await.expect("stored");
             println!("stored {}", first + 20);
         }
     });
@@ -353,7 +359,7 @@ fn a_child_that_appends_until_it_is_killed() {
 
 /// Kills a real process while it appends to a real disk.
 #[test]
-fn a_killed_process_loses_nothing_it_was_told_is_stored() {
+fn completed_appends_survive_a_killed_process() {
     use std::io::{BufRead, BufReader};
     use std::process::{Command, Stdio};
 
@@ -365,7 +371,7 @@ fn a_killed_process_loses_nothing_it_was_told_is_stored() {
             "storage::event_log::tests::a_child_that_appends_until_it_is_killed",
             "--nocapture",
         ])
-        .env(CHILD, dir.path())
+        .env(CHILD_DIR_ENV, dir.path())
         .stdout(Stdio::piped())
         .spawn()
         .expect("a child");
@@ -382,14 +388,14 @@ fn a_killed_process_loses_nothing_it_was_told_is_stored() {
     child.wait().expect("its end");
     assert!(stored >= 500, "the child stopped early");
 
-    let mut consumer = open_for_real(dir.path()).consumer("warm/global").expect("a name");
+    let mut consumer = open_on_real_disk(dir.path()).consumer("warm/global").expect("a name");
     let mut found = Vec::new();
     loop {
-        let queued = consumer.poll(ALL).expect("a read");
-        if queued.is_empty() {
+        let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+        if logged.is_empty() {
             break;
         }
-        found.extend(ids(&queued));
+        found.extend(ids(&logged));
     }
     assert!(found.len() as u64 >= stored, "{} of {stored} are there", found.len());
     assert_eq!(found, (0..found.len() as u64).collect::<Vec<_>>());
@@ -397,7 +403,7 @@ fn a_killed_process_loses_nothing_it_was_told_is_stored() {
 
 /// Golden test: records written by released versions must stay readable.
 #[test]
-fn records_are_these_bytes() {
+fn record_encoding_matches_golden_bytes() {
     let shown = |event: &FeedEvent| {
         let mut body = Vec::new();
         codec::write_event(event, codec::kind_of(event, true).unwrap(), &mut body);
@@ -410,10 +416,10 @@ fn records_are_these_bytes() {
         [
             shown(&FeedEvent::Trade(trade(1), Via::Log)),
             shown(&FeedEvent::Watermark { source: source.clone(), at_us: 258 }),
-            shown(&FeedEvent::GapOpened { source: source.clone(), gap: Gap::Trades(ids) }),
+            shown(&FeedEvent::GapOpened { source: source.clone(), gap: FeedGap::Trades(ids) }),
             shown(&FeedEvent::GapClosed {
                 source: source.clone(),
-                gap: Gap::Book(BookGap::Crossed)
+                gap: FeedGap::Book(BookGap::Crossed)
             }),
             shown(&FeedEvent::GapLost { source, ids }),
             shown(&FeedEvent::Trade(trade(1), Via::Region("eu".into()))),
@@ -439,12 +445,12 @@ fn event() -> impl Strategy<Value = FeedEvent> {
     let ids = || (0u64..9, 0u64..9).prop_map(|(first, more)| IdRange { first, last: first + more });
     let gap = || {
         prop_oneof![
-            ids().prop_map(Gap::Trades),
-            Just(Gap::Book(BookGap::Checksum)),
-            Just(Gap::Book(BookGap::Unreadable)),
-            Just(Gap::Book(BookGap::Crossed)),
-            Just(Gap::Book(BookGap::NoSnapshot)),
-            Just(Gap::Book(BookGap::Missing)),
+            ids().prop_map(FeedGap::Trades),
+            Just(FeedGap::Book(BookGap::Checksum)),
+            Just(FeedGap::Book(BookGap::Unreadable)),
+            Just(FeedGap::Book(BookGap::Crossed)),
+            Just(FeedGap::Book(BookGap::NoSnapshot)),
+            Just(FeedGap::Book(BookGap::Missing)),
         ]
     };
     prop_oneof![
@@ -458,15 +464,15 @@ fn event() -> impl Strategy<Value = FeedEvent> {
 
 proptest! {
     #[test]
-    fn what_is_written_reads_back_and_only_whole(event in event(), cut in any::<prop::sample::Index>()) {
+    fn event_round_trips_and_truncation_is_rejected(event in event(), cut in any::<prop::sample::Index>()) {
         let (kind, mut body) = (codec::kind_of(&event, true).unwrap(), Vec::new());
         codec::write_event(&event, kind, &mut body);
         prop_assert_eq!(codec::read_event(kind, 1, &body), Ok(Some(event)));
         prop_assert!(codec::read_event(kind, 1, &body[..cut.index(body.len())]).is_err());
         body.push(0);
         let longer = codec::read_event(kind, 1, &body);
-        prop_assert_eq!(longer, Err(CodecError::Long { kind, bytes: 1 }));
-        prop_assert_eq!(codec::read_event(kind, 2, &body), Err(CodecError::Newer { version: 2 }));
+        prop_assert_eq!(longer, Err(EventCodecError::TrailingBytes { kind, bytes: 1 }));
+        prop_assert_eq!(codec::read_event(kind, 2, &body), Err(EventCodecError::UnsupportedVersion { version: 2 }));
     }
 
     #[test]
@@ -478,7 +484,7 @@ proptest! {
 
     /// Every event whose `append` returned survives a crash, in order, whichever unsynced writes are kept.
     #[test]
-    fn whatever_a_crash_keeps_answered_events_are_there(
+    fn acknowledged_events_survive_any_crash(
         batches in prop::collection::vec(1u64..60, 1..8),
         kept in 0u64..1_000,
         lazily in 0u64..40,
@@ -505,7 +511,7 @@ proptest! {
             disk.crash(Keep::Sectors { seed: kept });
             let queue = open(&disk.restarted(), settings()).expect("it recovers");
             let mut consumer = queue.consumer("warm/global").expect("a name");
-            let found = ids(&consumer.poll(ALL).expect("a read"));
+            let found = ids(&consumer.poll(UNLIMITED_BYTES).expect("a read"));
             assert!(found.len() as u64 >= next, "{} of {next} are there", found.len());
             assert_eq!(found, (0..found.len() as u64).collect::<Vec<_>>());
         });
@@ -513,26 +519,26 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_everybody_has_stays_for_a_day_and_is_found_by_its_ids() {
+async fn acknowledged_trades_are_retained_and_can_be_found_by_id() {
     let disk = SimDisk::new();
-    let kept = EventLogSettings { keep: KEEP, ..settings() };
-    let queue = open(&disk, kept.clone()).expect("a new event log");
-    let mut consumer = queue.consumer("warm/global").expect("a name");
+    let kept = EventLogSettings { retention: DEFAULT_RETENTION, ..settings() };
+    let event_log = open(&disk, kept.clone()).expect("a new event log");
+    let mut consumer = event_log.consumer("warm/global").expect("a name");
     for id in 0..500 {
         // Trade 150 arrives late, after trade 300.
         let ids = if id == 300 { vec![300, 150] } else { vec![id] };
-        queue.append(&trades(ids.into_iter().filter(|_| id != 150))).await.expect("stored");
+        event_log.append(&trades(ids.into_iter().filter(|_| id != 150))).await.expect("stored");
     }
-    let queued = consumer.poll(ALL).expect("a read");
-    consumer.acknowledge(queued.last().expect("events").next);
-    assert_eq!(queue.inner.log().first_segment(), 0, "it is not a day old");
-    queue.append(&trades([500])).await.expect("stored, and the acknowledgement with it");
+    let logged = consumer.poll(UNLIMITED_BYTES).expect("a read");
+    consumer.acknowledge(logged.last().expect("events").next);
+    assert_eq!(event_log.inner.log().first_segment(), 0, "it is not a day old");
+    event_log.append(&trades([500])).await.expect("stored, and the acknowledgement with it");
     disk.crash(Keep::Nothing);
 
-    let queue = open(&disk.restarted(), kept).expect("it recovers");
+    let event_log = open(&disk.restarted(), kept).expect("it recovers");
     for wanted in [0, 7, 149, 299, 499] {
-        let at = queue.holding(&source(), wanted);
-        let (events, _) = queue.read(at).expect("a read");
+        let at = event_log.start_offset_for(&source(), wanted);
+        let (events, _) = event_log.read(at).expect("a read");
         let found = events
             .iter()
             .position(|event| matches!(event, FeedEvent::Trade(trade, _) if trade.id == wanted));
@@ -541,18 +547,18 @@ async fn what_everybody_has_stays_for_a_day_and_is_found_by_its_ids() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn how_a_trade_came_is_kept_once_no_older_program_has_to_read_it() {
+async fn provenance_is_stored_only_once_enabled() {
     let disk = SimDisk::new();
-    let queue = open(&disk, settings()).expect("a new event log");
-    let ways = [Via::Feed, Via::History, Via::Region("eu-west-1".into()), Via::Log];
+    let event_log = open(&disk, settings()).expect("a new event log");
+    let provenances = [Via::Feed, Via::History, Via::Region("eu-west-1".into()), Via::Log];
     let events = |first: u64| {
         let one = |(id, via): (u64, &Via)| FeedEvent::Trade(trade(id), via.clone());
-        (first..).zip(&ways).map(one).collect::<Vec<_>>()
+        (first..).zip(&provenances).map(one).collect::<Vec<_>>()
     };
-    queue.append(&events(0)).await.expect("stored");
-    queue.enable_provenance();
-    queue.append(&events(10)).await.expect("stored");
-    let (stored, _) = queue.read(LogOffset::default()).expect("a read");
+    event_log.append(&events(0)).await.expect("stored");
+    event_log.enable_provenance();
+    event_log.append(&events(10)).await.expect("stored");
+    let (stored, _) = event_log.read(LogOffset::default()).expect("a read");
     let unknown = |id| FeedEvent::Trade(trade(id), Via::Log);
     assert_eq!(stored[..4], [0, 1, 2, 3].map(unknown));
     assert_eq!(stored[4..], events(10));

@@ -46,7 +46,7 @@ impl Unconfirmed {
     }
 
     /// Drops the leading runs that are too old, and returns the end offset of the last one dropped.
-    pub fn give_up(&mut self, is_too_old: impl Fn(LogOffset) -> bool) -> Option<LogOffset> {
+    pub fn drop_too_old(&mut self, is_too_old: impl Fn(LogOffset) -> bool) -> Option<LogOffset> {
         std::iter::from_fn(|| self.runs.pop_front_if(|(end, _)| is_too_old(*end)))
             .last()
             .map(|it| it.0)

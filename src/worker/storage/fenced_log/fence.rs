@@ -21,16 +21,16 @@ mod open;
 mod recovery;
 
 pub use copies::RowsCopy;
-pub use open::{OpenError, SinkLocation};
+pub use open::{SinkConfig, SinkOpenError};
 pub use recovery::Replacement;
 
 use crate::lock;
-use crate::storage::fenced_log::fork::{self, Forks, RowCounter};
+use crate::storage::fenced_log::fork::{self, ForkStore, RowCounter};
 use crate::storage::fenced_log::journal::{JournalEntry, Timestamp};
-use crate::storage::fenced_log::log::{ChainError, Draft, Entry, LogError, Origin, RecordLog};
+use crate::storage::fenced_log::log::{ChainEntry, ChainError, Draft, LogError, Origin, RecordLog};
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::{
-    Header, Record, RecordError, decode_header, position_after,
+    BatchHeader, BatchRecord, RecordError, decode_header, position_after,
 };
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::storage::findings::Findings;
@@ -59,18 +59,18 @@ pub const SEGMENT_BYTES: u64 = 8 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SinkView {
     pub end: Position,
-    pub last: Option<Header>,
+    pub last: Option<BatchHeader>,
     /// The proofs of the last record that the store has applied.
     pub proofs: Arc<Proofs>,
     pub rows: u64,
     /// The sequence number of the last record that another region is known to have.
     pub replicated: u64,
     /// The highest token that is durably stored.
-    pub highest: Token,
+    pub highest_token: Token,
     /// The result of the last seal, until a grant at or above its token is known.
     pub sealed: Option<Sealed>,
     /// The number of rejected writes since the log was created.
-    pub fenced: u64,
+    pub rejected_writes: u64,
     pub forks: Vec<Fork>,
     /// The reason why the data cannot currently be trusted, if any.
     pub degraded: Option<String>,
@@ -91,7 +91,7 @@ pub enum SinkError {
     #[error("this sink cannot write: {0}")]
     Full(NoSpace),
     #[error("the folder {0} is gone, so writes would be lost")]
-    Vanished(PathBuf),
+    FolderMissing(PathBuf),
     #[error(transparent)]
     Chain(#[from] ChainError),
     #[error(transparent)]
@@ -130,14 +130,14 @@ struct Inner {
     log: Arc<RecordLog>,
     log_dir: PathBuf,
     store: Arc<Mutex<dyn Store>>,
-    check: RecordValidator,
+    validate_record: RecordValidator,
     /// The lock that serializes writes, seals and cuts (invariant 1).
-    gate: tokio::sync::Mutex<Guarded>,
+    gate: tokio::sync::Mutex<GateState>,
     view: watch::Sender<SinkView>,
     /// The error that keeps the store from reaching the end of the chain, if any.
-    behind: Mutex<Option<String>>,
+    store_error: Mutex<Option<String>>,
     /// The path of the `LogStart` file. Locked while old segments are deleted.
-    start: tokio::sync::Mutex<PathBuf>,
+    start_path: tokio::sync::Mutex<PathBuf>,
     /// Whether old segments may be deleted, which requires that no older binary needs to open the log.
     may_shorten: AtomicBool,
     findings: Findings,
@@ -145,17 +145,17 @@ struct Inner {
 }
 
 /// The state that the gate protects in addition to the log.
-struct Guarded {
-    forks: Forks,
+struct GateState {
+    forks: ForkStore,
     /// A record that was synced after its lease ended and has not been cut yet. Nothing may be appended until it is.
-    unseen: Option<Entry>,
+    late_record: Option<ChainEntry>,
 }
 
 /// Checks that the tier can decode a record's rows. Called before a record from another region is written.
 pub type RecordValidator = fn(&[u8]) -> Result<(), RecordError>;
 
 /// Returns the proofs of the store's last record, or empty proofs if the store is unreadable.
-fn proofs_in(store: &dyn Store) -> Arc<Proofs> {
+fn stored_proofs(store: &dyn Store) -> Arc<Proofs> {
     Arc::new(Proofs::stored(store, store.position().seq).unwrap_or_default())
 }
 
@@ -182,12 +182,12 @@ impl Sink {
     }
 
     /// Returns the wall-clock times of the first and last visible write under `token`.
-    pub fn visible(
+    pub fn visible_period(
         &self,
         token: Token,
     ) -> Option<(cryptorun_core::types::time::WallTime, cryptorun_core::types::time::WallTime)>
     {
-        self.0.log.with_journal(|journal| journal.visible(token))
+        self.0.log.with_journal(|journal| journal.visible_period(token))
     }
 
     /// Returns the time of the last visible local write under any token.
@@ -199,45 +199,48 @@ impl Sink {
     ///
     /// # Errors
     /// If only the store rejects the record, it is still part of the chain.
-    pub async fn write<R: Into<Record>>(
+    pub async fn write<R: Into<BatchRecord>>(
         &self,
         token: Token,
         make: impl FnOnce(Position) -> R + Send + 'static,
-        lives: LeaseCheck,
-    ) -> Result<Entry, SinkError> {
-        self.run(|inner| async move { inner.write(token, make, &lives).await }).await
+        is_lease_valid: LeaseCheck,
+    ) -> Result<ChainEntry, SinkError> {
+        self.run_to_completion(
+            |inner| async move { inner.write(token, make, &is_lease_valid).await },
+        )
+        .await
     }
 
     /// Saves a record that the holder could not write before its lease ended. It becomes a fork at the chain's end,
     /// without ever entering the chain.
-    pub async fn fork_late_write<R: Into<Record>>(
+    pub async fn fork_late_write<R: Into<BatchRecord>>(
         &self,
         token: Token,
         make: impl FnOnce(Position) -> R + Send + 'static,
     ) -> Result<(), SinkError> {
-        self.run(|inner| async move {
-            let mut gate = inner.enter().await?;
-            inner.keep_late(&mut gate.forks, token, make(inner.log.end()).into())
+        self.run_to_completion(|inner| async move {
+            let mut gate = inner.lock_gate().await?;
+            inner.reject_late_write(&mut gate.forks, token, make(inner.log.end()).into())
         })
         .await
     }
 
     /// Durably saves a record that was written without a lease (`warm/isolated_writer.rs`), outside the chain.
-    pub async fn write_isolated<R: Into<Record>>(
+    pub async fn write_isolated<R: Into<BatchRecord>>(
         &self,
         make: impl FnOnce(Position) -> R + Send + 'static,
     ) -> Result<(), SinkError> {
-        self.run(|inner| async move {
-            let mut gate = inner.enter().await?;
-            let record = make(gate.forks.isolated().0);
-            inner.keep(&mut gate.forks, Token::NONE, record.into())
+        self.run_to_completion(|inner| async move {
+            let mut gate = inner.lock_gate().await?;
+            let record = make(gate.forks.isolated_chain().0);
+            inner.save_as_fork(&mut gate.forks, Token::NONE, record.into())
         })
         .await
     }
 
     /// Returns whether a period of writing without a lease was started, possibly by an earlier process, and not ended.
     pub async fn is_isolated(&self) -> bool {
-        self.0.gate.lock().await.forks.isolated().1
+        self.0.gate.lock().await.forks.isolated_chain().1
     }
 
     /// Applies another sink's records that extend the chain, as far as `epochs` (oldest first) allow. Returns the
@@ -248,7 +251,7 @@ impl Sink {
         records: Vec<Bytes>,
         epochs: Vec<Epoch>,
     ) -> Result<usize, SinkError> {
-        self.run(|inner| async move { inner.follow(records, &epochs).await }).await
+        self.run_to_completion(|inner| async move { inner.follow(records, &epochs).await }).await
     }
 
     /// Appends a sealed sink's records up to `to` under the reserved token. Returns the number of new records.
@@ -259,15 +262,15 @@ impl Sink {
         to: Position,
         records: Vec<Bytes>,
     ) -> Result<usize, SinkError> {
-        self.run(|inner| async move { inner.adopt(token, to, records).await }).await
+        self.run_to_completion(|inner| async move { inner.adopt(token, to, records).await }).await
     }
 
     /// Rejects all tokens below `token` from now on, and returns the end of the chain.
     #[boxed]
     pub async fn seal(&self, token: Token) -> Result<Sealed, SinkError> {
-        self.run(|inner| async move {
-            let _gate = inner.enter().await?;
-            inner.raise(token).await?;
+        self.run_to_completion(|inner| async move {
+            let _gate = inner.lock_gate().await?;
+            inner.raise_fence(token).await?;
             let sealed = Sealed { token, end: inner.log.end() };
             inner.view.send_modify(|view| view.sealed = Some(sealed));
             Ok(sealed)
@@ -280,15 +283,15 @@ impl Sink {
     #[boxed]
     pub async fn acknowledge(&self, epochs: Vec<Epoch>) -> Result<bool, SinkError> {
         let Some(last) = epochs.last().map(|epoch| epoch.token) else { return Ok(false) };
-        self.run(|inner| async move {
-            let mut gate = inner.enter().await?;
+        self.run_to_completion(|inner| async move {
+            let mut gate = inner.lock_gate().await?;
             if last > inner.log.fence() {
-                inner.raise(last).await?;
+                inner.raise_fence(last).await?;
             }
             inner.view.send_modify(|view| {
                 view.sealed = view.sealed.filter(|sealed| sealed.token > last);
             });
-            let Some(to) = fork::cut_behind(&epochs, inner.log.tokens().into_iter()) else {
+            let Some(to) = fork::cut_point(&epochs, inner.log.tokens().into_iter()) else {
                 return Ok(false);
             };
             inner.cut(&mut gate.forks, to).await?;
@@ -312,10 +315,10 @@ impl Sink {
         let known = match self.0.log.position_at(after.seq) {
             Some(position) => position.hash,
             None => {
-                let ask = move |store: &mut dyn Store| -> Result<_, StoreError> {
+                let query = move |store: &mut dyn Store| -> Result<_, StoreError> {
                     Ok((store.hash_at(after.seq)?, store.oldest()?))
                 };
-                let (hash, oldest) = self.0.with_store(ask).await??;
+                let (hash, oldest) = self.0.with_store(query).await??;
                 match hash {
                     None if after.seq + 1 < oldest => return Err(SinkError::TooOld { oldest }),
                     hash => hash.unwrap_or_default(),
@@ -325,9 +328,9 @@ impl Sink {
         if known != after.hash {
             return Err(ChainError::Diverged { seq: after.seq }.into());
         }
-        if let Some(entries) = self.0.log.since(after.seq) {
+        if let Some(entries) = self.0.log.entries_after(after.seq) {
             let mut size = 0;
-            let fits = |entry: &Entry| {
+            let fits = |entry: &ChainEntry| {
                 size += entry.bytes.len();
                 size <= bytes_max || size == entry.bytes.len()
             };
@@ -348,15 +351,15 @@ impl Sink {
     }
 
     /// Records another region's chain end. If it is on this chain, all records up to it count as replicated.
-    pub fn is_elsewhere(&self, end: Position) {
+    pub fn record_peer_position(&self, end: Position) {
         if self.0.log.position_at(end.seq) == Some(end) {
-            self.0.replicated(end.seq);
+            self.0.advance_replicated(end.seq);
         }
     }
 
     /// Returns the records of all forks.
     #[boxed]
-    pub async fn cut_off(&self) -> Vec<Bytes> {
+    pub async fn fork_records(&self) -> Vec<Bytes> {
         self.0.gate.lock().await.forks.records()
     }
 
@@ -366,7 +369,7 @@ impl Sink {
         if self.0.count_fork_rows.get().is_none() {
             let gate = self.0.gate.lock().await;
             self.0.count_fork_rows.get_or_init(|| count);
-            self.0.show(Some(&gate.forks));
+            self.0.update_view(Some(&gate.forks));
         }
     }
 
@@ -377,13 +380,13 @@ impl Sink {
     }
 
     /// Allows deleting log segments whose records are in the store.
-    pub fn may_shorten(&self) {
+    pub fn enable_log_shortening(&self) {
         self.0.may_shorten.store(true, Ordering::Relaxed);
     }
 
     /// Marks the data as degraded, or clears the mark if given `None`. The mark stays while the store rejects records.
     pub fn set_degraded(&self, why: Option<String>) {
-        let why = why.or_else(|| self.0.behind());
+        let why = why.or_else(|| self.0.store_error());
         self.0.view.send_if_modified(|view| {
             let changed = view.degraded != why;
             view.degraded = why;
@@ -393,13 +396,15 @@ impl Sink {
 
     /// Clears the degraded mark if `why` is its current reason.
     pub fn clear_degraded(&self, why: &str) {
-        self.0.view.send_if_modified(|view| view.degraded.take_if(|said| *said == why).is_some());
+        self.0.view.send_if_modified(|view| {
+            view.degraded.take_if(|current_reason| *current_reason == why).is_some()
+        });
     }
 
     /// Waits until a disk error stops the log, and returns the error.
     #[boxed]
-    pub async fn failed(&self) -> String {
-        self.0.log.failed().await.to_string()
+    pub async fn wait_for_failure(&self) -> String {
+        self.0.log.wait_for_failure().await.to_string()
     }
 
     #[boxed]
@@ -409,35 +414,35 @@ impl Sink {
     }
 
     /// Runs an operation in its own task, so that it completes even if the caller is cancelled.
-    async fn run<T, F, A>(&self, act: A) -> Result<T, SinkError>
+    async fn run_to_completion<T, F, A>(&self, operation: A) -> Result<T, SinkError>
     where
         T: Send + 'static,
         A: FnOnce(Arc<Inner>) -> F,
         F: Future<Output = Result<T, SinkError>> + Send + 'static,
     {
-        let (replay, told) = oneshot::channel();
-        let (inner, act) = (Arc::clone(&self.0), act(Arc::clone(&self.0)));
+        let (sender, receiver) = oneshot::channel();
+        let (inner, operation) = (Arc::clone(&self.0), operation(Arc::clone(&self.0)));
         let task = Box::pin(async move {
-            drop(replay.send(act.await));
+            drop(sender.send(operation.await));
             inner.shorten().await;
         });
         drop(self.0.platform.spawn.spawn("sink", task));
-        told.await.unwrap_or(Err(SinkError::Stopped))
+        receiver.await.unwrap_or(Err(SinkError::Stopped))
     }
 }
 
 impl Inner {
-    async fn write<R: Into<Record>>(
+    async fn write<R: Into<BatchRecord>>(
         &self,
         token: Token,
         make: impl FnOnce(Position) -> R,
-        lives: &LeaseCheck,
-    ) -> Result<Entry, SinkError> {
-        let mut gate = self.enter().await?;
+        is_lease_valid: &LeaseCheck,
+    ) -> Result<ChainEntry, SinkError> {
+        let mut gate = self.lock_gate().await?;
         let current = self.log.fence();
         let record = make(self.log.end()).into();
         if token < current {
-            self.keep_late(&mut gate.forks, token, record)?;
+            self.reject_late_write(&mut gate.forks, token, record)?;
             return Err(SinkError::Fenced { presented: token, current });
         }
         if token > current {
@@ -447,22 +452,22 @@ impl Inner {
         if let Some(sealed) = sealed.filter(|sealed| *sealed >= token) {
             return Err(SinkError::Sealed { token: sealed });
         }
-        let at = self.moment();
-        if !lives() {
-            self.keep_late(&mut gate.forks, token, record)?;
+        let at = self.now();
+        if !is_lease_valid() {
+            self.reject_late_write(&mut gate.forks, token, record)?;
             return Err(SinkError::Late { token, synced: false });
         }
-        self.has_space()?;
-        if self.behind().is_some() {
+        self.ensure_writable()?;
+        if self.store_error().is_some() {
             self.catch_up().await?;
         }
         let bytes = Bytes::from(record.encode());
-        let draft = Draft { bytes, origin: Origin::Own, shown: token, at };
+        let draft = Draft { bytes, origin: Origin::Local, presented_token: token, at };
         let entries = self.log.append(vec![draft]).await?;
-        if !lives() {
+        if !is_lease_valid() {
             // The record is synced but was never visible. Remove it before anything else is appended.
-            gate.unseen = entries.into_iter().next();
-            self.withdraw(&mut gate).await?;
+            gate.late_record = entries.into_iter().next();
+            self.withdraw_late_record(&mut gate).await?;
             return Err(SinkError::Late { token, synced: true });
         }
         self.publish(&entries).await?;
@@ -470,31 +475,31 @@ impl Inner {
     }
 
     /// Locks the gate, and first removes any late record from the log.
-    async fn enter(&self) -> Result<tokio::sync::MutexGuard<'_, Guarded>, SinkError> {
+    async fn lock_gate(&self) -> Result<tokio::sync::MutexGuard<'_, GateState>, SinkError> {
         let mut gate = self.gate.lock().await;
-        self.withdraw(&mut gate).await?;
+        self.withdraw_late_record(&mut gate).await?;
         Ok(gate)
     }
 
     /// Saves a late record as a fork and cuts it from the log. On a full disk the record stays, and
     /// [`Inner::lock_gate`] fails until there is space.
-    async fn withdraw(&self, gate: &mut Guarded) -> Result<(), SinkError> {
-        let Guarded { forks, unseen } = gate;
-        let Some(entry) = unseen else { return Ok(()) };
+    async fn withdraw_late_record(&self, gate: &mut GateState) -> Result<(), SinkError> {
+        let GateState { forks, late_record } = gate;
+        let Some(entry) = late_record else { return Ok(()) };
         let (token, seq) = (entry.header.token, entry.position.seq);
         let rows = u64::from(entry.header.rows);
         let disk = self.platform.disk.as_ref();
-        forks.keep(disk, token, std::slice::from_ref(&entry.bytes)).map_err(SinkError::Fork)?;
+        forks.save(disk, token, std::slice::from_ref(&entry.bytes)).map_err(SinkError::Fork)?;
         self.log.cut(seq - 1).await?;
-        *unseen = None;
-        self.turned_away(token, seq, rows, Fate::Fenced);
-        self.turned_away(token, seq, rows, Fate::Forked);
-        self.show(Some(forks));
+        *late_record = None;
+        self.journal_rejection(token, seq, rows, Fate::Fenced);
+        self.journal_rejection(token, seq, rows, Fate::Forked);
+        self.update_view(Some(forks));
         Ok(())
     }
 
     async fn follow(&self, records: Vec<Bytes>, epochs: &[Epoch]) -> Result<usize, SinkError> {
-        let _gate = self.enter().await?;
+        let _gate = self.lock_gate().await?;
         let newest = epochs.last().map_or(Token::NONE, |epoch| epoch.token);
         let current = self.log.fence();
         if newest < current {
@@ -513,7 +518,7 @@ impl Inner {
             let (seq, token) = (header.seq(), header.token);
             let beyond = fork::committed_end(epochs, token).is_some_and(|end| seq > end);
             if beyond {
-                self.turned_away(token, seq, u64::from(header.rows), Fate::Fenced);
+                self.journal_rejection(token, seq, u64::from(header.rows), Fate::Fenced);
                 stopped = Some(SinkError::Fenced { presented: token, current });
                 break;
             }
@@ -523,8 +528,8 @@ impl Inner {
             }
             taken.push((bytes, token));
         }
-        let done = self.append_foreign(taken, Origin::Followed, None).await;
-        self.show(None);
+        let done = self.append_replicated(taken, Origin::Replicated, None).await;
+        self.update_view(None);
         match (done, stopped) {
             (Err(error), _) | (Ok(0), Some(error)) => Err(error),
             (Ok(count), _) => Ok(count),
@@ -537,7 +542,7 @@ impl Inner {
         to: Position,
         records: Vec<Bytes>,
     ) -> Result<usize, SinkError> {
-        let _gate = self.enter().await?;
+        let _gate = self.lock_gate().await?;
         let current = self.log.fence();
         match token.cmp(&current) {
             std::cmp::Ordering::Less => {
@@ -551,30 +556,30 @@ impl Inner {
         let fits = |bytes: &Bytes| decode_header(bytes).is_ok_and(|h| h.seq() <= to.seq);
         let taken: Vec<_> =
             records.into_iter().take_while(fits).map(|bytes| (bytes, token)).collect();
-        let done = self.append_foreign(taken, Origin::Adopted, Some(to)).await?;
-        self.show(None);
+        let done = self.append_replicated(taken, Origin::Adopted, Some(to)).await?;
+        self.update_view(None);
         Ok(done)
     }
 
     /// Skips the records that are already in the chain, then appends and publishes the rest together.
-    async fn append_foreign(
+    async fn append_replicated(
         &self,
         records: Vec<(Bytes, Token)>,
         origin: Origin,
         to: Option<Position>,
     ) -> Result<usize, SinkError> {
-        self.has_space()?;
-        let (at, end) = (self.moment(), self.log.end());
+        self.ensure_writable()?;
+        let (at, end) = (self.now(), self.log.end());
         let mut drafts = Vec::new();
         let mut last = end;
-        for (bytes, shown) in records {
+        for (bytes, presented_token) in records {
             let Ok(header) = decode_header(&bytes) else { break };
             if header.seq() <= end.seq {
                 continue;
             }
-            (self.check)(&bytes).map_err(ChainError::Unreadable)?;
+            (self.validate_record)(&bytes).map_err(ChainError::Unreadable)?;
             last = position_after(last, &bytes);
-            drafts.push(Draft { bytes, origin, shown, at });
+            drafts.push(Draft { bytes, origin, presented_token, at });
         }
         if drafts.is_empty() {
             return Ok(0);
@@ -588,11 +593,11 @@ impl Inner {
         let entries = self.log.append(drafts).await?;
         // Other regions rely only on the log, so a store error is ignored here. The store is retried later.
         drop(self.publish(&entries).await);
-        self.replicated(self.log.end().seq);
+        self.advance_replicated(self.log.end().seq);
         Ok(entries.len())
     }
 
-    fn replicated(&self, seq: u64) {
+    fn advance_replicated(&self, seq: u64) {
         self.view.send_if_modified(|view| {
             let grows = seq > view.replicated;
             view.replicated = view.replicated.max(seq);
@@ -602,18 +607,18 @@ impl Inner {
 
     /// Fails if the log's folder is gone or the disk is full. On a full disk, the rest of the segment is reserved for
     /// fences, cuts and journal entries, so that a seal never waits behind a record that does not fit.
-    fn has_space(&self) -> Result<(), SinkError> {
+    fn ensure_writable(&self) -> Result<(), SinkError> {
         // Writes to an open file succeed after the file was deleted.
         if watchdog::is_gone(self.platform.disk.as_ref(), &self.log_dir) {
-            return Err(SinkError::Vanished(self.platform.disk.show(&self.log_dir)));
+            return Err(SinkError::FolderMissing(self.platform.disk.display_path(&self.log_dir)));
         }
-        self.log.no_space().map_or(Ok(()), |short| Err(SinkError::Full(short)))
+        self.log.no_space().map_or(Ok(()), |shortage| Err(SinkError::Full(shortage)))
     }
 
-    async fn publish(&self, entries: &[Entry]) -> Result<(), SinkError> {
-        self.log.publish(entries, self.moment());
+    async fn publish(&self, entries: &[ChainEntry]) -> Result<(), SinkError> {
+        self.log.publish(entries, self.now());
         let records: Vec<_> = entries.iter().map(|e| (e.bytes.clone(), e.position.hash)).collect();
-        match self.behind() {
+        match self.store_error() {
             Some(_) => self.catch_up().await,
             None => {
                 self.change_store(move |store| {
@@ -628,14 +633,14 @@ impl Inner {
 
     /// Deletes old log segments whose records are durable in the store.
     async fn shorten(&self) {
-        if !self.may_shorten.load(Ordering::Relaxed) || !self.log.is_longer_than_needed() {
+        if !self.may_shorten.load(Ordering::Relaxed) || !self.log.has_obsolete_segments() {
             return;
         }
         // A task that already holds the lock does the same work.
-        let Ok(path) = self.start.try_lock() else { return };
+        let Ok(path) = self.start_path.try_lock() else { return };
         let done = async {
             let settle = |store: &mut dyn Store| -> Result<_, StoreError> {
-                Ok(store.settle()?.then(|| store.position().seq))
+                Ok(store.try_sync()?.then(|| store.position().seq))
             };
             // A reader may block the store's sync; the next write retries.
             let Some(settled) = self.with_store(settle).await?? else { return Ok(()) };
@@ -651,22 +656,22 @@ impl Inner {
         }
     }
 
-    fn behind(&self) -> Option<String> {
-        self.behind.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn store_error(&self) -> Option<String> {
+        self.store_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    async fn cut(&self, forks: &mut Forks, to: u64) -> Result<(), SinkError> {
+    async fn cut(&self, forks: &mut ForkStore, to: u64) -> Result<(), SinkError> {
         self.log.position_at(to).ok_or(SinkError::CutTooDeep { to })?;
-        let gone = self.log.since(to).ok_or(SinkError::CutTooDeep { to })?;
-        let mut by_token: std::collections::BTreeMap<Token, Vec<&Entry>> = Default::default();
+        let gone = self.log.entries_after(to).ok_or(SinkError::CutTooDeep { to })?;
+        let mut by_token: std::collections::BTreeMap<Token, Vec<&ChainEntry>> = Default::default();
         gone.iter().for_each(|entry| by_token.entry(entry.header.token).or_default().push(entry));
-        let at = self.moment();
+        let at = self.now();
         for (token, entries) in by_token {
             let records: Vec<Bytes> = entries.iter().map(|entry| entry.bytes.clone()).collect();
             let disk = self.platform.disk.as_ref();
-            let fork = forks.keep(disk, token, &records).map_err(SinkError::Fork)?;
+            let fork = forks.save(disk, token, &records).map_err(SinkError::Fork)?;
             tracing::warn!(scope = %self.scope, fork = %fork.name, rows = fork.rows, "fork cut");
-            self.log.note(JournalEntry {
+            self.log.add_journal_entry(JournalEntry {
                 token,
                 fate: Fate::Forked,
                 from_seq: entries.first().map_or(0, |entry| entry.position.seq),
@@ -679,51 +684,61 @@ impl Inner {
         self.view.send_modify(|view| view.replicated = view.replicated.min(to));
         // The cut stands even if the store cannot roll back yet.
         drop(self.catch_up().await);
-        self.show(Some(forks));
+        self.update_view(Some(forks));
         Ok(())
     }
 
     /// Journals a late write as rejected, and saves its rows as a fork.
-    fn keep_late(&self, forks: &mut Forks, token: Token, late: Record) -> Result<(), SinkError> {
+    fn reject_late_write(
+        &self,
+        forks: &mut ForkStore,
+        token: Token,
+        late: BatchRecord,
+    ) -> Result<(), SinkError> {
         let (seq, rows) = (late.header.seq(), u64::from(late.header.rows));
-        self.turned_away(token, seq, rows, Fate::Fenced);
+        self.journal_rejection(token, seq, rows, Fate::Fenced);
         if rows > 0 {
-            self.keep(forks, token, late)?;
+            self.save_as_fork(forks, token, late)?;
         }
         Ok(())
     }
 
     /// Saves a record that is not part of the chain as a fork.
-    fn keep(&self, forks: &mut Forks, token: Token, record: Record) -> Result<(), SinkError> {
+    fn save_as_fork(
+        &self,
+        forks: &mut ForkStore,
+        token: Token,
+        record: BatchRecord,
+    ) -> Result<(), SinkError> {
         let (seq, rows) = (record.header.seq(), u64::from(record.header.rows));
         let bytes = Bytes::from(record.encode());
-        forks.keep(self.platform.disk.as_ref(), token, &[bytes]).map_err(SinkError::Fork)?;
-        self.turned_away(token, seq, rows, Fate::Forked);
-        self.show(Some(forks));
+        forks.save(self.platform.disk.as_ref(), token, &[bytes]).map_err(SinkError::Fork)?;
+        self.journal_rejection(token, seq, rows, Fate::Forked);
+        self.update_view(Some(forks));
         Ok(())
     }
 
-    async fn raise(&self, token: Token) -> Result<(), SinkError> {
+    async fn raise_fence(&self, token: Token) -> Result<(), SinkError> {
         let current = self.log.fence();
         if token < current {
             return Err(SinkError::Fenced { presented: token, current });
         }
         self.log.raise_fence(token).await?;
-        self.view.send_modify(|view| view.highest = self.log.fence());
+        self.view.send_modify(|view| view.highest_token = self.log.fence());
         Ok(())
     }
 
-    fn turned_away(&self, token: Token, seq: u64, rows: u64, fate: Fate) {
-        self.log.note(JournalEntry {
+    fn journal_rejection(&self, token: Token, seq: u64, rows: u64, fate: Fate) {
+        self.log.add_journal_entry(JournalEntry {
             token,
             fate,
             from_seq: seq,
             to_seq: seq,
             rows,
-            at: self.moment(),
+            at: self.now(),
         });
         if fate == Fate::Fenced {
-            self.view.send_modify(|view| view.fenced += 1);
+            self.view.send_modify(|view| view.rejected_writes += 1);
             tracing::warn!(scope = %self.scope, %token, seq, rows, "write rejected");
         }
     }
@@ -736,31 +751,31 @@ impl Inner {
         });
     }
 
-    fn show(&self, forks: Option<&Forks>) {
+    fn update_view(&self, forks: Option<&ForkStore>) {
         self.view.send_modify(|view| {
             view.end = self.log.end();
             view.last = self.log.last();
             view.rows = self.log.rows();
-            view.highest = self.log.fence();
+            view.highest_token = self.log.fence();
             if let Some(forks) = forks {
-                view.forks = forks.counted(self.count_fork_rows.get());
+                view.forks = forks.list_recounted(self.count_fork_rows.get());
             }
         });
     }
 
-    fn moment(&self) -> Timestamp {
+    fn now(&self) -> Timestamp {
         Timestamp { wall: self.platform.clock.wall(), boot_ns: self.platform.clock.boot().0 }
     }
 
     async fn with_store<T: Send + 'static>(
         &self,
-        ask: impl FnOnce(&mut dyn Store) -> T + Send + 'static,
+        query: impl FnOnce(&mut dyn Store) -> T + Send + 'static,
     ) -> Result<T, SinkError> {
         let store = Arc::clone(&self.store);
-        self.blocking(move || ask(&mut *lock(&store))).await
+        self.run_blocking(move || query(&mut *lock(&store))).await
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, SinkError> {

@@ -9,7 +9,7 @@
 //!
 //! Merging a fork does not delete it.
 
-use crate::storage::fenced_log::record::{self, FieldReader, Kind, RecordError};
+use crate::storage::fenced_log::record::{self, BatchKind, FieldReader, RecordError};
 use crate::storage::findings::{Findings, StoredPart};
 use bytes::Bytes;
 use cryptorun_core::model::report::Fork;
@@ -28,14 +28,14 @@ const MAGIC: &[u8; 8] = b"crfork 2";
 const MAGIC_1: &[u8; 8] = b"crfork 1";
 
 /// Once a fork file has this many bytes of records, the next record starts a new file.
-const PART_BYTES: usize = 256 << 10;
+const FORK_FILE_BYTES: usize = 256 << 10;
 
 /// A sink's forks, on disk and in memory.
-pub struct Forks {
+pub struct ForkStore {
     dir: PathBuf,
     scope: ScopeId,
     region: RegionName,
-    kept: BTreeMap<Token, Kept>,
+    by_token: BTreeMap<Token, StoredFork>,
     /// For each file, its token and the index range of its records within that token's fork.
     files: BTreeMap<PathBuf, (Token, Range<usize>)>,
 }
@@ -43,16 +43,16 @@ pub struct Forks {
 /// Counts a record's rows in the unit that the tier shows to users.
 pub type RowCounter = fn(&[u8]) -> u64;
 
-struct Kept {
+struct StoredFork {
     summary: Fork,
     /// Distinct records, in the order in which they were added.
     records: Vec<Bytes>,
     /// The number of completed files, and the number of records in them.
-    done: usize,
-    in_done: usize,
+    completed_files: usize,
+    completed_records: usize,
 }
 
-impl Forks {
+impl ForkStore {
     /// Loads the existing fork files. A damaged file is set aside, because it has no other copy.
     pub fn open(
         disk: &dyn Disk,
@@ -66,10 +66,10 @@ impl Forks {
         let mut parts = BTreeMap::new();
         for name in disk.list(dir)?.iter().filter_map(|name| name.strip_suffix(".fork")) {
             let path = dir.join(format!("{name}.fork"));
-            let (token, records) = match read(&disk.read(&path)?) {
+            let (token, records) = match decode_fork_file(&disk.read(&path)?) {
                 Ok(read) => read,
                 Err(error) => {
-                    let shown = disk.show(&path);
+                    let shown = disk.display_path(&path);
                     findings.found(StoredPart::Fork, format!("{}: {error}", shown.display()));
                     disk.rename(&path, &path.with_extension("fork.damaged"))?;
                     findings.repaired(StoredPart::Fork, "set aside; its records cannot be merged");
@@ -79,41 +79,42 @@ impl Forks {
             let part = name.rsplit_once('+').and_then(|(_, part)| part.parse().ok()).unwrap_or(0);
             parts.insert((token, part), (path, records));
         }
-        let (kept, files) = Default::default();
-        let mut forks = Self { dir: dir.to_owned(), scope, region, kept, files };
+        let (by_token, files) = Default::default();
+        let mut forks = Self { dir: dir.to_owned(), scope, region, by_token, files };
         for ((token, part), (path, records)) in parts {
             let new = forks.summary(token, &records);
-            let kept = forks.kept.entry(token).or_insert_with(|| Kept::new(&new));
-            (kept.done, kept.in_done) = (part, kept.records.len());
-            kept.add(new, records);
-            forks.files.insert(path, (token, kept.in_done..kept.records.len()));
+            let by_token = forks.by_token.entry(token).or_insert_with(|| StoredFork::new(&new));
+            (by_token.completed_files, by_token.completed_records) = (part, by_token.records.len());
+            by_token.add(new, records);
+            forks.files.insert(path, (token, by_token.completed_records..by_token.records.len()));
         }
         Ok(forks)
     }
 
     /// Durably adds `records`, all written under `token`, to that token's fork. Skips records that it already has.
-    pub fn keep(&mut self, disk: &dyn Disk, token: Token, records: &[Bytes]) -> io::Result<Fork> {
-        let kept = self.kept.get(&token);
-        let had = kept.map_or(&[][..], |kept| &kept.records);
+    pub fn save(&mut self, disk: &dyn Disk, token: Token, records: &[Bytes]) -> io::Result<Fork> {
+        let kept = self.by_token.get(&token);
+        let existing = kept.map_or(&[][..], |kept| &kept.records);
         let new: Vec<Bytes> =
-            records.iter().filter(|record| !had.contains(record)).cloned().collect();
+            records.iter().filter(|record| !existing.contains(record)).cloned().collect();
         let summary = self.summary(token, &new);
-        let (mut done, mut in_done) = kept.map_or((0, 0), |kept| (kept.done, kept.in_done));
-        if had[in_done..].iter().map(Bytes::len).sum::<usize>() >= PART_BYTES {
-            (done, in_done) = (done + 1, had.len());
+        let (mut done, mut in_done) =
+            kept.map_or((0, 0), |kept| (kept.completed_files, kept.completed_records));
+        if existing[in_done..].iter().map(Bytes::len).sum::<usize>() >= FORK_FILE_BYTES {
+            (done, in_done) = (done + 1, existing.len());
         }
-        let last: Vec<Bytes> = had[in_done..].iter().chain(&new).cloned().collect();
+        let last: Vec<Bytes> = existing[in_done..].iter().chain(&new).cloned().collect();
         let name = match done {
             0 => format!("{}.fork", summary.name),
             part => format!("{}+{part}.fork", summary.name),
         };
         if !new.is_empty() || kept.is_none() {
             let path = self.dir.join(name);
-            disk::replace(disk, &path, &write(token, &last))?;
+            disk::replace(disk, &path, &encode_fork_file(token, &last))?;
             self.files.insert(path, (token, in_done..in_done + last.len()));
         }
-        let kept = self.kept.entry(token).or_insert_with(|| Kept::new(&summary));
-        (kept.done, kept.in_done) = (done, in_done);
+        let kept = self.by_token.entry(token).or_insert_with(|| StoredFork::new(&summary));
+        (kept.completed_files, kept.completed_records) = (done, in_done);
         kept.add(summary, new);
         Ok(kept.summary.clone())
     }
@@ -121,13 +122,13 @@ impl Forks {
     /// Rewrites every file that is missing or differs from the records in memory.
     pub fn scrub(&self, disk: &dyn Disk, findings: &Findings) -> io::Result<()> {
         for (path, (token, range)) in &self.files {
-            let records = self.kept.get(token).and_then(|kept| kept.records.get(range.clone()));
+            let records = self.by_token.get(token).and_then(|kept| kept.records.get(range.clone()));
             let records = records.unwrap_or_default();
-            let stored = disk.read(path).ok().and_then(|bytes| read(&bytes).ok());
+            let stored = disk.read(path).ok().and_then(|bytes| decode_fork_file(&bytes).ok());
             if stored.is_none_or(|stored| stored.0 != *token || stored.1 != records) {
-                let cause = format!("{} is damaged or missing", disk.show(path).display());
+                let cause = format!("{} is damaged or missing", disk.display_path(path).display());
                 findings.found(StoredPart::Fork, cause);
-                disk::replace(disk, path, &write(*token, records))?;
+                disk::replace(disk, path, &encode_fork_file(*token, records))?;
                 findings.repaired(StoredPart::Fork, "written again from memory");
             }
         }
@@ -136,29 +137,29 @@ impl Forks {
     }
 
     /// Returns [`ForkStore::list`], with the rows counted by `count` if it is given.
-    pub fn counted(&self, count: Option<&RowCounter>) -> Vec<Fork> {
-        let counted = |kept: &Kept| recounted(kept.summary.clone(), &kept.records, count);
-        self.kept.values().map(counted).collect()
+    pub fn list_recounted(&self, count: Option<&RowCounter>) -> Vec<Fork> {
+        let counted = |kept: &StoredFork| recounted(kept.summary.clone(), &kept.records, count);
+        self.by_token.values().map(counted).collect()
     }
 
     /// Returns the end of the chain that was written in isolation, and whether it is still open (not ended by a
     /// barrier).
-    pub fn isolated(&self) -> (Position, bool) {
-        let last = self.kept.get(&Token::NONE).and_then(|kept| kept.records.last());
+    pub fn isolated_chain(&self) -> (Position, bool) {
+        let last = self.by_token.get(&Token::NONE).and_then(|kept| kept.records.last());
         let header = last.and_then(|last| Some((last, record::decode_header(last).ok()?)));
         header.map_or((Position::START, false), |(last, header)| {
-            (record::position_after(header.prev, last), header.kind != Kind::Barrier)
+            (record::position_after(header.prev, last), header.kind != BatchKind::Barrier)
         })
     }
 
     /// Returns the summary of each fork, ordered by token.
     pub fn list(&self) -> Vec<Fork> {
-        self.kept.values().map(|kept| kept.summary.clone()).collect()
+        self.by_token.values().map(|kept| kept.summary.clone()).collect()
     }
 
     /// Returns all fork records, ordered by token and then by when they were added.
     pub fn records(&self) -> Vec<Bytes> {
-        self.kept.values().flat_map(|kept| kept.records.iter().cloned()).collect()
+        self.by_token.values().flat_map(|kept| kept.records.iter().cloned()).collect()
     }
 
     fn summary(&self, token: Token, records: &[Bytes]) -> Fork {
@@ -166,11 +167,11 @@ impl Forks {
     }
 }
 
-impl Kept {
+impl StoredFork {
     /// Creates an empty fork with the name and token of `of`.
     fn new(of: &Fork) -> Self {
         let summary = Fork { from_seq: 0, to_seq: 0, rows: 0, bytes: 0, ..of.clone() };
-        Self { summary, records: Vec::new(), done: 0, in_done: 0 }
+        Self { summary, records: Vec::new(), completed_files: 0, completed_records: 0 }
     }
 
     fn add(&mut self, new: Fork, records: Vec<Bytes>) {
@@ -190,9 +191,9 @@ impl Kept {
 /// Summarizes a region's fork records, all written under `token`.
 pub fn summary(scope: &ScopeId, region: &RegionName, token: Token, records: &[Bytes]) -> Fork {
     let headers = || records.iter().filter_map(|bytes| record::decode_header(bytes).ok());
-    let whose = if token == Token::NONE { "apart".to_owned() } else { token.to_string() };
+    let token_label = if token == Token::NONE { "apart".to_owned() } else { token.to_string() };
     Fork {
-        name: format!("{}-{}-{whose}-{region}", scope.tier, scope.group),
+        name: format!("{}-{}-{token_label}-{region}", scope.tier, scope.group),
         token,
         from_seq: headers().map(|h| h.seq()).min().unwrap_or(0),
         to_seq: headers().map(|h| h.seq()).max().unwrap_or(0),
@@ -209,7 +210,7 @@ pub fn recounted(fork: Fork, records: &[Bytes], count: Option<&RowCounter>) -> F
 
 /// Returns the sequence number after which the chain must be cut, so that no record of an older token remains beyond
 /// the start of a later epoch. `tokens` yields each record's `(seq, token)`, in any order.
-pub fn cut_behind(epochs: &[Epoch], tokens: impl Iterator<Item = (u64, Token)>) -> Option<u64> {
+pub fn cut_point(epochs: &[Epoch], tokens: impl Iterator<Item = (u64, Token)>) -> Option<u64> {
     tokens
         .filter_map(|(seq, token)| {
             let start = committed_end(epochs, token)?;
@@ -224,7 +225,7 @@ pub fn committed_end(epochs: &[Epoch], token: Token) -> Option<u64> {
 }
 
 /// Encodes a fork file in layout 2, which is layout 1 followed by a checksum of all preceding bytes.
-fn write(token: Token, records: &[Bytes]) -> Vec<u8> {
+fn encode_fork_file(token: Token, records: &[Bytes]) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     record::put_token(&mut out, token);
     for record in records {
@@ -247,7 +248,7 @@ pub(crate) enum ForkError {
     Record(#[from] RecordError),
 }
 
-pub(crate) fn read(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), ForkError> {
+pub(crate) fn decode_fork_file(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), ForkError> {
     let bytes = match bytes.split_first_chunk() {
         Some((MAGIC, _)) => {
             let (bytes, crc) = bytes.split_last_chunk().ok_or(ForkError::Checksum)?;
@@ -292,31 +293,32 @@ mod tests {
     }
 
     #[test]
-    fn records_beyond_the_next_reigns_start_are_cut_however_many_reigns_passed() {
+    fn records_beyond_the_start_of_any_later_epoch_are_cut() {
         let epochs = [epoch(1, 0), epoch(2, 8), epoch(3, 20)];
         let chain = |last: u64| (1..=last).map(|seq| (seq, token(1)));
-        assert_eq!(cut_behind(&epochs, chain(8)), None);
-        assert_eq!(cut_behind(&epochs, chain(10)), Some(8));
+        assert_eq!(cut_point(&epochs, chain(8)), None);
+        assert_eq!(cut_point(&epochs, chain(10)), Some(8));
         // Epoch 2's own records end where epoch 3 starts.
         let mixed = (1..=8).map(|s| (s, token(1))).chain((9..=22).map(|s| (s, token(2))));
-        assert_eq!(cut_behind(&epochs, mixed), Some(20));
+        assert_eq!(cut_point(&epochs, mixed), Some(20));
         // No epoch after 3 is known, so its records stay.
-        assert_eq!(cut_behind(&epochs, (21..=30).map(|s| (s, token(3)))), None);
+        assert_eq!(cut_point(&epochs, (21..=30).map(|s| (s, token(3)))), None);
     }
 
     #[test]
-    fn a_fork_is_listed_with_its_counts_after_a_restart_and_cutting_twice_adds_nothing() {
+    fn fork_survives_a_restart_and_saving_twice_adds_nothing() {
         let disk = SimDisk::new();
         let scope = ScopeId::new(Tier::Warm, "global");
         let region = RegionName::from("us-west-2");
         let open = || {
-            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+            ForkStore::open(&disk, Path::new("forks"), &scope, &region, &Findings::default())
+                .unwrap()
         };
         let rows = vec![row("BTC/USD", 1, 2), row("ETH/USD", 1, 2)];
-        let record = Bytes::from(batch(token(3), Position::START, Kind::Data, rows).encode());
+        let record = Bytes::from(batch(token(3), Position::START, BatchKind::Data, rows).encode());
         let mut forks = open();
-        forks.keep(&disk, token(3), std::slice::from_ref(&record)).unwrap();
-        forks.keep(&disk, token(3), std::slice::from_ref(&record)).unwrap();
+        forks.save(&disk, token(3), std::slice::from_ref(&record)).unwrap();
+        forks.save(&disk, token(3), std::slice::from_ref(&record)).unwrap();
         let kept = open().list();
         assert_eq!(kept, forks.list());
         assert_eq!(kept[0].name, "warm-global-0.3-us-west-2");
@@ -324,18 +326,21 @@ mod tests {
     }
 
     #[test]
-    fn keeping_one_more_record_leaves_what_a_long_fork_has_on_the_disk_as_it_is() {
+    fn appending_to_a_long_fork_rewrites_only_its_last_file() {
         let disk = SimDisk::new();
         let scope = ScopeId::new(Tier::Warm, "global");
         let region = RegionName::from("us-west-2");
         let open = || {
-            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+            ForkStore::open(&disk, Path::new("forks"), &scope, &region, &Findings::default())
+                .unwrap()
         };
         let mut forks = open();
         let rows: Vec<_> = (0..300).map(|minute| row("BTC/USD", minute, 1)).collect();
-        let keep = |forks: &mut Forks| {
-            let record = batch(Token::NONE, forks.isolated().0, Kind::Data, rows.clone()).encode();
-            forks.keep(&disk, Token::NONE, &[Bytes::from(record)]).unwrap();
+        let keep = |forks: &mut ForkStore| {
+            let record =
+                batch(Token::NONE, forks.isolated_chain().0, BatchKind::Data, rows.clone())
+                    .encode();
+            forks.save(&disk, Token::NONE, &[Bytes::from(record)]).unwrap();
         };
         (0..40).for_each(|_| keep(&mut forks));
         let files = || -> BTreeMap<String, Vec<u8>> {
@@ -349,48 +354,58 @@ mod tests {
         keep(&mut forks);
         let changed = files().into_iter().filter(|(name, now)| before.get(name) != Some(now));
         let written: usize = changed.map(|(_, now)| now.len()).sum();
-        assert!(written < 2 * PART_BYTES, "{written} bytes of {}", forks.list()[0].bytes);
+        assert!(written < 2 * FORK_FILE_BYTES, "{written} bytes of {}", forks.list()[0].bytes);
         let mut again = open();
         assert_eq!(again.list(), forks.list());
         assert_eq!(again.records(), forks.records());
         keep(&mut again);
-        assert_eq!((open().list()[0].to_seq, open().isolated()), (42, again.isolated()));
+        assert_eq!(
+            (open().list()[0].to_seq, open().isolated_chain()),
+            (42, again.isolated_chain())
+        );
     }
 
     #[test]
-    fn what_is_written_in_isolation_is_one_chain_however_often_a_region_was_cut_off() {
+    fn isolated_writes_form_one_chain_across_repeated_partitions() {
         let disk = SimDisk::new();
         let scope = ScopeId::new(Tier::Warm, "global");
         let region = RegionName::from("us-west-2");
         let open = || {
-            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+            ForkStore::open(&disk, Path::new("forks"), &scope, &region, &Findings::default())
+                .unwrap()
         };
         let mut forks = open();
-        assert_eq!(forks.isolated(), (Position::START, false));
-        for (turn, kind) in (1..).zip([Kind::EpochStart, Kind::Barrier, Kind::EpochStart]) {
-            let (end, _) = forks.isolated();
+        assert_eq!(forks.isolated_chain(), (Position::START, false));
+        for (turn, kind) in
+            (1..).zip([BatchKind::EpochStart, BatchKind::Barrier, BatchKind::EpochStart])
+        {
+            let (end, _) = forks.isolated_chain();
             let record = Bytes::from(batch(Token::NONE, end, kind, vec![]).encode());
-            forks.keep(&disk, Token::NONE, &[record]).unwrap();
-            assert_eq!(open().isolated(), forks.isolated());
-            assert_eq!((forks.isolated().0.seq, forks.isolated().1), (turn, kind != Kind::Barrier));
+            forks.save(&disk, Token::NONE, &[record]).unwrap();
+            assert_eq!(open().isolated_chain(), forks.isolated_chain());
+            assert_eq!(
+                (forks.isolated_chain().0.seq, forks.isolated_chain().1),
+                (turn, kind != BatchKind::Barrier)
+            );
         }
         let [fork] = &open().list()[..] else { panic!("one file") };
         assert_eq!((fork.name.as_str(), fork.is_isolated()), ("warm-global-apart-us-west-2", true));
     }
 
     #[test]
-    fn a_fork_is_refused_at_any_changed_or_missing_byte_and_layout_1_still_reads() {
-        let record = Bytes::from(batch(token(3), Position::START, Kind::Data, vec![]).encode());
-        let written = write(token(3), std::slice::from_ref(&record));
-        assert_eq!(read(&written), Ok((token(3), vec![record.clone()])));
+    fn corrupt_fork_file_is_rejected_and_layout_1_is_readable() {
+        let record =
+            Bytes::from(batch(token(3), Position::START, BatchKind::Data, vec![]).encode());
+        let written = encode_fork_file(token(3), std::slice::from_ref(&record));
+        assert_eq!(decode_fork_file(&written), Ok((token(3), vec![record.clone()])));
         for at in 0..written.len() {
             let mut changed = written.clone();
             changed[at] ^= 0x10;
-            assert!(read(&changed).is_err(), "byte {at} changed");
-            assert!(read(&written[..at]).is_err(), "cut at {at}");
+            assert!(decode_fork_file(&changed).is_err(), "byte {at} changed");
+            assert!(decode_fork_file(&written[..at]).is_err(), "cut at {at}");
         }
         let mut first = written[..written.len() - 4].to_vec();
         first[..8].copy_from_slice(MAGIC_1);
-        assert_eq!(read(&first), Ok((token(3), vec![record])));
+        assert_eq!(decode_fork_file(&first), Ok((token(3), vec![record])));
     }
 }

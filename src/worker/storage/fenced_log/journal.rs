@@ -36,12 +36,12 @@ pub struct JournalEntry {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Journal {
+pub struct SinkJournal {
     ranges: Vec<JournalRange>,
 }
 
-impl Journal {
-    pub fn note(&mut self, note: JournalEntry) {
+impl SinkJournal {
+    pub fn add_entry(&mut self, note: JournalEntry) {
         let JournalEntry { token, fate, from_seq, to_seq, rows, at } = note;
         if let Some(last) = self.ranges.iter_mut().rev().find(|range| range.fate == fate)
             && last.token == token
@@ -81,11 +81,11 @@ impl Journal {
         }
     }
 
-    pub(crate) fn decode(take: &mut FieldReader<'_>) -> Result<Self, RecordError> {
+    pub(crate) fn decode(reader: &mut FieldReader<'_>) -> Result<Self, RecordError> {
         let mut ranges = Vec::new();
-        for _ in 0..take.u32("journal")? {
-            let (fate, token) = (take_fate(take)?, take.token()?);
-            let mut number = || take.u64("journal");
+        for _ in 0..reader.u32("journal")? {
+            let (fate, token) = (read_fate(reader)?, reader.token()?);
+            let mut number = || reader.u64("journal");
             ranges.push(JournalRange {
                 fate,
                 token,
@@ -126,7 +126,7 @@ impl Journal {
     }
 
     /// Returns the times of the first and last visible write under `token`.
-    pub fn visible(&self, token: Token) -> Option<(WallTime, WallTime)> {
+    pub fn visible_period(&self, token: Token) -> Option<(WallTime, WallTime)> {
         let mut of = self.ranges.iter().filter(|r| r.token == token && r.fate == Fate::Visible);
         let first = of.next()?;
         Some((first.first, of.next_back().unwrap_or(first).last))
@@ -149,19 +149,19 @@ impl JournalEntry {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut take = FieldReader { bytes, at: 0 };
-        let fate = take_fate(&mut take)?;
-        let token = take.token()?;
-        let mut number = || take.u64("note");
+        let mut reader = FieldReader { bytes, at: 0 };
+        let fate = read_fate(&mut reader)?;
+        let token = reader.token()?;
+        let mut number = || reader.u64("note");
         let (from_seq, to_seq, rows) = (number()?, number()?, number()?);
         let at = Timestamp { wall: WallTime(number()?), boot_ns: number()? };
-        take.end()?;
+        reader.expect_end()?;
         Ok(Self { token, fate, from_seq, to_seq, rows, at })
     }
 }
 
-fn take_fate(take: &mut FieldReader<'_>) -> Result<Fate, RecordError> {
-    let value = take.u8("fate")?;
+fn read_fate(reader: &mut FieldReader<'_>) -> Result<Fate, RecordError> {
+    let value = reader.u8("fate")?;
     [Fate::Visible, Fate::Replicated, Fate::Fenced, Fate::Forked]
         .into_iter()
         .find(|fate| fate_code(*fate) == value)
@@ -188,17 +188,17 @@ mod tests {
     }
 
     #[test]
-    fn a_reign_is_one_range_and_a_stranger_in_between_does_not_split_it() {
-        let mut journal = Journal::default();
-        journal.note(note(2, Fate::Visible, 5));
-        journal.note(note(1, Fate::Fenced, 6));
-        journal.note(note(1, Fate::Fenced, 6));
-        journal.note(note(2, Fate::Visible, 6));
+    fn rejected_writes_do_not_split_the_range_of_an_epoch() {
+        let mut journal = SinkJournal::default();
+        journal.add_entry(note(2, Fate::Visible, 5));
+        journal.add_entry(note(1, Fate::Fenced, 6));
+        journal.add_entry(note(1, Fate::Fenced, 6));
+        journal.add_entry(note(2, Fate::Visible, 6));
         let [epoch, fenced] = journal.ranges() else { panic!("{:?}", journal.ranges()) };
         assert_eq!((epoch.from_seq, epoch.to_seq, epoch.rows), (5, 6, 4));
         assert_eq!((fenced.from_seq, fenced.to_seq, fenced.rows), (6, 6, 4));
         assert_eq!(
-            journal.visible(Token { incarnation: 0, epoch: 2 }),
+            journal.visible_period(Token { incarnation: 0, epoch: 2 }),
             Some((WallTime(50), WallTime(60)))
         );
         assert!(journal.has_accepted(Token { incarnation: 0, epoch: 2 }, 6));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_reads_back() {
+    fn journal_entry_round_trips() {
         for fate in [Fate::Visible, Fate::Replicated, Fate::Fenced, Fate::Forked] {
             let made = note(3, fate, 9);
             assert_eq!(JournalEntry::decode(&made.encode()), Ok(made));

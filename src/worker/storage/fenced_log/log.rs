@@ -18,15 +18,15 @@ mod recovery;
 
 pub use recovery::StoredRecords;
 
-use crate::storage::fenced_log::journal::{Journal, JournalEntry, Timestamp};
-use crate::storage::fenced_log::record::{self, FieldReader, Header, Kind, RecordError};
+use crate::storage::fenced_log::journal::{JournalEntry, SinkJournal, Timestamp};
+use crate::storage::fenced_log::record::{self, BatchHeader, BatchKind, FieldReader, RecordError};
 use crate::storage::fenced_log::start::LogStart;
 use bytes::Bytes;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Fate;
-use cryptorun_platform::segments::{self, Log};
+use cryptorun_platform::segments::{self, SegmentedLog};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -48,9 +48,9 @@ const READ_BYTES: usize = 4 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// Written by this worker as the holder.
-    Own,
+    Local,
     /// Replicated from another sink.
-    Followed,
+    Replicated,
     /// Fetched from a sealed sink under a reserved token.
     Adopted,
 }
@@ -58,41 +58,41 @@ pub enum Origin {
 impl Origin {
     fn code(self) -> u8 {
         match self {
-            Self::Own => 1,
-            Self::Followed => 2,
+            Self::Local => 1,
+            Self::Replicated => 2,
             Self::Adopted => 3,
         }
     }
 
     fn from_code(code: u8) -> Option<Self> {
-        [Self::Own, Self::Followed, Self::Adopted].into_iter().find(|o| o.code() == code)
+        [Self::Local, Self::Replicated, Self::Adopted].into_iter().find(|o| o.code() == code)
     }
 
     pub fn fate(self) -> Fate {
         match self {
-            Self::Own => Fate::Visible,
-            Self::Followed | Self::Adopted => Fate::Replicated,
+            Self::Local => Fate::Visible,
+            Self::Replicated | Self::Adopted => Fate::Replicated,
         }
     }
 }
 
 /// A record of the chain, with its local metadata.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct ChainEntry {
     pub position: Position,
-    pub header: Header,
+    pub header: BatchHeader,
     /// The encoded record, exactly as it is hashed.
     pub bytes: Bytes,
     pub origin: Origin,
     /// The token presented when the record was written to this sink. For an adopted record this is the reserved token,
     /// while the header has the original one.
-    pub shown: Token,
+    pub presented_token: Token,
     /// The time just before the record was written to this sink.
     pub at: Timestamp,
     /// The total number of rows in the chain up to and including this record.
     pub rows: u64,
     /// A log offset at or shortly before the record.
-    pub behind: segments::LogOffset,
+    pub log_offset: segments::LogOffset,
 }
 
 /// Why a record cannot follow another.
@@ -105,17 +105,17 @@ pub enum ChainError {
     #[error("record {seq} names another predecessor: histories differ")]
     Diverged { seq: u64 },
     #[error("record {seq} has token {token}, below its predecessor's {last}")]
-    TokenFell { seq: u64, token: Token, last: Token },
+    TokenDecreased { seq: u64, token: Token, last: Token },
     #[error("token {token} does not begin with an epoch start at record {seq}")]
-    NotOpened { seq: u64, token: Token },
+    MissingEpochStart { seq: u64, token: Token },
     #[error("token {token} ended with the barrier before record {seq}")]
-    BehindBarrier { seq: u64, token: Token },
+    AfterBarrier { seq: u64, token: Token },
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error(transparent)]
-    Open(#[from] segments::OpenError),
+    Open(#[from] segments::SegmentOpenError),
     #[error("log entry {number} is damaged: {source}")]
     Damaged { number: u64, source: RecordError },
     #[error("log: {0}")]
@@ -125,31 +125,31 @@ pub enum LogError {
     #[error("the log has no readable start: {0}")]
     Start(io::Error),
     #[error("the log cannot be read: {0}")]
-    Read(#[from] segments::ReadError),
+    Read(#[from] segments::SegmentReadError),
     #[error("the log was cut at record {to}, and its oldest is {oldest}")]
     CutTooDeep { to: u64, oldest: u64 },
 }
 
 pub struct RecordLog {
-    log: Log,
-    memory: Mutex<Memory>,
+    log: SegmentedLog,
+    memory: Mutex<MemoryState>,
 }
 
 #[derive(Debug, Default)]
-struct Memory {
-    entries: VecDeque<Entry>,
+struct MemoryState {
+    entries: VecDeque<ChainEntry>,
     bytes: usize,
     /// Size limit for `entries`, which serve followers with little lag. Older records are read from the store.
     bytes_max: usize,
     /// Replay ignores records and cuts before `from`, and journal entries before `journal_from`.
     from: segments::LogOffset,
-    noted: segments::LogOffset,
+    journal_from: segments::LogOffset,
     /// The position of the record before the first one in `entries`.
     base: Position,
     base_rows: u64,
-    base_last: Option<Header>,
+    base_last: Option<BatchHeader>,
     fence: Token,
-    journal: Journal,
+    journal: SinkJournal,
     /// Set if entries after `from` were lost, so that records may not be consecutive.
     is_incomplete: bool,
     /// Whether the last replayed change to the chain was a cut, which the store may not have applied.
@@ -158,7 +158,7 @@ struct Memory {
 
 /// A change to the chain, replayed from the disk in its original order.
 pub enum ReplayedRecord {
-    Record(Bytes, Hash, Header),
+    Record(Bytes, Hash, BatchHeader),
     /// The chain was truncated after this sequence number.
     Cut(u64),
 }
@@ -167,7 +167,7 @@ pub enum ReplayedRecord {
 pub struct Draft {
     pub bytes: Bytes,
     pub origin: Origin,
-    pub shown: Token,
+    pub presented_token: Token,
     pub at: Timestamp,
 }
 
@@ -178,18 +178,21 @@ impl RecordLog {
         start: Option<LogStart>,
         bytes_max: usize,
         stored: StoredRecords<'_>,
-        open: impl FnOnce(&mut dyn FnMut(segments::Record)) -> Result<Log, segments::OpenError>,
+        open: impl FnOnce(
+            &mut dyn FnMut(segments::SegmentRecord),
+        ) -> Result<SegmentedLog, segments::SegmentOpenError>,
     ) -> Result<Self, LogError> {
         let (is_incomplete, start) = (start.is_none(), start.unwrap_or_default());
-        let new = |bytes_max| Memory { is_incomplete, ..Memory::new(start.clone(), bytes_max) };
-        let (mut memory, mut number, mut wrong) = (new(bytes_max), 0, None);
+        let new =
+            |bytes_max| MemoryState { is_incomplete, ..MemoryState::new(start.clone(), bytes_max) };
+        let (mut memory, mut number, mut replay_error) = (new(bytes_max), 0, None);
         let log = open(&mut |record| {
             number += 1;
-            if wrong.is_none() {
-                wrong = memory.replay(number, &record, stored).err();
+            if replay_error.is_none() {
+                replay_error = memory.replay(number, &record, stored).err();
             }
         })?;
-        match wrong {
+        match replay_error {
             None => {}
             // Older releases kept the whole log in memory, and could cut further back than `bytes_max`.
             Some(LogError::CutTooDeep { .. }) => {
@@ -203,12 +206,12 @@ impl RecordLog {
         // The log is synced before the store is written, so a store that is ahead shows that the log lost its end.
         memory.is_incomplete |= log.current_segment() < start.from.segment;
         if memory.is_incomplete || !memory.ends_with_cut {
-            memory.is_incomplete |= memory.fill(stored, u64::MAX, log.end());
+            memory.is_incomplete |= memory.fill_from_store(stored, u64::MAX, log.end());
         }
         if memory.is_incomplete {
             log.append(FILLER, |_| {}, None);
         }
-        memory.note_again();
+        memory.restore_journal_entries();
         Ok(Self { log, memory: Mutex::new(memory) })
     }
 
@@ -223,41 +226,42 @@ impl RecordLog {
     }
 
     /// Returns whether the disk has whole segments that precede the oldest record in memory.
-    pub fn is_longer_than_needed(&self) -> bool {
-        let needed = self.memory().entries.front().map(|first| first.behind.segment);
+    pub fn has_obsolete_segments(&self) -> bool {
+        let needed = self.memory().entries.front().map(|first| first.log_offset.segment);
         needed.is_some_and(|needed| needed > self.log.first_segment())
     }
 
     /// Returns a new start for the log, at the oldest record in memory.
     pub async fn next_start(&self) -> Result<LogStart, LogError> {
-        let (replay, told) = oneshot::channel();
+        let (replay, receiver) = oneshot::channel();
         let start = {
             let memory = self.memory();
             let placed: segments::OnDurableAt = Box::new(move |placed| drop(replay.send(placed)));
             // This fence entry is redundant. Its offset separates the journal entries in `start` from later ones.
-            self.log.append_placed(FENCE, |out| record::put_token(out, memory.fence), placed);
+            self.log.append_with_offset(FENCE, |out| record::put_token(out, memory.fence), placed);
             memory.start()
         };
-        let noted = told.await.unwrap_or_else(|_| Err(io::ErrorKind::Interrupted.into()))?;
-        Ok(LogStart { noted, ..start })
+        let journal_from =
+            receiver.await.unwrap_or_else(|_| Err(io::ErrorKind::Interrupted.into()))?;
+        Ok(LogStart { journal_from, ..start })
     }
 
     /// Returns a start for a log that continues after `base` and has none of the earlier records.
-    pub async fn start_behind(
+    pub async fn start_after(
         &self,
         base: Position,
-        last: Header,
+        last: BatchHeader,
         rows: u64,
     ) -> Result<LogStart, LogError> {
         let start = self.next_start().await?;
-        Ok(LogStart { from: start.noted, base, last: Some(last), rows, ..start })
+        Ok(LogStart { from: start.journal_from, base, last: Some(last), rows, ..start })
     }
 
     /// Resets the chain in memory to `start`, which must already be durable.
     pub fn resume_from(&self, start: LogStart) {
         let mut memory = self.memory();
         let journal = std::mem::take(&mut memory.journal);
-        *memory = Memory { journal, ..Memory::new(start, memory.bytes_max) };
+        *memory = MemoryState { journal, ..MemoryState::new(start, memory.bytes_max) };
     }
 
     /// Deletes the segments that end before `start`, which must already be durable.
@@ -276,7 +280,7 @@ impl RecordLog {
             match record.kind {
                 _ if record.at < from => Ok(()),
                 RECORD => {
-                    let (.., bytes) = take_entry(&record.body).map_err(damaged)?;
+                    let (.., bytes) = decode_entry(&record.body).map_err(damaged)?;
                     let header = record::decode_header(&bytes).map_err(damaged)?;
                     let hash = record::position_after(header.prev, &bytes).hash;
                     replay(ReplayedRecord::Record(bytes, hash, header))
@@ -291,32 +295,41 @@ impl RecordLog {
 
     /// Appends and syncs consecutive records that follow the chain's end. They are not part of the chain until
     /// [`RecordLog::publish`] is called.
-    pub async fn append(&self, drafts: Vec<Draft>) -> Result<Vec<Entry>, LogError> {
+    pub async fn append(&self, drafts: Vec<Draft>) -> Result<Vec<ChainEntry>, LogError> {
         let (mut end, mut last, mut rows) = {
             let memory = self.memory();
             (memory.end(), memory.last(), memory.rows())
         };
-        let behind = self.log.end();
+        let log_offset = self.log.end();
         let mut entries = Vec::with_capacity(drafts.len());
         for draft in drafts {
-            let (header, position) = follows(end, last.as_ref(), &draft.bytes)?;
+            let (header, position) = check_successor(end, last.as_ref(), &draft.bytes)?;
             rows += u64::from(header.rows);
-            let Draft { bytes, origin, shown, at } = draft;
-            entries.push(Entry { position, header, bytes, origin, shown, at, rows, behind });
+            let Draft { bytes, origin, presented_token, at } = draft;
+            entries.push(ChainEntry {
+                position,
+                header,
+                bytes,
+                origin,
+                presented_token,
+                at,
+                rows,
+                log_offset,
+            });
             (end, last) = (position, Some(header));
         }
         let Some((final_one, before)) = entries.split_last() else { return Ok(entries) };
         for entry in before {
-            self.log.append(RECORD, |out| put_entry(out, entry), None);
+            self.log.append(RECORD, |out| encode_entry(out, entry), None);
         }
         let mut body = Vec::new();
-        put_entry(&mut body, final_one);
+        encode_entry(&mut body, final_one);
         self.log.append_durable(RECORD, &body).await?;
         Ok(entries)
     }
 
     /// Adds appended records to the chain, which makes them visible, and journals them.
-    pub fn publish(&self, entries: &[Entry], at: Timestamp) {
+    pub fn publish(&self, entries: &[ChainEntry], at: Timestamp) {
         let mut memory = self.memory();
         for entry in entries {
             let note = JournalEntry {
@@ -328,7 +341,7 @@ impl RecordLog {
                 at,
             };
             self.log.append(NOTE, |out| out.extend(note.encode()), None);
-            memory.journal.note(note);
+            memory.journal.add_entry(note);
             memory.push(entry.clone());
         }
         memory.trim();
@@ -355,10 +368,10 @@ impl RecordLog {
     }
 
     /// Journals an event that is not a record of the chain: a rejected write or a fork.
-    pub fn note(&self, note: JournalEntry) {
+    pub fn add_journal_entry(&self, note: JournalEntry) {
         let mut memory = self.memory();
         self.log.append(NOTE, |out| out.extend(note.encode()), None);
-        memory.journal.note(note);
+        memory.journal.add_entry(note);
     }
 
     pub fn fence(&self) -> Token {
@@ -369,7 +382,7 @@ impl RecordLog {
         self.memory().end()
     }
 
-    pub fn last(&self) -> Option<Header> {
+    pub fn last(&self) -> Option<BatchHeader> {
         self.memory().last()
     }
 
@@ -378,14 +391,14 @@ impl RecordLog {
         self.memory().rows()
     }
 
-    pub fn with_journal<T>(&self, read: impl FnOnce(&Journal) -> T) -> T {
+    pub fn with_journal<T>(&self, read: impl FnOnce(&SinkJournal) -> T) -> T {
         read(&self.memory().journal)
     }
 
     /// Returns the entries that follow record `after`, or `None` if some of them are no longer in memory.
-    pub fn since(&self, after: u64) -> Option<Vec<Entry>> {
+    pub fn entries_after(&self, after: u64) -> Option<Vec<ChainEntry>> {
         let memory = self.memory();
-        (after >= memory.base.seq).then(|| memory.behind(after).cloned().collect())
+        (after >= memory.base.seq).then(|| memory.entries_after(after).cloned().collect())
     }
 
     /// Returns the sequence number and token of each record in memory.
@@ -404,7 +417,7 @@ impl RecordLog {
     }
 
     /// Waits until a disk error stops the log.
-    pub async fn failed(&self) -> segments::Failure {
+    pub async fn wait_for_failure(&self) -> segments::SegmentLogFailure {
         self.log.failed().await
     }
 
@@ -412,18 +425,18 @@ impl RecordLog {
         self.log.close().await
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    fn memory(&self) -> MutexGuard<'_, MemoryState> {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Memory {
+impl MemoryState {
     fn new(start: LogStart, bytes_max: usize) -> Self {
-        let LogStart { from, noted, base, rows, last, fence, journal } = start;
+        let LogStart { from, journal_from, base, rows, last, fence, journal } = start;
         Self {
             bytes_max,
             from,
-            noted,
+            journal_from,
             base,
             base_rows: rows,
             base_last: last,
@@ -443,8 +456,8 @@ impl Memory {
     /// Returns the state that replaces the log's older entries. The caller must update `journal_from`.
     fn start(&self) -> LogStart {
         LogStart {
-            from: self.entries.front().map_or(self.from, |first| first.behind),
-            noted: self.noted,
+            from: self.entries.front().map_or(self.from, |first| first.log_offset),
+            journal_from: self.journal_from,
             base: self.base,
             rows: self.base_rows,
             last: self.base_last,
@@ -457,7 +470,7 @@ impl Memory {
         self.entries.back().map_or(self.base, |entry| entry.position)
     }
 
-    fn last(&self) -> Option<Header> {
+    fn last(&self) -> Option<BatchHeader> {
         self.entries.back().map(|entry| entry.header).or(self.base_last)
     }
 
@@ -465,11 +478,11 @@ impl Memory {
         self.entries.back().map_or(self.base_rows, |entry| entry.rows)
     }
 
-    fn behind(&self, after: u64) -> impl Iterator<Item = &Entry> {
+    fn entries_after(&self, after: u64) -> impl Iterator<Item = &ChainEntry> {
         self.entries.iter().filter(move |entry| entry.position.seq > after)
     }
 
-    fn push(&mut self, entry: Entry) {
+    fn push(&mut self, entry: ChainEntry) {
         self.bytes += entry.bytes.len();
         self.entries.push_back(entry);
     }
@@ -493,62 +506,81 @@ impl Memory {
     fn replay(
         &mut self,
         number: u64,
-        record: &segments::Record,
+        record: &segments::SegmentRecord,
         stored: StoredRecords<'_>,
     ) -> Result<(), LogError> {
         let damaged = |source| LogError::Damaged { number, source };
         let body = &record.body;
-        let mut take = FieldReader { bytes: body, at: 0 };
+        let mut reader = FieldReader { bytes: body, at: 0 };
         self.is_incomplete |= number == 1 && record.at.segment > self.from.segment;
         if matches!(record.kind, RECORD | CUT) && record.at >= self.from {
             self.ends_with_cut = record.kind == CUT;
         }
         match record.kind {
             RECORD | CUT | FILLER if record.at < self.from => {}
-            NOTE if record.at < self.noted => {}
+            NOTE if record.at < self.journal_from => {}
             FILLER => self.is_incomplete = true,
             RECORD if self.is_incomplete => {
-                let (origin, shown, at, bytes) = take_entry(body).map_err(damaged)?;
+                let (origin, presented_token, at, bytes) = decode_entry(body).map_err(damaged)?;
                 let header = record::decode_header(&bytes).map_err(damaged)?;
-                let (position, behind) = (record::position_after(header.prev, &bytes), record.at);
-                self.fill(stored, header.prev.seq, behind);
-                self.join(Entry { position, header, bytes, origin, shown, at, rows: 0, behind });
+                let (position, log_offset) =
+                    (record::position_after(header.prev, &bytes), record.at);
+                self.fill_from_store(stored, header.prev.seq, log_offset);
+                self.push_recovered(ChainEntry {
+                    position,
+                    header,
+                    bytes,
+                    origin,
+                    presented_token,
+                    at,
+                    rows: 0,
+                    log_offset,
+                });
             }
             RECORD => {
-                let (origin, shown, at, bytes) = take_entry(body).map_err(damaged)?;
+                let (origin, presented_token, at, bytes) = decode_entry(body).map_err(damaged)?;
                 // A record that was appended but never published is normally followed by a cut. If the process ended
                 // before that, the record is synced, extends the chain and was never visible. It is kept.
-                let (header, position) = follows(self.end(), self.last().as_ref(), &bytes)?;
-                let (rows, behind) = (self.rows() + u64::from(header.rows), record.at);
-                self.push(Entry { position, header, bytes, origin, shown, at, rows, behind });
+                let (header, position) = check_successor(self.end(), self.last().as_ref(), &bytes)?;
+                let (rows, log_offset) = (self.rows() + u64::from(header.rows), record.at);
+                self.push(ChainEntry {
+                    position,
+                    header,
+                    bytes,
+                    origin,
+                    presented_token,
+                    at,
+                    rows,
+                    log_offset,
+                });
                 self.trim();
             }
-            CUT => match take.u64("cut").map_err(damaged)? {
+            CUT => match reader.u64("cut").map_err(damaged)? {
                 to if to < self.base.seq && self.is_incomplete => {
                     self.cut(0);
                     (self.base, self.base_rows, self.base_last) = (Position::START, 0, None);
-                    self.fill(stored, to, record.at);
+                    self.fill_from_store(stored, to, record.at);
                 }
                 to if to < self.base.seq => {
                     return Err(LogError::CutTooDeep { to, oldest: self.base.seq });
                 }
                 to => self.cut(to),
             },
-            FENCE => self.fence = self.fence.max(take.token().map_err(damaged)?),
-            NOTE => self.journal.note(JournalEntry::decode(body).map_err(damaged)?),
+            FENCE => self.fence = self.fence.max(reader.token().map_err(damaged)?),
+            NOTE => self.journal.add_entry(JournalEntry::decode(body).map_err(damaged)?),
             value => return Err(damaged(RecordError::Unknown { field: "entry kind", value })),
         }
         Ok(())
     }
 
     /// Restores the journal entries that a crash lost although their records survived.
-    fn note_again(&mut self) {
+    fn restore_journal_entries(&mut self) {
         for entry in &self.entries {
             let (token, seq) = (entry.header.token, entry.position.seq);
             if !self.journal.has_accepted(token, seq) {
                 let rows = u64::from(entry.header.rows);
                 let fate = entry.origin.fate();
-                self.journal.note(JournalEntry {
+                self.journal.add_entry(JournalEntry {
                     token,
                     fate,
                     from_seq: seq,
@@ -563,19 +595,19 @@ impl Memory {
 
 /// Fuzz target: replays arbitrary entries. See [`crate::app::decoders`].
 pub(crate) fn replay_any(entries: &[(u8, Bytes)]) {
-    let mut memory = Memory::default();
+    let mut memory = MemoryState::default();
     for (number, (kind, body)) in (1..).zip(entries) {
         let (at, body) = (segments::LogOffset { segment: 0, offset: number }, body.clone());
-        let record = segments::Record { at, next: at, kind: *kind, version: 1, body };
+        let record = segments::SegmentRecord { at, next: at, kind: *kind, version: 1, body };
         let _ = memory.replay(number, &record, &|_| Vec::new());
     }
-    memory.note_again();
+    memory.restore_journal_entries();
 }
 
 /// Visits every entry of a log in order, reading it in chunks. Blocks.
 fn read_all<E: From<LogError>>(
-    log: &Log,
-    mut visit: impl FnMut(u64, segments::Record) -> Result<(), E>,
+    log: &SegmentedLog,
+    mut visit: impl FnMut(u64, segments::SegmentRecord) -> Result<(), E>,
 ) -> Result<(), E> {
     let (mut at, mut number) = (segments::LogOffset::default(), 0);
     loop {
@@ -590,11 +622,11 @@ fn read_all<E: From<LogError>>(
 }
 
 /// Checks that the record `bytes` may follow `last`, which is at `end`. Returns its header and the new end.
-pub fn follows(
+pub fn check_successor(
     end: Position,
-    last: Option<&Header>,
+    last: Option<&BatchHeader>,
     bytes: &Bytes,
-) -> Result<(Header, Position), ChainError> {
+) -> Result<(BatchHeader, Position), ChainError> {
     let header = record::decode_header(bytes)?;
     let (seq, token) = (header.seq(), header.token);
     if header.prev.seq != end.seq {
@@ -605,34 +637,35 @@ pub fn follows(
     }
     let last_token = last.map_or(Token::NONE, |last| last.token);
     if token < last_token {
-        return Err(ChainError::TokenFell { seq, token, last: last_token });
+        return Err(ChainError::TokenDecreased { seq, token, last: last_token });
     }
-    if (token > last_token) != (header.kind == Kind::EpochStart) {
-        return Err(ChainError::NotOpened { seq, token });
+    if (token > last_token) != (header.kind == BatchKind::EpochStart) {
+        return Err(ChainError::MissingEpochStart { seq, token });
     }
-    let behind_barrier = last.is_some_and(|last| last.kind == Kind::Barrier && last.token == token);
-    if behind_barrier != (header.kind == Kind::Reopen) {
-        return Err(ChainError::BehindBarrier { seq, token });
+    let is_after_barrier =
+        last.is_some_and(|last| last.kind == BatchKind::Barrier && last.token == token);
+    if is_after_barrier != (header.kind == BatchKind::Reopen) {
+        return Err(ChainError::AfterBarrier { seq, token });
     }
     Ok((header, record::position_after(end, bytes)))
 }
 
-fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
+fn encode_entry(out: &mut Vec<u8>, entry: &ChainEntry) {
     out.push(entry.origin.code());
-    record::put_token(out, entry.shown);
+    record::put_token(out, entry.presented_token);
     out.extend(entry.at.wall.0.to_le_bytes());
     out.extend(entry.at.boot_ns.to_le_bytes());
     out.extend_from_slice(&entry.bytes);
 }
 
-fn take_entry(body: &Bytes) -> Result<(Origin, Token, Timestamp, Bytes), RecordError> {
-    let mut take = FieldReader { bytes: body, at: 0 };
-    let code = take.u8("origin")?;
+fn decode_entry(body: &Bytes) -> Result<(Origin, Token, Timestamp, Bytes), RecordError> {
+    let mut reader = FieldReader { bytes: body, at: 0 };
+    let code = reader.u8("origin")?;
     let origin =
         Origin::from_code(code).ok_or(RecordError::Unknown { field: "origin", value: code })?;
-    let shown = take.token()?;
-    let at = Timestamp { wall: WallTime(take.u64("stamp")?), boot_ns: take.u64("stamp")? };
-    Ok((origin, shown, at, body.slice(take.at..)))
+    let shown = reader.token()?;
+    let at = Timestamp { wall: WallTime(reader.u64("stamp")?), boot_ns: reader.u64("stamp")? };
+    Ok((origin, shown, at, body.slice(reader.at..)))
 }
 
 #[cfg(test)]
@@ -640,7 +673,7 @@ mod tests {
     use super::*;
     use crate::tiers::warm::batch::tests::batch;
     use cryptorun_platform::disk::SimDisk;
-    use cryptorun_platform::segments::{Driver, Owner, Settings};
+    use cryptorun_platform::segments::{Owner, Settings, WriterMode};
     use cryptorun_platform::spawn::TokioSpawn;
     use std::sync::Arc;
     use std::time::Duration;
@@ -648,20 +681,22 @@ mod tests {
     fn open(disk: &SimDisk, bytes_max: usize) -> RecordLog {
         let (disk, settings) = (Arc::new(disk.clone()), Settings::new(Owner([7; 16])));
         let sync_delay: segments::SyncDelay = Arc::new(|| Duration::ZERO);
-        let driver = Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay };
-        let open = |visit: &mut dyn FnMut(_)| Log::open_with(disk, "log", settings, driver, visit);
+        let driver = WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay };
+        let open = |visit: &mut dyn FnMut(_)| {
+            SegmentedLog::open_with(disk, "log", settings, driver, visit)
+        };
         RecordLog::open(Some(LogStart::default()), bytes_max, &|_| Vec::new(), open).unwrap()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cut_deeper_than_memory_by_a_program_that_had_all_of_it_is_replayed() {
+    async fn cut_beyond_the_memory_limit_is_replayed() {
         let (disk, at) = (SimDisk::new(), Timestamp::default());
         let log = open(&disk, usize::MAX);
         for seq in 1..=600 {
-            let kind = if seq == 1 { Kind::EpochStart } else { Kind::Heartbeat };
+            let kind = if seq == 1 { BatchKind::EpochStart } else { BatchKind::Heartbeat };
             let token = Token { incarnation: 0, epoch: 1 };
             let bytes = Bytes::from(batch(token, log.end(), kind, vec![]).encode());
-            let draft = Draft { bytes, origin: Origin::Own, shown: token, at };
+            let draft = Draft { bytes, origin: Origin::Local, presented_token: token, at };
             let entries = log.append(vec![draft]).await.unwrap();
             log.publish(&entries, at);
         }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// How far one source's trades are proven complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Proof {
+pub struct SourceProof {
     /// Every id up to this one is stored, known to be lost, or was never issued. `None` before the first trade.
     pub last_id: Option<u64>,
     /// No trade before this time has an id above `last_id`. Never decreases once `last_id` is set.
@@ -26,7 +26,7 @@ pub struct Proof {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proofs {
     /// The sources that the writer tracked. `None` for a record written below cluster version 5.
-    sources: Option<BTreeMap<Source, Proof>>,
+    sources: Option<BTreeMap<Source, SourceProof>>,
     /// The latest `proven_to` of any source, or the record's watermark if it has no proofs.
     newest: WallTime,
     /// Data before this time has expired under the scope's retention. Zero if retention was never applied.
@@ -37,7 +37,7 @@ pub struct Proofs {
 type Encoded = (u64, Vec<(Source, Option<u64>, u64, u64, bool)>);
 
 impl Proofs {
-    pub fn new(sources: BTreeMap<Source, Proof>) -> Self {
+    pub fn new(sources: BTreeMap<Source, SourceProof>) -> Self {
         let newest = sources.values().map(|it| it.proven_to).max().unwrap_or_default();
         Self { sources: Some(sources), newest, expired_before: WallTime(0) }
     }
@@ -64,7 +64,12 @@ impl Proofs {
         let proof = |(source, last_id, proven_to, watermark, is_halted)| {
             (
                 source,
-                Proof { last_id, proven_to: at(proven_to), watermark: at(watermark), is_halted },
+                SourceProof {
+                    last_id,
+                    proven_to: at(proven_to),
+                    watermark: at(watermark),
+                    is_halted,
+                },
             )
         };
         Ok(Self::new(sources.into_iter().map(proof).collect())
@@ -80,7 +85,7 @@ impl Proofs {
     pub fn encode(&self) -> Vec<u8> {
         let Some(sources) = &self.sources else { return Vec::new() };
         let base = sources.values().map(|it| it.watermark).fold(self.newest, WallTime::max).0;
-        let entry = |(source, it): (&Source, &Proof)| {
+        let entry = |(source, it): (&Source, &SourceProof)| {
             (source.clone(), it.last_id, base - it.proven_to.0, base - it.watermark.0, it.is_halted)
         };
         let encoded: Encoded = (base, sources.iter().map(entry).collect());
@@ -92,16 +97,18 @@ impl Proofs {
 
     /// Returns a source's proof, or `None` if the writer did not track it. A record without proofs yields its
     /// watermark.
-    pub fn get(&self, source: &Source) -> Option<Proof> {
+    pub fn get(&self, source: &Source) -> Option<SourceProof> {
         match &self.sources {
             Some(sources) => sources.get(source).copied(),
-            None => {
-                Some(Proof { proven_to: self.newest, watermark: self.newest, ..Proof::default() })
-            }
+            None => Some(SourceProof {
+                proven_to: self.newest,
+                watermark: self.newest,
+                ..SourceProof::default()
+            }),
         }
     }
 
-    pub fn sources(&self) -> impl Iterator<Item = (&Source, &Proof)> {
+    pub fn sources(&self) -> impl Iterator<Item = (&Source, &SourceProof)> {
         self.sources.iter().flatten()
     }
 
@@ -114,18 +121,18 @@ impl Proofs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::fenced_log::record::Kind;
-    use crate::tiers::warm::batch::Batch;
+    use crate::storage::fenced_log::record::BatchKind;
+    use crate::tiers::warm::batch::CandleBatch;
     use crate::tiers::warm::batch::tests::{batch, row};
     use cryptorun_core::types::position::Position;
     use cryptorun_core::types::token::Token;
 
     #[test]
-    fn proofs_keep_their_bytes_and_an_older_record_has_its_watermark() {
+    fn proof_encoding_is_stable_and_old_records_use_their_watermark() {
         let rows = vec![row("BTC/USD", 3, 7)];
         let (source, old) =
-            (rows[0].source.clone(), batch(Token::NONE, Position::START, Kind::Data, rows));
-        let proof = Proof {
+            (rows[0].source.clone(), batch(Token::NONE, Position::START, BatchKind::Data, rows));
+        let proof = SourceProof {
             last_id: Some(300),
             proven_to: WallTime(1_000),
             watermark: WallTime(1_020),
@@ -133,9 +140,9 @@ mod tests {
         };
         let proofs = Proofs::new([(source.clone(), proof)].into());
         assert_eq!(proofs.encode(), b"\xfb\xfc\x03\x01\x00\x07BTC/USD\x01\xfb\x2c\x01\x14\x00\x01");
-        let new = Batch { proofs: proofs.encode(), ..old.clone() };
+        let new = CandleBatch { proofs: proofs.encode(), ..old.clone() };
         assert_eq!(
-            (Proofs::of_record(&new.encode()), Batch::decode(&new.encode())),
+            (Proofs::of_record(&new.encode()), CandleBatch::decode(&new.encode())),
             (Ok(proofs), Ok(new))
         );
         let older = Proofs::of_record(&old.encode()).unwrap();

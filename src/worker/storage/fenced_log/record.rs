@@ -17,7 +17,7 @@ const LAYOUT_WITH_PROOFS: u8 = 2;
 pub const ROWS_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum BatchKind {
     Data,
     /// Has no rows, and shows that the holder is alive.
     Heartbeat,
@@ -29,7 +29,7 @@ pub enum Kind {
     Reopen,
 }
 
-impl Kind {
+impl BatchKind {
     fn code(self) -> u8 {
         match self {
             Self::Data => 1,
@@ -48,12 +48,12 @@ impl Kind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct BatchHeader {
     /// The token under which the record was originally written.
     pub token: Token,
     /// The position of the preceding record.
     pub prev: Position,
-    pub kind: Kind,
+    pub kind: BatchKind,
     /// When the batch started to collect rows, by the writer's wall clock.
     pub opened_at: WallTime,
     /// When the batch was closed, by the writer's wall clock.
@@ -63,7 +63,7 @@ pub struct Header {
     pub rows: u32,
 }
 
-impl Header {
+impl BatchHeader {
     pub fn seq(&self) -> u64 {
         self.prev.seq + 1
     }
@@ -71,8 +71,8 @@ impl Header {
 
 /// A record that has not been encoded yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    pub header: Header,
+pub struct BatchRecord {
+    pub header: BatchHeader,
     /// Encoded [`super::proofs::Proofs`]; empty for none.
     pub proofs: Vec<u8>,
     /// The concatenated rows; `header.rows` gives their number.
@@ -83,7 +83,7 @@ pub struct Record {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     #[error("a record ends after {len} bytes, in the middle of its {field}")]
-    Short { field: &'static str, len: usize },
+    Truncated { field: &'static str, len: usize },
     #[error("a record has an unknown {field}: {value}")]
     Unknown { field: &'static str, value: u8 },
     #[error("a record claims {rows} rows, more than {ROWS_MAX}")]
@@ -91,12 +91,12 @@ pub enum RecordError {
     #[error("a record names a predecessor that can have no successor")]
     NoSuccessor,
     #[error("{extra} bytes follow a record's last row")]
-    Long { extra: usize },
+    TrailingBytes { extra: usize },
     #[error("a record has an invalid {field}")]
     Malformed { field: &'static str },
 }
 
-impl Record {
+impl BatchRecord {
     /// Returns the bytes that are hashed.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(96 + self.proofs.len() + self.rows.len());
@@ -119,13 +119,13 @@ impl Record {
 }
 
 /// Decodes a record's header without reading its rows.
-pub fn decode_header(bytes: &[u8]) -> Result<Header, RecordError> {
-    take_header(&mut FieldReader { bytes, at: 0 })
+pub fn decode_header(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
+    read_header(&mut FieldReader { bytes, at: 0 })
 }
 
 /// Returns the header and the encoded proofs.
-pub fn split_proofs(bytes: &[u8]) -> Result<(Header, &[u8]), RecordError> {
-    take_header_and_proofs(&mut FieldReader { bytes, at: 0 })
+pub fn split_proofs(bytes: &[u8]) -> Result<(BatchHeader, &[u8]), RecordError> {
+    read_header_and_proofs(&mut FieldReader { bytes, at: 0 })
 }
 
 /// Returns the chain's position after the record `bytes` is appended at `end`.
@@ -144,37 +144,38 @@ fn put_position(out: &mut Vec<u8>, position: Position) {
 }
 
 /// Reads the header and skips the proofs, leaving the reader at the first row.
-pub(crate) fn take_header(take: &mut FieldReader<'_>) -> Result<Header, RecordError> {
-    take_header_and_proofs(take).map(|(header, _)| header)
+pub(crate) fn read_header(reader: &mut FieldReader<'_>) -> Result<BatchHeader, RecordError> {
+    read_header_and_proofs(reader).map(|(header, _)| header)
 }
 
-pub(crate) fn take_header_and_proofs<'a>(
-    take: &mut FieldReader<'a>,
-) -> Result<(Header, &'a [u8]), RecordError> {
-    let has_proofs = match take.u8("layout")? {
+pub(crate) fn read_header_and_proofs<'a>(
+    reader: &mut FieldReader<'a>,
+) -> Result<(BatchHeader, &'a [u8]), RecordError> {
+    let has_proofs = match reader.u8("layout")? {
         LAYOUT => false,
         LAYOUT_WITH_PROOFS => true,
         value => return Err(RecordError::Unknown { field: "layout", value }),
     };
-    let code = take.u8("kind")?;
-    let kind = Kind::from_code(code).ok_or(RecordError::Unknown { field: "kind", value: code })?;
-    let token = take.token()?;
-    let prev = take.position()?;
+    let code = reader.u8("kind")?;
+    let kind =
+        BatchKind::from_code(code).ok_or(RecordError::Unknown { field: "kind", value: code })?;
+    let token = reader.token()?;
+    let prev = reader.position()?;
     if prev.seq == u64::MAX {
         return Err(RecordError::NoSuccessor); // This record's sequence number would overflow.
     }
-    let mut time = || Ok(WallTime(take.u64("times")?));
+    let mut time = || Ok(WallTime(reader.u64("times")?));
     let (opened_at, sealed_at, watermark) = (time()?, time()?, time()?);
-    let rows = take.u32("row count")?;
+    let rows = reader.u32("row count")?;
     if rows as usize > ROWS_MAX {
         return Err(RecordError::TooManyRows { rows });
     }
-    let length = if has_proofs { take.u32("proofs")? } else { 0 };
+    let length = if has_proofs { reader.u32("proofs")? } else { 0 };
     if has_proofs && length == 0 {
         return Err(RecordError::Malformed { field: "proofs" });
     }
-    let proofs = take.slice(length as usize, "proofs")?;
-    Ok((Header { token, prev, kind, opened_at, sealed_at, watermark, rows }, proofs))
+    let proofs = reader.slice(length as usize, "proofs")?;
+    Ok((BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows }, proofs))
 }
 
 /// A bounds-checked reader of consecutive fields in a byte slice.
@@ -189,7 +190,7 @@ impl<'a> FieldReader<'a> {
         len: usize,
         field: &'static str,
     ) -> Result<&'a [u8], RecordError> {
-        let short = RecordError::Short { field, len: self.bytes.len() };
+        let short = RecordError::Truncated { field, len: self.bytes.len() };
         let end = self.at.checked_add(len).ok_or(short.clone())?;
         let part = self.bytes.get(self.at..end).ok_or(short)?;
         self.at = end;
@@ -225,10 +226,10 @@ impl<'a> FieldReader<'a> {
         Ok(Position { seq: self.u64("position")?, hash: Hash(self.array("position")?) })
     }
 
-    pub(crate) fn end(&self) -> Result<(), RecordError> {
+    pub(crate) fn expect_end(&self) -> Result<(), RecordError> {
         match self.bytes.len() - self.at {
             0 => Ok(()),
-            extra => Err(RecordError::Long { extra }),
+            extra => Err(RecordError::TrailingBytes { extra }),
         }
     }
 }

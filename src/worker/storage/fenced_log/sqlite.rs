@@ -14,8 +14,10 @@ mod recovery;
 
 pub use checksums::Checksummed;
 
-use crate::storage::fenced_log::record::{Header, RecordError, decode_header, position_after};
-use crate::storage::fenced_log::store::{Applied, Page, Recovery, Rows, Store, StoreError};
+use crate::storage::fenced_log::record::{BatchHeader, RecordError, decode_header, position_after};
+use crate::storage::fenced_log::store::{
+    ApplyResult, Recovery, RowPage, RowSnapshot, Store, StoreError,
+};
 use crate::storage::findings::{Findings, StoredPart};
 use bytes::Bytes;
 use cryptorun_core::types::position::{Hash, Position};
@@ -33,15 +35,15 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How long to wait for another process, such as a backup or a `sqlite3` shell, to unlock the file.
-const BUSY_FOR: Duration = Duration::from_secs(5);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of records that can be rolled back: one day at one record per ten seconds. A fork is cut within minutes
 /// of the start of the next epoch.
-pub const UNDO_KEPT: u64 = 8_640;
+pub const UNDO_RECORDS_MAX: u64 = 8_640;
 /// How long records are retained for replication. A region that is new or was offline for longer copies a row snapshot
 /// instead.
-pub const RECORDS_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub const RECORD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Old records are pruned once per this many new records, and at most twice this many are deleted at a time.
-const PRUNE_EVERY: u64 = 64;
+const PRUNE_EVERY_RECORDS: u64 = 64;
 
 const IN_MEMORY: &str = ":memory:";
 
@@ -52,7 +54,7 @@ CREATE TABLE IF NOT EXISTS staged_position (seq INTEGER NOT NULL, hash BLOB NOT 
 ";
 
 /// A tier's SQL schema, and the operations that fill it from records.
-pub trait Table: Send + 'static {
+pub trait TierTables: Send + 'static {
     type Row;
     /// Notified of each change, under the store's lock.
     type Observer: RowObserver<Self::Row>;
@@ -61,21 +63,21 @@ pub trait Table: Send + 'static {
     const SCHEMA: &'static str;
     /// SQL that creates empty staging tables for another region's rows, drops them, and swaps them in for the live
     /// tables.
-    const STAGE: &'static str;
+    const CREATE_STAGED: &'static str;
     const DROP_STAGED: &'static str;
-    const TAKE_STAGED: &'static str;
+    const INSTALL_STAGED: &'static str;
     /// The tables whose rows have no verification of their own.
     const CHECKSUMMED: &'static [Checksummed] = &[];
 
     /// Migrates rows stored by an older release, where `SCHEMA` alone is not enough.
-    fn set_up(_: &mut Connection) -> rusqlite::Result<()> {
+    fn migrate(_: &mut Connection) -> rusqlite::Result<()> {
         Ok(())
     }
 
-    fn rows(record: &[u8]) -> Result<Vec<Self::Row>, RecordError>;
+    fn decode_rows(record: &[u8]) -> Result<Vec<Self::Row>, RecordError>;
 
     /// Decodes a row returned by another region's [`TierTables::page`].
-    fn row(bytes: &[u8]) -> Result<Self::Row, RecordError>;
+    fn decode_row(bytes: &[u8]) -> Result<Self::Row, RecordError>;
 
     /// Stores a row of record `seq`, together with the data needed to undo it.
     fn put(tx: &Transaction<'_>, seq: u64, row: &Self::Row) -> rusqlite::Result<()>;
@@ -92,15 +94,15 @@ pub trait Table: Send + 'static {
     fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()>;
 
     /// Discards the undo data of records up to `seq`, which will never be rolled back.
-    fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()>;
+    fn discard_undo(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()>;
 
     /// Called with the store's new position, in the transaction that sets it.
-    fn positioned(_: &Transaction<'_>, _: Position) -> rusqlite::Result<()> {
+    fn on_position_change(_: &Transaction<'_>, _: Position) -> rusqlite::Result<()> {
         Ok(())
     }
 
     /// Returns about `bytes_max` bytes of rows after a cursor.
-    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page>;
+    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<RowPage>;
 
     /// Checks for damage that no checksum reveals and that [`TierTables::reindex`] repairs.
     fn examine(_: &Connection) -> rusqlite::Result<Option<String>> {
@@ -132,36 +134,36 @@ pub trait Table: Send + 'static {
 /// Maintains state derived from the rows, outside the store. Clones share that state.
 pub trait RowObserver<Row>: Clone + Default + Send + Sync + 'static {
     /// Called after a record's rows have been committed.
-    fn applied(&self, rows: &[Row], at: Position, token: Token);
+    fn on_applied(&self, rows: &[Row], at: Position, token: Token);
 
     /// Called when any row may have changed.
-    fn replaced(&self);
+    fn on_replaced(&self);
 }
 
 /// The no-op observer.
 impl<Row> RowObserver<Row> for () {
-    fn applied(&self, _: &[Row], _: Position, _: Token) {}
+    fn on_applied(&self, _: &[Row], _: Position, _: Token) {}
 
-    fn replaced(&self) {}
+    fn on_replaced(&self) {}
 }
 
-pub struct SqliteStore<T: Table> {
+pub struct SqliteStore<T: TierTables> {
     db: Connection,
     path: PathBuf,
     position: Position,
-    watch: T::Observer,
+    observer: T::Observer,
     findings: Findings,
     is_withheld: bool,
     replacement: Option<Arc<Mutex<Self>>>,
 }
 
-impl<T: Table> SqliteStore<T> {
+impl<T: TierTables> SqliteStore<T> {
     /// Opens or creates a store. A damaged file is set aside, and the store is then empty.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         match connect(path, OpenFlags::default()).and_then(|db| Self::set_up(db, path)) {
             Ok(store) => Ok(store),
             Err(error) if is_environmental(&error) => Err(at(path, error)),
-            Err(error) => Self::open_anew(path, &error),
+            Err(error) => Self::set_aside_and_create(path, &error),
         }
     }
 
@@ -180,16 +182,16 @@ impl<T: Table> SqliteStore<T> {
         // Otherwise the checksums would miss a row that `INSERT OR REPLACE` deletes.
         db.execute_batch("PRAGMA recursive_triggers = ON")?;
         [SCHEMA, checksums::SCHEMA, T::SCHEMA].iter().try_for_each(|sql| db.execute_batch(sql))?;
-        T::set_up(&mut db)?;
+        T::migrate(&mut db)?;
         let (position, tx) = (position(&db)?, db.transaction()?);
         match checksums::are_current(&tx, position)? {
             true => T::CHECKSUMMED.iter().try_for_each(|table| table.track(&tx))?,
             false => recovery::reindex::<T>(&tx, &[])?,
         }
         tx.commit()?;
-        let (watch, findings) = Default::default();
+        let (observer, findings) = Default::default();
         let path = path.to_owned();
-        Ok(Self { db, path, position, watch, findings, is_withheld: false, replacement: None })
+        Ok(Self { db, path, position, observer, findings, is_withheld: false, replacement: None })
     }
 
     /// Returns the connection, for queries on the tier's own tables.
@@ -197,8 +199,8 @@ impl<T: Table> SqliteStore<T> {
         &self.db
     }
 
-    pub(crate) fn watch(&self) -> &T::Observer {
-        &self.watch
+    pub(crate) fn observer(&self) -> &T::Observer {
+        &self.observer
     }
 
     /// Returns the database path, for readers that must not wait for the writer. `None` for an in-memory store.
@@ -207,7 +209,7 @@ impl<T: Table> SqliteStore<T> {
     }
 
     /// Converts a SQLite error. If it indicates damage, records a finding so that the store is repaired.
-    pub(crate) fn failed(&self, source: rusqlite::Error) -> StoreError {
+    pub(crate) fn classify_error(&self, source: rusqlite::Error) -> StoreError {
         let error = at(&self.path, source);
         if error.is_damage() {
             self.findings.found(StoredPart::Store, &error);
@@ -215,22 +217,24 @@ impl<T: Table> SqliteStore<T> {
         error
     }
 
-    pub(crate) fn damaged(&self, source: RecordError) -> StoreError {
+    pub(crate) fn decode_error(&self, source: RecordError) -> StoreError {
         StoreError::Damaged { path: self.path.clone(), source }
     }
 }
 
-impl<T: Table> Store for SqliteStore<T> {
+impl<T: TierTables> Store for SqliteStore<T> {
     fn position(&self) -> Position {
         self.position
     }
 
-    fn apply(&mut self, bytes: &[u8], hash: Hash) -> Result<Applied, StoreError> {
-        let header = decode_header(bytes).map_err(|source| self.damaged(source))?;
+    fn apply(&mut self, bytes: &[u8], hash: Hash) -> Result<ApplyResult, StoreError> {
+        let header = decode_header(bytes).map_err(|source| self.decode_error(source))?;
         if header.seq() <= self.position.seq {
-            let Some(stored) = self.hash_at(header.seq())? else { return Ok(Applied::Duplicate) };
+            let Some(stored) = self.hash_at(header.seq())? else {
+                return Ok(ApplyResult::Duplicate);
+            };
             return match stored == hash {
-                true => Ok(Applied::Duplicate),
+                true => Ok(ApplyResult::Duplicate),
                 false => Err(diverged(header.seq(), stored, hash)),
             };
         }
@@ -240,7 +244,7 @@ impl<T: Table> Store for SqliteStore<T> {
         if header.prev.hash != self.position.hash {
             return Err(diverged(self.position.seq, self.position.hash, header.prev.hash));
         }
-        let rows = T::rows(bytes).map_err(|source| self.damaged(source))?;
+        let rows = T::decode_rows(bytes).map_err(|source| self.decode_error(source))?;
         let end = Position { seq: header.seq(), hash };
         let commit = |db: &mut Connection| -> rusqlite::Result<bool> {
             let tx = db.transaction()?;
@@ -250,19 +254,19 @@ impl<T: Table> Store for SqliteStore<T> {
             let has_expired = T::expire(&tx, end.seq, bytes)?;
             tx.prepare_cached("INSERT INTO batch (seq, hash, bytes) VALUES (?1, ?2, ?3)")?
                 .execute(params![end.seq.cast_signed(), end.hash.0, bytes])?;
-            T::settle(&tx, end.seq.saturating_sub(UNDO_KEPT))?;
-            if end.seq.is_multiple_of(PRUNE_EVERY) {
+            T::discard_undo(&tx, end.seq.saturating_sub(UNDO_RECORDS_MAX))?;
+            if end.seq.is_multiple_of(PRUNE_EVERY_RECORDS) {
                 prune(&tx, header.sealed_at)?;
             }
             set_position::<T>(&tx, end)?;
             tx.commit().map(|()| has_expired)
         };
-        if commit(&mut self.db).map_err(|source| self.failed(source))? {
-            self.watch.replaced();
+        if commit(&mut self.db).map_err(|source| self.classify_error(source))? {
+            self.observer.on_replaced();
         }
         self.position = end;
-        self.watch.applied(&rows, end, header.token);
-        Ok(Applied::New)
+        self.observer.on_applied(&rows, end, header.token);
+        Ok(ApplyResult::New)
     }
 
     fn roll_back(&mut self, to: u64) -> Result<(), StoreError> {
@@ -273,9 +277,9 @@ impl<T: Table> Store for SqliteStore<T> {
             0 => Hash::ZERO,
             _ => self.hash_at(to)?.unwrap_or_default(),
         };
-        let oldest = self.oldest()?.max((self.position.seq + 1).saturating_sub(UNDO_KEPT));
+        let oldest = self.oldest()?.max((self.position.seq + 1).saturating_sub(UNDO_RECORDS_MAX));
         if to + 1 < oldest {
-            return Err(StoreError::TooFarBack { to, oldest });
+            return Err(StoreError::RollbackTooDeep { to, oldest });
         }
         let end = Position { seq: to, hash };
         let commit = |db: &mut Connection| -> rusqlite::Result<()> {
@@ -285,9 +289,9 @@ impl<T: Table> Store for SqliteStore<T> {
             set_position::<T>(&tx, end)?;
             tx.commit()
         };
-        commit(&mut self.db).map_err(|source| self.failed(source))?;
+        commit(&mut self.db).map_err(|source| self.classify_error(source))?;
         self.position = end;
-        self.watch.replaced();
+        self.observer.on_replaced();
         Ok(())
     }
 
@@ -299,7 +303,7 @@ impl<T: Table> Store for SqliteStore<T> {
             .db
             .prepare_cached("SELECT hash FROM batch WHERE seq = ?1")
             .and_then(|mut q| q.query_row([seq.cast_signed()], |r| r.get(0)).optional())
-            .map_err(|source| self.failed(source))?;
+            .map_err(|source| self.classify_error(source))?;
         if own.is_some() {
             return Ok(own.map(Hash));
         }
@@ -310,7 +314,7 @@ impl<T: Table> Store for SqliteStore<T> {
     fn oldest(&self) -> Result<u64, StoreError> {
         let first: rusqlite::Result<Option<i64>> =
             self.db.query_row("SELECT min(seq) FROM batch", [], |row| row.get(0));
-        let first = first.map_err(|source| self.failed(source))?;
+        let first = first.map_err(|source| self.classify_error(source))?;
         Ok(first.map_or(self.position.seq + 1, i64::cast_unsigned))
     }
 
@@ -335,49 +339,54 @@ impl<T: Table> Store for SqliteStore<T> {
             }
             Ok(found)
         };
-        read().map_err(|source| self.failed(source))
+        read().map_err(|source| self.classify_error(source))
     }
 
-    fn settle(&self) -> Result<bool, StoreError> {
+    fn try_sync(&self) -> Result<bool, StoreError> {
         let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
         // A passive checkpoint does not wait for readers or writers, and syncs the file once it has copied every page.
         let done: rusqlite::Result<(i64, i64, i64)> =
             self.db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], read);
-        let (busy, pages, settled) = done.map_err(|source| self.failed(source))?;
+        let (busy, pages, settled) = done.map_err(|source| self.classify_error(source))?;
         Ok(busy == 0 && pages >= 0 && pages == settled)
     }
 
-    fn rows(&self) -> Result<Box<dyn Rows>, StoreError> {
+    fn row_snapshot(&self) -> Result<Box<dyn RowSnapshot>, StoreError> {
         self.ensure_readable()?;
-        let rows = || -> rusqlite::Result<Box<dyn Rows>> {
+        let rows = || -> rusqlite::Result<Box<dyn RowSnapshot>> {
             Ok(match self.file() {
-                Some(path) => {
-                    Box::new(RowsOf::<T> { snapshot: Snapshot::of(path)?, table: PhantomData })
-                }
-                None => Box::new(Loaded(self.position, T::page(&self.db, None, usize::MAX)?.rows)),
+                Some(path) => Box::new(FileRowSnapshot::<T> {
+                    snapshot: Snapshot::of(path)?,
+                    table: PhantomData,
+                }),
+                None => Box::new(MemoryRowSnapshot(
+                    self.position,
+                    T::page(&self.db, None, usize::MAX)?.rows,
+                )),
             })
         };
-        rows().map_err(|source| self.failed(source))
+        rows().map_err(|source| self.classify_error(source))
     }
 
     fn stage(&mut self, rows: &[Bytes], anew: bool) -> Result<(), StoreError> {
-        let rows: Result<Vec<T::Row>, RecordError> = rows.iter().map(|row| T::row(row)).collect();
-        let rows = rows.map_err(|source| self.damaged(source))?;
+        let rows: Result<Vec<T::Row>, RecordError> =
+            rows.iter().map(|row| T::decode_row(row)).collect();
+        let rows = rows.map_err(|source| self.decode_error(source))?;
         let commit = |db: &mut Connection| -> rusqlite::Result<()> {
             let tx = db.transaction()?;
             if anew {
                 drop_staged::<T>(&tx)?;
-                tx.execute_batch(T::STAGE)?;
+                tx.execute_batch(T::CREATE_STAGED)?;
             }
             for row in &rows {
                 T::put_staged(&tx, row)?;
             }
             tx.commit()
         };
-        commit(&mut self.db).map_err(|source| self.failed(source))
+        commit(&mut self.db).map_err(|source| self.classify_error(source))
     }
 
-    fn staged(&mut self, to: Position) -> Result<(), StoreError> {
+    fn finish_staging(&mut self, to: Position) -> Result<(), StoreError> {
         T::verify_staged(&self.db).map_err(|source| at(&self.path, source))?;
         let commit = |db: &Connection| -> rusqlite::Result<()> {
             // Sync this position and all staged rows, because the log then discards its records in reliance on them.
@@ -387,22 +396,22 @@ impl<T: Table> Store for SqliteStore<T> {
             db.execute_batch("PRAGMA synchronous = NORMAL")?;
             done.map(drop)
         };
-        commit(&self.db).map_err(|source| self.failed(source))
+        commit(&self.db).map_err(|source| self.classify_error(source))
     }
 
     fn staged_at(&self) -> Result<Option<Position>, StoreError> {
-        position_by(&self.db, "SELECT seq, hash FROM staged_position")
-            .map_err(|source| self.failed(source))
+        query_position(&self.db, "SELECT seq, hash FROM staged_position")
+            .map_err(|source| self.classify_error(source))
     }
 
-    fn take_staged(&mut self, take: bool) -> Result<(), StoreError> {
+    fn install_or_discard_staged(&mut self, take: bool) -> Result<(), StoreError> {
         let stands = self.staged_at()?.filter(|_| take);
         let commit = |db: &mut Connection| -> rusqlite::Result<()> {
             let tx = db.transaction()?;
             match stands {
                 Some(stands) => {
                     T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(&tx))?;
-                    tx.execute_batch(T::TAKE_STAGED)?;
+                    tx.execute_batch(T::INSTALL_STAGED)?;
                     tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
                     set_position::<T>(&tx, stands)?;
                     recovery::reset_checksums::<T>(&tx)?;
@@ -411,30 +420,31 @@ impl<T: Table> Store for SqliteStore<T> {
             }
             tx.commit()
         };
-        commit(&mut self.db).map_err(|source| self.failed(source))?;
+        commit(&mut self.db).map_err(|source| self.classify_error(source))?;
         if let Some(stands) = stands {
             if std::mem::take(&mut self.is_withheld) {
                 self.findings.repaired(StoredPart::Store, "copied from another region");
             }
             self.position = stands;
-            self.watch.replaced();
+            self.observer.on_replaced();
         }
         Ok(())
     }
 }
 
-fn drop_staged<T: Table>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
+fn drop_staged<T: TierTables>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     tx.execute_batch(T::DROP_STAGED)?;
     tx.execute_batch("DELETE FROM staged_position;")
 }
 
 /// Deletes a bounded number of records older than `RECORD_RETENTION`. `now` is the newest record's seal time.
 fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
-    let before = now.0.saturating_sub(u64::try_from(RECORDS_KEPT.as_millis()).unwrap_or(u64::MAX));
+    let before =
+        now.0.saturating_sub(u64::try_from(RECORD_RETENTION.as_millis()).unwrap_or(u64::MAX));
     // Read only the header, because the rows may be megabytes.
     let mut query =
         tx.prepare_cached("SELECT seq, substr(bytes, 1, 128) FROM batch ORDER BY seq LIMIT ?1")?;
-    let mut found = query.query([(2 * PRUNE_EVERY).cast_signed()])?;
+    let mut found = query.query([(2 * PRUNE_EVERY_RECORDS).cast_signed()])?;
     let mut last = None;
     while let Some(row) = found.next()? {
         let is_old =
@@ -452,18 +462,18 @@ fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
     }
 }
 
-fn set_position<T: Table>(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
+fn set_position<T: TierTables>(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
     tx.prepare_cached("INSERT OR REPLACE INTO position (one, seq, hash) VALUES (1, ?1, ?2)")?
         .execute(params![end.seq.cast_signed(), end.hash.0])?;
     checksums::set_position(tx, end)?;
-    T::positioned(tx, end)
+    T::on_position_change(tx, end)
 }
 
 pub(crate) fn position(db: &Connection) -> rusqlite::Result<Position> {
-    Ok(position_by(db, "SELECT seq, hash FROM position")?.unwrap_or_default())
+    Ok(query_position(db, "SELECT seq, hash FROM position")?.unwrap_or_default())
 }
 
-fn position_by(db: &Connection, query: &str) -> rusqlite::Result<Option<Position>> {
+fn query_position(db: &Connection, query: &str) -> rusqlite::Result<Option<Position>> {
     let read = |row: &rusqlite::Row<'_>| {
         Ok(Position { seq: row.get::<_, i64>(0)?.cast_unsigned(), hash: Hash(row.get(1)?) })
     };
@@ -516,13 +526,13 @@ fn is_environmental(error: &rusqlite::Error) -> bool {
 
 fn connect(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
     let db = Connection::open_with_flags(path, flags)?;
-    db.busy_timeout(BUSY_FOR)?;
+    db.busy_timeout(BUSY_TIMEOUT)?;
     checksums::define(&db)?;
     Ok(db)
 }
 
 /// Returns the header and position of a row of `batch` (`seq, hash, bytes`), unless they disagree.
-fn verified_record(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(Header, Position)>> {
+fn verified_record(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(BatchHeader, Position)>> {
     let (seq, hash) = (row.get::<_, i64>(0)?.cast_unsigned(), row.get_ref(1)?.as_blob().ok());
     let bytes = row.get_ref(2)?.as_blob().unwrap_or_default();
     let found = decode_header(bytes).ok().map(|it| (it, position_after(it.prev, bytes)));
@@ -549,31 +559,31 @@ impl Snapshot {
     }
 }
 
-struct RowsOf<T> {
+struct FileRowSnapshot<T> {
     snapshot: Snapshot,
     table: PhantomData<T>,
 }
 
-impl<T: Table> Rows for RowsOf<T> {
+impl<T: TierTables> RowSnapshot for FileRowSnapshot<T> {
     fn at(&self) -> Position {
         self.snapshot.at
     }
 
-    fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<Page, StoreError> {
+    fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<RowPage, StoreError> {
         let Snapshot { db, path, .. } = &self.snapshot;
         T::page(db, after, bytes_max).map_err(|source| at(path, source))
     }
 }
 
 /// A row snapshot of an in-memory store, which a second connection cannot open.
-struct Loaded(Position, Vec<Vec<u8>>);
+struct MemoryRowSnapshot(Position, Vec<Vec<u8>>);
 
-impl Rows for Loaded {
+impl RowSnapshot for MemoryRowSnapshot {
     fn at(&self) -> Position {
         self.0
     }
 
-    fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<Page, StoreError> {
+    fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<RowPage, StoreError> {
         let from: usize = after.and_then(|after| after.parse().ok()).unwrap_or(0);
         let (mut rows, mut size) = (Vec::new(), 0);
         for row in self.1.iter().skip(from) {
@@ -584,49 +594,49 @@ impl Rows for Loaded {
             rows.push(row.clone());
         }
         let to = from + rows.len();
-        Ok(Page { rows, next: (to < self.1.len()).then(|| to.to_string()) })
+        Ok(RowPage { rows, next: (to < self.1.len()).then(|| to.to_string()) })
     }
 }
 
 /// Prepares a database file in `folder` with private permissions, and returns its path. This must happen before SQLite
 /// opens the file, because its side files get the same mode.
-pub fn prepare(folder: &Path, name: &str) -> io::Result<PathBuf> {
+pub fn prepare_database_file(folder: &Path, name: &str) -> io::Result<PathBuf> {
     let database = folder.join(name);
-    private::prepare(&database)?;
+    private::ensure_file(&database)?;
     for beside in ["-wal", "-shm"] {
-        private::narrow(&folder.join(format!("{name}{beside}")));
+        private::restrict_to_owner(&folder.join(format!("{name}{beside}")));
     }
     Ok(database)
 }
 
 /// A shared store handle for async readers. Only the store's sink writes to it.
-pub struct SharedStore<T: Table> {
+pub struct SharedStore<T: TierTables> {
     store: Arc<Mutex<SqliteStore<T>>>,
-    watch: T::Observer,
+    observer: T::Observer,
     spawn: Arc<dyn Spawn>,
 }
 
-impl<T: Table> Clone for SharedStore<T> {
+impl<T: TierTables> Clone for SharedStore<T> {
     fn clone(&self) -> Self {
         let (store, spawn) = (Arc::clone(&self.store), Arc::clone(&self.spawn));
-        Self { store, watch: self.watch.clone(), spawn }
+        Self { store, observer: self.observer.clone(), spawn }
     }
 }
 
-impl<T: Table> SharedStore<T> {
+impl<T: TierTables> SharedStore<T> {
     /// Opens the store in `file`, or in memory if `file` is `None`.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
         let store: SqliteStore<T> = match file {
             Some(file) => SqliteStore::open(file)?,
             None => SqliteStore::in_memory()?,
         };
-        let watch = store.watch.clone();
-        Ok(Self { store: Arc::new(Mutex::new(store)), watch, spawn: Arc::clone(spawn) })
+        let observer = store.observer.clone();
+        Ok(Self { store: Arc::new(Mutex::new(store)), observer, spawn: Arc::clone(spawn) })
     }
 
     /// Returns the row observer, which can be read without waiting for the writer.
-    pub fn watch(&self) -> &T::Observer {
-        &self.watch
+    pub fn observer(&self) -> &T::Observer {
+        &self.observer
     }
 
     /// Returns the handle through which the sink writes.
@@ -635,7 +645,7 @@ impl<T: Table> SharedStore<T> {
     }
 
     /// Runs a query on a blocking thread. Fails while the store is withheld.
-    pub async fn ask<A: Send + 'static>(
+    pub async fn run_query<A: Send + 'static>(
         &self,
         ask: impl FnOnce(&mut SqliteStore<T>) -> Result<A, StoreError> + Send + 'static,
     ) -> Result<A, StoreError> {
@@ -645,16 +655,16 @@ impl<T: Table> SharedStore<T> {
             store.ensure_readable()?;
             ask(&mut store)
         };
-        self.run(ask).await.unwrap_or(Err(StoreError::Stopped))
+        self.run_blocking(ask).await.unwrap_or(Err(StoreError::Stopped))
     }
 
     /// Runs a query on the current thread, which must be allowed to block.
-    pub fn with<A>(&self, ask: impl FnOnce(&mut SqliteStore<T>) -> A) -> A {
+    pub fn run_query_blocking<A>(&self, ask: impl FnOnce(&mut SqliteStore<T>) -> A) -> A {
         ask(&mut self.store.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Starts `work` on a blocking thread, and returns a receiver for its result.
-    pub fn begin<A: Send + 'static>(
+    pub fn spawn_blocking<A: Send + 'static>(
         &self,
         name: &'static str,
         work: impl FnOnce() -> A + Send + 'static,
@@ -669,7 +679,7 @@ impl<T: Table> SharedStore<T> {
     }
 
     /// Runs `work` on a blocking thread. Returns `None` if the worker stops before it finishes.
-    pub async fn run<A: Send + 'static>(
+    pub async fn run_blocking<A: Send + 'static>(
         &self,
         work: impl FnOnce() -> A + Send + 'static,
     ) -> Option<A> {

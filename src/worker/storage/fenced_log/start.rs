@@ -3,8 +3,10 @@
 //! The store has the records of those segments, and this file has all other state that replaying them would produce. It
 //! is replaced atomically before a segment is deleted, so a crash in between only leaves segments that replay skips.
 
-use crate::storage::fenced_log::journal::Journal;
-use crate::storage::fenced_log::record::{self, FieldReader, Header, Record, RecordError};
+use crate::storage::fenced_log::journal::SinkJournal;
+use crate::storage::fenced_log::record::{
+    self, BatchHeader, BatchRecord, FieldReader, RecordError,
+};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::disk::{self, Disk};
@@ -20,18 +22,18 @@ pub struct LogStart {
     /// Replay ignores records and cuts before this offset.
     pub from: segments::LogOffset,
     /// Journal entries before this offset are already in `journal`.
-    pub noted: segments::LogOffset,
+    pub journal_from: segments::LogOffset,
     /// The last record before `from`: its position, its header, and the chain's total rows up to and including it.
     pub base: Position,
-    pub last: Option<Header>,
+    pub last: Option<BatchHeader>,
     pub rows: u64,
     /// The highest token seen.
     pub fence: Token,
-    pub journal: Journal,
+    pub journal: SinkJournal,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StartError {
+pub enum LogStartError {
     #[error("it has an invalid header")]
     Magic,
     #[error("its checksum is wrong")]
@@ -47,7 +49,7 @@ impl LogStart {
             return Ok(Self::default());
         }
         Self::decode(&disk.read(path)?).map_err(|error| {
-            let text = format!("{} is damaged: {error}", disk.show(path).display());
+            let text = format!("{} is damaged: {error}", disk.display_path(path).display());
             io::Error::new(io::ErrorKind::InvalidData, text)
         })
     }
@@ -59,7 +61,7 @@ impl LogStart {
 
     fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        for place in [self.from, self.noted] {
+        for place in [self.from, self.journal_from] {
             out.extend(place.segment.to_le_bytes());
             out.extend(place.offset.to_le_bytes());
         }
@@ -69,7 +71,7 @@ impl LogStart {
         record::put_token(&mut out, self.fence);
         let header = self
             .last
-            .map(|header| Record { header, proofs: Vec::new(), rows: Vec::new() }.encode());
+            .map(|header| BatchRecord { header, proofs: Vec::new(), rows: Vec::new() }.encode());
         let header = header.unwrap_or_default();
         out.extend(u32::try_from(header.len()).unwrap_or(u32::MAX).to_le_bytes());
         out.extend(header);
@@ -79,25 +81,25 @@ impl LogStart {
         out
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StartError> {
-        let Some((MAGIC, _)) = bytes.split_first_chunk() else { return Err(StartError::Magic) };
-        let (bytes, crc) = bytes.split_last_chunk().ok_or(StartError::Checksum)?;
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LogStartError> {
+        let Some((MAGIC, _)) = bytes.split_first_chunk() else { return Err(LogStartError::Magic) };
+        let (bytes, crc) = bytes.split_last_chunk().ok_or(LogStartError::Checksum)?;
         if crc32c::crc32c(bytes) != u32::from_le_bytes(*crc) {
-            return Err(StartError::Checksum);
+            return Err(LogStartError::Checksum);
         }
-        let mut take = FieldReader { bytes, at: MAGIC.len() };
+        let mut reader = FieldReader { bytes, at: MAGIC.len() };
         let mut place = || -> Result<_, RecordError> {
-            Ok(segments::LogOffset { segment: take.u64("place")?, offset: take.u64("place")? })
+            Ok(segments::LogOffset { segment: reader.u64("place")?, offset: reader.u64("place")? })
         };
-        let (from, noted) = (place()?, place()?);
-        let (base, rows, fence) = (take.position()?, take.u64("rows")?, take.token()?);
-        let header = match take.u32("header")? as usize {
+        let (from, journal_from) = (place()?, place()?);
+        let (base, rows, fence) = (reader.position()?, reader.u64("rows")?, reader.token()?);
+        let header = match reader.u32("header")? as usize {
             0 => None,
-            len => Some(record::decode_header(take.slice(len, "header")?)?),
+            len => Some(record::decode_header(reader.slice(len, "header")?)?),
         };
-        let journal = Journal::decode(&mut take)?;
-        take.end()?;
-        Ok(Self { from, noted, base, last: header, rows, fence, journal })
+        let journal = SinkJournal::decode(&mut reader)?;
+        reader.expect_end()?;
+        Ok(Self { from, journal_from, base, last: header, rows, fence, journal })
     }
 }
 
@@ -105,26 +107,26 @@ impl LogStart {
 mod tests {
     use super::*;
     use crate::storage::fenced_log::journal::{JournalEntry, Timestamp};
-    use crate::storage::fenced_log::record::Kind;
+    use crate::storage::fenced_log::record::BatchKind;
     use crate::tiers::warm::batch::tests::batch;
     use cryptorun_core::types::position::Hash;
     use cryptorun_core::types::time::WallTime;
     use cryptorun_core::wire::Fate;
 
     #[test]
-    fn a_start_reads_back_and_is_refused_at_any_changed_or_missing_byte() {
+    fn start_file_round_trips_and_any_corruption_is_rejected() {
         let token = Token { incarnation: 2, epoch: 7 };
-        let mut journal = Journal::default();
+        let mut journal = SinkJournal::default();
         let at = Timestamp { wall: WallTime(5), boot_ns: 6 };
         for fate in [Fate::Visible, Fate::Forked] {
-            journal.note(JournalEntry { token, fate, from_seq: 1, to_seq: 3, rows: 9, at });
+            journal.add_entry(JournalEntry { token, fate, from_seq: 1, to_seq: 3, rows: 9, at });
         }
         let base = Position { seq: 41, hash: Hash::of(b"41") };
         let start = LogStart {
             from: segments::LogOffset { segment: 3, offset: 4096 },
-            noted: segments::LogOffset { segment: 4, offset: 64 },
+            journal_from: segments::LogOffset { segment: 4, offset: 64 },
             base,
-            last: Some(batch(token, base, Kind::Barrier, vec![]).header),
+            last: Some(batch(token, base, BatchKind::Barrier, vec![]).header),
             rows: 12_000,
             fence: token,
             journal,

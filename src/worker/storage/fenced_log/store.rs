@@ -33,9 +33,9 @@ pub enum StoreError {
     #[error(
         "the store cannot roll back to record {to}: the rows that record {oldest} replaced are gone"
     )]
-    TooFarBack { to: u64, oldest: u64 },
+    RollbackTooDeep { to: u64, oldest: u64 },
     #[error("the store ends at record {at} and the log has nothing that follows it")]
-    Unfollowed { at: u64 },
+    NoSuccessorInLog { at: u64 },
     #[error("the worker is stopping")]
     Stopped,
 }
@@ -99,13 +99,13 @@ pub trait Recovery {
     fn salvage(&mut self, base: Position) -> Result<(), StoreError>;
 
     /// Swaps in the replacement, and keeps the old file as `*.damaged`. Durable on return.
-    fn take_replacement(&mut self) -> Result<(), StoreError>;
+    fn install_replacement(&mut self) -> Result<(), StoreError>;
 
     fn drop_replacement(&mut self);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Applied {
+pub enum ApplyResult {
     New,
     Duplicate,
 }
@@ -115,7 +115,7 @@ pub trait Store: Recovery + Send {
     fn position(&self) -> Position;
 
     /// Applies one record atomically. `hash` is the chain hash after `bytes`.
-    fn apply(&mut self, bytes: &[u8], hash: Hash) -> Result<Applied, StoreError>;
+    fn apply(&mut self, bytes: &[u8], hash: Hash) -> Result<ApplyResult, StoreError>;
 
     /// Reverts the store to its state just after record `to`.
     fn roll_back(&mut self, to: u64) -> Result<(), StoreError>;
@@ -131,34 +131,34 @@ pub trait Store: Recovery + Send {
     fn records(&self, after: u64, to: u64, bytes_max: usize) -> Result<Vec<Vec<u8>>, StoreError>;
 
     /// Makes applied records durable, as far as concurrent readers allow. Returns whether all of them are durable.
-    fn settle(&self) -> Result<bool, StoreError>;
+    fn try_sync(&self) -> Result<bool, StoreError>;
 
     /// Returns a snapshot of the current rows that later writes do not affect.
-    fn rows(&self) -> Result<Box<dyn Rows>, StoreError>;
+    fn row_snapshot(&self) -> Result<Box<dyn RowSnapshot>, StoreError>;
 
     /// Stages another store's rows next to this store's own. `anew` first discards any staged rows.
     fn stage(&mut self, rows: &[Bytes], anew: bool) -> Result<(), StoreError>;
 
     /// Marks the staged rows as the complete snapshot at `at`. Durable on return.
-    fn staged(&mut self, at: Position) -> Result<(), StoreError>;
+    fn finish_staging(&mut self, at: Position) -> Result<(), StoreError>;
 
     /// Returns the position of the staged rows, once they are complete.
     fn staged_at(&self) -> Result<Option<Position>, StoreError>;
 
     /// Replaces the store's rows with the staged ones if `install` is set and they are complete. Otherwise discards
     /// them.
-    fn take_staged(&mut self, take: bool) -> Result<(), StoreError>;
+    fn install_or_discard_staged(&mut self, install: bool) -> Result<(), StoreError>;
 }
 
 /// A snapshot of a store's rows, read page by page.
-pub trait Rows: Send {
+pub trait RowSnapshot: Send {
     fn at(&self) -> Position;
 
     /// Returns about `bytes_max` bytes of rows after an earlier page's cursor.
-    fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<Page, StoreError>;
+    fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<RowPage, StoreError>;
 }
 
-pub struct Page {
+pub struct RowPage {
     pub rows: Vec<Vec<u8>>,
     /// The cursor of the next page; `None` on the last page.
     pub next: Option<String>,

@@ -6,14 +6,14 @@ use super::folder::Folder;
 use super::quotes::RecentQuotes;
 use super::replica::TableReplica;
 use super::validator::TableValidator;
-use super::versions::Versions;
+use super::versions::SharedVersionStore;
 use super::writer::TableWriter;
 use crate::scope::job::job;
 use crate::storage::event_log::EventLogError;
 use crate::storage::fenced_log::fence::Sink;
-use crate::tiers::context::{AssembledScope, ScopeContext, scope_job};
+use crate::tiers::context::{AssembledScope, TierContext, scope_job};
 use crate::tiers::coverage::{CoveredScope, REFILLS_MAX};
-use crate::tiers::handle::Rows;
+use crate::tiers::handle::ScopeData;
 use crate::tiers::store::TierStore;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::machine::diagnose::CLOCK_QUARANTINE_MS;
@@ -28,17 +28,18 @@ use tokio::sync::mpsc;
 
 /// Assembles a cold scope. If `opened` has the warm scope of the same group, its closed candles are archived too.
 pub(crate) fn assemble(
-    context: &ScopeContext<'_>,
-    versions: &Versions,
+    context: &TierContext<'_>,
+    versions: &SharedVersionStore,
     folder: &Arc<Folder>,
     opened: &BTreeMap<ScopeId, (Sink, TierStore)>,
 ) -> Result<AssembledScope, EventLogError> {
-    let ScopeContext { settings, id, sources, session, sink, hot, .. } = *context;
+    let TierContext { settings, id, sources, session, sink, hot, .. } = *context;
     let host = Arc::clone(&context.platform.clock);
     let clock: Arc<dyn Clock> = Arc::new(TableClock { host, session: Arc::clone(session) });
     let copier =
         Copier::new(id.clone(), Arc::clone(folder), versions.clone(), Arc::clone(context.regions));
-    let copier = Arc::new(copier.at_most(settings.copy_rate).unless(bucket_veto(context)));
+    let copier =
+        Arc::new(copier.with_rate_limit(settings.copy_rate).with_veto(bucket_veto(context)));
     let replica = TableReplica::new(
         sink.clone(),
         Arc::clone(&copier),
@@ -78,20 +79,20 @@ pub(crate) fn assemble(
         let (recent, hot, clock) =
             (Arc::new(RecentQuotes::new(sources.clone())), Arc::clone(hot), Arc::clone(&clock));
         writer = writer.with_quotes(Arc::clone(&recent));
-        jobs.push(job("quotes", |stop| recent.watch(hot, clock, stop)));
+        jobs.push(job("quotes", |stop| recent.run_sampler(hot, clock, stop)));
     }
     let results = Arc::clone(&context.results);
     let validator = TableValidator {
         sink: sink.clone(),
         replica: Arc::clone(&replica),
-        others: context.others(),
+        others: context.peer_replicas(),
         results: Arc::clone(&results),
         clock,
     };
     let grace = context.grace(settings.commit_every, Objective::ColdLag);
     Ok(AssembledScope {
-        scope: scope_job(context.parts(settings.commit_every, Some(copier)), writer),
-        rows: Rows::Tables(replica),
+        scope: scope_job(context.scope_parts(settings.commit_every, Some(copier)), writer),
+        rows: ScopeData::Tables(replica),
         validator: Some(Arc::new(validator)),
         coverage: Some(CoveredScope {
             sources: sources.clone(),
@@ -106,7 +107,7 @@ pub(crate) fn assemble(
 }
 
 /// Returns a check that keeps a resident scope's tables out of a bucket in another region.
-fn bucket_veto(context: &ScopeContext<'_>) -> impl Fn() -> Option<String> + Send + Sync + use<> {
+fn bucket_veto(context: &TierContext<'_>) -> impl Fn() -> Option<String> + Send + Sync + use<> {
     let (session, id) = (Arc::clone(context.session), context.id.clone());
     let bucket = context.settings.bucket_region.clone();
     move || {

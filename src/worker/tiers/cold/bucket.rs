@@ -25,7 +25,7 @@ pub struct BucketSettings {
     pub endpoint: Option<String>,
     /// A file with CA certificates to trust in addition to the system's.
     pub ca: Option<PathBuf>,
-    pub credentials: Credentials,
+    pub credentials: BucketCredentials,
     /// The KMS key that encrypts new objects. If `None`, the bucket's default encryption applies.
     pub kms_key: Option<String>,
     /// Stored in a folder's ownership marker, because workers in different regions may have the same name.
@@ -34,7 +34,7 @@ pub struct BucketSettings {
 
 /// The source of the S3 access keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Credentials {
+pub enum BucketCredentials {
     /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and, if set, `AWS_SESSION_TOKEN`.
     Environment,
     /// The `default` profile of an AWS credentials file. It is read for each request, so keys can be rotated.

@@ -4,28 +4,28 @@
 //! file is written before `_last_checkpoint`, which points to it. Some older checkpoints are retained for time-travel
 //! reads. All calls block.
 
-use crate::tiers::cold::folder::{Folder, entry_name, log_name, numbered};
+use crate::tiers::cold::folder::{Folder, entry_name, log_name, parse_version_number};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// Versions between checkpoints, and so the maximum number of log entries that a reader opens.
-pub const EVERY: u64 = 32;
+pub const CHECKPOINT_INTERVAL: u64 = 32;
 /// Versions between the checkpoints that are retained long-term: about one a day.
-pub const KEPT_EVERY: u64 = 16 * EVERY;
+pub const RETAINED_CHECKPOINT_INTERVAL: u64 = 16 * CHECKPOINT_INTERVAL;
 
-const POINTER: &str = "_last_checkpoint";
-const ENDING: &str = ".checkpoint.parquet";
+const POINTER_FILE: &str = "_last_checkpoint";
+const CHECKPOINT_SUFFIX: &str = ".checkpoint.parquet";
 
 /// Returns the version of the latest checkpoint that a table with `count` versions should have.
 pub fn last(count: u64) -> Option<u64> {
     let last = count.checked_sub(1)?;
-    Some(last - last % EVERY).filter(|last| *last > 0)
+    Some(last - last % CHECKPOINT_INTERVAL).filter(|last| *last > 0)
 }
 
 /// Returns the checkpoint versions that a table should have if its log covers versions `first..count`.
-pub fn wanted(first: u64, count: u64) -> BTreeSet<u64> {
-    let kept = first.next_multiple_of(KEPT_EVERY)..count;
-    let kept = kept.step_by(usize::try_from(KEPT_EVERY).unwrap_or(usize::MAX));
+pub fn required_versions(first: u64, count: u64) -> BTreeSet<u64> {
+    let kept = first.next_multiple_of(RETAINED_CHECKPOINT_INTERVAL)..count;
+    let kept = kept.step_by(usize::try_from(RETAINED_CHECKPOINT_INTERVAL).unwrap_or(usize::MAX));
     kept.filter(|number| *number > 0).chain(last(count)).collect()
 }
 
@@ -61,7 +61,10 @@ impl Folder {
             let file = found.name.rsplit('/').next().unwrap_or_default();
             let is_read = file.starts_with(|it: char| it.is_ascii_digit())
                 && (file.ends_with(".json") || file.contains(".checkpoint."));
-            match (numbered(file, ".json"), numbered(file, ENDING)) {
+            match (
+                parse_version_number(file, ".json"),
+                parse_version_number(file, CHECKPOINT_SUFFIX),
+            ) {
                 (Some(number), _) if found.name == entry_name(table, number) => {
                     log.entries.insert(number, found.bytes);
                 }
@@ -72,18 +75,18 @@ impl Folder {
                     log.checkpoints.insert(number);
                 }
                 _ if is_read => log.foreign.push(found.name),
-                _ => log.has_pointer |= file == POINTER,
+                _ => log.has_pointer |= file == POINTER_FILE,
             }
         }
         Ok(log)
     }
 
     pub fn checkpoint(&self, table: &str, number: u64) -> io::Result<Option<Vec<u8>>> {
-        self.find(&checkpoint_name(table, number))
+        self.read_if_exists(&checkpoint_name(table, number))
     }
 
     pub fn pointer(&self, table: &str) -> io::Result<Option<Vec<u8>>> {
-        self.find(&pointer_name(table))
+        self.read_if_exists(&pointer_name(table))
     }
 
     /// Returns whether `_last_checkpoint` points to this version's checkpoint, and the checkpoint's hash matches.
@@ -101,18 +104,26 @@ impl Folder {
     /// Writes the checkpoint of a version.
     pub fn put_checkpoint(&self, table: &str, number: u64, bytes: &[u8]) -> io::Result<()> {
         let name = checkpoint_name(table, number);
-        let staged = self.stage.join(format!("{table}.{number}{ENDING}"));
+        let staged = self.stage.join(format!("{table}.{number}{CHECKPOINT_SUFFIX}"));
         self.write_staged(&staged, bytes)?;
         self.storage.replace(&staged, &name)
     }
 
     /// Points `_last_checkpoint` to version `number`. Deletes the checkpoint two intervals earlier, unless it is
     /// retained long-term.
-    pub fn point_to(&self, table: &str, number: u64, pointer: &[u8]) -> io::Result<()> {
-        let staged = self.stage.join(format!("{table}{POINTER}"));
+    pub fn put_checkpoint_pointer(
+        &self,
+        table: &str,
+        number: u64,
+        pointer: &[u8],
+    ) -> io::Result<()> {
+        let staged = self.stage.join(format!("{table}{POINTER_FILE}"));
         self.write_staged(&staged, pointer)?;
         self.storage.replace(&staged, &pointer_name(table))?;
-        match number.checked_sub(2 * EVERY).filter(|old| !old.is_multiple_of(KEPT_EVERY)) {
+        match number
+            .checked_sub(2 * CHECKPOINT_INTERVAL)
+            .filter(|old| !old.is_multiple_of(RETAINED_CHECKPOINT_INTERVAL))
+        {
             Some(old) => self.storage.remove(&checkpoint_name(table, old)),
             None => Ok(()),
         }
@@ -130,10 +141,11 @@ impl Folder {
 
     /// Deletes the log entries and checkpoints before version `first`, whose checkpoint must exist. Returns their
     /// count.
-    pub fn cut_log(&self, table: &str, first: u64) -> io::Result<usize> {
+    pub fn prune_log(&self, table: &str, first: u64) -> io::Result<usize> {
         let mut removed = 0;
         for found in self.storage.list(&log_name(table))? {
-            let number = numbered(&found.name, ".json").or_else(|| numbered(&found.name, ENDING));
+            let number = parse_version_number(&found.name, ".json")
+                .or_else(|| parse_version_number(&found.name, CHECKPOINT_SUFFIX));
             if number.is_some_and(|number| number < first) {
                 self.storage.remove(&found.name)?;
                 removed += 1;
@@ -144,9 +156,9 @@ impl Folder {
 }
 
 pub(super) fn checkpoint_name(table: &str, number: u64) -> String {
-    format!("{}/{number:020}{ENDING}", log_name(table))
+    format!("{}/{number:020}{CHECKPOINT_SUFFIX}", log_name(table))
 }
 
 pub(super) fn pointer_name(table: &str) -> String {
-    format!("{}/{POINTER}", log_name(table))
+    format!("{}/{POINTER_FILE}", log_name(table))
 }

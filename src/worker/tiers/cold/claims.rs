@@ -10,27 +10,27 @@ use tokio::sync::Notify;
 
 /// The files that are being fetched.
 #[derive(Default)]
-pub struct Claims {
+pub struct FileClaims {
     files: Mutex<BTreeSet<Hash>>,
     released: Notify,
 }
 
 /// A lock on a set of files, released on drop.
-pub struct Claim<'a> {
-    claims: &'a Claims,
+pub struct FileClaim<'a> {
+    claims: &'a FileClaims,
     files: BTreeSet<Hash>,
 }
 
-impl Claims {
+impl FileClaims {
     /// Waits until all `files` are unclaimed, then claims them atomically, which prevents deadlocks.
-    pub async fn claim(&self, files: BTreeSet<Hash>) -> Claim<'_> {
+    pub async fn claim(&self, files: BTreeSet<Hash>) -> FileClaim<'_> {
         loop {
             let released = self.released.notified();
             {
                 let mut claimed = lock(&self.files);
                 if claimed.is_disjoint(&files) {
                     claimed.extend(&files);
-                    return Claim { claims: self, files };
+                    return FileClaim { claims: self, files };
                 }
             }
             released.await;
@@ -38,7 +38,7 @@ impl Claims {
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for FileClaim<'_> {
     fn drop(&mut self) {
         lock(&self.claims.files).retain(|file| !self.files.contains(file));
         self.claims.released.notify_waiters();

@@ -10,10 +10,10 @@ use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::decode_header;
 use crate::storage::fenced_log::store::{Store as _, StoreError};
-use crate::tiers::cold::{in_tables, settled};
-use crate::tiers::warm::batch::Batch;
+use crate::tiers::cold::{last_replicated_seq, to_table_scale};
+use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::{Candle, CandleSettings, CandleState};
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::store::CandleStore;
 use cryptorun_archive::candles;
 use cryptorun_client::session::state::{ClockState, SessionState};
@@ -24,33 +24,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum bytes of records read at once. The rest goes into the next table version.
-const RECORDS_BYTES: usize = 8 << 20;
+const READ_BYTES_MAX: usize = 8 << 20;
 
 /// Sequence numbers of warm records, by fencing token.
-pub type Records = BTreeMap<String, IdSet>;
+pub type RecordsByToken = BTreeMap<String, IdSet>;
 
 /// Candles that closed or were revised since the last table version.
-pub struct Closed {
+pub struct NewClosedCandles {
     pub rows: Vec<candles::TableCandle>,
     /// The warm records from which `rows` were read.
-    pub records: Records,
-    pub reach: ChainEnd,
+    pub records: RecordsByToken,
+    pub progress: WarmLogProgress,
 }
 
 /// The state of the warm log after the records that were read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChainEnd {
+pub struct WarmLogProgress {
     /// Whether these records follow the already archived records without a gap.
-    pub follows: bool,
+    pub is_contiguous: bool,
     pub proofs: Proofs,
 }
 
-impl ChainEnd {
+impl WarmLogProgress {
     /// Returns the minute (since the Unix epoch) before which all of a pair's candles are closed and no new one can
     /// appear.
     pub fn settled_to(&self, pair: &str) -> u64 {
         let source = pair.split_once(':').and_then(|(venue, symbol)| {
-            Some(Source { venue: venue.parse().ok()?, symbol: Symbol::exact(symbol).ok()? })
+            Some(Source { venue: venue.parse().ok()?, symbol: Symbol::parse_exact(symbol).ok()? })
         });
         let proof = source.and_then(|source| self.proofs.get(&source)).unwrap_or_default();
         closed_to(proof.watermark).min(proof.proven_to.0 / 60_000)
@@ -59,37 +59,37 @@ impl ChainEnd {
 
 pub struct ClosedCandles {
     sink: Sink,
-    candles: Candles,
+    candles: CandleStoreHandle,
     session: Arc<SessionState>,
     sources: BTreeSet<Source>,
     /// Records that are archived in the table, or about to be.
-    known: Records,
+    known: RecordsByToken,
     /// Records read since the last table version.
-    read: Records,
+    read: RecordsByToken,
     /// Whether the records read since the last table version follow the archived records without a gap.
-    follows: bool,
+    is_contiguous: bool,
 }
 
 impl ClosedCandles {
     pub fn new(
         sink: Sink,
-        candles: Candles,
+        candles: CandleStoreHandle,
         session: Arc<SessionState>,
         sources: BTreeSet<Source>,
     ) -> Self {
         let (known, read) = Default::default();
-        Self { sink, candles, session, sources, known, read, follows: true }
+        Self { sink, candles, session, sources, known, read, is_contiguous: true }
     }
 
     /// Resumes reading after the `known` records, which the table already has.
-    pub fn begin(&mut self, known: Records) {
-        (self.known, self.follows) = (known, true);
+    pub fn resume(&mut self, known: RecordsByToken) {
+        (self.known, self.is_contiguous) = (known, true);
         self.read.clear();
     }
 
     /// Returns the candles that closed or were revised since the last call, or `None` if there are none.
-    pub async fn take(&mut self) -> Result<Option<Closed>, StoreError> {
-        let (known, upto) = (self.known.clone(), settled(&self.sink, &self.session));
+    pub async fn take(&mut self) -> Result<Option<NewClosedCandles>, StoreError> {
+        let (known, upto) = (self.known.clone(), last_replicated_seq(&self.sink, &self.session));
         let read = move |store: &mut CandleStore| {
             let after = last_known(store, &known)?;
             // Read nothing while a candle is quarantined: rollups would treat its minute as having no trades.
@@ -99,12 +99,12 @@ impl ClosedCandles {
                 batches.last().map(|it| Proofs::stored(&*store, it.header.seq())).transpose()?;
             Ok((after, batches, last))
         };
-        let (after, batches, proofs) = self.candles.ask(read).await?;
+        let (after, batches, proofs) = self.candles.query(read).await?;
         let (Some(first), Some(proofs)) = (batches.first(), proofs) else { return Ok(None) };
-        self.follows &= first.header.seq() == after + 1;
+        self.is_contiguous &= first.header.seq() == after + 1;
         let keeps_all = self.keeps_every_symbol();
         let mut closed: BTreeMap<(Source, u64), Candle> = BTreeMap::new();
-        for Batch { header, rows, .. } in batches {
+        for CandleBatch { header, rows, .. } in batches {
             for records in [&mut self.known, &mut self.read] {
                 records.entry(header.token.to_string()).or_default().insert(header.seq());
             }
@@ -115,11 +115,14 @@ impl ClosedCandles {
                 .filter(|row| keeps_all || self.sources.contains(&row.source));
             closed.extend(rows.map(|row| ((row.source.clone(), row.open_us), row)));
         }
-        let rows: Vec<_> = closed.values().map(row).collect();
+        let rows: Vec<_> = closed.values().map(to_table_candle).collect();
         Ok((!rows.is_empty()).then(|| {
             let records = std::mem::take(&mut self.read);
-            let reach = ChainEnd { follows: std::mem::replace(&mut self.follows, true), proofs };
-            Closed { rows, records, reach }
+            let progress = WarmLogProgress {
+                is_contiguous: std::mem::replace(&mut self.is_contiguous, true),
+                proofs,
+            };
+            NewClosedCandles { rows, records, progress }
         }))
     }
 
@@ -146,11 +149,11 @@ pub(crate) fn closed_to(watermark: WallTime) -> u64 {
 
 /// Returns the last record of the warm log that is in `known`. After a rollback, it can be below the highest known
 /// number.
-fn last_known(store: &CandleStore, known: &Records) -> Result<u64, StoreError> {
+fn last_known(store: &CandleStore, known: &RecordsByToken) -> Result<u64, StoreError> {
     let last = known.values().filter_map(IdSet::last).max().unwrap_or(0);
     let mut seq = last.min(store.position().seq);
     while let Some(record) = store.records(seq.saturating_sub(1), seq, 1)?.pop() {
-        let header = decode_header(&record).map_err(|error| store.damaged(error))?;
+        let header = decode_header(&record).map_err(|error| store.decode_error(error))?;
         let token = header.token.to_string();
         if known.get(&token).is_some_and(|records| records.contains(seq)) {
             break;
@@ -161,27 +164,27 @@ fn last_known(store: &CandleStore, known: &Records) -> Result<u64, StoreError> {
 }
 
 /// Returns the first warm batches that are not in `known`, and whether they reach the end of the log.
-pub(crate) fn unrecorded(
+pub(crate) fn unarchived_batches(
     store: &CandleStore,
-    known: &Records,
-) -> Result<(Vec<Batch>, bool), StoreError> {
+    known: &RecordsByToken,
+) -> Result<(Vec<CandleBatch>, bool), StoreError> {
     let (after, end) = (last_known(store, known)?, store.position().seq);
     let batches = batches(store, after, end)?;
     let is_all = after + batches.len() as u64 == end;
     Ok((batches, is_all))
 }
 
-fn batches(store: &CandleStore, after: u64, upto: u64) -> Result<Vec<Batch>, StoreError> {
-    let records = store.records(after, upto, RECORDS_BYTES)?;
+fn batches(store: &CandleStore, after: u64, upto: u64) -> Result<Vec<CandleBatch>, StoreError> {
+    let records = store.records(after, upto, READ_BYTES_MAX)?;
     records
         .iter()
-        .map(|record| Batch::decode(record).map_err(|error| store.damaged(error)))
+        .map(|record| CandleBatch::decode(record).map_err(|error| store.decode_error(error)))
         .collect()
 }
 
-pub(crate) fn row(candle: &Candle) -> candles::TableCandle {
+pub(crate) fn to_table_candle(candle: &Candle) -> candles::TableCandle {
     let Candle { price_scale, qty_scale, .. } = *candle;
-    let price = |mantissa: i64| in_tables(mantissa.into(), price_scale);
+    let price = |mantissa: i64| to_table_scale(mantissa.into(), price_scale);
     candles::TableCandle {
         venue: candle.source.venue.as_str().into(),
         symbol: candle.source.symbol.clone(),
@@ -190,8 +193,8 @@ pub(crate) fn row(candle: &Candle) -> candles::TableCandle {
         high: price(candle.high),
         low: price(candle.low),
         close: price(candle.close),
-        volume: in_tables(candle.volume, qty_scale),
-        quote_volume: in_tables(candle.quote_volume, price_scale.saturating_add(qty_scale)),
+        volume: to_table_scale(candle.volume, qty_scale),
+        quote_volume: to_table_scale(candle.quote_volume, price_scale.saturating_add(qty_scale)),
         trades: candle.trades,
         complete: candle.complete,
         revision: candle.revision,
@@ -202,8 +205,10 @@ pub(crate) fn row(candle: &Candle) -> candles::TableCandle {
 mod tests {
     use super::*;
     use crate::replication::access::tests::session;
-    use crate::storage::fenced_log::fence::tests::{Host, Kept, begin, epoch_of, token};
-    use crate::storage::fenced_log::record::Kind;
+    use crate::storage::fenced_log::fence::tests::{
+        CandleSink, Host, begin_epoch, epoch_of, token,
+    };
+    use crate::storage::fenced_log::record::BatchKind;
     use crate::tiers::warm::batch::tests::{batch, row};
     use cryptorun_core::types::position::Position;
 
@@ -212,60 +217,60 @@ mod tests {
         let state = if revision == 0 { CandleState::Closed } else { CandleState::Revised };
         let closed = Candle { state, revision, ..row("BTC/USD", minute, 7) };
         let rows = vec![closed, row("BTC/USD", minute + 1, 9), row("XRP/USD", minute, 1)];
-        let make = move |prev| batch(token(epoch), prev, Kind::Data, rows);
+        let make = move |prev| batch(token(epoch), prev, BatchKind::Data, rows);
         sink.write(token(epoch), make, Arc::new(|| true)).await.unwrap();
         sink.view().end
     }
 
     #[test]
-    fn no_scale_that_a_record_may_have_is_too_much() {
+    fn extreme_scales_are_truncated_without_overflow() {
         let scaled = |price_scale, qty_scale| {
             let candle = Candle { price_scale, qty_scale, ..row("BTC/USD", 1, 7) };
-            super::row(&candle)
+            super::to_table_candle(&candle)
         };
         assert_eq!(scaled(1, 8).close, 7 * 10_i128.pow(17));
         assert_eq!(scaled(18, 18).quote_volume, 0, "cut");
         assert_eq!(scaled(u8::MAX, u8::MAX).close, 0);
     }
 
-    fn of(minute: u64, revision: u32) -> (u64, u32) {
+    fn minute_revision(minute: u64, revision: u32) -> (u64, u32) {
         (minute * 60_000_000, revision)
     }
 
     #[tokio::test]
-    async fn each_closed_minute_comes_once_and_again_when_it_changed() {
-        let Kept { sink, candles } = Host::new("us-east-1").open().unwrap();
+    async fn closed_candle_is_returned_once_per_revision() {
+        let CandleSink { sink, candles } = Host::new("us-east-1").open().unwrap();
         let sources = [row("BTC/USD", 0, 0).source].into();
         let mut closed = ClosedCandles::new(sink.clone(), candles, session(), sources);
-        let mut known = Records::new();
+        let mut known = RecordsByToken::new();
         let mut take = async |closed: &mut ClosedCandles| {
             let Some(found) = closed.take().await.unwrap() else { return Vec::new() };
-            let Closed { rows, records, .. } = found;
+            let NewClosedCandles { rows, records, .. } = found;
             for (token, more) in records {
                 let of = known.entry(token).or_default();
                 more.ranges().for_each(|range| of.insert_range(range));
             }
             // Resume from the table's state, as a new writer would.
-            closed.begin(known.clone());
+            closed.resume(known.clone());
             rows.iter().map(|row| (row.open_us, row.revision)).collect()
         };
-        begin(&sink, 1, "us-east-1").await;
+        begin_epoch(&sink, 1, "us-east-1").await;
         let first = write(&sink, 1, 1, 0).await;
         assert_eq!(take(&mut closed).await, [], "a promotion may still roll back the record");
-        sink.is_elsewhere(first);
-        assert_eq!(take(&mut closed).await, [of(1, 0)]);
+        sink.record_peer_position(first);
+        assert_eq!(take(&mut closed).await, [minute_revision(1, 0)]);
         assert_eq!(take(&mut closed).await, []);
         write(&sink, 1, 2, 0).await;
-        sink.is_elsewhere(write(&sink, 1, 1, 1).await);
-        assert_eq!(take(&mut closed).await, [of(1, 1), of(2, 0)]);
+        sink.record_peer_position(write(&sink, 1, 1, 1).await);
+        assert_eq!(take(&mut closed).await, [minute_revision(1, 1), minute_revision(2, 0)]);
 
         // Roll back both records despite their replication, and reuse their numbers under the next token.
         sink.seal(token(2)).await.unwrap();
         sink.acknowledge(vec![epoch_of(2, "us-east-1", first)]).await.unwrap();
-        let make = |prev| batch(token(2), prev, Kind::EpochStart, Vec::new());
+        let make = |prev| batch(token(2), prev, BatchKind::EpochStart, Vec::new());
         sink.write(token(2), make, Arc::new(|| true)).await.unwrap();
         let last = write(&sink, 2, 2, 0).await;
-        sink.is_elsewhere(last);
-        assert_eq!(take(&mut closed).await, [of(2, 0)]);
+        sink.record_peer_position(last);
+        assert_eq!(take(&mut closed).await, [minute_revision(2, 0)]);
     }
 }

@@ -4,23 +4,25 @@
 //! Files are named by their hash, so a partial transfer can resume after a restart and from any region. All missing
 //! files are requested in one stream from the nearest region, and the remainder from the next nearest.
 
-use crate::replication::follower::Blobs;
+use crate::replication::follower::BlobCopier;
 use crate::replication::peers::Regions;
 use crate::replication::protocol;
-use crate::tiers::cold::claims::Claims;
+use crate::tiers::cold::claims::FileClaims;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::import::Imports;
-use crate::tiers::cold::incoming::Incoming;
+use crate::tiers::cold::import::ImportQueue;
+use crate::tiers::cold::incoming::IncomingFile;
 use crate::tiers::cold::lost::PendingLosses;
 use crate::tiers::cold::progress::{CopyGuard, CopyProgress};
 use crate::tiers::cold::throttle::Throttle;
 use crate::tiers::cold::transfer::{
-    ASKED_TOGETHER, FILES, FilesRequest, PART_BYTES, Part, READ_BYTES, WantedFile,
+    FILES, FILES_PER_REQUEST, FilePart, FilesRequest, PART_BYTES, READ_BYTES, WantedFile,
 };
-use crate::tiers::cold::versions::{Versions, entries, is_table};
+use crate::tiers::cold::versions::{
+    SharedVersionStore, decode_record_entries, is_valid_table_name,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_archive::trades::{self, Trade};
+use cryptorun_archive::trades::{self, TableTrade};
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
@@ -32,10 +34,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Maximum wait for the next part of a file. Allows for a busy intercontinental link.
-const PART_WITHIN: Duration = Duration::from_secs(10);
+const PART_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Received bytes are buffered up to this size, so that small files share one disk sync.
-const WRITTEN_TOGETHER: usize = 8 << 20;
+const WRITE_BATCH_BYTES: usize = 8 << 20;
 
 /// A table file that this region lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,18 +45,18 @@ pub struct MissingFile {
     pub table: String,
     pub file: DataFile,
     /// The error from each failed attempt to fetch the file.
-    pub said: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 impl MissingFile {
     pub fn new(table: &str, file: DataFile) -> Self {
-        Self { table: table.to_owned(), file, said: Vec::new() }
+        Self { table: table.to_owned(), file, errors: Vec::new() }
     }
 
-    pub fn why(&self) -> String {
-        let said = match self.said.is_empty() {
+    pub fn error_message(&self) -> String {
+        let said = match self.errors.is_empty() {
             true => "no other region is reachable".to_owned(),
-            false => self.said.join("; "),
+            false => self.errors.join("; "),
         };
         format!("cannot fetch {} ({said})", self.file.path())
     }
@@ -62,56 +64,57 @@ impl MissingFile {
 
 /// The files that no region could supply. Never empty.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", .0.first().map(MissingFile::why).unwrap_or_default())]
+#[error("{}", .0.first().map(MissingFile::error_message).unwrap_or_default())]
 pub struct CopyError(pub Vec<MissingFile>);
 
 /// The reason why a file transfer failed.
-enum Failed {
+enum TransferError {
     /// Only this file failed; the stream can continue with the next.
-    This(String),
+    File(String),
     /// The stream failed, so all remaining files from this region fail too.
-    All(String),
+    Stream(String),
 }
 
 /// Consecutive parts of a file that are written to disk in one call.
-struct Came {
+struct ReceivedParts {
     parts: Vec<Bytes>,
-    then: Then,
+    state: TransferState,
 }
 
 #[derive(PartialEq)]
-enum Then {
-    More,
-    Over,
+enum TransferState {
+    InProgress,
+    Complete,
     /// The sender sent a status instead of data. `None` if the message could not be decoded.
-    Said(Option<Part>),
+    Status(Option<FilePart>),
 }
 
-impl Came {
+impl ReceivedParts {
     /// Waits for the next part, then also takes the parts that are already queued.
-    async fn next(rx: &mut mpsc::Receiver<Bytes>) -> Result<Self, Failed> {
-        let next = tokio::time::timeout(PART_WITHIN, rx.recv()).await;
-        let next = next.map_err(|_| Failed::All("the transfer timed out".to_owned()))?;
-        let mut next = next.ok_or_else(|| Failed::All("the transfer ended early".to_owned()))?;
+    async fn next(rx: &mut mpsc::Receiver<Bytes>) -> Result<Self, TransferError> {
+        let next = tokio::time::timeout(PART_TIMEOUT, rx.recv()).await;
+        let next = next.map_err(|_| TransferError::Stream("the transfer timed out".to_owned()))?;
+        let mut next =
+            next.ok_or_else(|| TransferError::Stream("the transfer ended early".to_owned()))?;
         let (mut parts, mut size) = (Vec::new(), 0);
-        let then = loop {
-            match Part::decode(&next) {
-                Some(Part::More(bytes)) => {
+        let state = loop {
+            match FilePart::decode(&next) {
+                Some(FilePart::More(bytes)) => {
                     size += bytes.len();
                     parts.push(bytes);
                 }
-                Some(Part::Last(bytes)) => {
+                Some(FilePart::Last(bytes)) => {
                     parts.push(bytes);
-                    break Then::Over;
+                    break TransferState::Complete;
                 }
-                said => break Then::Said(said),
+                said => break TransferState::Status(said),
             }
-            match (size < WRITTEN_TOGETHER).then(|| rx.try_recv().ok()).flatten() {
+            match (size < WRITE_BATCH_BYTES).then(|| rx.try_recv().ok()).flatten() {
                 Some(more) => next = more,
-                None => break Then::More,
+                None => break TransferState::InProgress,
             }
         };
-        Ok(Self { parts, then })
+        Ok(Self { parts, state })
     }
 }
 
@@ -119,23 +122,23 @@ pub struct Copier {
     pub scope: ScopeId,
     pub folder: Arc<Folder>,
     /// The version store, whose thread pool also runs blocking file I/O.
-    pub versions: Versions,
+    pub versions: SharedVersionStore,
     pub regions: Arc<Regions>,
-    pub given_up: PendingLosses,
+    pub pending_losses: PendingLosses,
     pub progress: CopyProgress,
-    pub imports: Imports,
-    claims: Claims,
+    pub imports: ImportQueue,
+    claims: FileClaims,
     throttle: Throttle,
     /// Returns the reason, if any, why the tables may not be stored in their configured location.
     veto: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 #[async_trait]
-impl Blobs for Copier {
+impl BlobCopier for Copier {
     async fn copy(&self, records: &[Bytes], from: &RegionName) -> Result<(), String> {
         let mut files = Vec::new();
         for record in records {
-            let (_, entries) = entries(record).map_err(|error| error.to_string())?;
+            let (_, entries) = decode_record_entries(record).map_err(|error| error.to_string())?;
             for entry in entries {
                 let of_entry = entry.version.files.into_iter();
                 files.extend(of_entry.map(|file| MissingFile::new(&entry.table, file)));
@@ -149,16 +152,16 @@ impl Copier {
     pub fn new(
         scope: ScopeId,
         folder: Arc<Folder>,
-        versions: Versions,
+        versions: SharedVersionStore,
         regions: Arc<Regions>,
     ) -> Self {
-        let (given_up, progress, imports, claims, throttle) = Default::default();
+        let (pending_losses, progress, imports, claims, throttle) = Default::default();
         Self {
             scope,
             folder,
             versions,
             regions,
-            given_up,
+            pending_losses,
             progress,
             imports,
             claims,
@@ -168,7 +171,7 @@ impl Copier {
     }
 
     /// Blocks all access to the tables' folder while `veto` returns a reason.
-    pub fn unless(self, veto: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+    pub fn with_veto(self, veto: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
         Self { veto: Box::new(veto), ..self }
     }
 
@@ -179,7 +182,7 @@ impl Copier {
     }
 
     /// Limits fetching to `rate` bytes per second, if set.
-    pub fn at_most(self, rate: Option<u64>) -> Self {
+    pub fn with_rate_limit(self, rate: Option<u64>) -> Self {
         Self { throttle: Throttle::new(rate), ..self }
     }
 
@@ -193,11 +196,11 @@ impl Copier {
         files: Vec<MissingFile>,
         first: Option<&RegionName>,
     ) -> Result<(), CopyError> {
-        let others = self.regions.nearest(&self.scope).into_iter();
+        let others = self.regions.nearest_first(&self.scope).into_iter();
         let others = others.filter(|region| Some(region) != first);
         let regions: Vec<RegionName> = first.cloned().into_iter().chain(others).collect();
         let _claim = self.claims.claim(files.iter().map(|it| it.file.hash).collect()).await;
-        let mut missing = self.not_here(files).await?;
+        let mut missing = self.filter_missing(files).await?;
         for region in regions {
             if missing.is_empty() {
                 return Ok(());
@@ -207,34 +210,35 @@ impl Copier {
         if missing.is_empty() { Ok(()) } else { Err(CopyError(missing)) }
     }
 
-    async fn not_here(&self, files: Vec<MissingFile>) -> Result<Vec<MissingFile>, CopyError> {
+    async fn filter_missing(&self, files: Vec<MissingFile>) -> Result<Vec<MissingFile>, CopyError> {
         if files.is_empty() {
             return Ok(files);
         }
         let asked = files.clone();
-        let here = self
-            .in_folder(move |folder| folder.without(files, |it| folder.has(&it.table, &it.file)));
-        here.await.map_err(|error| CopyError(failed(asked, &error.to_string())))
+        let here = self.in_folder(move |folder| {
+            folder.filter_out(files, |it| folder.has(&it.table, &it.file))
+        });
+        here.await.map_err(|error| CopyError(with_fetch_error(asked, &error.to_string())))
     }
 
     /// Fetches files from one region, and returns those that failed.
     async fn fetch(&self, mut wanted: Vec<MissingFile>, from: &RegionName) -> Vec<MissingFile> {
-        let stream = self.regions.bulk(&self.scope, from, FILES).await;
+        let stream = self.regions.open_bulk_stream(&self.scope, from, FILES).await;
         let Duplex { tx, mut rx } = match stream {
             Ok(duplex) => duplex,
-            Err(error) => return failed(wanted, &format!("{from}: {error}")),
+            Err(error) => return with_fetch_error(wanted, &format!("{from}: {error}")),
         };
         let files = wanted.clone();
         let arrived = self.in_folder(move |folder| {
-            Ok(files.iter().map(|it| folder.arrived(&it.file)).collect::<Vec<_>>())
+            Ok(files.iter().map(|it| folder.received_bytes(&it.file)).collect::<Vec<_>>())
         });
         let arrived = match arrived.await {
             Ok(arrived) => arrived,
-            Err(error) => return failed(wanted, &error.to_string()),
+            Err(error) => return with_fetch_error(wanted, &error.to_string()),
         };
         let mut copying = self.progress.begin();
         for (MissingFile { table, file, .. }, has) in wanted.iter().zip(&arrived) {
-            copying.asked(table, file.bytes.saturating_sub(*has));
+            copying.add_file(table, file.bytes.saturating_sub(*has));
         }
         let asked = wanted.iter().zip(&arrived).map(|(it, from)| WantedFile {
             table: it.table.clone(),
@@ -243,36 +247,36 @@ impl Copier {
         });
         let asked: Vec<WantedFile> = asked.collect();
         let ask = async {
-            for files in asked.chunks(ASKED_TOGETHER) {
+            for files in asked.chunks(FILES_PER_REQUEST) {
                 let (scope, files) = (self.scope.clone(), files.to_vec());
                 // Ignore send errors: the receiving side notices a closed stream.
-                drop(tx.send(protocol::ask(&FilesRequest { scope, files })).await);
+                drop(tx.send(protocol::encode_request(&FilesRequest { scope, files })).await);
             }
         };
         let take = async {
             let (mut left, mut small, mut size) = (Vec::new(), Vec::new(), 0);
             let mut turns = wanted.drain(..).zip(arrived);
             while let Some((mut missing, has)) = turns.next() {
-                let taken = self.take(&missing, has, &mut rx, &mut copying).await;
-                copying.done(&missing.table);
+                let taken = self.receive_file(&missing, has, &mut rx, &mut copying).await;
+                copying.finish_file(&missing.table);
                 match taken {
                     Ok(None) => {}
                     Ok(Some(bytes)) => {
                         size += bytes.len();
                         small.push((missing, bytes));
-                        if size >= WRITTEN_TOGETHER {
+                        if size >= WRITE_BATCH_BYTES {
                             left.extend(self.write(std::mem::take(&mut small)).await);
                             size = 0;
                         }
                     }
-                    Err(Failed::This(why)) => {
-                        missing.said.push(format!("{from}: {why}"));
+                    Err(TransferError::File(why)) => {
+                        missing.errors.push(format!("{from}: {why}"));
                         left.push(missing);
                     }
-                    Err(Failed::All(why)) => {
+                    Err(TransferError::Stream(why)) => {
                         let rest = turns.by_ref().map(|(missing, _)| missing);
                         let rest = std::iter::once(missing).chain(rest).collect();
-                        left.extend(failed(rest, &format!("{from}: {why}")));
+                        left.extend(with_fetch_error(rest, &format!("{from}: {why}")));
                     }
                 }
             }
@@ -293,22 +297,23 @@ impl Copier {
             files.into_iter().map(|(MissingFile { table, file, .. }, it)| (table, file, it));
         let files: Vec<_> = files.collect();
         let written = self.in_folder(move |folder| folder.put_all(&files)).await;
-        written.map_or_else(|error| failed(missing, &error.to_string()), |()| Vec::new())
+        written.map_or_else(|error| with_fetch_error(missing, &error.to_string()), |()| Vec::new())
     }
 
     /// Receives the next file in the stream, of which the first `has` bytes are already staged. A file that arrives in
     /// a single part is returned for the caller to write.
-    async fn take(
+    async fn receive_file(
         &self,
         MissingFile { table, file, .. }: &MissingFile,
         mut has: u64,
         rx: &mut mpsc::Receiver<Bytes>,
         copying: &mut CopyGuard<'_>,
-    ) -> Result<Option<Bytes>, Failed> {
-        let mut incoming: Option<Incoming> = None;
+    ) -> Result<Option<Bytes>, TransferError> {
+        let mut incoming: Option<IncomingFile> = None;
         loop {
-            let Came { parts, then } = Came::next(rx).await?;
-            let (is_last, size) = (then == Then::Over, parts.iter().map(Bytes::len).sum());
+            let ReceivedParts { parts, state } = ReceivedParts::next(rx).await?;
+            let (is_last, size) =
+                (state == TransferState::Complete, parts.iter().map(Bytes::len).sum());
             copying.record_bytes(table, size as u64);
             self.throttle.consume(size).await;
             if let [whole] = &parts[..]
@@ -320,7 +325,10 @@ impl Copier {
             }
             has += size as u64;
             if has > file.bytes {
-                return Err(Failed::All(format!("it sent more than the size of {}", file.path())));
+                return Err(TransferError::Stream(format!(
+                    "it sent more than the size of {}",
+                    file.path()
+                )));
             }
             if !parts.is_empty() {
                 let (table, file, before) = (table.clone(), file.clone(), incoming.take());
@@ -330,23 +338,27 @@ impl Copier {
                     if !is_last {
                         return Ok(Some(incoming));
                     }
-                    folder.take(&table, &file, incoming).map(|()| None)
+                    folder.finish_incoming(&table, &file, incoming).map(|()| None)
                 });
                 incoming = written.await.map_err(|error| match is_last {
-                    true => Failed::This(error.to_string()),
+                    true => TransferError::File(error.to_string()),
                     // The file's remaining parts cannot be stored, so abandon the stream.
-                    false => Failed::All(error.to_string()),
+                    false => TransferError::Stream(error.to_string()),
                 })?;
             }
-            match then {
-                Then::More => {}
-                Then::Over | Then::Said(Some(Part::Cleaned)) => return Ok(None),
-                Then::Said(Some(Part::Refused(why))) => return Err(Failed::This(why)),
-                Then::Said(Some(_)) => {
-                    return Err(Failed::This("it lacks the file too".to_owned()));
+            match state {
+                TransferState::InProgress => {}
+                TransferState::Complete | TransferState::Status(Some(FilePart::Cleaned)) => {
+                    return Ok(None);
                 }
-                Then::Said(None) => {
-                    return Err(Failed::All("its response is unreadable".to_owned()));
+                TransferState::Status(Some(FilePart::Refused(why))) => {
+                    return Err(TransferError::File(why));
+                }
+                TransferState::Status(Some(_)) => {
+                    return Err(TransferError::File("it lacks the file too".to_owned()));
+                }
+                TransferState::Status(None) => {
+                    return Err(TransferError::Stream("its response is unreadable".to_owned()));
                 }
             }
         }
@@ -364,12 +376,12 @@ impl Copier {
             from += rest.len() as u64;
             let is_last = rest.len() < READ_BYTES;
             while rest.len() > PART_BYTES {
-                let part = Part::More(rest.split_to(PART_BYTES));
+                let part = FilePart::More(rest.split_to(PART_BYTES));
                 if to.send(part.encode()).await.is_err() {
                     return false;
                 }
             }
-            let part = if is_last { Part::Last(rest) } else { Part::More(rest) };
+            let part = if is_last { FilePart::Last(rest) } else { FilePart::More(rest) };
             if to.send(part.encode()).await.is_err() {
                 return false;
             }
@@ -380,19 +392,20 @@ impl Copier {
     }
 
     /// Reads up to [`READ_BYTES`] of a file from offset `from`. On failure, returns the status to send instead.
-    async fn read(&self, table: &str, named: &str, from: u64) -> Result<Vec<u8>, Part> {
-        let Some(file) = DataFile::named(named).filter(|_| is_table(table)) else {
-            return Err(Part::Refused(format!("{table} has no file {named}")));
+    async fn read(&self, table: &str, named: &str, from: u64) -> Result<Vec<u8>, FilePart> {
+        let Some(file) = DataFile::from_path(named).filter(|_| is_valid_table_name(table)) else {
+            return Err(FilePart::Refused(format!("{table} has no file {named}")));
         };
         let (of, path) = (table.to_owned(), file.path());
         match self.in_folder(move |folder| folder.read(&of, &path, from, READ_BYTES)).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let table = table.to_owned();
-                let is_over = self.versions.ask(move |store| store.is_over(&table, &file)).await;
+                let is_over =
+                    self.versions.run_query(move |store| store.is_obsolete(&table, &file)).await;
                 let is_over = is_over.is_ok_and(|is_over| is_over);
-                Err(if is_over { Part::Cleaned } else { Part::Lacking })
+                Err(if is_over { FilePart::Cleaned } else { FilePart::Missing })
             }
-            read => read.map_err(|error| Part::Refused(error.to_string())),
+            read => read.map_err(|error| FilePart::Refused(error.to_string())),
         }
     }
 
@@ -402,18 +415,19 @@ impl Copier {
         table: &str,
         file: &DataFile,
         region: &RegionName,
-    ) -> Result<Part, CallError> {
-        let Duplex { tx, mut rx } = self.regions.bulk(&self.scope, region, FILES).await?;
+    ) -> Result<FilePart, CallError> {
+        let Duplex { tx, mut rx } =
+            self.regions.open_bulk_stream(&self.scope, region, FILES).await?;
         let from = file.bytes.saturating_sub(1);
         let wanted = WantedFile { table: table.to_owned(), file: file.path(), from };
         let asked = FilesRequest { scope: self.scope.clone(), files: vec![wanted] };
-        drop(tx.send(protocol::ask(&asked)).await);
-        let answer = tokio::time::timeout(PART_WITHIN, rx.recv()).await.ok().flatten();
-        answer.and_then(|part| Part::decode(&part)).ok_or(CallError::TimedOut)
+        drop(tx.send(protocol::encode_request(&asked)).await);
+        let answer = tokio::time::timeout(PART_TIMEOUT, rx.recv()).await.ok().flatten();
+        answer.and_then(|part| FilePart::decode(&part)).ok_or(CallError::TimedOut)
     }
 
     /// Reads all trades from a local file.
-    pub async fn trades(&self, table: &str, file: &DataFile) -> io::Result<Vec<Trade>> {
+    pub async fn read_trades(&self, table: &str, file: &DataFile) -> io::Result<Vec<TableTrade>> {
         let max = usize::try_from(file.bytes).unwrap_or(usize::MAX);
         let (table, file) = (table.to_owned(), file.clone());
         let read = self.in_folder(move |folder| {
@@ -430,12 +444,12 @@ impl Copier {
     ) -> io::Result<T> {
         self.ensure_allowed()?;
         let folder = Arc::clone(&self.folder);
-        let done = self.versions.run(move || act(&folder)).await;
+        let done = self.versions.run_blocking(move || act(&folder)).await;
         done.unwrap_or_else(|| Err(io::Error::other("the worker is stopping")))
     }
 }
 
-fn failed(mut files: Vec<MissingFile>, why: &str) -> Vec<MissingFile> {
-    files.iter_mut().for_each(|missing| missing.said.push(why.to_owned()));
+fn with_fetch_error(mut files: Vec<MissingFile>, why: &str) -> Vec<MissingFile> {
+    files.iter_mut().for_each(|missing| missing.errors.push(why.to_owned()));
     files
 }

@@ -5,28 +5,28 @@
 //! All calls block. An unresponsive store causes an error, and is never taken to mean that a file is missing.
 
 use crate::tiers::cold::storage::{
-    ChunkReader, DiskStorage, Storage, found, host_disk, side_by_side,
+    ChunkReader, DiskStorage, Storage, host_disk, none_if_not_found, parallel_map,
 };
-use crate::tiers::cold::versions::Entry;
+use crate::tiers::cold::versions::VersionEntry;
 use crate::tiers::cold::{TRADES, TRADES_CSV};
 use bytes::Bytes;
-use cryptorun_archive::export::{Encoder, Format};
+use cryptorun_archive::export::{Encoder, ExportFormat};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::merge::{self, InputFile};
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::disk::{self, Disk, FileStream, Open};
+use cryptorun_platform::disk::{self, Disk, FileStream, OpenMode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-const LOG: &str = "_delta_log";
-const STAGE: &str = ".stage";
-const MERGING: &str = "merging";
+const DELTA_LOG_FOLDER: &str = "_delta_log";
+const STAGE_FOLDER: &str = ".stage";
+const TEMP_EXTENSION: &str = "merging";
 
 /// A scope's tables in this region.
 pub struct Folder {
@@ -35,7 +35,7 @@ pub struct Folder {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) stage: PathBuf,
     /// Counter for unique temporary file names: a cancelled compaction may still be writing when the next starts.
-    merges: AtomicU64,
+    next_temp_id: AtomicU64,
 }
 
 impl Folder {
@@ -46,7 +46,7 @@ impl Folder {
 
     /// Opens tables in the folder `root` of `disk`, creating the folder if necessary.
     pub fn on_disk(disk: Arc<dyn Disk>, root: PathBuf) -> io::Result<Self> {
-        let stage = root.join(STAGE);
+        let stage = root.join(STAGE_FOLDER);
         Self::new(disk.clone(), stage, Box::new(DiskStorage::new(disk, root)))
     }
 
@@ -58,35 +58,35 @@ impl Folder {
         disk.create_dir_all(&root)?;
         Self::new(
             disk.clone(),
-            root.join(STAGE),
+            root.join(STAGE_FOLDER),
             Box::new(DiskStorage::new(disk, root).shared_with(group)?),
         )
     }
 
     /// Opens tables in `storage`, staging files below `root` in the host's file system.
-    pub fn over(root: &Path, storage: Box<dyn Storage>) -> io::Result<Self> {
-        Self::new(host_disk(), root.join(STAGE), storage)
+    pub fn with_storage(root: &Path, storage: Box<dyn Storage>) -> io::Result<Self> {
+        Self::new(host_disk(), root.join(STAGE_FOLDER), storage)
     }
 
     fn new(disk: Arc<dyn Disk>, stage: PathBuf, storage: Box<dyn Storage>) -> io::Result<Self> {
         disk.create_dir_all(&stage)?;
         for left in disk.list(&stage)? {
             let left = stage.join(left);
-            if left.extension().is_some_and(|it| it == MERGING) {
+            if left.extension().is_some_and(|it| it == TEMP_EXTENSION) {
                 disk.remove(&left)?;
             }
         }
-        Ok(Self { storage, disk, stage, merges: AtomicU64::new(0) })
+        Ok(Self { storage, disk, stage, next_temp_id: AtomicU64::new(0) })
     }
 
     /// Writes staged files through `disk`, which must be backed by the host's file system.
     #[must_use]
-    pub fn staging_on(self, disk: Arc<dyn Disk>) -> Self {
+    pub fn with_staging_disk(self, disk: Arc<dyn Disk>) -> Self {
         Self { disk, ..self }
     }
 
     /// Returns the path or URL at which readers open a table.
-    pub fn table(&self, table: &str) -> String {
+    pub fn table_address(&self, table: &str) -> String {
         self.storage.address(table)
     }
 
@@ -97,7 +97,7 @@ impl Folder {
 
     /// Returns whether a file exists with the expected length.
     pub fn has(&self, table: &str, file: &DataFile) -> io::Result<bool> {
-        Ok(self.storage.len(&name(table, file))? == Some(file.bytes))
+        Ok(self.storage.len(&data_file_name(table, file))? == Some(file.bytes))
     }
 
     /// Returns the `files` that are absent or have the wrong length.
@@ -109,38 +109,39 @@ impl Folder {
             let found = self.storage.list(&format!("{table}/date={day}"))?;
             there.extend(found.into_iter().map(|found| (found.name, found.bytes)));
         }
-        files.retain(|file| there.get(&name(table, file)) != Some(&file.bytes));
+        files.retain(|file| there.get(&data_file_name(table, file)) != Some(&file.bytes));
         Ok(files)
     }
 
     /// Reads each file completely, and returns those that are absent or fail their hash check.
     pub fn damaged(&self, table: &str, files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
-        self.without(files, |file| self.verify_file(table, file))
+        self.filter_out(files, |file| self.verify_file(table, file))
     }
 
     /// Writes a data file that was created locally.
     pub fn put(&self, table: &str, file: &DataFile, bytes: &[u8]) -> io::Result<()> {
-        let staged = self.staged(file);
+        let staged = self.staged_path(file);
         self.write_staged(&staged, bytes)?;
-        self.place(&staged, table, file)
+        self.install_staged(&staged, table, file)
     }
 
     /// Writes several data files, of any tables, as one batch.
     pub fn put_all(&self, files: &[(String, DataFile, Bytes)]) -> io::Result<()> {
         // Deduplicate, because a staged file can be moved into place only once.
         let mut named = BTreeSet::new();
-        let files = files.iter().filter(|(table, file, _)| named.insert(name(table, file)));
+        let files =
+            files.iter().filter(|(table, file, _)| named.insert(data_file_name(table, file)));
         let files: Vec<_> = files.collect();
         let mut staged = Vec::with_capacity(files.len());
         for (table, file, bytes) in &files {
-            let path = self.staged(file);
+            let path = self.staged_path(file);
             self.write_staged(&path, bytes)?;
-            staged.push((path, name(table, file)));
+            staged.push((path, data_file_name(table, file)));
         }
         let created = self.storage.create_all(&staged)?;
         for (((table, file, _), (staged, _)), created) in files.iter().zip(&staged).zip(created) {
             if !created {
-                self.place(staged, table, file)?;
+                self.install_staged(staged, table, file)?;
             }
         }
         Ok(())
@@ -152,13 +153,13 @@ impl Folder {
         &self,
         table: &str,
         files: &[DataFile],
-        is_off: &dyn Fn() -> bool,
+        is_cancelled: &dyn Fn() -> bool,
     ) -> Result<DataFile, FileError> {
         let parts = self.open_verified(table, files)?;
-        let staged = self.new_merging();
+        let staged = self.new_temp_path();
         let done = || -> Result<DataFile, FileError> {
-            let rows = merge::merge(table, parts, self.create_staged(&staged)?, is_off)?;
-            let (hash, bytes) = hash(self.open_input(&staged)?)?;
+            let rows = merge::merge(table, parts, self.create_staged(&staged)?, is_cancelled)?;
+            let (hash, bytes) = hash_and_len(self.open_input(&staged)?)?;
             let merged = DataFile {
                 date: files.first().map(|file| file.date.clone()).unwrap_or_default(),
                 hash,
@@ -176,9 +177,9 @@ impl Folder {
                 csv_of: None,
             };
             if rows != files.iter().map(|file| file.rows).sum::<u64>() {
-                return Err(FileError::Ragged);
+                return Err(FileError::UnequalColumnLengths);
             }
-            self.place(&staged, table, &merged)?;
+            self.install_staged(&staged, table, &merged)?;
             Ok(merged)
         };
         done().inspect_err(|_| drop(self.disk.remove(&staged)))
@@ -187,17 +188,17 @@ impl Folder {
     /// Writes a CSV copy of a trades file.
     pub fn copy_as_csv(&self, original: &DataFile) -> Result<DataFile, FileError> {
         let (mut scanner, staged) =
-            (Scanner::open(self.open_file(TRADES, original)?)?, self.new_merging());
+            (Scanner::open(self.open_file(TRADES, original)?)?, self.new_temp_path());
         let mut done = || -> Result<DataFile, FileError> {
             let (mut out, mut encoder) =
-                (self.create_staged(&staged)?, Encoder::new(Format::Csv, "")?);
+                (self.create_staged(&staged)?, Encoder::new(ExportFormat::Csv, "")?);
             while let Some(trades) = scanner.trades(&Selection::everything())? {
                 io::Write::write_all(&mut out, &encoder.encode(&trades)?)?;
             }
             io::Write::flush(&mut out)?;
-            let (hash, bytes) = hash(self.open_input(&staged)?)?;
+            let (hash, bytes) = hash_and_len(self.open_input(&staged)?)?;
             let copy = DataFile { hash, bytes, csv_of: Some(original.hash), ..original.clone() };
-            self.place(&staged, TRADES_CSV, &copy)?;
+            self.install_staged(&staged, TRADES_CSV, &copy)?;
             Ok(copy)
         };
         done().inspect_err(|_| drop(self.disk.remove(&staged)))
@@ -209,14 +210,14 @@ impl Folder {
         table: &str,
         files: &[DataFile],
     ) -> Result<Vec<InputFile>, FileError> {
-        let opened = self.each(files, |file| self.open_whole(table, file))?;
+        let opened = self.map_items(files, |file| self.open_if_intact(table, file))?;
         let whole = opened.into_iter().zip(files);
         whole.map(|(part, file)| part.ok_or(FileError::Damaged { hash: file.hash })).collect()
     }
 
     /// Opens one file for reading, after verifying its hash.
     pub fn open_file(&self, table: &str, file: &DataFile) -> Result<InputFile, FileError> {
-        self.open_whole(table, file)?.ok_or(FileError::Damaged { hash: file.hash })
+        self.open_if_intact(table, file)?.ok_or(FileError::Damaged { hash: file.hash })
     }
 
     /// Reads up to `max` bytes of a file from offset `from`. Returns no bytes past the end.
@@ -226,39 +227,39 @@ impl Folder {
 
     /// Returns whether a file exists and matches its hash. Moves a damaged file to `.stage`.
     pub fn verify_file(&self, table: &str, file: &DataFile) -> io::Result<bool> {
-        let name = name(table, file);
-        self.judge(&name, file, hash(self.parts(&name)))
+        let name = data_file_name(table, file);
+        self.verify_or_set_aside(&name, file, hash_and_len(self.reader(&name)))
     }
 
     /// Publishes a version to readers by writing its log entry. All of the version's files must be present.
     ///
     /// # Errors
     /// Fails if a different entry with the same number exists. That entry is kept.
-    pub fn show(&self, entry: &Entry) -> io::Result<()> {
+    pub fn publish(&self, entry: &VersionEntry) -> io::Result<()> {
         let (staged, name) =
             (self.stage_entry(entry)?, entry_name(&entry.table, entry.version.number));
         if self.storage.create(&staged, &name)? {
             return Ok(());
         }
         self.disk.remove(&staged)?;
-        match self.shows(entry)? {
+        match self.is_published(entry)? {
             true => Ok(()),
-            false => Err(self.others_write(&name)),
+            false => Err(self.conflicting_write_error(&name)),
         }
     }
 
     /// Writes a version's log entry, overwriting any existing entry with that number.
-    pub fn republish(&self, entry: &Entry) -> io::Result<()> {
+    pub fn republish(&self, entry: &VersionEntry) -> io::Result<()> {
         let name = entry_name(&entry.table, entry.version.number);
         self.storage.replace(&self.stage_entry(entry)?, &name)
     }
 
     /// Reads a version's log entry as readers see it.
     pub fn read_entry(&self, table: &str, number: u64) -> io::Result<Option<Vec<u8>>> {
-        self.find(&entry_name(table, number))
+        self.read_if_exists(&entry_name(table, number))
     }
 
-    pub fn entry_address(&self, entry: &Entry) -> String {
+    pub fn entry_address(&self, entry: &VersionEntry) -> String {
         self.storage.address(&entry_name(&entry.table, entry.version.number))
     }
 
@@ -274,7 +275,7 @@ impl Folder {
 
     /// Returns the number of published versions of a table. Versions are published in order, so the search starts at
     /// the expected `count` and is usually independent of the log's length.
-    pub fn shown(&self, table: &str, count: u64) -> io::Result<u64> {
+    pub fn published_count(&self, table: &str, count: u64) -> io::Result<u64> {
         let is_shown =
             |number| Ok::<_, io::Error>(self.storage.len(&entry_name(table, number))?.is_some());
         let mut shown = count;
@@ -288,21 +289,22 @@ impl Folder {
     }
 
     /// Returns a table's data files that are not in `needed` and were written before `before`.
-    pub fn others(
+    pub fn unreferenced_files(
         &self,
         table: &str,
         needed: &BTreeSet<String>,
         before: WallTime,
     ) -> io::Result<Vec<DataFile>> {
-        let found = self.storage.list(table)?.into_iter().filter(|found| found.at < before);
+        let found =
+            self.storage.list(table)?.into_iter().filter(|found| found.modified_at < before);
         let files = found.filter_map(|found| {
-            DataFile::named(found.name.strip_prefix(table)?.strip_prefix('/')?)
+            DataFile::from_path(found.name.strip_prefix(table)?.strip_prefix('/')?)
         });
         Ok(files.filter(|file| !needed.contains(&file.path())).collect())
     }
 
     pub fn remove(&self, table: &str, file: &DataFile) -> io::Result<()> {
-        self.storage.remove(&name(table, file))
+        self.storage.remove(&data_file_name(table, file))
     }
 
     /// Returns the lengths of a table's log entries, by version.
@@ -311,40 +313,40 @@ impl Folder {
     }
 
     /// Unpublishes a version that was rolled back, by moving its log entry to `.stage`.
-    pub fn hide(&self, table: &str, number: u64) -> io::Result<()> {
+    pub fn unpublish(&self, table: &str, number: u64) -> io::Result<()> {
         self.drop_checkpoint(table, number)?;
         self.set_aside(&entry_name(table, number), &format!("{table}.{number}.cut"))
     }
 
     /// Returns the local path of a version's log entry.
     #[cfg(test)]
-    pub(super) fn entry(&self, table: &str, number: u64) -> PathBuf {
+    pub(super) fn entry_path(&self, table: &str, number: u64) -> PathBuf {
         self.storage.path(&entry_name(table, number)).unwrap()
     }
 
     /// Returns a streaming reader for a file of any size.
-    pub(super) fn parts<'a>(&'a self, name: &'a str) -> ChunkReader<'a> {
+    pub(super) fn reader<'a>(&'a self, name: &'a str) -> ChunkReader<'a> {
         ChunkReader::of(&*self.storage, name)
     }
 
     /// Reads a small file completely. Returns `None` if it does not exist.
-    pub(super) fn find(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+    pub(super) fn read_if_exists(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let mut bytes = Vec::new();
-        let read = self.parts(name).read_to_end(&mut bytes);
-        Ok(found(read)?.map(|_| bytes))
+        let read = self.reader(name).read_to_end(&mut bytes);
+        Ok(none_if_not_found(read)?.map(|_| bytes))
     }
 
     /// Returns whether the published log entry is byte-identical to `entry`.
-    pub(super) fn shows(&self, entry: &Entry) -> io::Result<bool> {
+    pub(super) fn is_published(&self, entry: &VersionEntry) -> io::Result<bool> {
         let found = self.read_entry(&entry.table, entry.version.number)?;
         Ok(found.is_some_and(|found| found == entry.bytes))
     }
 
-    pub(super) fn staged(&self, file: &DataFile) -> PathBuf {
+    pub(super) fn staged_path(&self, file: &DataFile) -> PathBuf {
         self.stage.join(file.hash.to_string())
     }
 
-    fn stage_entry(&self, entry: &Entry) -> io::Result<PathBuf> {
+    fn stage_entry(&self, entry: &VersionEntry) -> io::Result<PathBuf> {
         let staged = self.stage.join(format!("{}.{}", entry.table, entry.version.number));
         self.write_staged(&staged, &entry.bytes)?;
         // Some Delta readers use the entry's modification time for time travel.
@@ -352,14 +354,19 @@ impl Folder {
         Ok(staged)
     }
 
-    fn new_merging(&self) -> PathBuf {
-        let number = self.merges.fetch_add(1, Ordering::Relaxed);
-        self.stage.join(format!("{number}.{MERGING}"))
+    fn new_temp_path(&self) -> PathBuf {
+        let number = self.next_temp_id.fetch_add(1, Ordering::Relaxed);
+        self.stage.join(format!("{number}.{TEMP_EXTENSION}"))
     }
 
     /// Moves a staged file into its table. An existing intact copy is kept, and a damaged copy is replaced.
-    pub(super) fn place(&self, staged: &Path, table: &str, file: &DataFile) -> io::Result<()> {
-        let name = name(table, file);
+    pub(super) fn install_staged(
+        &self,
+        staged: &Path,
+        table: &str,
+        file: &DataFile,
+    ) -> io::Result<()> {
+        let name = data_file_name(table, file);
         for _ in 0..2 {
             if self.storage.create(staged, &name)? {
                 return Ok(());
@@ -368,10 +375,10 @@ impl Folder {
                 return self.disk.remove(staged);
             }
         }
-        Err(self.others_write(&name))
+        Err(self.conflicting_write_error(&name))
     }
 
-    fn others_write(&self, name: &str) -> io::Error {
+    fn conflicting_write_error(&self, name: &str) -> io::Error {
         let text = format!(
             "{} exists with different content and was kept; check for another writer",
             self.storage.address(name)
@@ -380,30 +387,30 @@ impl Folder {
     }
 
     /// Opens a file if it passes the same check as [`Folder::verify_file`], and otherwise returns `None`.
-    fn open_whole(&self, table: &str, file: &DataFile) -> io::Result<Option<InputFile>> {
-        let name = name(table, file);
-        let (read, opened) = match self.open_here(&name) {
-            Ok(opened) => (hash(opened.clone()), Some(opened)),
+    fn open_if_intact(&self, table: &str, file: &DataFile) -> io::Result<Option<InputFile>> {
+        let name = data_file_name(table, file);
+        let (read, opened) = match self.open_local_copy(&name) {
+            Ok(opened) => (hash_and_len(opened.clone()), Some(opened)),
             Err(error) => (Err(error), None),
         };
-        let is_whole = self.judge(&name, file, read)?;
+        let is_whole = self.verify_or_set_aside(&name, file, read)?;
         Ok(opened.filter(|_| is_whole))
     }
 
     /// Opens a local file, or downloads a remote file into an unlinked temporary file.
-    fn open_here(&self, name: &str) -> io::Result<InputFile> {
+    fn open_local_copy(&self, name: &str) -> io::Result<InputFile> {
         if let Some(path) = self.storage.path(name) {
             return self.open_input(&path);
         }
-        let copy = self.new_merging();
-        let copied = io::copy(&mut self.parts(name), &mut self.create_staged(&copy)?);
+        let copy = self.new_temp_path();
+        let copied = io::copy(&mut self.reader(name), &mut self.create_staged(&copy)?);
         let opened = copied.and_then(|_| self.open_input(&copy));
         self.disk.remove(&copy)?;
         opened
     }
 
     fn open_input(&self, path: &Path) -> io::Result<InputFile> {
-        let file = self.disk.open(path, Open::Read)?;
+        let file = self.disk.open(path, OpenMode::Read)?;
         let (len, file) = (file.len()?, Mutex::new(file));
         Ok(InputFile::new(len, move |buf, offset| {
             file.lock().unwrap_or_else(PoisonError::into_inner).read_at(buf, offset)
@@ -420,13 +427,13 @@ impl Folder {
     }
 
     /// Returns whether the hash and length in `read` match `file`. Moves a mismatching file to `.stage`.
-    fn judge(
+    fn verify_or_set_aside(
         &self,
         name: &str,
         file: &DataFile,
         read: io::Result<(Hash, u64)>,
     ) -> io::Result<bool> {
-        match found(read)? {
+        match none_if_not_found(read)? {
             Some(read) if read == (file.hash, file.bytes) => Ok(true),
             Some(_) => self.set_aside(name, &format!("{}.damaged", file.hash)).map(|()| false),
             None => Ok(false),
@@ -440,53 +447,53 @@ impl Folder {
             self.disk.rename(&path, &to)?;
             return path.parent().map_or(Ok(()), |folder| self.disk.sync_dir(folder));
         }
-        io::copy(&mut self.parts(name), &mut self.create_staged(&to)?)?;
+        io::copy(&mut self.reader(name), &mut self.create_staged(&to)?)?;
         self.storage.remove(name)
     }
 
     /// Returns the items for which `predicate` is false.
-    pub(super) fn without<T: Sync>(
+    pub(super) fn filter_out<T: Sync>(
         &self,
         mut of: Vec<T>,
-        is_so: impl Fn(&T) -> io::Result<bool> + Sync,
+        predicate: impl Fn(&T) -> io::Result<bool> + Sync,
     ) -> io::Result<Vec<T>> {
-        let mut answers = self.each(&of, is_so)?.into_iter();
+        let mut answers = self.map_items(&of, predicate)?.into_iter();
         of.retain(|_| answers.next() == Some(false));
         Ok(of)
     }
 
     /// Applies `act` to each item, in parallel if the storage is remote.
-    fn each<T: Sync, A: Send>(
+    fn map_items<T: Sync, A: Send>(
         &self,
         of: &[T],
         act: impl Fn(&T) -> io::Result<A> + Sync,
     ) -> io::Result<Vec<A>> {
         match self.storage.path("") {
             Some(_) => of.iter().map(act).collect(),
-            None => side_by_side(of, act),
+            None => parallel_map(of, act),
         }
     }
 }
 
-fn name(table: &str, file: &DataFile) -> String {
+fn data_file_name(table: &str, file: &DataFile) -> String {
     format!("{table}/{}", file.path())
 }
 
 pub(super) fn log_name(table: &str) -> String {
-    format!("{table}/{LOG}")
+    format!("{table}/{DELTA_LOG_FOLDER}")
 }
 
 pub(super) fn entry_name(table: &str, number: u64) -> String {
-    format!("{table}/{LOG}/{number:020}.json")
+    format!("{table}/{DELTA_LOG_FOLDER}/{number:020}.json")
 }
 
 /// Parses the version number from the name of a log file with the given suffix.
-pub(super) fn numbered(name: &str, ending: &str) -> Option<u64> {
+pub(super) fn parse_version_number(name: &str, ending: &str) -> Option<u64> {
     name.rsplit('/').next()?.strip_suffix(ending)?.parse().ok()
 }
 
 /// Returns the hash and length of a reader's contents.
-pub(super) fn hash(of: impl Read) -> io::Result<(Hash, u64)> {
+pub(super) fn hash_and_len(of: impl Read) -> io::Result<(Hash, u64)> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(of)?;
     Ok((Hash(*hasher.finalize().as_bytes()), hasher.count()))
@@ -495,16 +502,16 @@ pub(super) fn hash(of: impl Read) -> io::Result<(Hash, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tiers::cold::checkpoints::KEPT_EVERY;
+    use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
     use cryptorun_archive::checkpoint;
-    use cryptorun_archive::trades::{self, Taker, Trade};
+    use cryptorun_archive::trades::{self, TableTrade, Taker};
     use cryptorun_archive::version::Version;
     use cryptorun_core::types::token::Token;
     use cryptorun_platform::clock::SystemClock;
-    use cryptorun_platform::disk::{Fault, Keep, SimDisk};
+    use cryptorun_platform::disk::{DiskFault, Keep, SimDisk};
 
     /// Runs `test` on a real disk, on a simulated disk and, with the `s3` feature, in a bucket.
-    fn everywhere(test: impl Fn(&Folder)) {
+    fn on_each_storage(test: impl Fn(&Folder)) {
         let dir = tempfile::tempdir().unwrap();
         test(&Folder::open(dir.path().join("cold-global")).unwrap());
         let simulated = SimDisk::new();
@@ -533,11 +540,11 @@ mod tests {
         }
     }
 
-    fn entry(number: u64, at: u64) -> Entry {
+    fn entry(number: u64, at: u64) -> VersionEntry {
         let (previous, ids) = (Hash::ZERO, BTreeMap::new());
         let (settings, files, replaced) = (None, vec![file(b"x")], Vec::new());
         let (at, token) = (WallTime(at), Token { incarnation: 0, epoch: 1 });
-        Entry::new(
+        VersionEntry::new(
             "trades",
             Version {
                 notes: Default::default(),
@@ -554,30 +561,39 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_came_in_pieces_is_there_once_it_is_whole() {
-        everywhere(|folder| {
+    fn partial_transfer_is_visible_only_when_complete_and_verified() {
+        on_each_storage(|folder| {
             let (good, sent) = (file(b"one two"), b"one two");
             folder.incoming(&good).unwrap().add(&sent[..4]).unwrap();
-            assert_eq!((folder.arrived(&good), folder.has("trades", &good).unwrap()), (4, false));
+            assert_eq!(
+                (folder.received_bytes(&good), folder.has("trades", &good).unwrap()),
+                (4, false)
+            );
             let mut rest = folder.incoming(&good).unwrap();
             rest.add(&sent[4..]).unwrap();
-            folder.take("trades", &good, rest).unwrap();
-            assert_eq!((folder.arrived(&good), folder.has("trades", &good).unwrap()), (0, true));
+            folder.finish_incoming("trades", &good, rest).unwrap();
+            assert_eq!(
+                (folder.received_bytes(&good), folder.has("trades", &good).unwrap()),
+                (0, true)
+            );
             assert!(folder.verify_file("trades", &good).unwrap());
             assert_eq!(folder.read("trades", &good.path(), 4, 2).unwrap(), b"tw");
             assert_eq!(folder.read("trades", &good.path(), 7, 2).unwrap(), b"");
 
             let other = file(b"three");
-            let mut bent = folder.incoming(&other).unwrap();
-            bent.add(b"threx").unwrap();
-            assert!(folder.take("trades", &other, bent).is_err());
-            assert_eq!((folder.arrived(&other), folder.has("trades", &other).unwrap()), (0, false));
+            let mut corrupted = folder.incoming(&other).unwrap();
+            corrupted.add(b"threx").unwrap();
+            assert!(folder.finish_incoming("trades", &other, corrupted).is_err());
+            assert_eq!(
+                (folder.received_bytes(&other), folder.has("trades", &other).unwrap()),
+                (0, false)
+            );
         });
     }
 
     #[test]
-    fn many_files_are_there_at_once_and_a_whole_one_among_them_stays() {
-        everywhere(|folder| {
+    fn batch_write_keeps_intact_files_and_replaces_damaged_ones() {
+        on_each_storage(|folder| {
             let of = |text: &'static str| {
                 ("trades".to_owned(), file(text.as_bytes()), Bytes::from_static(text.as_bytes()))
             };
@@ -585,8 +601,8 @@ mod tests {
             folder.put("trades", &file(b"three"), b"three").unwrap();
             // Corrupt the file without changing its length.
             folder.write_staged(&folder.stage.join("bent"), b"thrxx").unwrap();
-            let bent = format!("trades/{}", file(b"three").path());
-            folder.storage.replace(&folder.stage.join("bent"), &bent).unwrap();
+            let corrupted = format!("trades/{}", file(b"three").path());
+            folder.storage.replace(&folder.stage.join("bent"), &corrupted).unwrap();
             folder.put_all(&["one", "two", "three", "one"].map(of)).unwrap();
             for text in ["one", "two", "three"] {
                 assert!(folder.verify_file("trades", &file(text.as_bytes())).unwrap(), "{text}");
@@ -595,12 +611,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_stored_after_a_failed_attempt_survives_a_power_cut() {
+    fn file_stored_after_failed_attempt_survives_power_loss() {
         let (one, mut failures) = (file(b"one"), 0);
         for changes in 0..12 {
             let disk = Arc::new(SimDisk::new());
             let folder = Folder::on_disk(disk.clone(), "cold-global".into()).unwrap();
-            disk.fail_after(changes, Fault::Full);
+            disk.fail_after(changes, DiskFault::Full);
             failures += usize::from(folder.put("trades", &one, b"one").is_err());
             disk.heal();
             if !folder.has("trades", &one).unwrap() {
@@ -614,16 +630,16 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_out_of_readers_way_and_makes_way_for_a_whole_one() {
-        everywhere(|folder| {
+    fn damaged_file_is_set_aside_and_can_be_replaced() {
+        on_each_storage(|folder| {
             let (good, short, gone) = (file(b"one two"), file(b"three"), file(b"four"));
             for (file, bytes) in [(&good, &b"one two"[..]), (&short, b"three")] {
                 folder.put("trades", file, bytes).unwrap();
             }
             let all = vec![good.clone(), short.clone(), gone.clone()];
             assert_eq!(folder.missing("trades", all.clone()).unwrap(), all[2..]);
-            write(folder, &name("trades", &good), b"one twx");
-            write(folder, &name("trades", &short), b"thr");
+            write(folder, &data_file_name("trades", &good), b"one twx");
+            write(folder, &data_file_name("trades", &short), b"thr");
             let missing = folder.missing("trades", all.clone()).unwrap();
             assert_eq!(
                 missing,
@@ -642,25 +658,31 @@ mod tests {
             assert_eq!(kept, b"one twx");
 
             let (of, later) = (BTreeSet::new(), WallTime(u64::MAX));
-            assert_eq!(folder.others("trades", &of, later).unwrap()[0].hash, short.hash);
-            assert!(folder.others("trades", &of, WallTime(1)).unwrap().is_empty());
+            assert_eq!(
+                folder.unreferenced_files("trades", &of, later).unwrap()[0].hash,
+                short.hash
+            );
+            assert!(folder.unreferenced_files("trades", &of, WallTime(1)).unwrap().is_empty());
             let needed = BTreeSet::from([short.path()]);
-            assert!(folder.others("trades", &needed, later).unwrap().is_empty());
+            assert!(folder.unreferenced_files("trades", &needed, later).unwrap().is_empty());
             folder.remove("trades", &short).unwrap();
             assert!(!folder.has("trades", &short).unwrap());
         });
     }
 
     #[test]
-    fn a_version_that_readers_see_is_not_written_over_by_another_one() {
-        everywhere(|folder| {
-            assert_eq!(folder.shown("trades", 3).unwrap(), 0);
+    fn published_version_is_not_overwritten_by_a_different_one() {
+        on_each_storage(|folder| {
+            assert_eq!(folder.published_count("trades", 3).unwrap(), 0);
             let versions = [0, 1, 2].map(|number| entry(number, 1_000 + number));
-            versions.iter().for_each(|entry| folder.show(entry).unwrap());
-            folder.show(&versions[2]).unwrap();
-            assert!(folder.show(&entry(2, 5_000)).is_err());
-            assert!(folder.shows(&versions[2]).unwrap());
-            assert_eq!([1, 3, 9].map(|count| folder.shown("trades", count).unwrap()), [3; 3]);
+            versions.iter().for_each(|entry| folder.publish(entry).unwrap());
+            folder.publish(&versions[2]).unwrap();
+            assert!(folder.publish(&entry(2, 5_000)).is_err());
+            assert!(folder.is_published(&versions[2]).unwrap());
+            assert_eq!(
+                [1, 3, 9].map(|count| folder.published_count("trades", count).unwrap()),
+                [3; 3]
+            );
 
             let lengths = folder.entries("trades").unwrap();
             write(folder, &entry_name("trades", 1), b"{}");
@@ -668,24 +690,28 @@ mod tests {
             assert_ne!(folder.entries("trades").unwrap(), lengths);
             versions.iter().for_each(|entry| folder.republish(entry).unwrap());
             assert_eq!(folder.entries("trades").unwrap(), lengths);
-            assert!(versions.iter().all(|entry| folder.shows(entry).unwrap()));
+            assert!(versions.iter().all(|entry| folder.is_published(entry).unwrap()));
 
-            folder.hide("trades", 2).unwrap();
-            assert_eq!(folder.shown("trades", 3).unwrap(), 2);
-            folder.show(&entry(2, 5_000)).unwrap();
-            assert_eq!(folder.cut_log("trades", 2).unwrap(), 2);
+            folder.unpublish("trades", 2).unwrap();
+            assert_eq!(folder.published_count("trades", 3).unwrap(), 2);
+            folder.publish(&entry(2, 5_000)).unwrap();
+            assert_eq!(folder.prune_log("trades", 2).unwrap(), 2);
             assert!(folder.entries("trades").unwrap().into_keys().eq([2]));
         });
     }
 
     #[test]
-    fn readers_are_led_to_a_checkpoint_that_is_what_was_written() {
-        everywhere(|folder| {
-            let number = KEPT_EVERY;
+    fn checkpoint_pointer_detects_a_damaged_checkpoint() {
+        on_each_storage(|folder| {
+            let number = RETAINED_CHECKPOINT_INTERVAL;
             let point = |bytes: &[u8]| {
                 folder.put_checkpoint("trades", number, bytes).unwrap();
                 folder
-                    .point_to("trades", number, &checkpoint::pointer(number, bytes, 1, 0))
+                    .put_checkpoint_pointer(
+                        "trades",
+                        number,
+                        &checkpoint::pointer(number, bytes, 1, 0),
+                    )
                     .unwrap();
             };
             assert!(!folder.has_checkpoint("trades", number));
@@ -697,21 +723,21 @@ mod tests {
             write(folder, &name, b"damaged!");
             assert!(!folder.has_checkpoint("trades", number));
             point(b"after it");
-            assert_eq!(folder.find(&name).unwrap().unwrap(), b"after it");
-            folder.show(&entry(number, 1)).unwrap();
-            folder.hide("trades", number).unwrap();
-            assert_eq!(folder.find(&name).unwrap(), None);
+            assert_eq!(folder.read_if_exists(&name).unwrap().unwrap(), b"after it");
+            folder.publish(&entry(number, 1)).unwrap();
+            folder.unpublish("trades", number).unwrap();
+            assert_eq!(folder.read_if_exists(&name).unwrap(), None);
         });
     }
 
     #[test]
-    fn files_are_merged_wherever_they_lie_and_damaged_ones_never() {
-        everywhere(|folder| {
+    fn compaction_works_on_each_storage_and_rejects_damaged_files() {
+        on_each_storage(|folder| {
             let made = |id| {
                 let (price, quantity) = (1, 2);
                 let (venue, symbol) = ("kraken".into(), "BTC/USD".parse().unwrap());
                 let trade =
-                    Trade { venue, symbol, id, at_us: id, price, quantity, taker: Taker::Buy };
+                    TableTrade { venue, symbol, id, at_us: id, price, quantity, taker: Taker::Buy };
                 let bytes = trades::write(&[trade]).unwrap();
                 let file = DataFile { first_us: id, last_us: id, ..file(&bytes) };
                 folder.put("trades", &file, &bytes).unwrap();
@@ -723,11 +749,11 @@ mod tests {
             let bytes = folder.read("trades", &merged.path(), 0, usize::MAX).unwrap();
             let rows = trades::read(bytes.into(), merged.hash).unwrap();
             assert!(rows.iter().map(|trade| trade.id).eq(1..4));
-            write(folder, &name("trades", &files[1]), b"PAR1");
+            write(folder, &data_file_name("trades", &files[1]), b"PAR1");
             let damaged = folder.merge("trades", &files, &|| false);
             assert!(matches!(damaged, Err(FileError::Damaged { hash }) if hash == files[1].hash));
             let left = folder.disk.list(&folder.stage).unwrap();
-            assert!(!left.iter().any(|name| name.ends_with(MERGING)), "{left:?}");
+            assert!(!left.iter().any(|name| name.ends_with(TEMP_EXTENSION)), "{left:?}");
         });
     }
 }

@@ -3,7 +3,7 @@
 use crate::lock;
 use crate::storage::fenced_log::fence::Sink;
 use crate::tiers::cold::copier::Copier;
-use crate::tiers::cold::settled;
+use crate::tiers::cold::last_replicated_seq;
 use crate::tiers::cold::writer::WriterError;
 use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::version::ImportNote;
@@ -23,7 +23,7 @@ const AUDITED_MAX: usize = 64;
 /// How often a waiting job checks the lease, which can expire without a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a job waits for a second region. Must be shorter than the API's request timeout.
-const SECOND_COPY_WITHIN: Duration = Duration::from_secs(90);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The reason why an import job failed. The job is safe to retry.
 #[derive(Debug, thiserror::Error)]
@@ -36,14 +36,14 @@ pub enum BatchImportError {
         "no second region has confirmed these rows, so a failover could lose them: bring another region's worker \
          back and import again; rows that are stored are not stored twice"
     )]
-    OneCopy,
+    NotReplicated,
     #[error("the scope has another holder now")]
     NotWriter,
     #[error(
         "{source_name}: {why}. Check --source, or revert the earlier import; --without-ids identifies trades by \
          time, and --skip-conflicts keeps the stored trades"
     )]
-    OtherTrade { source_name: String, why: String },
+    ConflictingTrade { source_name: String, why: String },
     #[error(
         "the new rows of {0} alternate too often with stored ones: import the file in smaller parts"
     )]
@@ -54,7 +54,7 @@ pub enum BatchImportError {
     Failed(#[from] WriterError),
 }
 
-pub enum Work {
+pub enum ImportJob {
     Batch(ImportBatch),
     /// One step of removing an import's rows.
     Revert(ImportNote),
@@ -74,38 +74,42 @@ pub struct ImportBatch {
 }
 
 #[derive(Debug, Default)]
-pub struct Reply {
+pub struct ImportJobResult {
     pub rows: Vec<ImportedRows>,
     /// Whether the job needs another step.
     pub has_more: bool,
 }
 
-pub type Answer = oneshot::Sender<Result<Reply, BatchImportError>>;
+pub type ImportResultSender = oneshot::Sender<Result<ImportJobResult, BatchImportError>>;
 
 #[derive(Default)]
-pub struct Imports {
-    waiting: Mutex<VecDeque<(Work, Answer)>>,
+pub struct ImportQueue {
+    waiting: Mutex<VecDeque<(ImportJob, ImportResultSender)>>,
     /// Wakes the writer when there is import work to do.
-    pub come: Arc<Notify>,
+    pub work_available: Arc<Notify>,
     audited: Mutex<VecDeque<(String, String, bool)>>,
 }
 
-impl Imports {
-    pub(crate) fn add(&self, work: Work, answer: Answer) -> Result<(), BatchImportError> {
+impl ImportQueue {
+    pub(crate) fn add(
+        &self,
+        work: ImportJob,
+        answer: ImportResultSender,
+    ) -> Result<(), BatchImportError> {
         let mut waiting = lock(&self.waiting);
         if waiting.len() >= WAITING_MAX {
             return Err(BatchImportError::Busy);
         }
         waiting.push_back((work, answer));
-        self.come.notify_one();
+        self.work_available.notify_one();
         Ok(())
     }
 
-    pub fn next(&self) -> Option<(Work, Answer)> {
+    pub fn next(&self) -> Option<(ImportJob, ImportResultSender)> {
         let mut waiting = lock(&self.waiting);
         let next = waiting.pop_front();
         if !waiting.is_empty() {
-            self.come.notify_one();
+            self.work_available.notify_one();
         }
         next
     }
@@ -139,29 +143,29 @@ impl Copier {
         &self,
         sink: &Sink,
         session: &SessionState,
-        work: Work,
+        work: ImportJob,
         audit: impl AsyncFnOnce() -> Result<(), String>,
-    ) -> Result<Reply, BatchImportError> {
+    ) -> Result<ImportJobResult, BatchImportError> {
         let token = session.holds(&self.scope).map(|held| held.token);
         let writes =
             || token.is_some() && session.holds(&self.scope).map(|held| held.token) == token;
-        let is_dry = matches!(&work, Work::Batch(batch) if batch.is_dry);
+        let is_dry = matches!(&work, ImportJob::Batch(batch) if batch.is_dry);
         let (own, directive) = (sink.region(), session.directive(&self.scope));
         let reaches = |peer: &DirectivePeer| {
-            peer.region != *own && self.regions.reaches(&self.scope, &peer.region)
+            peer.region != *own && self.regions.is_reachable(&self.scope, &peer.region)
         };
         if !is_dry
             && directive
                 .is_some_and(|it| it.has_other_members(own) && !it.peers.iter().any(reaches))
         {
-            return Err(BatchImportError::OneCopy);
+            return Err(BatchImportError::NotReplicated);
         }
         match &work {
-            Work::Batch(batch) if !is_dry => {
+            ImportJob::Batch(batch) if !is_dry => {
                 self.imports.audit_once(batch.note.as_ref(), audit).await?
             }
-            Work::Revert(note) => self.imports.audit_once(Some(note), audit).await?,
-            Work::Batch(_) | Work::Rebuild => {}
+            ImportJob::Revert(note) => self.imports.audit_once(Some(note), audit).await?,
+            ImportJob::Batch(_) | ImportJob::Rebuild => {}
         }
         let (answer, mut answered) = oneshot::channel();
         self.imports.add(work, answer)?;
@@ -173,10 +177,10 @@ impl Copier {
             }
         };
         let (end, mut views) = (sink.view().end.seq, sink.watch());
-        let deadline = Instant::now() + SECOND_COPY_WITHIN;
-        while !is_dry && settled(sink, session) < end {
+        let deadline = Instant::now() + REPLICATION_TIMEOUT;
+        while !is_dry && last_replicated_seq(sink, session) < end {
             if Instant::now() > deadline {
-                return Err(BatchImportError::OneCopy);
+                return Err(BatchImportError::NotReplicated);
             }
             if !writes() {
                 return Err(BatchImportError::NotWriter);

@@ -3,10 +3,10 @@
 //! The file is hashed while it is written and synced in the background, so little work is left after the last part.
 
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::storage::found;
+use crate::tiers::cold::storage::none_if_not_found;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::position::Hash;
-use cryptorun_platform::disk::{Disk, FileStream, Open};
+use cryptorun_platform::disk::{Disk, FileStream, OpenMode};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::thread::{self, JoinHandle};
 /// Bytes between background syncs. Smaller files, including all files in the simulator, never start a thread.
 const SYNC_EVERY: u64 = 32 << 20;
 
-pub struct Incoming {
+pub struct IncomingFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: FileStream,
@@ -24,15 +24,15 @@ pub struct Incoming {
     syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
-impl Incoming {
+impl IncomingFile {
     pub fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
         self.hasher.update(bytes);
         self.unsynced += bytes.len() as u64;
         let is_idle = self.syncing.as_ref().is_none_or(JoinHandle::is_finished);
         if self.unsynced >= SYNC_EVERY && is_idle {
-            self.synced()?;
-            let mut file = self.disk.open(&self.path, Open::Write)?;
+            self.wait_for_sync()?;
+            let mut file = self.disk.open(&self.path, OpenMode::Write)?;
             self.syncing = Some(thread::spawn(move || file.sync_data()));
             self.unsynced = 0;
         }
@@ -41,7 +41,7 @@ impl Incoming {
 
     /// Waits for the background sync and returns its result. The disk reports a sync error only once, so it must not be
     /// lost.
-    fn synced(&mut self) -> io::Result<()> {
+    fn wait_for_sync(&mut self) -> io::Result<()> {
         let ended = self.syncing.take().map(JoinHandle::join);
         ended.unwrap_or(Ok(Ok(()))).unwrap_or_else(|_| Err(io::Error::other("a thread failed")))
     }
@@ -49,33 +49,39 @@ impl Incoming {
 
 impl Folder {
     /// Returns how many bytes of a file have been received, including before a restart.
-    pub fn arrived(&self, file: &DataFile) -> u64 {
-        self.disk.file_info(&self.staged(file)).map_or(0, |info| info.bytes)
+    pub fn received_bytes(&self, file: &DataFile) -> u64 {
+        self.disk.file_info(&self.staged_path(file)).map_or(0, |info| info.bytes)
     }
 
     /// Starts receiving a file, or resumes a partial transfer.
-    pub fn incoming(&self, file: &DataFile) -> io::Result<Incoming> {
-        let path = self.staged(file);
-        let mut file = FileStream::new(match found(self.disk.open(&path, Open::Write))? {
-            Some(partial) => partial,
-            None => self.disk.open(&path, Open::Create)?,
-        });
+    pub fn incoming(&self, file: &DataFile) -> io::Result<IncomingFile> {
+        let path = self.staged_path(file);
+        let mut file =
+            FileStream::new(match none_if_not_found(self.disk.open(&path, OpenMode::Write))? {
+                Some(partial) => partial,
+                None => self.disk.open(&path, OpenMode::Create)?,
+            });
         let mut hasher = blake3::Hasher::new();
         // Hashing leaves the stream at its end, ready for the next part.
         hasher.update_reader(&mut file)?;
-        Ok(Incoming { disk: self.disk.clone(), path, file, hasher, unsynced: 0, syncing: None })
+        Ok(IncomingFile { disk: self.disk.clone(), path, file, hasher, unsynced: 0, syncing: None })
     }
 
     /// Moves a received file into its table if its hash and length match. Otherwise deletes it and fails.
-    pub fn take(&self, table: &str, file: &DataFile, mut came: Incoming) -> io::Result<()> {
-        came.synced()?;
-        if (Hash(*came.hasher.finalize().as_bytes()), came.hasher.count())
+    pub fn finish_incoming(
+        &self,
+        table: &str,
+        file: &DataFile,
+        mut received: IncomingFile,
+    ) -> io::Result<()> {
+        received.wait_for_sync()?;
+        if (Hash(*received.hasher.finalize().as_bytes()), received.hasher.count())
             != (file.hash, file.bytes)
         {
-            self.disk.remove(&came.path)?;
+            self.disk.remove(&received.path)?;
             let text = format!("{} failed its checksum after the transfer", file.path());
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        self.place(&came.path, table, file)
+        self.install_staged(&received.path, table, file)
     }
 }

@@ -5,7 +5,7 @@
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::replica::TableReplica;
-use crate::tiers::cold::transfer::Part;
+use crate::tiers::cold::transfer::FilePart;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::net::CallError;
@@ -14,8 +14,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-const AGAIN: Duration = Duration::from_millis(200);
+const PROBE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The reason why a file cannot be marked as lost.
 #[derive(Debug, thiserror::Error)]
@@ -23,11 +23,11 @@ pub enum MarkLostError {
     #[error("no table has a file {0} now")]
     Unknown(String),
     #[error("this region has it")]
-    Here,
+    PresentLocally,
     #[error("{0} has it; copy it with: cryptorun cold backfill")]
-    There(RegionName),
+    PresentInRegion(RegionName),
     #[error("{0} may have it and does not respond")]
-    Unheard(RegionName),
+    NoResponse(RegionName),
     #[error("{region} may have it and cannot check: {why}")]
     Refused { region: RegionName, why: String },
     #[error(transparent)]
@@ -76,7 +76,7 @@ impl TableReplica {
     pub async fn confirm_lost(&self, path: &str) -> Result<(String, DataFile), MarkLostError> {
         let copier = &self.copier;
         let of = path.to_owned();
-        let found = copier.versions.ask(move |store| {
+        let found = copier.versions.run_query(move |store| {
             for table in store.tables()? {
                 let live = store.live_files(&table)?.into_iter().map(|kept| kept.file);
                 if let Some(file) = live.into_iter().find(|file| file.path() == of) {
@@ -88,32 +88,34 @@ impl TableReplica {
         let (table, file) = found.await?.ok_or_else(|| MarkLostError::Unknown(path.to_owned()))?;
         let (of, wanted) = (table.clone(), file.clone());
         if copier.in_folder(move |folder| folder.has(&of, &wanted)).await? {
-            return Err(MarkLostError::Here);
+            return Err(MarkLostError::PresentLocally);
         }
         for region in self.members().await? {
-            match self.hear_of(&table, &file, &region).await {
-                Ok(Part::Lacking | Part::Cleaned) => {}
-                Ok(Part::More(_) | Part::Last(_)) => return Err(MarkLostError::There(region)),
-                Ok(Part::Refused(why)) => return Err(MarkLostError::Refused { region, why }),
+            match self.probe_with_retry(&table, &file, &region).await {
+                Ok(FilePart::Missing | FilePart::Cleaned) => {}
+                Ok(FilePart::More(_) | FilePart::Last(_)) => {
+                    return Err(MarkLostError::PresentInRegion(region));
+                }
+                Ok(FilePart::Refused(why)) => return Err(MarkLostError::Refused { region, why }),
                 // A region that does not respond may still have the file.
-                Err(_) => return Err(MarkLostError::Unheard(region)),
+                Err(_) => return Err(MarkLostError::NoResponse(region)),
             }
         }
         Ok((table, file))
     }
 
     /// Probes a region for a file, retrying briefly because a restarted worker takes a moment to connect.
-    async fn hear_of(
+    async fn probe_with_retry(
         &self,
         table: &str,
         file: &DataFile,
         region: &RegionName,
-    ) -> Result<Part, CallError> {
-        let until = Instant::now() + ANSWER_WITHIN;
+    ) -> Result<FilePart, CallError> {
+        let until = Instant::now() + PROBE_RETRY_TIMEOUT;
         loop {
             match self.copier.probe(table, file, region).await {
-                Err(_) if Instant::now() < until => tokio::time::sleep(AGAIN).await,
-                said => return said,
+                Err(_) if Instant::now() < until => tokio::time::sleep(PROBE_RETRY_INTERVAL).await,
+                result => return result,
             }
         }
     }
@@ -121,11 +123,14 @@ impl TableReplica {
 
 impl Copier {
     /// Returns the lost files that the table's next version must remove.
-    pub async fn lost(&self, table: &'static str) -> Result<Vec<DataFile>, StoreError> {
-        if self.given_up.is_empty() {
+    pub async fn pending_lost_files(
+        &self,
+        table: &'static str,
+    ) -> Result<Vec<DataFile>, StoreError> {
+        if self.pending_losses.is_empty() {
             return Ok(Vec::new());
         }
-        let live = self.versions.ask(move |store| store.live_files(table)).await?;
-        Ok(self.given_up.of(table, &live.into_iter().map(|kept| kept.file).collect()))
+        let live = self.versions.run_query(move |store| store.live_files(table)).await?;
+        Ok(self.pending_losses.of(table, &live.into_iter().map(|kept| kept.file).collect()))
     }
 }

@@ -10,7 +10,7 @@ use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::copier::Copier;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::TableFile;
-use crate::tiers::cold::{PARQUET_TABLES, day};
+use crate::tiers::cold::{PARQUET_TABLES, partition_date};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::time::WallTime;
@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The number of small files in one day that triggers compaction: about 90 minutes of commits.
-const MANY: usize = 32;
+const COMPACTION_THRESHOLD: usize = 32;
 /// Maximum number of input files per merge, which are all open at the same time.
 const FILES_MAX: usize = 48;
 /// Maximum size of the compacted files in one version. Other regions must copy them before applying later records, and
@@ -29,7 +29,7 @@ const BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of compacted files per version. The version lists every replaced file and must fit in one record.
 const MERGED_MAX: usize = 20;
 /// How long a past day must be unchanged before its final compaction, because backfills can add late trades.
-const QUIET: Duration = Duration::from_secs(60 * 60);
+const QUIET_PERIOD: Duration = Duration::from_secs(60 * 60);
 
 /// A compacted file, and the files of one day that it replaces.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,10 +43,10 @@ pub struct Merger {
     copier: Arc<Copier>,
     /// Index of the current table in `PARQUET_TABLES`.
     table: usize,
-    running: Option<Running>,
+    running: Option<RunningMerge>,
 }
 
-struct Running {
+struct RunningMerge {
     done: oneshot::Receiver<Result<Vec<Merged>, FileError>>,
     /// Cancels the compaction on drop.
     _stop: DropGuard,
@@ -75,11 +75,11 @@ impl Merger {
             self.table = (self.table + 1) % PARQUET_TABLES.len();
         }
         let (next, stop) = (PARQUET_TABLES[self.table], CancellationToken::new());
-        let files = self.copier.versions.ask(move |store| store.live_files(next)).await?;
-        let (folder, is_off) = (Arc::clone(&self.copier.folder), stop.clone());
-        let merge = move || merge(&folder, next, files, now, &|| is_off.is_cancelled());
-        let done = self.copier.versions.begin("merge", merge);
-        self.running = Some(Running { done, _stop: stop.drop_guard() });
+        let files = self.copier.versions.run_query(move |store| store.live_files(next)).await?;
+        let (folder, is_cancelled) = (Arc::clone(&self.copier.folder), stop.clone());
+        let merge = move || merge(&folder, next, files, now, &|| is_cancelled.is_cancelled());
+        let done = self.copier.versions.spawn_blocking("merge", merge);
+        self.running = Some(RunningMerge { done, _stop: stop.drop_guard() });
         Ok((table, merged))
     }
 }
@@ -90,19 +90,19 @@ fn merge(
     table: &str,
     mut files: Vec<TableFile>,
     now: WallTime,
-    is_off: &dyn Fn() -> bool,
+    is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Vec<Merged>, FileError> {
     let (mut merged, mut room) = (Vec::new(), BYTES_MAX);
     while merged.len() < MERGED_MAX
         && let Some(replaced) = plan(&files, now, room)
     {
         files.retain(|kept| !replaced.contains(&kept.file));
-        match folder.merge(table, &replaced, is_off) {
+        match folder.merge(table, &replaced, is_cancelled) {
             Ok(file) => {
                 room = room.saturating_sub(file.bytes);
                 merged.push(Merged { replaced, file });
             }
-            Err(FileError::CalledOff) => return Err(FileError::CalledOff),
+            Err(FileError::Cancelled) => return Err(FileError::Cancelled),
             // A damaged file is repaired from another region. Continue with the other days meanwhile.
             Err(error) => tracing::warn!(table, %error, "compaction failed"),
         }
@@ -113,7 +113,8 @@ fn merge(
 /// Selects files of one day to merge, totaling at most `room` bytes. Returns `None` if no day needs compaction. `files`
 /// must be sorted by day and then by row time.
 fn plan(files: &[TableFile], now: WallTime, room: u64) -> Option<Vec<DataFile>> {
-    let (today, quiet) = (day(now), now.0.saturating_sub(QUIET.as_millis() as u64));
+    let (today, quiet) =
+        (partition_date(now), now.0.saturating_sub(QUIET_PERIOD.as_millis() as u64));
     files.chunk_by(|a, b| a.file.date == b.file.date).find_map(|day| {
         let small = || day.iter().filter(|kept| kept.file.bytes < BYTES_MAX / 2);
         let is_over = day.iter().all(|kept| kept.file.date < today && kept.since.0 <= quiet);
@@ -128,7 +129,8 @@ fn plan(files: &[TableFile], now: WallTime, room: u64) -> Option<Vec<DataFile>> 
             (files.len() >= from && fit.len() > 1).then_some(fit)
         };
         let of = |merged: bool| small().filter(|kept| kept.merged == merged).collect::<Vec<_>>();
-        let many = some(of(false), MANY).or_else(|| some(of(true), MANY));
+        let many =
+            some(of(false), COMPACTION_THRESHOLD).or_else(|| some(of(true), COMPACTION_THRESHOLD));
         many.or_else(|| some(small().collect(), 2).filter(|_| is_over))
     })
 }
@@ -158,11 +160,11 @@ mod tests {
 
     /// Simulates `count` days of commits every three minutes, with compaction. Returns the final files, the peak file
     /// count of any day, and the bytes rewritten.
-    fn days(count: u64, bytes: u64) -> (Vec<TableFile>, usize, u64) {
+    fn simulate_days(count: u64, bytes: u64) -> (Vec<TableFile>, usize, u64) {
         let (mut files, mut most, mut written) = (Vec::<TableFile>::new(), 0, 0);
         let begin = NOON - 12 * 60 * MINUTE;
         for at in (begin..begin + count * 24 * 60 * MINUTE).step_by(3 * MINUTE as usize) {
-            let date = day(WallTime(at));
+            let date = partition_date(WallTime(at));
             files.push(file(&date, at, bytes, false));
             if let Some(replaced) = plan(&files, WallTime(at), BYTES_MAX) {
                 let sum = replaced.iter().map(|file| file.bytes).sum();
@@ -185,8 +187,8 @@ mod tests {
     }
 
     #[test]
-    fn a_day_becomes_one_file_and_never_has_hundreds() {
-        let (files, most, written) = days(3, 50_000);
+    fn day_compacts_to_one_file_with_bounded_file_count() {
+        let (files, most, written) = simulate_days(3, 50_000);
         let of = |date: &str| files.iter().filter(|kept| kept.file.date == date).count();
         assert_eq!((of("2026-01-10"), of("2026-01-11")), (1, 1));
         assert!(most < 50, "{most} files in one day");
@@ -195,14 +197,14 @@ mod tests {
 
     #[test]
     fn a_busy_day_ends_in_few_large_files_that_are_left_alone() {
-        let (mut files, _, _) = days(2, 500_000); // 240 MB a day.
+        let (mut files, _, _) = simulate_days(2, 500_000); // 240 MB a day.
         files.retain(|kept| kept.file.date == "2026-01-10");
         assert!(files.len() < 9 && files.iter().all(|kept| kept.file.bytes <= BYTES_MAX));
         assert_eq!(plan(&files, WallTime(NOON + 90 * 24 * 60 * MINUTE), BYTES_MAX), None);
     }
 
     #[test]
-    fn trades_that_come_late_to_a_day_that_is_over_wait_for_others() {
+    fn late_trades_are_compacted_after_the_quiet_period() {
         let late = NOON + 24 * 60 * MINUTE;
         let files = [file("2026-01-10", NOON, 9_000, true), file("2026-01-10", late, 90, false)];
         assert_eq!(plan(&files, WallTime(late + 59 * MINUTE), BYTES_MAX), None);

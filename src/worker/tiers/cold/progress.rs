@@ -35,23 +35,23 @@ pub struct CopyGuard<'a> {
 }
 
 impl CopyGuard<'_> {
-    pub fn asked(&mut self, table: &str, bytes: u64) {
-        self.count(table, |it| {
+    pub fn add_file(&mut self, table: &str, bytes: u64) {
+        self.update(table, |it| {
             it.files += 1;
             it.bytes += bytes;
         });
     }
 
     pub fn record_bytes(&mut self, table: &str, bytes: u64) {
-        self.count(table, |it| it.bytes = it.bytes.saturating_sub(bytes));
+        self.update(table, |it| it.bytes = it.bytes.saturating_sub(bytes));
     }
 
     /// Marks one file as finished, whether or not its transfer succeeded.
-    pub fn done(&mut self, table: &str) {
-        self.count(table, |it| it.files = it.files.saturating_sub(1));
+    pub fn finish_file(&mut self, table: &str) {
+        self.update(table, |it| it.files = it.files.saturating_sub(1));
     }
 
-    fn count(&mut self, table: &str, change: impl Fn(&mut PendingFiles)) {
+    fn update(&mut self, table: &str, change: impl Fn(&mut PendingFiles)) {
         change(self.left.entry(table.to_owned()).or_default());
         change(self.progress.all().entry(table.to_owned()).or_default());
     }
@@ -74,16 +74,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_that_ends_early_leaves_nothing_on_its_way() {
+    fn dropped_transfer_leaves_no_pending_files() {
         let progress = CopyProgress::default();
         let mut first = progress.begin();
         let mut second = progress.begin();
         for copying in [&mut first, &mut second] {
-            copying.asked("trades", 100);
-            copying.asked("trades", 50);
+            copying.add_file("trades", 100);
+            copying.add_file("trades", 50);
         }
         first.record_bytes("trades", 100);
-        first.done("trades");
+        first.finish_file("trades");
         assert_eq!(progress.of("trades"), PendingFiles { files: 3, bytes: 200 });
         drop(second);
         assert_eq!(progress.of("trades"), PendingFiles { files: 1, bytes: 50 });

@@ -6,8 +6,8 @@
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Level, Quote, Source};
-use crate::tiers::cold::in_tables;
-use crate::tiers::hot::Hot;
+use crate::tiers::cold::to_table_scale;
+use crate::tiers::hot::HotTier;
 use cryptorun_archive::quotes;
 use cryptorun_platform::clock::Clock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,34 +16,34 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How long quotes are buffered: long enough to page approvers and move the scope.
-const KEPT: u64 = 30 * 60;
+const BUFFER_SECONDS: u64 = 30 * 60;
 /// Maximum seconds of one pair's quotes per version. The rest goes into later versions.
 const SECONDS_MAX: u64 = 10 * 60;
 
 /// The seconds that the `quotes` table covers, by pair.
-pub type Seconds = BTreeMap<String, IdSet>;
+pub type CoveredSeconds = BTreeMap<String, IdSet>;
 
 /// This worker's buffer of recently sampled quotes.
 pub struct RecentQuotes {
     sources: BTreeSet<Source>,
-    stretches: Mutex<BTreeMap<Source, VecDeque<Stretch>>>,
+    runs: Mutex<BTreeMap<Source, VecDeque<QuoteRun>>>,
 }
 
 /// A run of consecutive seconds with the same quote.
-struct Stretch {
+struct QuoteRun {
     seconds: IdRange,
     quote: Quote,
 }
 
 impl RecentQuotes {
     pub fn new(sources: BTreeSet<Source>) -> Self {
-        Self { sources, stretches: Mutex::default() }
+        Self { sources, runs: Mutex::default() }
     }
 
     /// Samples the hot tier's quotes once a second until stopped.
-    pub async fn watch(
+    pub async fn run_sampler(
         self: Arc<Self>,
-        hot: Arc<Hot>,
+        hot: Arc<HotTier>,
         clock: Arc<dyn Clock>,
         stop: CancellationToken,
     ) {
@@ -56,42 +56,47 @@ impl RecentQuotes {
             let second = clock.wall().0 / 1_000;
             if second > last {
                 last = second;
-                self.remember(second, |source| {
-                    hot.offer(source).filter(|offer| offer.stale.is_none()).map(|it| it.quote)
+                self.record(second, |source| {
+                    hot.quote_with_status(source)
+                        .filter(|offer| offer.stale.is_none())
+                        .map(|it| it.quote)
                 });
             }
         }
     }
 
-    fn remember(&self, second: u64, quote: impl Fn(&Source) -> Option<Quote>) {
+    fn record(&self, second: u64, quote: impl Fn(&Source) -> Option<Quote>) {
         for source in &self.sources {
             // Clear the update time, so that quotes with equal prices and quantities compare equal.
             let quote = quote(source).map(|quote| Quote { at_us: 0, ..quote });
-            let mut all = self.stretches();
+            let mut all = self.runs();
             let stretches = all.entry(source.clone()).or_default();
-            while stretches.front().is_some_and(|first| first.seconds.last + KEPT <= second) {
+            while stretches
+                .front()
+                .is_some_and(|first| first.seconds.last + BUFFER_SECONDS <= second)
+            {
                 stretches.pop_front();
             }
             match (stretches.back_mut(), quote) {
                 (_, None) => {}
-                (Some(Stretch { seconds, quote }), Some(now))
+                (Some(QuoteRun { seconds, quote }), Some(now))
                     if *quote == now && seconds.last + 1 == second =>
                 {
                     seconds.last = second;
                 }
                 (_, Some(quote)) => {
                     let seconds = IdRange { first: second, last: second };
-                    stretches.push_back(Stretch { seconds, quote });
+                    stretches.push_back(QuoteRun { seconds, quote });
                 }
             }
         }
     }
 
     /// Returns a pair's buffered quotes after the second `after`, spanning at most [`SECONDS_MAX`].
-    fn behind(&self, source: &Source, after: u64) -> Vec<(u64, Quote)> {
-        let all = self.stretches();
+    fn quotes_after(&self, source: &Source, after: u64) -> Vec<(u64, Quote)> {
+        let all = self.runs();
         let seconds =
-            all.get(source).into_iter().flatten().flat_map(|Stretch { seconds, quote }| {
+            all.get(source).into_iter().flatten().flat_map(|QuoteRun { seconds, quote }| {
                 (seconds.first.max(after + 1)..=seconds.last).map(|second| (second, *quote))
             });
         let mut seconds = seconds.peekable();
@@ -99,8 +104,8 @@ impl RecentQuotes {
         seconds.take_while(|(second, _)| *second < first + SECONDS_MAX).collect()
     }
 
-    fn stretches(&self) -> MutexGuard<'_, BTreeMap<Source, VecDeque<Stretch>>> {
-        self.stretches.lock().unwrap_or_else(PoisonError::into_inner)
+    fn runs(&self) -> MutexGuard<'_, BTreeMap<Source, VecDeque<QuoteRun>>> {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -116,18 +121,18 @@ impl NewQuotes {
         Self { recent, last: BTreeMap::new() }
     }
 
-    pub fn begin(&mut self, known: &Seconds) {
+    pub fn resume(&mut self, known: &CoveredSeconds) {
         let last = known.iter().filter_map(|(pair, known)| Some((pair.clone(), known.last()?)));
         self.last = last.collect();
     }
 
     /// Returns the new rows in table order, and the seconds that they cover for each pair.
-    pub fn take(&mut self) -> Option<(Vec<quotes::Quote>, Seconds)> {
-        let (mut rows, mut gained) = (Vec::new(), Seconds::new());
+    pub fn take(&mut self) -> Option<(Vec<quotes::TableQuote>, CoveredSeconds)> {
+        let (mut rows, mut gained) = (Vec::new(), CoveredSeconds::new());
         for source in &self.recent.sources {
             let pair = source.to_string();
             let before = self.last.get(&pair).copied();
-            let new = self.recent.behind(source, before.unwrap_or(0));
+            let new = self.recent.quotes_after(source, before.unwrap_or(0));
             let (Some((first, _)), Some((last, _))) = (new.first(), new.last()) else { continue };
             // Record one range even across seconds without a quote, because gaps are never filled later.
             let seconds = IdRange { first: before.unwrap_or(*first), last: *last };
@@ -140,10 +145,10 @@ impl NewQuotes {
     }
 }
 
-fn row(source: &Source, second: u64, quote: Quote) -> quotes::Quote {
-    let price = |level: Level| in_tables(level.price.into(), quote.price_scale);
-    let quantity = |level: Level| in_tables(level.qty.into(), quote.qty_scale);
-    quotes::Quote {
+fn row(source: &Source, second: u64, quote: Quote) -> quotes::TableQuote {
+    let price = |level: Level| to_table_scale(level.price.into(), quote.price_scale);
+    let quantity = |level: Level| to_table_scale(level.qty.into(), quote.qty_scale);
+    quotes::TableQuote {
         venue: source.venue.as_str().into(),
         symbol: source.symbol.clone(),
         at_us: second * 1_000_000,
@@ -163,7 +168,7 @@ mod tests {
         Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() }
     }
 
-    fn at(bid: i64) -> Quote {
+    fn quote_with_bid(bid: i64) -> Quote {
         let level = |price| Level { price, qty: 3 };
         Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
     }
@@ -175,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_writer_goes_on_where_the_table_ends_and_invents_nothing() {
+    fn new_writer_resumes_after_the_table_and_leaves_gaps_empty() {
         let [east, west] = [(); 2].map(|()| Arc::new(RecentQuotes::new([source()].into())));
-        let mut table = Seconds::new();
-        let hear = |second, bid: Option<i64>| {
-            [&east, &west].iter().for_each(|it| it.remember(second, |_| bid.map(at)));
+        let mut table = CoveredSeconds::new();
+        let sample = |second, bid: Option<i64>| {
+            [&east, &west].iter().for_each(|it| it.record(second, |_| bid.map(quote_with_bid)));
         };
         for second in 100..110 {
-            hear(second, (second != 104).then_some(second as i64 / 3));
+            sample(second, (second != 104).then_some(second as i64 / 3));
         }
         let mut first = NewQuotes::new(east.clone());
         let (rows, gained) = first.take().unwrap();
@@ -194,28 +199,28 @@ mod tests {
         assert_eq!(first.take(), None, "each second once");
 
         // The second writer still has the quotes that the first writer took but never committed.
-        hear(110, Some(40));
+        sample(110, Some(40));
         assert_eq!(next(&mut first), [(110, 40)]);
-        hear(111, None);
-        hear(112, Some(41));
+        sample(111, None);
+        sample(112, Some(41));
         let mut second = NewQuotes::new(west);
-        second.begin(&table);
+        second.resume(&table);
         assert_eq!(next(&mut second), [(110, 40), (112, 41)]);
     }
 
     #[test]
-    fn what_is_remembered_and_what_one_version_brings_have_bounds() {
+    fn buffer_and_version_size_are_bounded() {
         let recent = Arc::new(RecentQuotes::new([source()].into()));
-        for second in 0..3 * KEPT {
-            recent.remember(second + 1, |_| Some(at(second as i64)));
+        for second in 0..3 * BUFFER_SECONDS {
+            recent.record(second + 1, |_| Some(quote_with_bid(second as i64)));
         }
-        assert_eq!(recent.stretches()[&source()].len() as u64, KEPT);
+        assert_eq!(recent.runs()[&source()].len() as u64, BUFFER_SECONDS);
         let mut new = NewQuotes::new(recent);
         let (mut versions, mut last) = (0, 0);
         while let [(first, _), .., (end, _)] = next(&mut new)[..] {
             assert!(end - first < SECONDS_MAX && (last == 0 || first == last + 1));
             (versions, last) = (versions + 1, end);
         }
-        assert_eq!((versions, last), (KEPT / SECONDS_MAX, 3 * KEPT));
+        assert_eq!((versions, last), (BUFFER_SECONDS / SECONDS_MAX, 3 * BUFFER_SECONDS));
     }
 }

@@ -21,8 +21,8 @@ use crate::storage::fenced_log::store::StoreError;
 use crate::storage::findings::StoredPart;
 use crate::tiers::cold::copier::{Copier, CopyError, MissingFile};
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::storage::AT_ONCE;
-use crate::tiers::cold::versions::{Entry, RetainedRange, TableFile};
+use crate::tiers::cold::storage::MAX_CONCURRENT_REQUESTS;
+use crate::tiers::cold::versions::{RetainedRange, TableFile, VersionEntry};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::version::DataFile;
 use cryptorun_client::session::state::SessionState;
@@ -39,13 +39,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The number of versions or files processed in one batch.
-const PAGE: usize = 256;
+const PAGE_SIZE: usize = 256;
 /// Delay before missing files are requested again. Short, because no peers are known yet at startup.
-const AGAIN: Duration = Duration::from_secs(30);
+const MISSING_FILE_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Bytes of missing files fetched in one batch, so that a time-limited scan does not wait for a large backlog.
-const TOGETHER: u64 = 64 << 20;
+const FETCH_BATCH_BYTES: u64 = 64 << 20;
 /// A partial scan stops at the next day boundary after this time, well within the API's request timeout.
-const PART: Duration = Duration::from_secs(20);
+const PARTIAL_SCAN_DURATION: Duration = Duration::from_secs(20);
 /// Maximum number of missing files that are listed by name. The rest are only counted.
 const NAMED_MAX: usize = 20;
 
@@ -65,7 +65,7 @@ pub enum ReplicaError {
 #[derive(Clone, Debug, Default)]
 pub struct ScanOptions {
     /// Whether to read each file and verify its hash, instead of checking only its length.
-    pub read: bool,
+    pub verify_contents: bool,
     /// Ignores versions after this time.
     pub until: Option<WallTime>,
     /// Requests a time-limited partial scan from this table and day. Empty strings start at the beginning.
@@ -94,11 +94,11 @@ pub struct Inventory {
     pub damaged: u64,
     /// The number of published versions beyond the last version in this worker's store.
     pub ahead: u64,
-    pub named: Vec<String>,
+    pub missing_paths: Vec<String>,
     /// The first version whose previous hash does not match its predecessor.
     pub breaks_at: Option<u64>,
     /// The number of versions whose hash chain is verified, and the head hash after them.
-    followed: Option<(u64, Hash)>,
+    verified_chain: Option<(u64, Hash)>,
 }
 
 impl Inventory {
@@ -108,10 +108,10 @@ impl Inventory {
         self.bytes += file.bytes;
     }
 
-    fn lacks(&mut self, file: String) {
+    fn add_missing(&mut self, file: String) {
         self.missing += 1;
-        if self.named.len() < NAMED_MAX {
-            self.named.push(file);
+        if self.missing_paths.len() < NAMED_MAX {
+            self.missing_paths.push(file);
         }
     }
 }
@@ -121,12 +121,12 @@ pub struct TableReplica {
     pub copier: Arc<Copier>,
     session: Arc<SessionState>,
     clock: Arc<dyn Clock>,
-    every: Duration,
-    seen: Mutex<BTreeMap<String, Inventory>>,
+    scan_interval: Duration,
+    inventories: Mutex<BTreeMap<String, Inventory>>,
     /// Serializes publishing. Separate from `scan_lock`, so that new versions do not wait for a long scan. The flag
     /// records whether the folder has been searched for tables that the store does not know.
-    showing: tokio::sync::Mutex<bool>,
-    looking: tokio::sync::Mutex<()>,
+    publish_lock: tokio::sync::Mutex<bool>,
+    scan_lock: tokio::sync::Mutex<()>,
     /// The checkpoints that this process has written or verified, by table and version.
     checkpoints: Mutex<BTreeMap<(String, u64), WrittenCheckpoint>>,
     /// For each table, the version below which log entries were skipped in order to publish the newest first.
@@ -140,19 +140,19 @@ impl TableReplica {
         copier: Arc<Copier>,
         session: Arc<SessionState>,
         clock: Arc<dyn Clock>,
-        every: Duration,
+        scan_interval: Duration,
     ) -> Self {
-        let (showing, looking) = Default::default();
-        let damage = DamageLog::new(sink.scope().clone(), Arc::clone(&clock), every);
+        let (publish_lock, scan_lock) = Default::default();
+        let damage = DamageLog::new(sink.scope().clone(), Arc::clone(&clock), scan_interval);
         Self {
             sink,
             copier,
             session,
             clock,
-            every,
-            seen: Mutex::default(),
-            showing,
-            looking,
+            scan_interval,
+            inventories: Mutex::default(),
+            publish_lock,
+            scan_lock,
             checkpoints: Mutex::default(),
             skipped: Mutex::default(),
             damage,
@@ -161,12 +161,12 @@ impl TableReplica {
 
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         tokio::join!(
-            self.keep_showing(&stop),
+            self.publish_and_scan_loop(&stop),
             stop.run_until_cancelled(self.keep_scrubbing_logs())
         );
     }
 
-    async fn keep_showing(&self, stop: &CancellationToken) {
+    async fn publish_and_scan_loop(&self, stop: &CancellationToken) {
         let mut changes = self.sink.watch();
         let mut next = Instant::now();
         loop {
@@ -175,7 +175,7 @@ impl TableReplica {
                 () = tokio::time::sleep_until(next) => {
                     let found = self.scan(ScanOptions::default()).await;
                     let lacks = self.inventory().values().any(|table| table.missing + table.ahead > 0);
-                    next = Instant::now() + if lacks { self.every.min(AGAIN) } else { self.every };
+                    next = Instant::now() + if lacks { self.scan_interval.min(MISSING_FILE_RETRY_INTERVAL) } else { self.scan_interval };
                     match found {
                         Ok(_) if !lacks => self.clean().await,
                         found => found.map(drop),
@@ -185,7 +185,7 @@ impl TableReplica {
                     next = Instant::now();
                     Ok(())
                 }
-                _ = changes.changed() => self.show().await.map(|has_gaps| {
+                _ = changes.changed() => self.publish().await.map(|has_gaps| {
                     if has_gaps {
                         next = Instant::now();
                     }
@@ -200,7 +200,7 @@ impl TableReplica {
 
     /// Returns each table's state as of the last scan.
     pub fn inventory(&self) -> BTreeMap<String, Inventory> {
-        let mut tables = self.seen().clone();
+        let mut tables = self.inventories().clone();
         for (table, inventory) in &mut tables {
             inventory.damaged = self.damage.recent(table);
         }
@@ -210,41 +210,41 @@ impl TableReplica {
     /// Checks every file, and fetches the missing ones from other regions.
     pub async fn scan(
         &self,
-        look: ScanOptions,
+        options: ScanOptions,
     ) -> Result<BTreeMap<String, Inventory>, ReplicaError> {
-        let ScanOptions { read, until, .. } = look;
+        let ScanOptions { verify_contents, until, .. } = options;
         // A version with missing files blocks its own publication and that of all later versions.
-        let held_up = match self.show().await {
+        let blocking_files = match self.publish().await {
             Err(ReplicaError::Missing(CopyError(files))) => files,
             shown => shown.map(|_| Vec::new())?,
         };
-        let _one = self.looking.lock().await;
+        let _one = self.scan_lock.lock().await;
         let (shown, mut found, begun) = (self.inventory(), BTreeMap::new(), Instant::now());
-        for table in self.copier.versions.ask(|store| store.tables()).await? {
-            let (first, day) = look.from.clone().unwrap_or_default();
+        for table in self.copier.versions.run_query(|store| store.tables()).await? {
+            let (first, day) = options.from.clone().unwrap_or_default();
             if table < first {
                 continue;
             }
             let day = if table == first { day } else { String::new() };
             let seen = shown.get(&table).cloned().unwrap_or_default();
             let (of, at) = (table.clone(), until.unwrap_or(WallTime(u64::MAX)));
-            let stands = self.copier.versions.ask(move |store| {
+            let snapshot = self.copier.versions.run_query(move |store| {
                 let (now, last) = (store.last_at(&of, seen.versions, at)?, store.last(&of)?);
                 let Some((now, last)) = now.zip(last) else { return Ok(None) };
-                let reach = store.reach(&last, last.version.at)?;
+                let reach = store.retained_range(&last, last.version.at)?;
                 store.verify_files(&of)?;
                 let files = store.files(&of, now.version.at.min(reach.since))?;
                 Ok(Some((now, reach, files)))
             });
             // Report files that block publication only in the first part of a partial scan.
             let is_first = day.is_empty();
-            let held_up = held_up.iter().filter(|it| is_first && it.table == table);
-            let held_up = held_up.map(|it| it.file.path());
-            let Some((last, reach, files)) = stands.await? else {
+            let blocking_files = blocking_files.iter().filter(|it| is_first && it.table == table);
+            let blocking_files = blocking_files.map(|it| it.file.path());
+            let Some((last, reach, files)) = snapshot.await? else {
                 let mut none = Inventory::default();
-                held_up.for_each(|file| none.lacks(file));
+                blocking_files.for_each(|file| none.add_missing(file));
                 if until.is_none() {
-                    self.keep_found(&table, &none);
+                    self.save_scan_result(&table, &none);
                 }
                 found.insert(table, none);
                 continue;
@@ -255,30 +255,36 @@ impl TableReplica {
                 at: last.version.at,
                 ..Inventory::default()
             };
-            (now.followed, now.breaks_at) = match read {
+            (now.verified_chain, now.breaks_at) = match verify_contents {
                 true => (Some((0, Hash::ZERO)), None),
-                false => (seen.followed.filter(|(next, _)| *next >= reach.first), seen.breaks_at),
+                false => {
+                    (seen.verified_chain.filter(|(next, _)| *next >= reach.first), seen.breaks_at)
+                }
             };
             if is_first {
-                self.follow_chain(&table, reach, &mut now).await?;
-                self.scrub_log(&table, if read { LogDepth::All } else { LogDepth::Newest }).await?;
+                self.verify_chain(&table, reach, &mut now).await?;
+                self.scrub_log(
+                    &table,
+                    if verify_contents { LogDepth::All } else { LogDepth::Newest },
+                )
+                .await?;
             }
-            let ends = look.from.as_ref().map(|_| begun + PART);
-            self.look_at_files(&table, reach, files, &look, (day, ends), &mut now).await?;
-            for file in held_up {
-                if !now.named.contains(&file) {
-                    now.lacks(file);
+            let ends = options.from.as_ref().map(|_| begun + PARTIAL_SCAN_DURATION);
+            self.scan_files(&table, reach, files, &options, (day, ends), &mut now).await?;
+            for file in blocking_files {
+                if !now.missing_paths.contains(&file) {
+                    now.add_missing(file);
                 }
             }
             if now.missing > 0 {
                 let (scope, missing) = (self.sink.scope(), now.missing);
-                tracing::error!(%scope, table, missing, files = ?now.named, "files are missing in every region");
+                tracing::error!(%scope, table, missing, files = ?now.missing_paths, "files are missing in every region");
             }
             now.damaged = self.damage.recent(&table);
-            now.ahead = self.seen().get(&table).map_or(0, |seen| seen.ahead);
+            now.ahead = self.inventories().get(&table).map_or(0, |seen| seen.ahead);
             let is_part = now.next.is_some();
             if until.is_none() && is_first && !is_part {
-                self.keep_found(&table, &now);
+                self.save_scan_result(&table, &now);
             }
             found.insert(table, now);
             if is_part {
@@ -289,28 +295,28 @@ impl TableReplica {
     }
 
     /// Saves the results of a full scan. The version count is left unchanged, because publishing maintains it.
-    fn keep_found(&self, table: &str, now: &Inventory) {
-        let mut seen = self.seen();
+    fn save_scan_result(&self, table: &str, now: &Inventory) {
+        let mut seen = self.inventories();
         let seen = seen.entry(table.to_owned()).or_default();
         (seen.fetched, seen.missing) = (now.fetched, now.missing);
-        (seen.breaks_at, seen.followed) = (now.breaks_at, now.followed);
-        seen.named.clone_from(&now.named);
+        (seen.breaks_at, seen.verified_chain) = (now.breaks_at, now.verified_chain);
+        seen.missing_paths.clone_from(&now.missing_paths);
     }
 
     /// Verifies the hash chain of a table's versions, resuming from `now.verified_chain` if it is set.
-    async fn follow_chain(
+    async fn verify_chain(
         &self,
         table: &str,
         reach: RetainedRange,
         now: &mut Inventory,
     ) -> Result<(), ReplicaError> {
-        let (mut next, mut head) = match now.followed {
+        let (mut next, mut head) = match now.verified_chain {
             Some((next, head)) => (next, Some(head)),
             None => (reach.first, None),
         };
         while next < now.versions {
             let page = self.page(table, next, u64::MAX).await?;
-            let page: Vec<Entry> =
+            let page: Vec<VersionEntry> =
                 page.into_iter().take_while(|it| it.version.number < now.versions).collect();
             if page.is_empty() {
                 break;
@@ -322,23 +328,23 @@ impl TableReplica {
                 (next, head) = (entry.version.number + 1, Some(entry.head()));
             }
         }
-        now.followed = head.map(|head| (next, head));
+        now.verified_chain = head.map(|head| (next, head));
         Ok(())
     }
 
     /// Checks all files that readers may request or, if `until` is set, only the files of that version.
-    async fn look_at_files(
+    async fn scan_files(
         &self,
         table: &str,
         RetainedRange { since, .. }: RetainedRange,
         files: Vec<TableFile>,
-        &ScanOptions { read, until, .. }: &ScanOptions,
+        &ScanOptions { verify_contents, until, .. }: &ScanOptions,
         (from, ends): (String, Option<Instant>),
         now: &mut Inventory,
     ) -> Result<(), ReplicaError> {
         let mut needed = Vec::new();
         for kept in files {
-            let is_in = kept.is_in(now.at);
+            let is_in = kept.is_live_at(now.at);
             let is_over = kept.until.is_some_and(|until| until <= since);
             match (is_in, is_over) {
                 (true, true) => now.cleaned += 1,
@@ -354,7 +360,8 @@ impl TableReplica {
         }
         let (mut day, mut missing) = (None, Vec::new());
         // Hashing uses small parallel batches; length checks use large batches.
-        for page in needed.chunks(if read { AT_ONCE } else { PAGE }) {
+        for page in needed.chunks(if verify_contents { MAX_CONCURRENT_REQUESTS } else { PAGE_SIZE })
+        {
             let next = page.first().map(|file| file.date.clone());
             if day.is_some() && day != next && ends.is_some_and(|ends| Instant::now() >= ends) {
                 now.next = next;
@@ -362,26 +369,26 @@ impl TableReplica {
             }
             day = next;
             let (of, page) = (table.to_owned(), page.to_vec());
-            let lacks = move |folder: &Folder| match read {
+            let lacks = move |folder: &Folder| match verify_contents {
                 true => folder.damaged(&of, page),
                 false => folder.missing(&of, page),
             };
             missing.extend(self.copier.in_folder(lacks).await?);
-            if missing.len() >= PAGE
-                || missing.iter().map(|file| file.bytes).sum::<u64>() >= TOGETHER
+            if missing.len() >= PAGE_SIZE
+                || missing.iter().map(|file| file.bytes).sum::<u64>() >= FETCH_BATCH_BYTES
             {
-                self.bring(table, std::mem::take(&mut missing), now).await;
+                self.fetch_and_count(table, std::mem::take(&mut missing), now).await;
             }
         }
-        self.bring(table, missing, now).await;
+        self.fetch_and_count(table, missing, now).await;
         Ok(())
     }
 
     /// Fetches missing files, and records the outcome in the inventory.
-    async fn bring(&self, table: &str, files: Vec<DataFile>, now: &mut Inventory) {
-        let (asked, missing) = (files.len(), self.repair(table, files).await);
-        now.fetched += (asked - missing.len()) as u64;
-        missing.into_iter().for_each(|file| now.lacks(file.path()));
+    async fn fetch_and_count(&self, table: &str, files: Vec<DataFile>, now: &mut Inventory) {
+        let (requested, missing) = (files.len(), self.repair(table, files).await);
+        now.fetched += (requested - missing.len()) as u64;
+        missing.into_iter().for_each(|file| now.add_missing(file.path()));
     }
 
     /// Fetches published files that are missing or were set aside as damaged. Returns those that no region supplied.
@@ -391,13 +398,17 @@ impl TableReplica {
         }
         // Only live files count as damage. A region that was far behind may not have fetched replaced files yet.
         let of = table.to_owned();
-        let live =
-            self.copier.versions.ask(move |store| store.live_files(&of)).await.unwrap_or_default();
+        let live = self
+            .copier
+            .versions
+            .run_query(move |store| store.live_files(&of))
+            .await
+            .unwrap_or_default();
         let live: BTreeSet<DataFile> = live.into_iter().map(|kept| kept.file).collect();
         files
             .iter()
             .filter(|file| live.contains(file))
-            .for_each(|file| self.damage.found(table, file));
+            .for_each(|file| self.damage.record_damage(table, file));
         let wanted = files.iter().map(|file| MissingFile::new(table, file.clone())).collect();
         let missing = self
             .copier
@@ -407,28 +418,41 @@ impl TableReplica {
             .map(|CopyError(it)| it)
             .unwrap_or_default();
         for missing in &missing {
-            tracing::warn!(scope = %self.sink.scope(), why = missing.why(), "a file is missing");
+            tracing::warn!(scope = %self.sink.scope(), why = missing.error_message(), "a file is missing");
         }
         let missing: Vec<DataFile> = missing.into_iter().map(|it| it.file).collect();
         files
             .iter()
             .filter(|file| !missing.contains(file))
-            .filter(|file| self.damage.repaired(table, file))
-            .for_each(|_| self.sink.findings().count(StoredPart::TableFile, 1));
+            .filter(|file| self.damage.record_repair(table, file))
+            .for_each(|_| self.sink.findings().count_repairs(StoredPart::TableFile, 1));
         missing
     }
 
-    async fn page(&self, table: &str, from: u64, upto: u64) -> Result<Vec<Entry>, ReplicaError> {
+    async fn page(
+        &self,
+        table: &str,
+        from: u64,
+        upto: u64,
+    ) -> Result<Vec<VersionEntry>, ReplicaError> {
         let table = table.to_owned();
-        Ok(self.copier.versions.ask(move |store| store.versions(&table, from, upto, PAGE)).await?)
+        Ok(self
+            .copier
+            .versions
+            .run_query(move |store| store.versions(&table, from, upto, PAGE_SIZE))
+            .await?)
     }
 
-    async fn version(&self, table: &str, number: u64) -> Result<Option<Entry>, ReplicaError> {
+    async fn version(
+        &self,
+        table: &str,
+        number: u64,
+    ) -> Result<Option<VersionEntry>, ReplicaError> {
         let table = table.to_owned();
         let found = self
             .copier
             .versions
-            .ask(move |store| Ok(store.versions(&table, number, u64::MAX, 1)?.pop()));
+            .run_query(move |store| Ok(store.versions(&table, number, u64::MAX, 1)?.pop()));
         Ok(found.await?.filter(|entry| entry.version.number == number))
     }
 
@@ -440,7 +464,7 @@ impl TableReplica {
         lock(&self.skipped)
     }
 
-    fn seen(&self) -> MutexGuard<'_, BTreeMap<String, Inventory>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn inventories(&self) -> MutexGuard<'_, BTreeMap<String, Inventory>> {
+        self.inventories.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -13,11 +13,11 @@
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
-use crate::tiers::cold::closed::ChainEnd;
+use crate::tiers::cold::closed::WarmLogProgress;
 use crate::tiers::cold::copier::{Copier, MissingFile};
 use crate::tiers::cold::versions::IdsBySource;
 use crate::tiers::cold::writer::WriterError;
-use crate::tiers::cold::{CANDLES, day};
+use crate::tiers::cold::{CANDLES, partition_date};
 use cryptorun_archive::candles::{self, TableCandle};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::merge::InputFile;
@@ -31,14 +31,14 @@ use std::sync::Arc;
 
 const MINUTE_US: u64 = 60_000_000;
 /// All times in this module are in minutes since the Unix epoch.
-const DAY: u64 = 24 * 60;
+const MINUTES_PER_DAY: u64 = 24 * 60;
 
 /// For each pair, the minutes for which the table is missing no candle.
 pub type CompleteMinutes = BTreeMap<String, IdSet>;
 
 #[derive(Default)]
 pub struct Rollup {
-    whole: CompleteMinutes,
+    complete_minutes: CompleteMinutes,
 }
 
 /// The rows to write after a rollup.
@@ -48,13 +48,13 @@ pub struct RollupOutput {
     pub minutes: Vec<TableCandle>,
     pub longer: Vec<(Interval, TableCandle)>,
     /// The minutes that become complete once these rows are written.
-    pub whole: CompleteMinutes,
+    pub complete_minutes: CompleteMinutes,
 }
 
 impl Rollup {
     /// Resumes from the table's complete minutes.
-    pub fn begin(&mut self, whole: CompleteMinutes) {
-        self.whole = whole;
+    pub fn resume(&mut self, whole: CompleteMinutes) {
+        self.complete_minutes = whole;
     }
 
     /// Adds new one-minute candles, and returns the rows to write. `imported` has each pair's minutes at or near
@@ -62,23 +62,24 @@ impl Rollup {
     ///
     /// # Errors
     /// Fails if a required file cannot be read. The caller must then call [`Self::resume`] again.
-    pub async fn take(
+    pub async fn add_minutes(
         &mut self,
         minutes: Vec<TableCandle>,
-        reach: ChainEnd,
+        reach: WarmLogProgress,
         imported: &IdsBySource,
         copier: &Copier,
     ) -> Result<RollupOutput, WriterError> {
-        let (days, whole) = self.plan(minutes, reach, imported);
-        let mut summed = RollupOutput { whole, ..RollupOutput::default() };
+        let (days, complete_minutes) = self.plan(minutes, reach, imported);
+        let mut summed = RollupOutput { complete_minutes, ..RollupOutput::default() };
         for (number, mut work) in days {
-            let date = day(WallTime(number * DAY * MINUTE_US / 1_000));
-            let (from_us, to_us) = (work.read.start * MINUTE_US, work.read.end * MINUTE_US);
-            let files = copier.versions.ask(move |store| {
+            let date = partition_date(WallTime(number * MINUTES_PER_DAY * MINUTE_US / 1_000));
+            let (from_us, to_us) =
+                (work.read_range.start * MINUTE_US, work.read_range.end * MINUTE_US);
+            let files = copier.versions.run_query(move |store| {
                 Ok((store.live_files_of(CANDLES, &date)?, store.lost_files_of(CANDLES, &date)?))
             });
             let (files, lost) = files.await?;
-            lost.iter().for_each(|kept| work.lack(&kept.file));
+            lost.iter().for_each(|kept| work.mark_lost(&kept.file));
             let files = files.into_iter().map(|kept| kept.file);
             let files = files.filter(|file| file.first_us < to_us && file.last_us >= from_us);
             let files: Vec<_> = files.collect();
@@ -86,13 +87,13 @@ impl Rollup {
             copier.fetch_missing(needed.collect(), None).await?;
             let folder = Arc::clone(&copier.folder);
             let sum = move || work.sum(folder.open_verified(CANDLES, &files)?);
-            let done = copier.versions.run(sum).await.ok_or(WriterError::Stopped)?;
+            let done = copier.versions.run_blocking(sum).await.ok_or(WriterError::Stopped)?;
             let done = done?;
             summed.minutes.extend(done.minutes);
             summed.longer.extend(done.longer);
         }
         summed.longer.sort_by(|(a, one), (b, other)| {
-            a.as_str().cmp(b.as_str()).then_with(|| in_order(one, other))
+            a.as_str().cmp(b.as_str()).then_with(|| cmp_by_key(one, other))
         });
         Ok(summed)
     }
@@ -101,20 +102,20 @@ impl Rollup {
     fn plan(
         &mut self,
         minutes: Vec<TableCandle>,
-        reach: ChainEnd,
+        reach: WarmLogProgress,
         imported: &IdsBySource,
-    ) -> (BTreeMap<u64, Work>, CompleteMinutes) {
-        let (mut days, mut gained) = (BTreeMap::<u64, Work>::new(), CompleteMinutes::new());
+    ) -> (BTreeMap<u64, DayRollup>, CompleteMinutes) {
+        let (mut days, mut gained) = (BTreeMap::<u64, DayRollup>::new(), CompleteMinutes::new());
         // Include pairs without new minutes, because their intervals may have ended.
         let mut new: BTreeMap<String, BTreeSet<u64>> =
-            self.whole.keys().map(|pair| (pair.clone(), BTreeSet::new())).collect();
+            self.complete_minutes.keys().map(|pair| (pair.clone(), BTreeSet::new())).collect();
         for candle in minutes {
             let minute = candle.open_us / MINUTE_US;
             new.entry(candle.source()).or_default().insert(minute);
-            days.entry(minute / DAY).or_default().new.push(candle);
+            days.entry(minute / MINUTES_PER_DAY).or_default().new.push(candle);
         }
         for (pair, minutes) in new {
-            let whole = self.whole.entry(pair.clone()).or_default();
+            let whole = self.complete_minutes.entry(pair.clone()).or_default();
             let before = whole.last();
             let Some(last) = before.max(minutes.last().copied()) else { continue };
             let settled_to = reach.settled_to(&pair);
@@ -131,9 +132,13 @@ impl Rollup {
             });
             let due: BTreeSet<(Interval, u64)> = candles.collect();
             let ends = due.iter().map(|(interval, first)| first + interval.minutes() - 1).max();
-            if let Some(more) =
-                gain(before, &minutes, ends.unwrap_or(0).max(last), reach.follows, settled_to)
-            {
+            if let Some(more) = newly_complete_range(
+                before,
+                &minutes,
+                ends.unwrap_or(0).max(last),
+                reach.is_contiguous,
+                settled_to,
+            ) {
                 whole.insert_range(more);
                 gained.entry(pair.clone()).or_default().insert_range(more);
             }
@@ -145,13 +150,13 @@ impl Rollup {
                 let end = first + interval.minutes();
                 let live_from = seam.filter(|seam| (first..end).contains(seam)).unwrap_or(first);
                 let is_whole = whole.contains_all(IdRange { first: live_from, last: end - 1 });
-                let work = days.entry(first / DAY).or_default();
-                work.read(first..end);
+                let work = days.entry(first / MINUTES_PER_DAY).or_default();
+                work.read_range(first..end);
                 work.due.entry(pair.clone()).or_default().insert((interval, first), is_whole);
             }
             // A new row needs a higher revision than the stored row, which may come from an import.
             for minute in minutes.into_iter().filter(|it| Some(*it) <= before || near_import(it)) {
-                days.entry(minute / DAY).or_default().read(minute..minute + 1);
+                days.entry(minute / MINUTES_PER_DAY).or_default().read_range(minute..minute + 1);
             }
         }
         (days, gained)
@@ -159,7 +164,7 @@ impl Rollup {
 }
 
 /// Returns the range of a pair's minutes, up to `last`, that becomes complete.
-fn gain(
+fn newly_complete_range(
     before: Option<u64>,
     new: &BTreeSet<u64>,
     last: u64,
@@ -182,27 +187,27 @@ fn gain(
 
 /// The rollup work for one day.
 #[derive(Default)]
-struct Work {
+struct DayRollup {
     new: Vec<TableCandle>,
     /// The longer candles to compute, by pair.
-    due: BTreeMap<String, Due>,
+    due: BTreeMap<String, DueIntervals>,
     /// The range of stored minutes that must be read as input.
-    read: Range<u64>,
+    read_range: Range<u64>,
 }
 
 /// Maps a longer candle's interval and first minute to whether the table has all of its minutes.
-type Due = BTreeMap<(Interval, u64), bool>;
+type DueIntervals = BTreeMap<(Interval, u64), bool>;
 
-impl Work {
-    fn read(&mut self, more: Range<u64>) {
-        self.read = match self.read.is_empty() {
+impl DayRollup {
+    fn read_range(&mut self, more: Range<u64>) {
+        self.read_range = match self.read_range.is_empty() {
             true => more,
-            false => self.read.start.min(more.start)..self.read.end.max(more.end),
+            false => self.read_range.start.min(more.start)..self.read_range.end.max(more.end),
         };
     }
 
     /// Marks the longer candles that overlap a lost file as incomplete.
-    fn lack(&mut self, lost: &DataFile) {
+    fn mark_lost(&mut self, lost: &DataFile) {
         let (first, last) = (lost.first_us / MINUTE_US, lost.last_us / MINUTE_US);
         for ((interval, begin), is_whole) in self.due.values_mut().flatten() {
             *is_whole &= last < *begin || begin + interval.minutes() <= first;
@@ -211,50 +216,51 @@ impl Work {
 
     /// Merges the new minutes with the stored ones. Returns the new minutes and the longer candles that are due.
     fn sum(self, files: Vec<InputFile>) -> Result<RollupOutput, WriterError> {
-        let Self { mut new, due, read } = self;
-        new.sort_by(in_order);
-        let (mut new, mut sums) = (new.into_iter().peekable(), Sums { due, ..Sums::default() });
+        let Self { mut new, due, read_range } = self;
+        new.sort_by(cmp_by_key);
+        let (mut new, mut sums) =
+            (new.into_iter().peekable(), Aggregator { due, ..Aggregator::default() });
         candles::scan(files, |stored| {
-            if read.contains(&(stored.open_us / MINUTE_US)) {
-                while let Some(earlier) = new.next_if(|new| in_order(new, &stored).is_lt()) {
-                    sums.write(earlier);
+            if read_range.contains(&(stored.open_us / MINUTE_US)) {
+                while let Some(earlier) = new.next_if(|new| cmp_by_key(new, &stored).is_lt()) {
+                    sums.push_new(earlier);
                 }
-                sums.see(stored);
+                sums.push(stored);
             }
         })?;
-        new.for_each(|candle| sums.write(candle));
-        Ok(sums.end())
+        new.for_each(|candle| sums.push_new(candle));
+        Ok(sums.finish())
     }
 }
 
 /// Aggregates one-minute candles that arrive in table order.
 #[derive(Default)]
-struct Sums {
-    due: BTreeMap<String, Due>,
+struct Aggregator {
+    due: BTreeMap<String, DueIntervals>,
     /// The latest minute, held back because a higher revision may still replace it.
     last: Option<TableCandle>,
     /// The longer candles due for the current pair. `sums` has their running totals.
-    wanted: Due,
+    wanted: DueIntervals,
     sums: BTreeMap<(Interval, u64), TableCandle>,
     done: RollupOutput,
 }
 
-impl Sums {
+impl Aggregator {
     /// Adds a candle that is not yet in the table. After a rollback of the warm log, the table may have a different
     /// candle with the same revision, so the revision is raised to supersede it.
-    fn write(&mut self, mut candle: TableCandle) {
-        if let Some(last) = self.last.as_ref().filter(|last| in_order(last, &candle).is_eq())
+    fn push_new(&mut self, mut candle: TableCandle) {
+        if let Some(last) = self.last.as_ref().filter(|last| cmp_by_key(last, &candle).is_eq())
             && (TableCandle { revision: candle.revision, ..last.clone() }) != candle
         {
             candle.revision = candle.revision.max(last.revision + 1);
         }
         self.done.minutes.push(candle.clone());
-        self.see(candle);
+        self.push(candle);
     }
 
-    fn see(&mut self, candle: TableCandle) {
+    fn push(&mut self, candle: TableCandle) {
         match &mut self.last {
-            Some(last) if in_order(last, &candle).is_eq() => {
+            Some(last) if cmp_by_key(last, &candle).is_eq() => {
                 if candle.revision >= last.revision {
                     *last = candle;
                 }
@@ -269,7 +275,7 @@ impl Sums {
     /// Adds a minute's final revision to the running totals.
     fn add(&mut self, minute: Option<TableCandle>) {
         let Some(minute) = minute else {
-            return self.turn();
+            return self.next_pair();
         };
         let at = minute.open_us / MINUTE_US;
         for interval in Interval::LONGER {
@@ -289,19 +295,19 @@ impl Sums {
         let is_next =
             |last: &TableCandle| last.venue != minute.venue || last.symbol != minute.symbol;
         if self.last.as_ref().is_none_or(is_next) {
-            self.turn();
+            self.next_pair();
         }
     }
 
     /// Emits the current pair's candles, and moves to the next pair.
-    fn turn(&mut self) {
+    fn next_pair(&mut self) {
         let sums = std::mem::take(&mut self.sums).into_iter();
         self.done.longer.extend(sums.map(|((interval, _), candle)| (interval, candle)));
         let due = self.last.as_ref().and_then(|last| self.due.remove(&last.source()));
         self.wanted = due.unwrap_or_default();
     }
 
-    fn end(mut self) -> RollupOutput {
+    fn finish(mut self) -> RollupOutput {
         let last = self.last.take();
         self.add(last);
         self.done
@@ -309,6 +315,6 @@ impl Sums {
 }
 
 /// Compares candles by the table's sort key, ignoring the revision.
-fn in_order(a: &TableCandle, b: &TableCandle) -> Ordering {
+fn cmp_by_key(a: &TableCandle, b: &TableCandle) -> Ordering {
     a.key().cmp(&b.key())
 }

@@ -88,7 +88,7 @@ mod tests {
     use cryptorun_core::types::position::Hash;
 
     #[test]
-    fn old_and_new_table_files_are_readable_by_the_group_and_nothing_else_is() {
+    fn group_can_read_only_table_files() {
         let data = tempfile::tempdir().unwrap();
         let root = data.path().join("cold-global");
         let put = |folder: Folder, date: &str| {

@@ -7,7 +7,7 @@
 use super::sharing::Sharing;
 use crate::lock;
 use cryptorun_core::types::time::WallTime;
-use cryptorun_platform::disk::{Disk, Open, RealDisk};
+use cryptorun_platform::disk::{Disk, OpenMode, RealDisk};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -18,12 +18,12 @@ use std::thread;
 pub const PART_BYTES: usize = 8 << 20;
 
 /// Maximum number of concurrent requests to remote storage.
-pub const AT_ONCE: usize = 8;
+pub const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 pub struct ObjectInfo {
     pub name: String,
     pub bytes: u64,
-    pub at: WallTime,
+    pub modified_at: WallTime,
 }
 
 pub trait Storage: Send + Sync {
@@ -47,7 +47,7 @@ pub trait Storage: Send + Sync {
 
     /// Moves several staged files as [`Storage::create`] does, and returns the result for each.
     fn create_all(&self, files: &[(PathBuf, String)]) -> io::Result<Vec<bool>> {
-        side_by_side(files, |(staged, name)| self.create(staged, name))
+        parallel_map(files, |(staged, name)| self.create(staged, name))
     }
 
     /// Moves a staged file to `name`, overwriting any existing file.
@@ -76,7 +76,10 @@ impl DiskStorage {
 
     /// Lets a Unix group read the tables. The disk must be backed by the host's file system.
     pub fn shared_with(self, group: &str) -> io::Result<Self> {
-        Ok(Self { sharing: Some(Sharing::start(self.disk.show(&self.root), group)?), ..self })
+        Ok(Self {
+            sharing: Some(Sharing::start(self.disk.display_path(&self.root), group)?),
+            ..self
+        })
     }
 
     /// Durably moves staged files to their final paths.
@@ -93,7 +96,7 @@ impl DiskStorage {
         let mut unsynced = lock(&self.unsynced);
         for folder in unsynced.iter().flat_map(|it| it.ancestors()) {
             if folder.starts_with(&self.root) {
-                found(self.disk.sync_dir(folder))?;
+                none_if_not_found(self.disk.sync_dir(folder))?;
             }
         }
         unsynced.clear();
@@ -110,8 +113,8 @@ impl DiskStorage {
                 self.disk.create_dir_all(folder)?;
             }
             if let Some(sharing) = &self.sharing {
-                sharing.share_folder(&self.disk.show(folder))?;
-                sharing.share_file(&self.disk.show(staged))?;
+                sharing.share_folder(&self.disk.display_path(folder))?;
+                sharing.share_file(&self.disk.display_path(staged))?;
             }
             self.disk.rename(staged, path)?;
         }
@@ -121,7 +124,7 @@ impl DiskStorage {
 
 impl Storage for DiskStorage {
     fn address(&self, name: &str) -> String {
-        self.disk.show(&self.root.join(name)).display().to_string()
+        self.disk.display_path(&self.root.join(name)).display().to_string()
     }
 
     fn path(&self, name: &str) -> Option<PathBuf> {
@@ -130,7 +133,7 @@ impl Storage for DiskStorage {
 
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
         let path = self.root.join(name);
-        let bytes = found(self.disk.file_info(&path))?.map(|info| info.bytes);
+        let bytes = none_if_not_found(self.disk.file_info(&path))?.map(|info| info.bytes);
         // A caller that finds the file will not write it again, so make it durable first.
         if bytes.is_some() && path.parent().is_some_and(|it| lock(&self.unsynced).contains(it)) {
             self.sync_after_failures()?;
@@ -139,7 +142,7 @@ impl Storage for DiskStorage {
     }
 
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
-        let file = self.disk.open(&self.root.join(name), Open::Read)?;
+        let file = self.disk.open(&self.root.join(name), OpenMode::Read)?;
         let rest = usize::try_from(file.len()?.saturating_sub(from)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; rest.min(max)];
         let count = file.read_at(&mut bytes, from)?;
@@ -151,13 +154,15 @@ impl Storage for DiskStorage {
         let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
         while let Some(folder) = folders.pop() {
             let dir = self.root.join(&folder);
-            for name in found(self.disk.list(&dir))?.unwrap_or_default() {
+            for name in none_if_not_found(self.disk.list(&dir))?.unwrap_or_default() {
                 // The file may have been removed since it was listed.
-                let Some(info) = found(self.disk.file_info(&dir.join(&name)))? else { continue };
+                let Some(info) = none_if_not_found(self.disk.file_info(&dir.join(&name)))? else {
+                    continue;
+                };
                 let name = format!("{folder}/{name}");
-                files.push(ObjectInfo { name, bytes: info.bytes, at: info.modified });
+                files.push(ObjectInfo { name, bytes: info.bytes, modified_at: info.modified });
             }
-            let below = found(self.disk.list_dirs(&dir))?.unwrap_or_default();
+            let below = none_if_not_found(self.disk.list_dirs(&dir))?.unwrap_or_default();
             folders.extend(below.iter().map(|name| format!("{folder}/{name}")));
         }
         Ok(files)
@@ -189,7 +194,7 @@ impl Storage for DiskStorage {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        found(self.disk.remove(&self.root.join(name))).map(drop)
+        none_if_not_found(self.disk.remove(&self.root.join(name))).map(drop)
     }
 
     fn close(&self) {}
@@ -212,12 +217,12 @@ pub(crate) fn host_disk() -> Arc<dyn Disk> {
 }
 
 /// Applies `act` to each item on up to [`MAX_CONCURRENT_REQUESTS`] threads, to hide network latency.
-pub fn side_by_side<T: Sync, A: Send>(
+pub fn parallel_map<T: Sync, A: Send>(
     of: &[T],
     act: impl Fn(&T) -> io::Result<A> + Sync,
 ) -> io::Result<Vec<A>> {
     let mut done = Vec::with_capacity(of.len());
-    for some in of.chunks(AT_ONCE) {
+    for some in of.chunks(MAX_CONCURRENT_REQUESTS) {
         let answers: io::Result<Vec<A>> = thread::scope(|scope| {
             let running: Vec<_> = some.iter().map(|one| scope.spawn(|| act(one))).collect();
             let ended = running.into_iter().map(|one| one.join());
@@ -231,7 +236,7 @@ pub fn side_by_side<T: Sync, A: Send>(
 }
 
 /// Converts a `NotFound` error to `None`.
-pub fn found<T>(done: io::Result<T>) -> io::Result<Option<T>> {
+pub fn none_if_not_found<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         done => done.map(Some),

@@ -10,24 +10,24 @@ use super::folder::Folder;
 use super::lost::MarkLostError;
 use super::replica::{ScanOptions, TableReplica};
 use super::storage::LocalStorage;
-use super::transfer::Part;
+use super::transfer::FilePart;
 use super::transfer::{FILES, FileServer};
-use super::versions::{self, Entry, Versions};
+use super::versions::{self, SharedVersionStore, VersionEntry};
 use super::writer::TableWriter;
 use super::*;
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::model::{Side, Source, Trade, VenueId};
 use crate::replication::access::Access;
 use crate::replication::access::tests::{directive, session};
-use crate::replication::follower::{Blobs, Follower, Step};
+use crate::replication::follower::{BlobCopier, FollowStep, Follower};
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
 use crate::replication::server::DataService;
-use crate::scope::tier::{EventReader as _, PendingWrite, Tier as _, Upkeep as _};
+use crate::scope::tier::{EventReader as _, Maintenance as _, PendingWrite, TierWriter as _};
 use crate::storage::event_log::{EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::tests::{epoch_of, token};
-use crate::storage::fenced_log::fence::{Sink, SinkLocation};
-use crate::storage::fenced_log::record::{Header, Kind, Record};
+use crate::storage::fenced_log::fence::{Sink, SinkConfig};
+use crate::storage::fenced_log::record::{BatchHeader, BatchKind, BatchRecord};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::version::{TableSettings, Version};
@@ -44,23 +44,23 @@ use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use steps::Ending;
+use steps::FailingStorage;
 use tempfile::TempDir;
 
 const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const EAST: &str = "us-east-1";
-const NOBODY: &str = "nobody";
+const NO_PEER: &str = "nobody";
 const WEST: &str = "us-west-2";
 
 /// Fake transport that calls the other region's data service directly, once that is set.
-struct Other {
+struct DirectPeer {
     from: &'static str,
     service: OnceLock<Arc<DataService>>,
     /// The number of file bytes received from the other region.
@@ -70,7 +70,7 @@ struct Other {
 }
 
 #[async_trait]
-impl Peers for Other {
+impl Peers for DirectPeer {
     async fn call(&self, _: u64, kind: u8, body: Bytes, _: Duration) -> Result<Bytes, CallError> {
         let service = self.service.get().ok_or(CallError::Unreachable)?;
         let answer = service.call(&self.peer(), kind, body).await;
@@ -86,14 +86,15 @@ impl Peers for Other {
         let (from, sent, wire) = (self.peer(), Arc::clone(&self.sent), Arc::clone(&self.wire));
         tokio::spawn(async move { service.stream(&from, kind, other).await });
         tokio::spawn(async move {
-            while let Some(asked) = near.rx.recv().await {
-                let _ = far.tx.send(asked).await;
+            while let Some(request) = near.rx.recv().await {
+                let _ = far.tx.send(request).await;
             }
         });
         tokio::spawn(async move {
             while let Some(part) = far.rx.recv().await {
                 wire.lock().unwrap().extend(&part);
-                if let Some(Part::More(bytes) | Part::Last(bytes)) = Part::decode(&part) {
+                if let Some(FilePart::More(bytes) | FilePart::Last(bytes)) = FilePart::decode(&part)
+                {
                     sent.fetch_add(bytes.len(), Ordering::Relaxed);
                 }
                 let _ = near.tx.send(part).await;
@@ -103,7 +104,7 @@ impl Peers for Other {
     }
 }
 
-impl Other {
+impl DirectPeer {
     fn peer(&self) -> Peer {
         let from = SpiffeId::new("test.example", "trial", Class::Worker, self.from, "w").unwrap();
         Peer::named(([127, 0, 0, 1], 1).into(), from)
@@ -118,25 +119,25 @@ struct Site {
     copier: Arc<Copier>,
     replica: Arc<TableReplica>,
     session: Arc<SessionState>,
-    queue: EventLog,
-    other: Arc<Other>,
+    event_log: EventLog,
+    peer_link: Arc<DirectPeer>,
     /// The number of writes that the table storage accepts before it reports a full disk.
-    steps: Arc<AtomicUsize>,
+    writes_left: Arc<AtomicUsize>,
 }
 
 fn cold() -> ScopeId {
     ScopeId::new(Tier::Cold, "global")
 }
 
-fn told(by: &str) -> Directive {
+fn directive_with_peer(by: &str) -> Directive {
     let addresses = WorkerAddresses::default();
     let peer = DirectivePeer { region: by.into(), worker: "w".to_owned(), addresses };
-    let peers = if by == NOBODY { Vec::new() } else { vec![peer] };
+    let peers = if by == NO_PEER { Vec::new() } else { vec![peer] };
     let epochs = vec![epoch_of(1, EAST, Position::START)];
     Directive { scope: cold(), peers, epochs, ..directive(None) }
 }
 
-fn site(region: &'static str, other: &'static str) -> Site {
+fn site(region: &'static str, peer_link: &'static str) -> Site {
     let folder = tempfile::tempdir().unwrap();
     let clock = Arc::new(ManualClock::new(WallTime(1_766_000_000_000)));
     let platform = Platform {
@@ -145,35 +146,50 @@ fn site(region: &'static str, other: &'static str) -> Site {
         spawn: Arc::new(TokioSpawn),
         disk: Arc::new(SimDisk::new()),
     };
-    let driver =
-        || Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(|| Duration::ZERO) };
-    let versions = Versions::open(&platform.spawn, None).unwrap();
-    let place = SinkLocation {
+    let driver = || WriterMode::Task {
+        spawn: Arc::new(TokioSpawn),
+        sync_delay: Arc::new(|| Duration::ZERO),
+    };
+    let versions = SharedVersionStore::open(&platform.spawn, None).unwrap();
+    let place = SinkConfig {
         dir: Path::new("cold-global"),
         store: versions.store(),
-        check: versions::check,
+        validate_record: versions::validate_record,
         owner: Owner([7; 16]),
         segment_bytes: 64 << 10,
     };
     let sink = Sink::open(&platform, place, &cold(), &region.into(), driver()).unwrap();
     let known = session();
-    known.direct(vec![told(other)]);
+    known.direct(vec![directive_with_peer(peer_link)]);
     let (service, sent, wire) = Default::default();
-    let way = Arc::new(Other { from: region, service, sent, wire });
+    let link = Arc::new(DirectPeer { from: region, service, sent, wire });
     let locate = Box::new(|_, _| {});
-    let regions = Regions::new(way.clone(), clock.clone(), BTreeMap::new(), locate);
+    let regions = Regions::new(link.clone(), clock.clone(), BTreeMap::new(), locate);
     let own_clock = clock.clone();
-    regions.know(&cold(), &peer(other));
-    let steps = Arc::new(AtomicUsize::new(usize::MAX));
-    let disk = Ending { disk: LocalStorage(folder.path().to_owned()), left: steps.clone() };
-    let tables = Arc::new(Folder::over(folder.path(), Box::new(disk)).unwrap());
+    regions.register(&cold(), &peer(peer_link));
+    let writes_left = Arc::new(AtomicUsize::new(usize::MAX));
+    let disk =
+        FailingStorage { disk: LocalStorage(folder.path().to_owned()), left: writes_left.clone() };
+    let tables = Arc::new(Folder::with_storage(folder.path(), Box::new(disk)).unwrap());
     let copier = Arc::new(Copier::new(cold(), tables, versions, regions));
     let replica = replica(&sink, &copier, &known, &own_clock);
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 64 << 10, ..usual };
-    let queue = EventLog::open(clock, platform.disk.clone(), settings, Arc::new(driver)).unwrap();
-    let (clock, session, other) = (own_clock, known, way);
-    Site { folder, clock, platform, sink, copier, replica, session, queue, other, steps }
+    let event_log =
+        EventLog::open(clock, platform.disk.clone(), settings, Arc::new(driver)).unwrap();
+    let (clock, session, peer_link) = (own_clock, known, link);
+    Site {
+        folder,
+        clock,
+        platform,
+        sink,
+        copier,
+        replica,
+        session,
+        event_log,
+        peer_link,
+        writes_left,
+    }
 }
 
 fn replica(
@@ -188,12 +204,12 @@ fn replica(
 
 impl TableReplica {
     /// Marks a file as lost, as the API does, but without an audit entry.
-    async fn give_up(
+    async fn mark_lost(
         &self,
         path: &str,
     ) -> Result<(String, cryptorun_archive::version::DataFile), super::lost::MarkLostError> {
         let (table, file) = self.confirm_lost(path).await?;
-        self.copier.given_up.add(&table, file.clone());
+        self.copier.pending_losses.add(&table, file.clone());
         Ok((table, file))
     }
 }
@@ -206,7 +222,7 @@ impl Site {
 
     /// Returns the data service that the region `other` connects to.
     fn service(&self, other: &str) -> Arc<DataService> {
-        self.service_as(told(other))
+        self.service_as(directive_with_peer(other))
     }
 
     fn service_as(&self, directive: Directive) -> Arc<DataService> {
@@ -219,7 +235,7 @@ impl Site {
         Arc::new(service.with_streams([FILES], Arc::new(files)))
     }
 
-    async fn hear(&self, ids: std::ops::Range<u64>) {
+    async fn ingest_trades(&self, ids: std::ops::Range<u64>) {
         let (price_scale, qty_scale, taker) = (1, 8, Side::Buy);
         let trade = |id| Trade {
             source: source(),
@@ -232,7 +248,7 @@ impl Site {
             at_us: 1_766_015_990_000_000 + id * 1_000_000,
         };
         let events: Vec<_> = ids.map(|id| FeedEvent::Trade(trade(id), Via::Feed)).collect();
-        self.queue.append(&events).await.unwrap();
+        self.event_log.append(&events).await.unwrap();
     }
 
     /// Commits the ingested trades, and returns the number of versions written.
@@ -248,13 +264,14 @@ impl Site {
 
     async fn write_as(&self, token: Token, ready: PendingWrite) -> u32 {
         let begun = self.sink.view().last.is_some_and(|last| last.token == token);
-        let (count, kind) = (ready.count, if begun { Kind::Data } else { Kind::EpochStart });
+        let (count, kind) =
+            (ready.count, if begun { BatchKind::Data } else { BatchKind::EpochStart });
         let sealed_at = self.clock.wall();
         let make = move |prev| {
             let opened_at = WallTime(1);
             let (watermark, rows) = (ready.watermark, ready.count);
-            let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows };
-            Record { header, proofs: Vec::new(), rows: ready.rows }
+            let header = BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows };
+            BatchRecord { header, proofs: Vec::new(), rows: ready.rows }
         };
         self.sink.write(token, make, Arc::new(|| true)).await.unwrap();
         count
@@ -263,7 +280,7 @@ impl Site {
     /// Waits for the next compaction and commits its version.
     async fn merge(&self, writer: &mut TableWriter) {
         loop {
-            let ready = writer.tidy(token(1)).await.unwrap();
+            let ready = writer.next_maintenance_write(token(1)).await.unwrap();
             if ready.count > 0 {
                 self.write(ready).await;
                 return;
@@ -273,15 +290,16 @@ impl Site {
     }
 
     /// Returns the number of files in the latest version of `trades`.
-    async fn live(&self) -> u64 {
-        self.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap().len() as u64
+    async fn live_file_count(&self) -> u64 {
+        self.copier.versions.run_query(|store| store.live_files(TRADES)).await.unwrap().len() as u64
     }
 
     /// Returns the ids of all trades in the latest version.
     async fn ids(&self) -> Vec<u64> {
         let mut ids = Vec::new();
-        for kept in self.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap() {
-            let trades = self.copier.trades(TRADES, &kept.file).await.unwrap();
+        for kept in self.copier.versions.run_query(|store| store.live_files(TRADES)).await.unwrap()
+        {
+            let trades = self.copier.read_trades(TRADES, &kept.file).await.unwrap();
             ids.extend(trades.iter().map(|trade| trade.id));
         }
         ids
@@ -300,10 +318,10 @@ impl Site {
     }
 
     /// Scans `trades`, and returns the numbers of published versions, fetched files and missing files.
-    async fn look(&self, read: bool) -> (u64, u64, u64) {
+    async fn scan_counts(&self, verify_contents: bool) -> (u64, u64, u64) {
         let found = self
             .replica
-            .scan(ScanOptions { read, ..ScanOptions::default() })
+            .scan(ScanOptions { verify_contents, ..ScanOptions::default() })
             .await
             .unwrap()
             .remove(TRADES)
@@ -319,88 +337,94 @@ fn source() -> Source {
 
 /// Returns two regions, a writer for the first and a follower for the second.
 async fn pair() -> (Site, Site, TableWriter, Follower) {
-    pair_where(None).await
+    pair_with_residency(None).await
 }
 
 /// Returns the same as [`pair`], with the first region's tables restricted to the region `home`.
-async fn pair_where(home: Option<&str>) -> (Site, Site, TableWriter, Follower) {
+async fn pair_with_residency(home: Option<&str>) -> (Site, Site, TableWriter, Follower) {
     let (east, west) = (site(EAST, WEST), site(WEST, EAST));
-    east.other.service.set(west.service(EAST)).ok().unwrap();
-    let directive = Directive { residency: home.map(Into::into), ..told(WEST) };
-    west.other.service.set(east.service_as(directive)).ok().unwrap();
+    east.peer_link.service.set(west.service(EAST)).ok().unwrap();
+    let directive = Directive { residency: home.map(Into::into), ..directive_with_peer(WEST) };
+    west.peer_link.service.set(east.service_as(directive)).ok().unwrap();
     let epochs = vec![epoch_of(1, EAST, Position::START)];
     for site in [&east, &west] {
         site.sink.acknowledge(epochs.clone()).await.unwrap();
     }
-    let consumer = east.queue.consumer("cold/global").unwrap();
+    let consumer = east.event_log.consumer("cold/global").unwrap();
     let clock = east.platform.clock.clone();
     let mut writer =
         TableWriter::new(consumer, [source()].into(), east.copier.clone(), clock, None, KEEP);
     writer.begin().await.unwrap();
-    let blobs = Some(west.copier.clone() as Arc<dyn Blobs>);
+    let blobs = Some(west.copier.clone() as Arc<dyn BlobCopier>);
     let follower = Follower::new(west.sink.clone(), west.copier.regions.clone(), blobs);
     (east, west, writer, follower)
 }
 
 /// Replicates until both regions have all records and the holder has the acknowledgement.
-async fn level(follower: &mut Follower) {
-    while follower.step(&told(EAST), Some(&EAST.into())).await != Step::Level {}
+async fn catch_up(follower: &mut Follower) {
+    while follower.step(&directive_with_peer(EAST), Some(&EAST.into())).await
+        != FollowStep::CaughtUp
+    {}
 }
 
 #[tokio::test]
-async fn a_version_is_seen_once_two_regions_have_it_and_lost_files_come_back() {
+async fn replicated_version_is_published_and_lost_files_are_refetched() {
     let (east, west, mut writer, mut follower) = pair().await;
-    east.hear(1..20).await; // The trades span midnight, so they fill two files.
+    east.ingest_trades(1..20).await; // The trades span midnight, so they fill two files.
     assert_eq!(east.commit(&mut writer).await, 1);
-    assert_eq!(east.look(false).await, (0, 0, 0), "no second region has the version");
+    assert_eq!(east.scan_counts(false).await, (0, 0, 0), "no second region has the version");
 
-    let directive = told(EAST);
+    let directive = directive_with_peer(EAST);
     let step = follower.step(&directive, Some(&EAST.into())).await;
-    assert_eq!(step, Step::Applied { count: 1, turning: true });
-    assert_eq!(west.look(false).await, (1, 0, 0));
-    assert_eq!(east.look(false).await, (0, 0, 0), "east has not received west's acknowledgement");
+    assert_eq!(step, FollowStep::Applied { count: 1, crosses_epoch: true });
+    assert_eq!(west.scan_counts(false).await, (1, 0, 0));
+    assert_eq!(
+        east.scan_counts(false).await,
+        (0, 0, 0),
+        "east has not received west's acknowledgement"
+    );
     follower.step(&directive, Some(&EAST.into())).await;
-    assert_eq!(east.look(false).await, (1, 0, 0));
+    assert_eq!(east.scan_counts(false).await, (1, 0, 0));
 
     // Reread the event log, as after a takeover. No trade is written twice.
     writer.end();
     writer.begin().await.unwrap();
     assert_eq!(east.commit(&mut writer).await, 0);
-    east.hear(15..25).await;
+    east.ingest_trades(15..25).await;
     assert_eq!(east.commit(&mut writer).await, 1);
     follower.step(&directive, Some(&EAST.into())).await;
     follower.step(&directive, Some(&EAST.into())).await;
     assert_eq!(west.ids().await, (1..25).collect::<Vec<_>>());
 
-    assert_eq!(west.look(false).await, (2, 0, 0));
+    assert_eq!(west.scan_counts(false).await, (2, 0, 0));
     let files = west.files();
     assert_eq!(files.len(), 3);
     std::fs::remove_file(&files[0]).unwrap();
     std::fs::write(&files[1], b"cut short").unwrap();
-    assert_eq!(west.look(false).await, (2, 2, 0));
-    let mut bent = std::fs::read(&files[2]).unwrap();
-    bent[9] ^= 1;
-    std::fs::write(&files[2], bent).unwrap();
-    assert_eq!(west.look(false).await, (2, 0, 0), "its length is right");
-    assert_eq!(west.look(true).await, (2, 1, 0));
+    assert_eq!(west.scan_counts(false).await, (2, 2, 0));
+    let mut corrupted = std::fs::read(&files[2]).unwrap();
+    corrupted[9] ^= 1;
+    std::fs::write(&files[2], corrupted).unwrap();
+    assert_eq!(west.scan_counts(false).await, (2, 0, 0), "its length is right");
+    assert_eq!(west.scan_counts(true).await, (2, 1, 0));
     files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
     let from = Some((TRADES.to_owned(), "2025-12-18".to_owned()));
     let part = west.replica.scan(ScanOptions { from, ..ScanOptions::default() }).await.unwrap();
     assert_eq!(part[TRADES].fetched, 2, "from midnight on");
-    assert_eq!(west.look(false).await, (2, 1, 0));
+    assert_eq!(west.scan_counts(false).await, (2, 1, 0));
     for site in [&east, &west] {
         std::fs::remove_file(&site.files()[0]).unwrap();
     }
-    assert_eq!(west.look(false).await, (2, 0, 1), "no region has the file");
-    assert_eq!(west.replica.inventory()[TRADES].named.len(), 1);
+    assert_eq!(west.scan_counts(false).await, (2, 0, 1), "no region has the file");
+    assert_eq!(west.replica.inventory()[TRADES].missing_paths.len(), 1);
 }
 
 #[tokio::test]
 async fn a_file_that_two_tasks_want_is_fetched_once() {
     let (east, west, mut writer, _) = pair().await;
-    east.hear(1..20).await;
+    east.ingest_trades(1..20).await;
     east.commit(&mut writer).await;
-    let files = east.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap();
+    let files = east.copier.versions.run_query(|store| store.live_files(TRADES)).await.unwrap();
     let bytes: u64 = files.iter().map(|kept| kept.file.bytes).sum();
     let files: Vec<_> = files.into_iter().map(|kept| MissingFile::new(TRADES, kept.file)).collect();
     let fetch = || west.copier.fetch_missing(files.clone(), None);
@@ -408,33 +432,33 @@ async fn a_file_that_two_tasks_want_is_fetched_once() {
     first.unwrap();
     second.unwrap();
     assert_eq!(west.files().len(), 2);
-    assert_eq!(west.other.sent.load(Ordering::Relaxed) as u64, bytes);
+    assert_eq!(west.peer_link.sent.load(Ordering::Relaxed) as u64, bytes);
 }
 
 #[tokio::test]
-async fn history_that_stays_in_its_region_is_on_no_wire() {
+async fn resident_history_appears_on_no_wire() {
     for home in [None, Some(EAST)] {
-        let (east, west, mut writer, mut follower) = pair_where(home).await;
-        east.hear(1..20).await;
+        let (east, west, mut writer, mut follower) = pair_with_residency(home).await;
+        east.ingest_trades(1..20).await;
         east.commit(&mut writer).await;
-        let files = east.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap();
+        let files = east.copier.versions.run_query(|store| store.live_files(TRADES)).await.unwrap();
         let files = files.into_iter().map(|kept| MissingFile::new(TRADES, kept.file)).collect();
         assert_eq!(west.copier.fetch_missing(files, None).await.is_ok(), home.is_none());
-        let step = follower.step(&told(EAST), Some(&EAST.into())).await;
-        assert_eq!(matches!(step, Step::Applied { .. }), home.is_none(), "{step:?}");
-        let wire = west.other.wire.lock().unwrap();
+        let step = follower.step(&directive_with_peer(EAST), Some(&EAST.into())).await;
+        assert_eq!(matches!(step, FollowStep::Applied { .. }), home.is_none(), "{step:?}");
+        let wire = west.peer_link.wire.lock().unwrap();
         let has_rows = wire.windows(7).any(|part| part == b"BTC/USD");
         assert_eq!(has_rows, home.is_none(), "{} bytes came", wire.len());
     }
 }
 
 #[tokio::test]
-async fn a_file_that_nobody_has_is_left_out_once_somebody_says_so() {
+async fn file_marked_lost_is_omitted_from_later_versions() {
     let (east, west, mut writer, mut follower) = pair().await;
-    east.hear(1..20).await; // The trades span midnight, so they fill two files.
+    east.ingest_trades(1..20).await; // The trades span midnight, so they fill two files.
     east.commit(&mut writer).await;
-    level(&mut follower).await;
-    assert_eq!(east.look(false).await, (1, 0, 0));
+    catch_up(&mut follower).await;
+    assert_eq!(east.scan_counts(false).await, (1, 0, 0));
     let [first, _] = &east.files()[..] else { panic!("{:?}", east.files()) };
     let of = |site: &Site| {
         site.folder
@@ -444,62 +468,66 @@ async fn a_file_that_nobody_has_is_left_out_once_somebody_says_so() {
     };
     let path =
         of(&east).strip_prefix(east.folder.path().join(TRADES)).unwrap().display().to_string();
-    assert!(matches!(east.replica.give_up("x").await, Err(MarkLostError::Unknown(_))));
-    assert!(matches!(east.replica.give_up(&path).await, Err(MarkLostError::Here)));
+    assert!(matches!(east.replica.mark_lost("x").await, Err(MarkLostError::Unknown(_))));
+    assert!(matches!(east.replica.mark_lost(&path).await, Err(MarkLostError::PresentLocally)));
     std::fs::remove_file(of(&east)).unwrap();
-    assert!(matches!(east.replica.give_up(&path).await, Err(MarkLostError::There(_))));
+    assert!(matches!(east.replica.mark_lost(&path).await, Err(MarkLostError::PresentInRegion(_))));
     std::fs::remove_file(of(&west)).unwrap();
-    assert_eq!(east.look(false).await, (1, 0, 1));
-    assert_eq!(west.look(false).await, (0, 0, 1), "no reader there has seen the version yet");
+    assert_eq!(east.scan_counts(false).await, (1, 0, 1));
+    assert_eq!(
+        west.scan_counts(false).await,
+        (0, 0, 1),
+        "no reader there has seen the version yet"
+    );
 
-    let (table, file) = east.replica.give_up(&path).await.unwrap();
+    let (table, file) = east.replica.mark_lost(&path).await.unwrap();
     assert_eq!((table.as_str(), file.path()), (TRADES, path));
     // Scanning a time before the first version must not change the saved inventory.
     let before = ScanOptions { until: Some(WallTime(1)), ..ScanOptions::default() };
     assert_eq!(east.replica.scan(before).await.unwrap()[TRADES].versions, 0);
     let known = east.replica.inventory()[TRADES].clone();
     assert_eq!((known.versions, known.missing), (1, 1));
-    let ready = writer.tidy(token(1)).await.unwrap();
+    let ready = writer.next_maintenance_write(token(1)).await.unwrap();
     assert_eq!(east.write(ready).await, 1);
-    level(&mut follower).await;
+    catch_up(&mut follower).await;
     let rest = 20 - 1 - file.rows;
     for site in [&east, &west] {
-        assert_eq!(site.look(false).await, (2, 0, 0));
+        assert_eq!(site.scan_counts(false).await, (2, 0, 0));
         assert_eq!(site.ids().await.len() as u64, rest);
     }
     // A new replica catches up on the earlier versions without the lost file.
     let new = site(WEST, EAST);
-    new.other.service.set(east.service(WEST)).ok().unwrap();
+    new.peer_link.service.set(east.service(WEST)).ok().unwrap();
     new.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
-    let blobs = Some(new.copier.clone() as Arc<dyn Blobs>);
-    level(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
-    assert_eq!((new.look(true).await, new.ids().await.len() as u64), ((2, 0, 0), rest));
+    let blobs = Some(new.copier.clone() as Arc<dyn BlobCopier>);
+    catch_up(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
+    assert_eq!((new.scan_counts(true).await, new.ids().await.len() as u64), ((2, 0, 0), rest));
     // The next version also omits the file, and no loss is pending.
-    east.hear(20..22).await;
+    east.ingest_trades(20..22).await;
     east.commit(&mut writer).await;
-    assert_eq!(writer.tidy(token(1)).await.unwrap().count, 0);
+    assert_eq!(writer.next_maintenance_write(token(1)).await.unwrap().count, 0);
     assert_eq!(east.ids().await.len() as u64, rest + 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them() {
+async fn compacted_inputs_are_deleted_after_retention_and_replication() {
     let (east, west, mut writer, mut follower) = pair().await;
     let sites = [&east, &west];
-    let versions = checkpoints::EVERY;
+    let versions = checkpoints::CHECKPOINT_INTERVAL;
     for id in 0..versions {
-        east.hear(100 + id..101 + id).await; // All trades are after midnight.
+        east.ingest_trades(100 + id..101 + id).await; // All trades are after midnight.
         assert_eq!(east.commit(&mut writer).await, 1);
         east.clock.advance(Duration::from_secs(180));
     }
     // A cancelled compaction replaces nothing, and the next writer repeats it.
-    assert_eq!(writer.tidy(token(1)).await.unwrap().count, 0);
+    assert_eq!(writer.next_maintenance_write(token(1)).await.unwrap().count, 0);
     writer.end();
     writer.begin().await.unwrap();
     east.merge(&mut writer).await;
-    level(&mut follower).await;
+    catch_up(&mut follower).await;
     for site in sites {
         assert_eq!(site.ids().await, (100..100 + versions).collect::<Vec<_>>());
-        assert_eq!(site.look(false).await, (versions + 1, 0, 0));
+        assert_eq!(site.scan_counts(false).await, (versions + 1, 0, 0));
         let found = site.replica.inventory()[TRADES].clone();
         assert_eq!((found.files, found.rows), (1, versions));
         assert_eq!(
@@ -520,7 +548,7 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
     std::fs::write(checkpoint(&east), b"PAR1").unwrap();
     std::fs::remove_file(checkpoint(&west)).unwrap();
     for site in sites {
-        site.look(false).await;
+        site.scan_counts(false).await;
         assert_eq!(std::fs::read(checkpoint(site)).unwrap(), whole);
     }
 
@@ -536,24 +564,25 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
     }
     assert_eq!((east.files().len(), west.files().len()), (replaced.len(), replaced.len()));
     east.clock.advance(KEEP);
-    east.hear(300..301).await;
+    east.ingest_trades(300..301).await;
     east.commit(&mut writer).await;
-    east.look(false).await;
+    east.scan_counts(false).await;
     east.replica.clean().await.unwrap();
     assert_eq!(east.files().len(), replaced.len() + 1, "the other region lacks that version");
-    level(&mut follower).await;
-    west.look(false).await;
+    catch_up(&mut follower).await;
+    west.scan_counts(false).await;
     west.replica.clean().await.unwrap();
     assert_eq!(west.files().len(), replaced.len() + 1, "its own clock says that it is too early");
     west.clock.set_wall(east.clock.wall());
     for site in sites {
-        site.look(false).await;
+        site.scan_counts(false).await;
         site.replica.clean().await.unwrap();
         assert_eq!(site.files().len(), 2);
-        assert_eq!(site.look(true).await, (versions + 2, 0, 0));
+        assert_eq!(site.scan_counts(true).await, (versions + 2, 0, 0));
         assert_eq!(site.ids().await.len() as u64, versions + 1);
     }
-    let entries = east.copier.versions.ask(|store| store.versions(TRADES, 0, u64::MAX, 99)).await;
+    let entries =
+        east.copier.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 99)).await;
     let told = entries.unwrap().into_iter().filter(|entry| entry.version.settings.is_some());
     assert_eq!(told.count(), 1, "the table is described once");
     let [a, b] = sites.map(|site| site.replica.inventory()[TRADES].clone());
@@ -571,25 +600,25 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
 
     // An empty replica applies every record, including those whose files were cleaned up.
     let new = site(WEST, EAST);
-    new.other.service.set(east.service(WEST)).ok().unwrap();
+    new.peer_link.service.set(east.service(WEST)).ok().unwrap();
     new.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
-    let blobs = Some(new.copier.clone() as Arc<dyn Blobs>);
-    level(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
-    assert_eq!(new.look(true).await, (versions + 2, 0, 0));
+    let blobs = Some(new.copier.clone() as Arc<dyn BlobCopier>);
+    catch_up(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
+    assert_eq!(new.scan_counts(true).await, (versions + 2, 0, 0));
     assert_eq!((new.files().len(), new.ids().await), (2, east.ids().await));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_merge_that_a_promotion_cuts_off_has_replaced_nothing() {
+async fn compaction_rolled_back_by_promotion_replaces_no_files() {
     let (east, west, mut writer, mut follower) = pair().await;
     for id in 100..132 {
-        east.hear(id..id + 1).await;
+        east.ingest_trades(id..id + 1).await;
         east.commit(&mut writer).await;
     }
-    level(&mut follower).await;
+    catch_up(&mut follower).await;
     let known = east.sink.view().end;
     east.merge(&mut writer).await;
-    assert_eq!(east.copier.versions.ask(|it| it.live_files(TRADES)).await.unwrap().len(), 1);
+    assert_eq!(east.copier.versions.run_query(|it| it.live_files(TRADES)).await.unwrap().len(), 1);
     // The other region takes over without the compaction's record.
     for site in [&east, &west] {
         site.sink.seal(token(2)).await.unwrap();
@@ -606,13 +635,13 @@ async fn a_merge_that_a_promotion_cuts_off_has_replaced_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_table_is_whole_after_one_look_and_shows_what_may_still_be_read() {
-    let site = site(EAST, NOBODY);
+async fn scan_publishes_whole_log_and_cleanup_prunes_expired_entries() {
+    let site = site(EAST, NO_PEER);
     site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
     let mut previous = Hash::ZERO;
     let mut entry = |number: u64, at: WallTime| {
         let (files, replaced, ids, token) = (Vec::new(), Vec::new(), BTreeMap::new(), token(1));
-        let settings = TableSettings { created: at, keep_s: KEEP.as_secs() };
+        let settings = TableSettings { created: at, retention_s: KEEP.as_secs() };
         let settings = (number == 0).then_some(settings);
         let version = Version {
             notes: Default::default(),
@@ -625,11 +654,11 @@ async fn an_old_table_is_whole_after_one_look_and_shows_what_may_still_be_read()
             replaced,
             ids,
         };
-        let entry = Entry::new(TRADES, version);
+        let entry = VersionEntry::new(TRADES, version);
         previous = entry.head();
         entry
     };
-    let count = checkpoints::KEPT_EVERY + 40;
+    let count = checkpoints::RETAINED_CHECKPOINT_INTERVAL + 40;
     let begun = site.clock.wall();
     for first in (0..count).step_by(40) {
         let numbers = first..count.min(first + 40);
@@ -638,18 +667,18 @@ async fn an_old_table_is_whole_after_one_look_and_shows_what_may_still_be_read()
         site.write(PendingWrite { rows, count, ..PendingWrite::default() }).await;
     }
     let log = || site.copier.folder.entries(TRADES).unwrap();
-    assert_eq!(site.look(false).await, (count, 0, 0));
+    assert_eq!(site.scan_counts(false).await, (count, 0, 0));
     assert!(log().into_keys().eq(0..count));
 
     site.clock.advance(KEEP + KEEP);
     let rows = entry(count, site.clock.wall()).encode();
     site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
     for read in [false, true] {
-        assert_eq!(site.look(read).await, (count + 1, 0, 0));
+        assert_eq!(site.scan_counts(read).await, (count + 1, 0, 0));
         site.replica.clean().await.unwrap();
-        assert!(log().into_keys().eq(checkpoints::KEPT_EVERY..=count));
+        assert!(log().into_keys().eq(checkpoints::RETAINED_CHECKPOINT_INTERVAL..=count));
     }
-    std::fs::remove_file(site.copier.folder.entry(TRADES, count)).unwrap();
-    assert_eq!(site.look(false).await, (count + 1, 0, 0));
+    std::fs::remove_file(site.copier.folder.entry_path(TRADES, count)).unwrap();
+    assert_eq!(site.scan_counts(false).await, (count + 1, 0, 0));
     assert!(log().contains_key(&count), "an entry that was lost is back");
 }

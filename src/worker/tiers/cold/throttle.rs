@@ -10,19 +10,19 @@ pub struct Throttle {
     /// Bytes per second, or `None` for no limit.
     rate: Option<u64>,
     /// The time at which the rate allows more bytes to be received.
-    paid_at: Mutex<Option<Instant>>,
+    next_allowed_at: Mutex<Option<Instant>>,
 }
 
 impl Throttle {
     pub fn new(rate: Option<u64>) -> Self {
-        Self { rate, paid_at: Mutex::default() }
+        Self { rate, next_allowed_at: Mutex::default() }
     }
 
     /// Accounts for `bytes` and waits until the rate allows more. Backpressure pauses the sender meanwhile.
     pub async fn consume(&self, bytes: usize) {
         let Some(rate) = self.rate else { return };
         let until = {
-            let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut paid_at = self.next_allowed_at.lock().unwrap_or_else(PoisonError::into_inner);
             let now = Instant::now();
             let from = paid_at.map_or(now, |paid_at| paid_at.max(now));
             *paid_at.insert(from + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64))
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn all_that_is_copied_shares_one_rate_and_idle_time_is_not_saved_up() {
+    async fn transfers_share_one_rate_and_idle_time_earns_no_burst() {
         let (throttle, begun) = (Throttle::new(Some(1_000)), Instant::now());
         tokio::join!(throttle.consume(500), throttle.consume(1_500));
         assert_eq!(begun.elapsed().as_secs(), 2);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// The stream kind for file transfers. Must differ from the kinds in `hot/message.rs`.
 pub const FILES: u8 = 13;
 /// Maximum number of files in one request.
-pub const ASKED_TOGETHER: usize = 256;
+pub const FILES_PER_REQUEST: usize = 256;
 /// Bytes that the sender reads from a file at once.
 pub const READ_BYTES: usize = 4 << 20;
 /// Maximum size of one part. A receiver that is slower than the network buffers a few dozen parts.
@@ -43,7 +43,7 @@ pub struct WantedFile {
 
 /// The next response message for the file that is being transferred.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum FilePart {
     /// File data, with more to follow.
     More(Bytes),
     /// The file's final bytes.
@@ -51,19 +51,19 @@ pub enum Part {
     /// The file was cleaned up, and is no longer needed.
     Cleaned,
     /// The sender should have the file, but does not.
-    Lacking,
+    Missing,
     /// The sender rejected the request or could not read the file, for the given reason.
     Refused(String),
 }
 
-impl Part {
+impl FilePart {
     pub fn encode(&self) -> Bytes {
         let (tag, body): (u8, &[u8]) = match self {
             Self::More(bytes) => (0, bytes),
             Self::Last(bytes) => (1, bytes),
             Self::Cleaned => (2, b""),
-            Self::Lacking => (3, b""),
-            Self::Refused(why) => (4, why.as_bytes()),
+            Self::Missing => (3, b""),
+            Self::Refused(reason) => (4, reason.as_bytes()),
         };
         let mut out = Vec::with_capacity(1 + body.len());
         out.push(tag);
@@ -78,7 +78,7 @@ impl Part {
             0 => Self::More(body),
             1 => Self::Last(body),
             2 => Self::Cleaned,
-            3 => Self::Lacking,
+            3 => Self::Missing,
             4 => Self::Refused(String::from_utf8_lossy(&body).into_owned()),
             _ => return None,
         })
@@ -93,14 +93,18 @@ impl StreamHandler for FileServer {
     async fn handle_stream(&self, port: &DataService, from: &Peer, _: u8, duplex: Duplex) {
         let Duplex { tx, mut rx } = duplex;
         while let Some(request) = rx.recv().await {
-            let Ok(FilesRequest { scope, files }) = protocol::asked(&request) else { return };
+            let Ok(FilesRequest { scope, files }) = protocol::decode_request(&request) else {
+                return;
+            };
             let copier = port.authorize(from, &scope).and_then(|()| {
                 self.0.get(&scope).ok_or_else(|| format!("{scope} has no files").into())
             });
             for wanted in files {
                 let is_sent = match &copier {
                     Ok(copier) => copier.send(wanted, &tx).await,
-                    Err(error) => tx.send(Part::Refused(error.0.clone()).encode()).await.is_ok(),
+                    Err(error) => {
+                        tx.send(FilePart::Refused(error.0.clone()).encode()).await.is_ok()
+                    }
                 };
                 if !is_sent {
                     return;
@@ -115,20 +119,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_reads_back_and_nothing_else_does() {
+    fn parts_round_trip_and_invalid_messages_are_rejected() {
         let bytes = Bytes::from_static(b"some");
         let parts = [
-            Part::More(bytes.clone()),
-            Part::Last(bytes),
-            Part::Last(Bytes::new()),
-            Part::Cleaned,
-            Part::Lacking,
-            Part::Refused("no".to_owned()),
+            FilePart::More(bytes.clone()),
+            FilePart::Last(bytes),
+            FilePart::Last(Bytes::new()),
+            FilePart::Cleaned,
+            FilePart::Missing,
+            FilePart::Refused("no".to_owned()),
         ];
         for part in parts {
-            assert_eq!(Part::decode(&part.encode()), Some(part));
+            assert_eq!(FilePart::decode(&part.encode()), Some(part));
         }
-        assert_eq!(Part::decode(&Bytes::new()), None);
-        assert_eq!(Part::decode(&Bytes::from_static(b"\x05x")), None);
+        assert_eq!(FilePart::decode(&Bytes::new()), None);
+        assert_eq!(FilePart::decode(&Bytes::from_static(b"\x05x")), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Validation checks and file scrubbing for this region's copy of a cold scope.
 
-use crate::scope::validation::{Answer, CheckResults, Others, Validator};
+use crate::scope::validation::{CheckResults, ComparisonResponse, PeerRegions, Validator};
 use crate::storage::codec::encode;
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::fenced_log::store::{Store, StoreError};
@@ -8,7 +8,9 @@ use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::rest_after;
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::replica::{LogDepth, ReplicaError, TableReplica};
-use crate::tiers::cold::versions::{Entry, VersionStore, entries, is_table};
+use crate::tiers::cold::versions::{
+    VersionEntry, VersionStore, decode_record_entries, is_valid_table_name,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::version::DataFile;
@@ -37,14 +39,14 @@ type Heads = BTreeMap<String, (u64, Hash)>;
 pub struct TableValidator {
     pub sink: Sink,
     pub replica: Arc<TableReplica>,
-    pub others: Others,
+    pub others: PeerRegions,
     pub results: Arc<CheckResults>,
     pub clock: Arc<dyn Clock>,
 }
 
 impl TableValidator {
     /// Returns each table's published files, newest first.
-    async fn shown_files(&self) -> Result<Vec<(String, Vec<DataFile>)>, StoreError> {
+    async fn published_files(&self) -> Result<Vec<(String, Vec<DataFile>)>, StoreError> {
         let mut tables = Vec::new();
         for (table, shown) in self.replica.inventory() {
             let of = table.clone();
@@ -52,7 +54,9 @@ impl TableValidator {
                 .replica
                 .copier
                 .versions
-                .ask(move |store| store.verify_files(&of).and_then(|()| store.live_files(&of)))
+                .run_query(move |store| {
+                    store.verify_files(&of).and_then(|()| store.live_files(&of))
+                })
                 .await?;
             files.retain(|kept| kept.since <= shown.at);
             files.sort_by_key(|kept| Reverse(kept.since));
@@ -77,14 +81,14 @@ impl TableValidator {
         self.replica.copier.ensure_allowed()?;
         let mut schema = CheckResult::Inconclusive("no small file of trades is here".to_owned());
         let mut lacking = None;
-        for (table, mut files) in self.shown_files().await? {
+        for (table, mut files) in self.published_files().await? {
             files.truncate(RECENT_FILES_MAX);
             files.retain(|file| file.bytes <= RECENT_FILE_BYTES_MAX);
             let newest = files.first().cloned().filter(|_| table == TRADES);
             if !self.verify(&table, files).await? {
                 lacking = Some(table);
             } else if let Some(file) = newest {
-                schema = match self.replica.copier.trades(TRADES, &file).await {
+                schema = match self.replica.copier.read_trades(TRADES, &file).await {
                     Ok(rows) if rows.len() as u64 == file.rows => CheckResult::Pass,
                     Ok(rows) => CheckResult::Fail(format!(
                         "{} has {} rows, not {}",
@@ -120,12 +124,14 @@ impl TableValidator {
     /// Compares table heads with other regions. Returns the result, and whether it is inconclusive because a region was
     /// at a different log position.
     async fn compare_heads(&self) -> Result<(CheckResult, bool), StoreError> {
-        let (at, own) = self.replica.copier.versions.ask(|store| heads(store)).await?;
+        let (at, own) = self.replica.copier.versions.run_query(|store| heads(store)).await?;
         let (mut differs, mut is_catching_up) = (None, false);
         for region in self.others.reachable() {
-            match self.others.ask::<Heads>(&region, &(), at).await {
-                Answer::Comparable(other) if other == own => return Ok((CheckResult::Pass, false)),
-                Answer::Comparable(other) => {
+            match self.others.compare::<Heads>(&region, &(), at).await {
+                ComparisonResponse::Comparable(other) if other == own => {
+                    return Ok((CheckResult::Pass, false));
+                }
+                ComparisonResponse::Comparable(other) => {
                     if differs
                         .replace((region, other.clone()))
                         .is_some_and(|(_, first)| first == other)
@@ -134,8 +140,8 @@ impl TableValidator {
                         self.sink.findings().found(StoredPart::Store, cause);
                     }
                 }
-                Answer::OtherPosition => is_catching_up = true,
-                Answer::Silent => {}
+                ComparisonResponse::OtherPosition => is_catching_up = true,
+                ComparisonResponse::NoResponse => {}
             }
         }
         Ok(match differs {
@@ -173,7 +179,7 @@ impl Validator for TableValidator {
         if let Err(error) = self.replica.scrub_logs(LogDepth::Paced).await {
             tracing::warn!(scope = %self.others.scope, %error, "cannot scrub the tables' logs");
         }
-        for (table, files) in self.shown_files().await.unwrap_or_default() {
+        for (table, files) in self.published_files().await.unwrap_or_default() {
             for file in files {
                 let begun = self.clock.boot();
                 if let Err(error) = self.verify(&table, vec![file]).await {
@@ -189,30 +195,32 @@ impl Validator for TableValidator {
     async fn restore_rows(&self) -> bool {
         let (copier, mut is_restored) = (&self.replica.copier, false);
         let damaged =
-            copier.versions.ask(|store| store.damaged_versions(RESTORED_VERSIONS_MAX)).await;
-        for (table, number) in damaged.unwrap_or_default().into_iter().filter(|it| is_table(&it.0))
+            copier.versions.run_query(|store| store.damaged_versions(RESTORED_VERSIONS_MAX)).await;
+        for (table, number) in
+            damaged.unwrap_or_default().into_iter().filter(|it| is_valid_table_name(&it.0))
         {
             let of = table.clone();
             let read = copier.in_folder(move |folder| folder.read_entry(&of, number)).await;
             let Ok(Some(entry)) = read else { continue };
-            let restored =
-                copier.versions.ask(move |store| store.restore_version(&table, number, &entry));
+            let restored = copier
+                .versions
+                .run_query(move |store| store.restore_version(&table, number, &entry));
             is_restored |= restored.await.unwrap_or(false);
         }
         is_restored
     }
 
-    async fn damage_found(&self) {
+    async fn wait_for_damage(&self) {
         self.replica.damage.changed().await;
     }
 
-    async fn answer(&self, _: &[u8]) -> Result<Bytes, String> {
-        let heads = self.replica.copier.versions.ask(|store| heads(store)).await;
+    async fn handle_comparison(&self, _: &[u8]) -> Result<Bytes, String> {
+        let heads = self.replica.copier.versions.run_query(|store| heads(store)).await;
         heads.map(|heads| encode(&heads)).map_err(|error| error.to_string())
     }
 
     /// Reports row counts in trades, which users expect, instead of in table versions, which the log counts.
-    async fn amend(&self, report: &mut ScopeReport) {
+    async fn extend_report(&self, report: &mut ScopeReport) {
         if !self.others.session.has_cluster_version(CHECKS_SINCE) {
             if self.replica.inventory().values().any(|table| table.missing > 0) {
                 report.checks.insert(Check::Files.to_string(), Verdict::Inconclusive);
@@ -220,10 +228,10 @@ impl Validator for TableValidator {
             return;
         }
         let versions = &self.replica.copier.versions;
-        report.rows = match versions.watch().added() {
+        report.rows = match versions.observer().added() {
             Some(added) => added,
             // Underreporting is safe: it overstates the possible loss of a promotion to this region.
-            None => timeout(REPORT_WAIT, versions.ask(|it| it.trades_added()))
+            None => timeout(REPORT_WAIT, versions.run_query(|it| it.trades_added()))
                 .await
                 .ok()
                 .and_then(Result::ok)
@@ -236,7 +244,8 @@ impl Validator for TableValidator {
 }
 
 fn trades_in(record: &[u8]) -> u64 {
-    entries(record).map_or(0, |(_, entries)| entries.iter().map(Entry::new_trades).sum())
+    decode_record_entries(record)
+        .map_or(0, |(_, entries)| entries.iter().map(VersionEntry::new_trades).sum())
 }
 
 fn heads(store: &VersionStore) -> Result<(Position, Heads), StoreError> {

@@ -11,11 +11,11 @@ pub use imports::{IMPORTED_MINUTES, IdsBySource, STALE_MINUTES};
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
-use crate::storage::fenced_log::record::{FieldReader, Header, RecordError, take_header};
+use crate::storage::fenced_log::record::{BatchHeader, FieldReader, RecordError, read_header};
 use crate::storage::fenced_log::sqlite::{
-    self, Checksummed, SharedStore, SqliteStore, Table, corrupt,
+    self, Checksummed, SharedStore, SqliteStore, TierTables, corrupt,
 };
-use crate::storage::fenced_log::store::{Page, StoreError};
+use crate::storage::fenced_log::store::{RowPage, StoreError};
 use cryptorun_archive::version::Version;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
@@ -27,17 +27,17 @@ use std::collections::BTreeMap;
 /// Maximum length of a table name.
 const NAME_MAX: usize = 64;
 /// Prefix of a source name in the `ids` table, marking ids that the record removed. Sorts before all source names.
-const RELEASED: char = '-';
+const RELEASED_PREFIX: char = '-';
 
 /// A table version with the bytes of its Delta log entry, which are identical in every region.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct VersionEntry {
     pub table: String,
     pub version: Version,
     pub bytes: Vec<u8>,
 }
 
-impl Entry {
+impl VersionEntry {
     pub fn new(table: &str, version: Version) -> Self {
         let bytes = version.render(table);
         Self { table: table.to_owned(), version, bytes }
@@ -45,7 +45,7 @@ impl Entry {
 
     /// Creates an entry that declares `schema`, if the version includes table settings.
     pub fn with_schema(table: &str, version: Version, schema: &str) -> Self {
-        let bytes = version.render_with(table, schema);
+        let bytes = version.render_with_schema(table, schema);
         Self { table: table.to_owned(), version, bytes }
     }
 
@@ -65,11 +65,12 @@ impl Entry {
         out
     }
 
-    fn take(take: &mut FieldReader<'_>) -> Result<Self, RecordError> {
+    fn decode(take: &mut FieldReader<'_>) -> Result<Self, RecordError> {
         let len = usize::from(take.u8("table")?);
         let name = std::str::from_utf8(take.slice(len, "table")?).ok();
-        let table =
-            name.filter(|name| is_table(name)).ok_or(RecordError::Malformed { field: "table" })?;
+        let table = name
+            .filter(|name| is_valid_table_name(name))
+            .ok_or(RecordError::Malformed { field: "table" })?;
         let number = take.u64("version")?;
         let len = take.u32("entry")? as usize;
         let bytes = take.slice(len, "entry")?.to_vec();
@@ -80,30 +81,33 @@ impl Entry {
 }
 
 /// Returns whether `name` is a valid table name. The name is used as a folder name.
-pub fn is_table(name: &str) -> bool {
+pub fn is_valid_table_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
     !name.is_empty() && name.len() <= NAME_MAX && name.bytes().all(plain)
 }
 
 /// Decodes a log record into its header and table versions.
-pub fn entries(record: &[u8]) -> Result<(Header, Vec<Entry>), RecordError> {
+pub fn decode_record_entries(
+    record: &[u8],
+) -> Result<(BatchHeader, Vec<VersionEntry>), RecordError> {
     let mut take = FieldReader { bytes: record, at: 0 };
-    let header = take_header(&mut take)?;
-    let entries: Result<Vec<Entry>, _> = (0..header.rows).map(|_| Entry::take(&mut take)).collect();
+    let header = read_header(&mut take)?;
+    let entries: Result<Vec<VersionEntry>, _> =
+        (0..header.rows).map(|_| VersionEntry::decode(&mut take)).collect();
     let entries = entries?;
-    take.end()?;
+    take.expect_end()?;
     Ok((header, entries))
 }
 
 /// Checks that a record's rows are valid table versions.
-pub fn check(record: &[u8]) -> Result<(), RecordError> {
-    entries(record).map(drop)
+pub fn validate_record(record: &[u8]) -> Result<(), RecordError> {
+    decode_record_entries(record).map(drop)
 }
 
 pub struct VersionTable;
 
 pub type VersionStore = SqliteStore<VersionTable>;
-pub type Versions = SharedStore<VersionTable>;
+pub type SharedVersionStore = SharedStore<VersionTable>;
 
 /// SQL that creates the `version` and `ids` tables. `ids` has each record's trade ids, and under `seq` 0 the union of
 /// those that can no longer be rolled back.
@@ -130,16 +134,16 @@ macro_rules! selected {
 }
 use selected;
 
-impl Table for VersionTable {
-    type Row = Entry;
+impl TierTables for VersionTable {
+    type Row = VersionEntry;
     type Observer = ids::TradeTotals;
 
     const SCHEMA: &'static str = concat!(tables!(""), regions!());
-    const STAGE: &'static str = concat!(tables!("staged_"), files!("staged_"));
+    const CREATE_STAGED: &'static str = concat!(tables!("staged_"), files!("staged_"));
     const DROP_STAGED: &'static str = "DROP TABLE IF EXISTS staged_version;
         DROP TABLE IF EXISTS staged_ids; DROP TABLE IF EXISTS staged_file;
         DROP TABLE IF EXISTS staged_settings;";
-    const TAKE_STAGED: &'static str = concat!(
+    const INSTALL_STAGED: &'static str = concat!(
         "DROP TABLE version; DROP TABLE ids; DROP TABLE file; DROP TABLE settings;
          ALTER TABLE staged_version RENAME TO version; ALTER TABLE staged_ids RENAME TO ids;
          ALTER TABLE staged_file RENAME TO file; ALTER TABLE staged_settings RENAME TO settings;",
@@ -148,7 +152,7 @@ impl Table for VersionTable {
 
     const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
 
-    fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
+    fn migrate(db: &mut Connection) -> rusqlite::Result<()> {
         for table in ["version", "staged_version"] {
             if db.table_exists(None, table)? && !db.column_exists(None, table, "sum")? {
                 db.execute_batch(&format!("ALTER TABLE {table} ADD COLUMN sum INTEGER"))?;
@@ -169,28 +173,28 @@ impl Table for VersionTable {
     fn salvage(
         db: &Connection,
         _: Position,
-        keep: &mut dyn FnMut(&Entry) -> rusqlite::Result<()>,
+        keep: &mut dyn FnMut(&VersionEntry) -> rusqlite::Result<()>,
     ) -> rusqlite::Result<Position> {
         recovery::walk(db, "", |_, entry| keep(entry))?;
         sqlite::position(db)
     }
 
-    fn rows(record: &[u8]) -> Result<Vec<Entry>, RecordError> {
-        Ok(entries(record)?.1)
+    fn decode_rows(record: &[u8]) -> Result<Vec<VersionEntry>, RecordError> {
+        Ok(decode_record_entries(record)?.1)
     }
 
-    fn row(bytes: &[u8]) -> Result<Entry, RecordError> {
+    fn decode_row(bytes: &[u8]) -> Result<VersionEntry, RecordError> {
         let mut take = FieldReader { bytes, at: 0 };
-        let entry = Entry::take(&mut take)?;
-        take.end()?;
+        let entry = VersionEntry::decode(&mut take)?;
+        take.expect_end()?;
         Ok(entry)
     }
 
-    fn put(tx: &Transaction<'_>, seq: u64, row: &Entry) -> rusqlite::Result<()> {
+    fn put(tx: &Transaction<'_>, seq: u64, row: &VersionEntry) -> rusqlite::Result<()> {
         put(tx, "", seq, row)
     }
 
-    fn put_staged(tx: &Transaction<'_>, row: &Entry) -> rusqlite::Result<()> {
+    fn put_staged(tx: &Transaction<'_>, row: &VersionEntry) -> rusqlite::Result<()> {
         put(tx, "staged_", 0, row)
     }
 
@@ -201,7 +205,7 @@ impl Table for VersionTable {
         Ok(())
     }
 
-    fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
+    fn discard_undo(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
         let mut old = tx.prepare_cached(
             "SELECT name, source, ids FROM ids WHERE seq > 0 AND seq <= ?1 ORDER BY seq, source",
         )?;
@@ -217,7 +221,7 @@ impl Table for VersionTable {
     }
 
     /// Returns a page of versions. The cursor is the last row's key, such as `trades 17`.
-    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page> {
+    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<RowPage> {
         let (name, number) = after.and_then(|key| key.split_once(' ')).unwrap_or_default();
         let number: i64 = number.parse().unwrap_or(-1);
         let mut query = db.prepare_cached(concat!(
@@ -228,29 +232,29 @@ impl Table for VersionTable {
         let (mut rows, mut size, mut last) = (Vec::<Vec<u8>>::new(), 0, None);
         while let Some(row) = found.next()? {
             if size >= bytes_max {
-                return Ok(Page { rows, next: last });
+                return Ok(RowPage { rows, next: last });
             }
-            let entry = entry(row)?;
+            let entry = read_entry_row(row)?;
             last = Some(format!("{} {}", entry.table, entry.version.number));
             let bytes = entry.encode();
             size += bytes.len();
             rows.push(bytes);
         }
-        Ok(Page { rows, next: None })
+        Ok(RowPage { rows, next: None })
     }
 }
 
 /// Reads a row of [`selected`] and verifies its checksum.
-fn entry(row: &rusqlite::Row<'_>) -> rusqlite::Result<Entry> {
+fn read_entry_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<VersionEntry> {
     let (table, number, bytes): (String, i64, Vec<u8>) = (row.get(0)?, row.get(1)?, row.get(2)?);
     match Version::parse(number.cast_unsigned(), &bytes) {
-        Ok(version) if row.get(3)? => Ok(Entry { table, version, bytes }),
+        Ok(version) if row.get(3)? => Ok(VersionEntry { table, version, bytes }),
         _ => Err(corrupt(format!("version {number} of {table} does not match its checksum"))),
     }
 }
 
-fn put(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::Result<()> {
-    let Entry { table, version, bytes } = row;
+fn put(tx: &Transaction<'_>, before: &str, seq: u64, row: &VersionEntry) -> rusqlite::Result<()> {
+    let VersionEntry { table, version, bytes } = row;
     tx.prepare_cached(&format!(
         "INSERT INTO {before}version (name, number, seq, entry, sum)
          VALUES (?1, ?2, ?3, ?4, checksum(?1, ?2, ?3, ?4))"
@@ -259,12 +263,20 @@ fn put(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::R
     put_derived(tx, before, seq, row)
 }
 
-fn put_derived(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::Result<()> {
-    let Entry { table, version, .. } = row;
+fn put_derived(
+    tx: &Transaction<'_>,
+    before: &str,
+    seq: u64,
+    row: &VersionEntry,
+) -> rusqlite::Result<()> {
+    let VersionEntry { table, version, .. } = row;
     files::put(tx, before, row)?;
     imports::put(tx, before, seq, row)?;
-    let released =
-        version.notes.released.iter().map(|(source, ids)| (format!("{RELEASED}{source}"), ids));
+    let released = version
+        .notes
+        .released
+        .iter()
+        .map(|(source, ids)| (format!("{RELEASED_PREFIX}{source}"), ids));
     for (source, ids) in
         released.chain(version.ids.iter().map(|(source, ids)| (source.clone(), ids)))
     {
@@ -281,7 +293,7 @@ fn add_ids(
     more: impl Iterator<Item = IdRange>,
 ) -> rusqlite::Result<()> {
     // `seq` 0 holds the union of all settled records, so released ids are subtracted from it.
-    let released = source.strip_prefix(RELEASED).filter(|_| seq == 0);
+    let released = source.strip_prefix(RELEASED_PREFIX).filter(|_| seq == 0);
     let source = released.unwrap_or(source);
     let known: Option<Vec<u8>> = tx
         .prepare_cached(&format!(
@@ -317,7 +329,7 @@ impl SqliteStore<VersionTable> {
         from: u64,
         seq: u64,
         limit: usize,
-    ) -> Result<Vec<Entry>, StoreError> {
+    ) -> Result<Vec<VersionEntry>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         self.select(
             concat!(selected!(), " FROM version WHERE name = ?1 AND number >= ?2 AND seq <= ?3 ORDER BY number LIMIT ?4"),
@@ -325,12 +337,16 @@ impl SqliteStore<VersionTable> {
         )
     }
 
-    pub fn last(&self, table: &str) -> Result<Option<Entry>, StoreError> {
-        self.last_of(table, u64::MAX)
+    pub fn last(&self, table: &str) -> Result<Option<VersionEntry>, StoreError> {
+        self.last_up_to_seq(table, u64::MAX)
     }
 
     /// Returns a table's last version among the records up to `seq`.
-    pub fn last_of(&self, table: &str, seq: u64) -> Result<Option<Entry>, StoreError> {
+    pub fn last_up_to_seq(
+        &self,
+        table: &str,
+        seq: u64,
+    ) -> Result<Option<VersionEntry>, StoreError> {
         let last = self.select(
             concat!(
                 selected!(),
@@ -347,7 +363,7 @@ impl SqliteStore<VersionTable> {
         table: &str,
         count: u64,
         at: WallTime,
-    ) -> Result<Option<Entry>, StoreError> {
+    ) -> Result<Option<VersionEntry>, StoreError> {
         let (mut found, mut from, mut to) = (None, 0, count);
         while from < to {
             let middle = from + (to - from) / 2;
@@ -382,7 +398,7 @@ impl SqliteStore<VersionTable> {
                 })?
                 .collect()
         };
-        read().map_err(|source| self.failed(source))
+        read().map_err(|source| self.classify_error(source))
     }
 
     pub fn tables(&self) -> Result<Vec<String>, StoreError> {
@@ -398,21 +414,25 @@ impl SqliteStore<VersionTable> {
                 }
             }
         };
-        read().map_err(|source| self.failed(source))
+        read().map_err(|source| self.classify_error(source))
     }
 
-    fn select(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<Entry>, StoreError> {
-        let read = || -> rusqlite::Result<Vec<Entry>> {
-            self.connection().prepare_cached(sql)?.query_map(with, entry)?.collect()
+    fn select(
+        &self,
+        sql: &str,
+        with: impl rusqlite::Params,
+    ) -> Result<Vec<VersionEntry>, StoreError> {
+        let read = || -> rusqlite::Result<Vec<VersionEntry>> {
+            self.connection().prepare_cached(sql)?.query_map(with, read_entry_row)?.collect()
         };
-        read().map_err(|source| self.failed(source))
+        read().map_err(|source| self.classify_error(source))
     }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::storage::fenced_log::record::{Kind, Record, position_after};
+    use crate::storage::fenced_log::record::{BatchKind, BatchRecord, position_after};
     use crate::storage::fenced_log::store::Store as _;
     use cryptorun_archive::version::{DataFile, TableSettings};
     use cryptorun_core::types::time::WallTime;
@@ -421,7 +441,7 @@ pub(crate) mod tests {
 
     const TOKEN: Token = Token { incarnation: 0, epoch: 1 };
 
-    fn version(number: u64, previous: Hash, first: u64, last: u64) -> Entry {
+    fn version(number: u64, previous: Hash, first: u64, last: u64) -> VersionEntry {
         let ids = BTreeMap::from([("kraken:BTC/USD".to_owned(), vec![IdSpan { first, last }])]);
         let file = |of: u64| DataFile {
             date: "2026-01-10".to_owned(),
@@ -436,7 +456,7 @@ pub(crate) mod tests {
         // Every tenth version is a compaction.
         let replaced = if number % 10 == 9 { number - 9..number } else { 0..0 };
         let replaced = replaced.map(file).collect();
-        let settings = (number == 0).then_some(TableSettings { created: at, keep_s: 9 });
+        let settings = (number == 0).then_some(TableSettings { created: at, retention_s: 9 });
         let token = TOKEN;
         let version = Version {
             notes: Default::default(),
@@ -449,7 +469,7 @@ pub(crate) mod tests {
             replaced,
             ids,
         };
-        Entry::new("trades", version)
+        VersionEntry::new("trades", version)
     }
 
     /// Returns a log with one version per record, each with ten trades.
@@ -459,16 +479,17 @@ pub(crate) mod tests {
             .map(|number| {
                 let entry = version(number, head, number * 10, number * 10 + 9);
                 head = entry.head();
-                let header = Header {
+                let header = BatchHeader {
                     token: TOKEN,
                     prev: end,
-                    kind: Kind::Data,
+                    kind: BatchKind::Data,
                     opened_at: WallTime(1),
                     sealed_at: WallTime(2),
                     watermark: WallTime(1),
                     rows: 1,
                 };
-                let bytes = Record { header, proofs: Vec::new(), rows: entry.encode() }.encode();
+                let bytes =
+                    BatchRecord { header, proofs: Vec::new(), rows: entry.encode() }.encode();
                 end = position_after(end, &bytes);
                 (bytes, end)
             })
@@ -480,7 +501,7 @@ pub(crate) mod tests {
         store.files("trades", WallTime(0)).unwrap()
     }
 
-    fn with(records: &[(Vec<u8>, Position)]) -> VersionStore {
+    fn store_with(records: &[(Vec<u8>, Position)]) -> VersionStore {
         let mut store = VersionStore::in_memory().unwrap();
         for (bytes, end) in records {
             store.apply(bytes, end.hash).unwrap();
@@ -489,15 +510,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn files_are_known_by_their_time_whatever_was_taken_back_or_stored_before() {
+    fn file_lifetimes_are_correct_after_rollback_and_upgrade() {
         let chain = chain(70);
-        let mut store = with(&chain);
+        let mut store = store_with(&chain);
         let all = files(&store);
         assert_eq!((all.len(), store.live_files("trades").unwrap().len()), (70, 7));
-        assert_eq!(all.iter().filter(|kept| kept.is_in(WallTime(68))).count(), 6 + 8);
+        assert_eq!(all.iter().filter(|kept| kept.is_live_at(WallTime(68))).count(), 6 + 8);
         for to in [65, 60, 59] {
             store.roll_back(to).unwrap();
-            assert_eq!(files(&store), files(&with(&chain[..to as usize])), "{to}");
+            assert_eq!(files(&store), files(&store_with(&chain[..to as usize])), "{to}");
         }
 
         let folder = tempfile::tempdir().unwrap();
@@ -516,7 +537,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn ids_follow_the_versions_that_are_there_however_old() {
+    fn ids_match_versions_after_settling_and_rollback() {
         let mut store = VersionStore::in_memory().unwrap();
         for (bytes, end) in &chain(70) {
             store.apply(bytes, end.hash).unwrap();
@@ -524,7 +545,7 @@ pub(crate) mod tests {
         assert_eq!(spans(&store), [IdRange { first: 0, last: 699 }]);
         // Ids that can no longer be rolled back are merged into one row.
         let tx = store.connection().unchecked_transaction().unwrap();
-        VersionTable::settle(&tx, 50).unwrap();
+        VersionTable::discard_undo(&tx, 50).unwrap();
         let count = |seq: &str| -> i64 {
             tx.query_row(&format!("SELECT count(*) FROM ids WHERE seq {seq}"), [], |row| row.get(0))
                 .unwrap()
@@ -538,13 +559,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn another_regions_versions_take_the_place_of_the_own_ones_whole() {
+    fn staged_snapshot_replaces_the_whole_store() {
         let (mut full, mut new) =
             (VersionStore::in_memory().unwrap(), VersionStore::in_memory().unwrap());
         for (bytes, end) in chain(50) {
             full.apply(&bytes, end.hash).unwrap();
         }
-        let rows = full.rows().unwrap();
+        let rows = full.row_snapshot().unwrap();
         let (mut after, mut anew) = (None, true);
         loop {
             let page = rows.page(after.as_deref(), 900).unwrap();
@@ -555,20 +576,20 @@ pub(crate) mod tests {
                 break;
             }
         }
-        new.staged(full.position()).unwrap();
-        new.take_staged(true).unwrap();
+        new.finish_staging(full.position()).unwrap();
+        new.install_or_discard_staged(true).unwrap();
         assert_eq!((new.position(), spans(&new)), (full.position(), spans(&full)));
         assert_eq!(new.last("trades").unwrap(), full.last("trades").unwrap());
         assert_eq!(files(&new), files(&full));
     }
 
     #[test]
-    fn a_table_is_named_like_a_folder_of_its_own() {
+    fn invalid_table_names_are_rejected() {
         let entry = version(0, Hash::ZERO, 1, 1);
         for name in ["", "../x", "Trades", "a/b"] {
-            let bent = Entry { table: name.to_owned(), ..entry.clone() }.encode();
-            assert!(VersionTable::row(&bent).is_err(), "{name:?}");
+            let corrupted = VersionEntry { table: name.to_owned(), ..entry.clone() }.encode();
+            assert!(VersionTable::decode_row(&corrupted).is_err(), "{name:?}");
         }
-        assert_eq!(VersionTable::row(&entry.encode()), Ok(entry));
+        assert_eq!(VersionTable::decode_row(&entry.encode()), Ok(entry));
     }
 }

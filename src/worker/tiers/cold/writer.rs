@@ -13,35 +13,37 @@ mod rebuild;
 mod removal;
 mod repairs;
 
-pub use forks::compare;
+pub use forks::preview_fork_merge;
 
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{self, IdRange, Side, Source};
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
-use crate::scope::tier::{EventReader, ForkMerger, Input, PendingWrite, Tier, TierError, Upkeep};
+use crate::scope::tier::{
+    EventReader, ForkMerger, Input, Maintenance, PendingWrite, TierError, TierWriter,
+};
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent, trades_of};
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::closed::ClosedCandles;
 use crate::tiers::cold::copier::{Copier, CopyError};
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::import::{Answer, Reply};
+use crate::tiers::cold::import::{ImportJobResult, ImportResultSender};
 use crate::tiers::cold::merger::Merger;
 use crate::tiers::cold::quotes::NewQuotes;
 use crate::tiers::cold::rollup::Rollup;
-use crate::tiers::cold::versions::{Entry, IdsBySource, Versions};
-use crate::tiers::cold::{TABLES, TRADES, TRADES_CSV, day, in_tables};
+use crate::tiers::cold::versions::{IdsBySource, SharedVersionStore, VersionEntry};
+use crate::tiers::cold::{TABLES, TRADES, TRADES_CSV, partition_date, to_table_scale};
 use crate::tiers::coverage::StoredIds;
 use crate::tiers::quality::Prover;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
-use cryptorun_archive::import::batch::is_timed;
+use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Scanner;
 use cryptorun_archive::schema;
-use cryptorun_archive::trades::{self, Taker, Trade};
+use cryptorun_archive::trades::{self, TableTrade, Taker};
 use cryptorun_archive::version::{
     DataFile, Ids, TableSettings, Version, VersionNotes, has_current_settings,
 };
@@ -70,7 +72,7 @@ const TRADES_MAX: usize = 500_000;
 #[derive(Debug, thiserror::Error)]
 pub enum WriterError {
     #[error(transparent)]
-    Queue(#[from] EventLogError),
+    EventLog(#[from] EventLogError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("a table's file: {0}")]
@@ -101,7 +103,7 @@ pub struct TableWriter {
     clock: Arc<dyn Clock>,
     /// Reader of the warm scope's closed candles, if this worker has that scope.
     closed: Option<ClosedCandles>,
-    longer: Rollup,
+    rollup: Rollup,
     /// Source of quote rows, if quotes are enabled for the scope.
     quotes: Option<NewQuotes>,
     merger: Merger,
@@ -110,9 +112,9 @@ pub struct TableWriter {
     /// How long a past day must be unchanged before it gets CSV copies. `None` disables CSV copies.
     csv_after: Option<Duration>,
     /// State that exists only while this worker is the scope's writer.
-    writing: Option<Writing>,
+    writing: Option<WriterState>,
     /// The result of the current import job, which is sent once its version is written.
-    asked: Option<(Answer, Reply)>,
+    pending_import_reply: Option<(ImportResultSender, ImportJobResult)>,
     watermarks: BTreeMap<Source, u64>,
     refills: Option<mpsc::Receiver<Refill>>,
     /// Resolved conflicts whose winning payload still has to be checked against the stored row.
@@ -123,16 +125,16 @@ pub struct TableWriter {
 }
 
 #[derive(Default)]
-struct Writing {
+struct WriterState {
     /// Ids of the trades that are in the table or about to be written, by source.
     ids: BTreeMap<String, IdSet>,
-    new: Vec<Trade>,
+    new: Vec<TableTrade>,
     /// Time ranges that the pending imported rows without ids cover, by source.
     covers: BTreeMap<String, IdSet>,
     /// The ids that imports own.
     imported: IdsBySource,
     /// Live trades that wait until the imported rows with their ids are removed.
-    displacing: BTreeMap<(String, u64), Trade>,
+    displacing: BTreeMap<(String, u64), TableTrade>,
     removal: Option<Removal>,
     /// Whether an import batch has arrived since the last version of live trades.
     is_importing: bool,
@@ -142,17 +144,17 @@ struct Writing {
     /// The id and time of the last trade in the latest import batch, by source.
     last_imported: BTreeMap<String, (u64, u64)>,
     /// Minutes near imported trades whose candles came from the warm tier without those trades, and must be rebuilt.
-    seams: IdsBySource,
+    boundary_minutes: IdsBySource,
 }
 
-impl Writing {
+impl WriterState {
     /// Adds a live trade. If an imported row has the same id, the live trade replaces it.
     fn add_live(&mut self, trade: &model::Trade) {
         let source = trade.source.to_string();
         if self.imported.get(&source).is_some_and(|ids| ids.contains(trade.id)) {
-            self.displacing.insert((source, trade.id), row(trade));
+            self.displacing.insert((source, trade.id), to_table_trade(trade));
         } else {
-            self.add(&source, row(trade));
+            self.add(&source, to_table_trade(trade));
         }
     }
 
@@ -165,7 +167,7 @@ impl Writing {
                 *ids = ids.without(released);
             }
         }
-        let is_free = |(source, id): &(String, u64), _: &mut Trade| {
+        let is_free = |(source, id): &(String, u64), _: &mut TableTrade| {
             released.get(source).is_some_and(|it| it.contains(*id))
         };
         for ((source, _), trade) in self.displacing.extract_if(.., is_free).collect::<Vec<_>>() {
@@ -174,7 +176,7 @@ impl Writing {
     }
 
     /// Buffers a trade unless its id is known. Returns whether the trade was new.
-    fn add(&mut self, source: &str, trade: Trade) -> bool {
+    fn add(&mut self, source: &str, trade: TableTrade) -> bool {
         if !self.ids.contains_key(source) {
             self.ids.insert(source.to_owned(), IdSet::new());
         }
@@ -186,9 +188,9 @@ impl Writing {
     }
 
     /// Records, for each source, the time range spanned by the `trades` that have no ids.
-    fn cover(&mut self, trades: &[Trade]) {
+    fn record_time_ranges(&mut self, trades: &[TableTrade]) {
         let mut times = BTreeMap::<String, IdRange>::new();
-        for trade in trades.iter().filter(|trade| is_timed(trade.id)) {
+        for trade in trades.iter().filter(|trade| is_synthetic_id(trade.id)) {
             let id = trade.id;
             let range = times.entry(trade.source()).or_insert(IdRange { first: id, last: id });
             (range.first, range.last) = (range.first.min(id), range.last.max(id));
@@ -209,20 +211,21 @@ impl TableWriter {
         closed: Option<ClosedCandles>,
         keep: Duration,
     ) -> Self {
-        let (merger, writing, asked) = (Merger::new(Arc::clone(&copier)), None, None);
+        let (merger, writing, pending_import_reply) =
+            (Merger::new(Arc::clone(&copier)), None, None);
         Self {
             consumer,
             sources,
             copier,
             clock,
             closed,
-            longer: Rollup::default(),
+            rollup: Rollup::default(),
             quotes: None,
             merger,
             keep,
             csv_after: None,
             writing,
-            asked,
+            pending_import_reply,
             watermarks: BTreeMap::new(),
             refills: None,
             corrections: Vec::new(),
@@ -246,9 +249,10 @@ impl TableWriter {
     /// Fails if a table has published versions that this worker's store does not know.
     async fn ensure_not_behind_tables(&self) -> Result<(), WriterError> {
         for table in TABLES {
-            let last = self.versions().ask(move |store| store.last(table)).await?;
+            let last = self.versions().run_query(move |store| store.last(table)).await?;
             let known = last.map_or(0, |last| last.version.number + 1);
-            let shown = self.copier.in_folder(move |folder| folder.shown(table, known)).await?;
+            let shown =
+                self.copier.in_folder(move |folder| folder.published_count(table, known)).await?;
             if shown > known {
                 return Err(WriterError::Ahead { table, shown, known });
             }
@@ -256,14 +260,14 @@ impl TableWriter {
         Ok(())
     }
 
-    fn versions(&self) -> &Versions {
+    fn versions(&self) -> &SharedVersionStore {
         &self.copier.versions
     }
 
-    fn read_in(&mut self, mut events: Vec<LoggedEvent>) {
+    fn process_events(&mut self, mut events: Vec<LoggedEvent>) {
         self.prover.iter_mut().for_each(|prover| prover.observe(&mut events));
         if self.writing.is_none() {
-            self.consumer.await_trades(trades_of(&events, &self.sources));
+            self.consumer.track_unconfirmed(trades_of(&events, &self.sources));
         }
         for LoggedEvent { event, .. } in events {
             match event {
@@ -293,30 +297,32 @@ impl TableWriter {
     }
 
     /// Writes data files with `write`, and returns the next version of `table`, which adds them and removes `replaced`.
-    async fn make(
+    async fn build_version(
         &self,
         table: &'static str,
         token: Token,
         ids: BTreeMap<String, IdSet>,
         replaced: Vec<DataFile>,
         write: impl FnOnce(&Folder) -> Result<Vec<DataFile>, WriterError> + Send + 'static,
-    ) -> Result<Entry, WriterError> {
-        self.make_noted(table, token, (ids, VersionNotes::default()), replaced, write).await
+    ) -> Result<VersionEntry, WriterError> {
+        self.build_version_with_notes(table, token, (ids, VersionNotes::default()), replaced, write)
+            .await
     }
 
-    async fn make_noted(
+    async fn build_version_with_notes(
         &self,
         table: &'static str,
         token: Token,
         (ids, mut notes): (BTreeMap<String, IdSet>, VersionNotes),
         replaced: Vec<DataFile>,
         write: impl FnOnce(&Folder) -> Result<Vec<DataFile>, WriterError> + Send + 'static,
-    ) -> Result<Entry, WriterError> {
+    ) -> Result<VersionEntry, WriterError> {
         self.copier.ensure_allowed()?;
         let offset = self.session.as_ref().map(|session| session.clock_offset());
-        notes.clock_offset_ms = offset.filter(|it| it.certain_ms() > CLOCK_WARN_MS).map(|it| it.ms);
+        notes.clock_offset_ms =
+            offset.filter(|it| it.lower_bound_ms() > CLOCK_WARN_MS).map(|it| it.ms);
         let replaces = !replaced.is_empty();
-        let told = self.versions().ask(move |store| {
+        let told = self.versions().run_query(move |store| {
             if replaces {
                 store.verify_files(table)?; // Otherwise a damaged row would spread to every region's log.
             }
@@ -347,14 +353,15 @@ impl TableWriter {
             }
             None => (0, now, Hash::ZERO),
         };
-        let keep_s =
-            if table == TRADES_CSV { csv_copies::KEEP } else { self.keep }.as_secs().max(1);
+        let retention_s = if table == TRADES_CSV { csv_copies::CSV_RETENTION } else { self.keep }
+            .as_secs()
+            .max(1);
         let created = settings.map_or(at, |settings| settings.created);
         let stated = stated.map(|entry| entry.bytes).unwrap_or_default();
         let schema = schema::from_entry(&stated).unwrap_or_default();
         let grown = schema::evolve(table, &schema);
         let is_outdated = grown.is_some() || !has_current_settings(&stated);
-        let settings = Some(TableSettings { created, keep_s })
+        let settings = Some(TableSettings { created, retention_s })
             .filter(|told| settings != Some(*told) || is_outdated);
         let schema = grown.unwrap_or(schema);
         let folder = Arc::clone(&self.copier.folder);
@@ -362,33 +369,39 @@ impl TableWriter {
             let (files, ids) = (write(&folder)?, spans(ids));
             let version =
                 Version { number, at, token, previous, settings, files, replaced, ids, notes };
-            Ok(Entry::with_schema(table, version, &schema))
+            Ok(VersionEntry::with_schema(table, version, &schema))
         };
-        self.versions().run(write).await.unwrap_or(Err(WriterError::Stopped))
+        self.versions().run_blocking(write).await.unwrap_or(Err(WriterError::Stopped))
     }
 
     /// Builds a version that adds `trades`. `ids` initially holds the time ranges covered by rows without ids.
-    async fn trades(
+    async fn build_trades_version(
         &self,
-        trades: Vec<Trade>,
+        trades: Vec<TableTrade>,
         mut ids: BTreeMap<String, IdSet>,
         token: Token,
-    ) -> Result<Entry, WriterError> {
-        for trade in trades.iter().filter(|trade| !is_timed(trade.id)) {
+    ) -> Result<VersionEntry, WriterError> {
+        for trade in trades.iter().filter(|trade| !is_synthetic_id(trade.id)) {
             ids.entry(trade.source()).or_default().insert(trade.id);
         }
-        self.make(TRADES, token, ids, Vec::new(), move |folder| write_trades(folder, trades)).await
+        self.build_version(TRADES, token, ids, Vec::new(), move |folder| {
+            write_trades(folder, trades)
+        })
+        .await
     }
 
     /// Returns a version for the finished compaction, if there is one and its input files are still live.
-    async fn merged(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {
+    async fn build_compaction_version(
+        &mut self,
+        token: Token,
+    ) -> Result<Option<VersionEntry>, WriterError> {
         let (table, merged) = self.merger.next(self.clock.wall()).await?;
         let files: Vec<DataFile> = merged.iter().map(|it| it.file.clone()).collect();
         let replaced: Vec<DataFile> = merged.into_iter().flat_map(|it| it.replaced).collect();
         if files.is_empty() {
             return Ok(None);
         }
-        let live = self.versions().ask(move |store| store.live_files(table)).await?;
+        let live = self.versions().run_query(move |store| store.live_files(table)).await?;
         let live: BTreeSet<&DataFile> = live.iter().map(|kept| &kept.file).collect();
         let made = files.clone();
         let are_here = move |folder: &Folder| Ok(folder.missing(table, made)?.is_empty());
@@ -397,20 +410,25 @@ impl TableWriter {
         {
             return Ok(None);
         }
-        self.make(table, token, BTreeMap::new(), replaced, move |_| Ok(files)).await.map(Some)
+        self.build_version(table, token, BTreeMap::new(), replaced, move |_| Ok(files))
+            .await
+            .map(Some)
     }
 }
 
-fn write_trades(folder: &Folder, mut trades: Vec<Trade>) -> Result<Vec<DataFile>, WriterError> {
+fn write_trades(
+    folder: &Folder,
+    mut trades: Vec<TableTrade>,
+) -> Result<Vec<DataFile>, WriterError> {
     // Sort ids as signed integers, to match the Parquet column's type.
     trades.sort_unstable_by(|a, b| {
         (&a.venue, &a.symbol, a.id.cast_signed()).cmp(&(&b.venue, &b.symbol, b.id.cast_signed()))
     });
-    days(folder, TRADES, trades, |trade| trade.at_us, trades::write)
+    write_daily_files(folder, TRADES, trades, |trade| trade.at_us, trades::write)
 }
 
 /// Writes one file per day, preserving the order of rows within each day.
-fn days<R>(
+fn write_daily_files<R>(
     folder: &Folder,
     table: &str,
     mut rows: Vec<R>,
@@ -423,7 +441,8 @@ fn days<R>(
     }
     let mut files = Vec::new();
     for rows in rows.chunk_by(|a, b| day_of(a) == day_of(b)) {
-        let (bytes, date) = (Bytes::from(write(rows)?), day(WallTime(at_us(&rows[0]) / 1000)));
+        let (bytes, date) =
+            (Bytes::from(write(rows)?), partition_date(WallTime(at_us(&rows[0]) / 1000)));
         let file = DataFile {
             date,
             hash: Hash::of(&bytes),
@@ -448,14 +467,14 @@ fn spans(ids: BTreeMap<String, IdSet>) -> Ids {
         .collect()
 }
 
-pub(crate) fn row(trade: &model::Trade) -> Trade {
-    Trade {
+pub(crate) fn to_table_trade(trade: &model::Trade) -> TableTrade {
+    TableTrade {
         venue: trade.source.venue.as_str().into(),
         symbol: trade.source.symbol.clone(),
         id: trade.id,
         at_us: trade.at_us,
-        price: in_tables(trade.price.into(), trade.price_scale),
-        quantity: in_tables(trade.qty.into(), trade.qty_scale),
+        price: to_table_scale(trade.price.into(), trade.price_scale),
+        quantity: to_table_scale(trade.qty.into(), trade.qty_scale),
         taker: match trade.taker {
             Side::Buy => Taker::Buy,
             Side::Sell => Taker::Sell,
@@ -464,17 +483,17 @@ pub(crate) fn row(trade: &model::Trade) -> Trade {
 }
 
 #[async_trait]
-impl Tier for TableWriter {
-    type Forked = Vec<ForkedVersion>;
+impl TierWriter for TableWriter {
+    type ForkData = Vec<ForkedVersion>;
 
     async fn begin(&mut self) -> Result<(), TierError> {
         self.ensure_not_behind_tables().await?;
         let ids = self
             .versions()
-            .ask(|store| Ok((store.ids(TRADES)?, store.ownership()?.of(None))))
+            .run_query(|store| Ok((store.ids(TRADES)?, store.ownership()?.of(None))))
             .await;
         let (ids, imported) = ids.map_err(WriterError::from)?;
-        self.writing = Some(Writing { ids, imported, ..Writing::default() });
+        self.writing = Some(WriterState { ids, imported, ..WriterState::default() });
         self.prover.iter_mut().for_each(Prover::begin);
         self.begin_datasets().await?;
         self.consumer.rewind();
@@ -482,23 +501,24 @@ impl Tier for TableWriter {
     }
 
     fn end(&mut self) {
-        (self.writing, self.asked) = (None, None);
+        (self.writing, self.pending_import_reply) = (None, None);
         self.merger.stop();
-        self.copier.given_up.clear();
+        self.copier.pending_losses.clear();
         self.copier.imports.clear();
         self.consumer.rewind();
     }
 
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError> {
-        if let Some(entry) = self.merged_import(token).await? {
+        if let Some(entry) = self.build_merged_import_version(token).await? {
             return Ok(PendingWrite { rows: entry.encode(), count: 1, ..PendingWrite::default() });
         }
-        let (watermark, upto) = (before.max(self.watermark()), self.consumer.position());
-        let mut ready = PendingWrite { watermark, upto, ..PendingWrite::default() };
+        let (watermark, acknowledge_up_to) =
+            (before.max(self.watermark()), self.consumer.position());
+        let mut ready = PendingWrite { watermark, acknowledge_up_to, ..PendingWrite::default() };
         self.advance_expiry();
         let Some(writing) = &mut self.writing else { return Ok(ready) };
         if !writing.displacing.is_empty() {
-            ready.upto = LogOffset::default(); // Do not acknowledge the events until these trades are written.
+            ready.acknowledge_up_to = LogOffset::default(); // Do not acknowledge the events until these trades are written.
         }
         let held =
             |source: &Source| writing.ids.get(&source.to_string()).cloned().unwrap_or_default();
@@ -507,9 +527,9 @@ impl Tier for TableWriter {
         let new = std::mem::take(&mut writing.new);
         let covers = std::mem::take(&mut writing.covers);
         if !new.is_empty() {
-            made.push(self.trades(new, covers, token).await?);
+            made.push(self.build_trades_version(new, covers, token).await?);
         }
-        made.extend(self.datasets(token).await?);
+        made.extend(self.build_dataset_versions(token).await?);
         for entry in made {
             ready.rows.extend(entry.encode());
             ready.count += 1;
@@ -521,11 +541,11 @@ impl Tier for TableWriter {
         Some(self)
     }
 
-    fn forks(&mut self) -> Option<&mut dyn ForkMerger<Self::Forked>> {
+    fn forks(&mut self) -> Option<&mut dyn ForkMerger<Self::ForkData>> {
         Some(self)
     }
 
-    fn upkeep(&mut self) -> Option<&mut dyn Upkeep> {
+    fn maintenance(&mut self) -> Option<&mut dyn Maintenance> {
         Some(self)
     }
 }
@@ -543,9 +563,9 @@ impl EventReader for TableWriter {
         }
     }
 
-    async fn take(&mut self, input: Input) -> Result<(), TierError> {
+    async fn process(&mut self, input: Input) -> Result<(), TierError> {
         match (input, &mut self.writing) {
-            (Input::Events(events), _) => self.read_in(events),
+            (Input::Events(events), _) => self.process_events(events),
             (Input::Refill(Refill::Missing(trades)), Some(writing)) => {
                 trades.iter().for_each(|trade| writing.add_live(trade));
             }
@@ -563,7 +583,7 @@ impl EventReader for TableWriter {
             if events.is_empty() {
                 break;
             }
-            self.read_in(events);
+            self.process_events(events);
         }
         Ok(())
     }
@@ -573,16 +593,16 @@ impl EventReader for TableWriter {
     }
 
     /// Returns `None`, because every region's event log has the unwritten trades.
-    fn in_flight(&mut self, _: WallTime) -> Option<PendingWrite> {
+    fn pending_rows(&mut self, _: WallTime) -> Option<PendingWrite> {
         None
     }
 
-    fn written(&mut self, upto: LogOffset) {
+    fn acknowledge_written(&mut self, upto: LogOffset) {
         self.reply_to_import();
         self.consumer.acknowledge(upto);
     }
 
-    async fn followed(&mut self) -> Result<(), TierError> {
+    async fn acknowledge_replicated(&mut self) -> Result<(), TierError> {
         let mut stored = self.versions().stored_ids().await.map_err(WriterError::from)?;
         if let Some(prover) = &self.prover {
             stored = prover.with_expired(stored, &self.sources);
@@ -593,33 +613,33 @@ impl EventReader for TableWriter {
 }
 
 #[async_trait]
-impl Upkeep for TableWriter {
-    async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError> {
+impl Maintenance for TableWriter {
+    async fn next_maintenance_write(&mut self, token: Token) -> Result<PendingWrite, TierError> {
         if let Some(writing) = &mut self.writing {
             // Wake the writer for leftover import work. Candle rebuilds wait while import batches keep arriving.
             if !std::mem::take(&mut writing.is_importing) || !writing.displacing.is_empty() {
-                self.copier.imports.come.notify_one();
+                self.copier.imports.work_available.notify_one();
             }
         }
-        let mut made = self.without_lost(token).await?;
+        let mut made = self.build_lost_files_version(token).await?;
         if made.is_none() {
-            made = self.corrected(token).await?;
+            made = self.build_correction_version(token).await?;
         }
         if made.is_none() {
-            made = self.without_expired(token).await?;
+            made = self.build_expiry_version(token).await?;
         }
         if made.is_none() {
-            made = self.merged(token).await?;
+            made = self.build_compaction_version(token).await?;
         }
         if made.is_none() {
-            made = self.csv_copies(token).await?;
+            made = self.build_csv_version(token).await?;
         }
-        let rows = made.iter().flat_map(Entry::encode).collect();
+        let rows = made.iter().flat_map(VersionEntry::encode).collect();
         Ok(PendingWrite { rows, count: u32::from(made.is_some()), ..PendingWrite::default() })
     }
 
     fn import_waiting(&self) -> Arc<Notify> {
-        Arc::clone(&self.copier.imports.come)
+        Arc::clone(&self.copier.imports.work_available)
     }
 
     async fn import(&mut self, token: Token) -> Result<PendingWrite, TierError> {

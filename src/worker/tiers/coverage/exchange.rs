@@ -2,7 +2,7 @@
 //!
 //! Messages use bincode, so adding a field requires a new call number.
 
-use super::{Coverage, lock};
+use super::{CoverageTracker, lock};
 use crate::ingest::ids::IdSet;
 use crate::ingest::ids::SourceIds;
 use crate::ingest::model::{Source, Trade};
@@ -25,11 +25,11 @@ use tokio::time::timeout;
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(120);
 /// Delay before contacting a worker that is new or did not respond.
 const EXCHANGE_RETRY: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The sources that one worker follows, and the trade ids that it holds.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Summary {
+pub struct CoverageSummary {
     pub(super) worker: String,
     pub(super) sources: Vec<SourceSummary>,
     pub(super) conflicts: Vec<Conflict>,
@@ -62,40 +62,40 @@ pub struct TradesPage {
     pub(super) cursor: Option<(u64, u64)>,
 }
 
-impl Coverage {
+impl CoverageTracker {
     /// Handles a coverage request from another region.
     ///
     /// # Errors
     /// Fails if the request is malformed or the event log cannot be read.
-    pub async fn answer(
+    pub async fn handle_request(
         &self,
         region: &RegionName,
         kind: u8,
         body: &Bytes,
     ) -> Result<Bytes, String> {
         if kind == FACTS {
-            return self.answer_facts(region, body);
+            return self.handle_facts_request(region, body);
         }
         if kind == COVERAGE {
-            self.ledger.learn(region, decode(body)?, self.parts.session.cluster_time());
+            self.ledger.record_summary(region, decode(body)?, self.parts.session.cluster_time());
             return Ok(encode(&self.summary_for(region)));
         }
         let mut request: TradesRequest = decode(body)?;
-        request.wanted.retain(|source, _| self.parts.hot.shares(source, region));
+        request.wanted.retain(|source, _| self.parts.hot.may_share(source, region));
         Ok(encode(&self.search_log(request).await?))
     }
 
-    pub(super) async fn keep_exchanging(&self) {
+    pub(super) async fn summary_exchange_loop(&self) {
         loop {
             self.refresh_retention().await;
             for partner in self.parts.hot.partners() {
                 let (last, now) = (
-                    lock(&self.exchanged).get(&partner).copied(),
+                    lock(&self.last_exchange).get(&partner).copied(),
                     self.parts.platform.clock.boot(),
                 );
                 if !self.parts.regions.is_up(&partner.0) {
                     // Forget the last exchange, so that summaries are compared as soon as the link is back.
-                    lock(&self.exchanged).remove(&partner);
+                    lock(&self.last_exchange).remove(&partner);
                 } else if last.is_none_or(|at| now - at >= EXCHANGE_INTERVAL) {
                     self.exchange(partner).await;
                 }
@@ -107,7 +107,7 @@ impl Coverage {
                 }
             };
             if timeout(EXCHANGE_RETRY, wanted).await.is_ok() {
-                lock(&self.exchanged).clear();
+                lock(&self.last_exchange).clear();
             }
         }
     }
@@ -119,11 +119,12 @@ impl Coverage {
             return false;
         }
         let own = encode(&self.summary_for(&region));
-        let answer = self.parts.regions.peers.call(number, COVERAGE, own, ANSWER_TIMEOUT).await;
+        let answer = self.parts.regions.peers.call(number, COVERAGE, own, RESPONSE_TIMEOUT).await;
         match answer.map_err(|error| error.to_string()).and_then(|body| decode(&body)) {
             Ok(summary) => {
-                self.ledger.learn(&region, summary, self.parts.session.cluster_time());
-                lock(&self.exchanged).insert((region, number), self.parts.platform.clock.boot());
+                self.ledger.record_summary(&region, summary, self.parts.session.cluster_time());
+                lock(&self.last_exchange)
+                    .insert((region, number), self.parts.platform.clock.boot());
                 true
             }
             Err(why) => {
@@ -139,7 +140,7 @@ impl Coverage {
         request: &TradesRequest,
     ) -> Result<TradesPage, String> {
         let answer =
-            self.parts.regions.peers.call(number, TRADES, encode(request), ANSWER_TIMEOUT).await;
+            self.parts.regions.peers.call(number, TRADES, encode(request), RESPONSE_TIMEOUT).await;
         decode(&answer.map_err(|error| error.to_string())?)
     }
 
@@ -156,7 +157,7 @@ impl Coverage {
         trades
             .retain(|trade| wanted.get_mut(&trade.source).is_some_and(|ids| ids.remove(trade.id)));
         wanted.retain(|_, ids| !ids.is_empty());
-        self.ledger.correct(&mut trades);
+        self.ledger.apply_corrections(&mut trades);
         let cursor = next.filter(|_| !wanted.is_empty()).map(|at| (at.segment, at.offset));
         Ok(TradesPage { trades, cursor })
     }
@@ -167,15 +168,15 @@ impl Coverage {
         }
     }
 
-    fn summary_for(&self, region: &RegionName) -> Summary {
+    fn summary_for(&self, region: &RegionName) -> CoverageSummary {
         let hot = &self.parts.hot;
         let (shared, kept): (Vec<&Source>, Vec<&Source>) =
-            hot.sources().iter().partition(|source| hot.shares(source, region));
+            hot.sources().iter().partition(|source| hot.may_share(source, region));
         let resident =
             |source: &Source| Some((Hash::of(source.to_string().as_bytes()), hot.home_of(source)?));
         let mut conflicts = self.ledger.conflicts();
-        conflicts.retain(|conflict| hot.shares(&conflict.kept.source, region));
-        Summary {
+        conflicts.retain(|conflict| hot.may_share(&conflict.kept.source, region));
+        CoverageSummary {
             worker: self.parts.worker.clone(),
             sources: shared.into_iter().map(|source| self.ledger.summary_of(source)).collect(),
             conflicts,
@@ -185,7 +186,7 @@ impl Coverage {
 }
 
 #[async_trait]
-impl CallHandler for Coverage {
+impl CallHandler for CoverageTracker {
     async fn handle_call(
         &self,
         _: &DataService,
@@ -193,6 +194,6 @@ impl CallHandler for Coverage {
         kind: u8,
         body: &Bytes,
     ) -> Result<Bytes, ServiceError> {
-        Ok(self.answer(&from.id.region.as_str().into(), kind, body).await?)
+        Ok(self.handle_request(&from.id.region.as_str().into(), kind, body).await?)
     }
 }

@@ -3,7 +3,7 @@
 //! Sharing facts lets a region that cannot reach a venue prove that a pair is quiet, and spreads the venue requests
 //! over the regions.
 
-use super::Coverage;
+use super::CoverageTracker;
 use crate::ingest::feed::{Fact, Latest};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
@@ -21,9 +21,9 @@ use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Faster polling at startup, because a worker with an empty event log waits for the first region's facts.
-const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between requests for all facts, in case the other worker has restarted and reset its change counter.
-const FULL_INTERVAL: Duration = Duration::from_secs(60);
+const FULL_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One source's venue facts. Changes are numbered, so that another region can request only newer ones.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ pub(super) struct FactsPage {
 
 impl SourceFacts {
     /// Records a fact as change number `change`. Returns whether the fact was new.
-    pub fn take(&mut self, fact: Fact, change: u64) -> bool {
+    pub fn apply(&mut self, fact: Fact, change: u64) -> bool {
         match fact {
             Fact::Latest(latest) if Some(latest) > self.latest => {
                 (self.latest, self.latest_change) = (Some(latest), change);
@@ -106,50 +106,56 @@ fn rank(first: TradeMark) -> impl Ord {
     (series::offset(first.id), std::cmp::Reverse(first.id))
 }
 
-impl Coverage {
+impl CoverageTracker {
     /// Waits until facts from another region have been received and passed to the feeds.
-    pub async fn briefed(&self) {
-        drop(self.is_briefed.subscribe().wait_for(|is_briefed| *is_briefed).await);
+    pub async fn wait_for_peer_facts(&self) {
+        drop(self.has_peer_facts.subscribe().wait_for(|has_peer_facts| *has_peer_facts).await);
     }
 
-    pub(super) fn answer_facts(&self, region: &RegionName, body: &Bytes) -> Result<Bytes, String> {
+    pub(super) fn handle_facts_request(
+        &self,
+        region: &RegionName,
+        body: &Bytes,
+    ) -> Result<Bytes, String> {
         if !self.parts.hot.knows_residencies() {
             return Err("this worker does not know yet where its data may go".to_owned());
         }
         let mut page = self.ledger.facts_since(decode(body)?);
-        page.facts.retain(|(source, _)| self.parts.hot.shares(source, region));
+        page.facts.retain(|(source, _)| self.parts.hot.may_share(source, region));
         Ok(encode(&page))
     }
 
-    pub(super) async fn keep_exchanging_facts(&self) {
+    pub(super) async fn facts_exchange_loop(&self) {
         let (mut changes, mut next_full) = (BTreeMap::<u64, u64>::new(), Instant::now());
         loop {
             if Instant::now() >= next_full {
-                (changes, next_full) = (BTreeMap::new(), Instant::now() + FULL_INTERVAL);
+                (changes, next_full) = (BTreeMap::new(), Instant::now() + FULL_SYNC_INTERVAL);
             }
             let partners = self.parts.hot.partners().into_iter();
             let reachable = partners.filter(|(region, _)| {
-                !*self.is_briefed.borrow() || self.parts.regions.is_up(region)
+                !*self.has_peer_facts.borrow() || self.parts.regions.is_up(region)
             });
             let known = std::mem::take(&mut changes);
             let requests = reachable
                 .map(|(_, number)| self.request_facts(number, known.get(&number).copied()));
             let pages: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-            let has_answer = !pages.is_empty();
+            let has_response = !pages.is_empty();
             for (number, FactsPage { change, facts }) in pages {
                 changes.insert(number, change);
                 for (source, fact) in facts {
-                    if self.parts.hot.take_fact(&source, fact) && matches!(fact, Fact::Latest(_)) {
-                        self.parts.hot.tell_feed(source, fact).await;
+                    if self.parts.hot.record_fact(&source, fact) && matches!(fact, Fact::Latest(_))
+                    {
+                        self.parts.hot.send_fact_to_feed(source, fact).await;
                     }
                 }
             }
-            self.tell_feeds_of_numbering().await;
-            self.is_briefed
-                .send_if_modified(|is_briefed| has_answer && !std::mem::replace(is_briefed, true));
+            self.send_numbering_to_feeds().await;
+            self.has_peer_facts.send_if_modified(|has_peer_facts| {
+                has_response && !std::mem::replace(has_peer_facts, true)
+            });
             let is_starting =
-                !*self.is_briefed.borrow() && self.started.elapsed() < POLL_INTERVAL * 2;
-            sleep(if is_starting { FIRST_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+                !*self.has_peer_facts.borrow() && self.started.elapsed() < POLL_INTERVAL * 2;
+            sleep(if is_starting { STARTUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 
@@ -161,8 +167,8 @@ impl Coverage {
     }
 
     /// Sends skipped ids and new id series to the feeds, so that they stop waiting for those ids and follow the series.
-    async fn tell_feeds_of_numbering(&self) {
-        let numbered = self.ledger.numberings();
+    async fn send_numbering_to_feeds(&self) {
+        let numbered = self.ledger.numbering_facts();
         let resume =
             if numbered.is_empty() { BTreeMap::new() } else { self.parts.hot.resume_points() };
         for (source, facts) in numbered {
@@ -171,7 +177,7 @@ impl Coverage {
             let series = facts.series.filter(|first| resume.is_none_or(|it| it.last.id < first.id));
             let skipped = gaps.within(&facts.not_issued);
             for fact in skipped.ranges().map(Fact::NotIssued).chain(series.map(Fact::SeriesBegan)) {
-                self.parts.hot.tell_feed(source.clone(), fact).await;
+                self.parts.hot.send_fact_to_feed(source.clone(), fact).await;
             }
         }
     }

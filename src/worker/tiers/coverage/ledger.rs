@@ -4,7 +4,7 @@
 //! Invariant: an id is recorded as received only after its trade is on disk, so the saved ledger never claims more than
 //! the log had. The file is derived state: without it, coverage begins at the oldest event.
 
-use super::exchange::{SourceSummary, Summary};
+use super::exchange::{CoverageSummary, SourceSummary};
 use super::facts::{FactsPage, SourceFacts};
 use super::{checksum, lock};
 use crate::ingest::feed::{Fact, FeedEvent};
@@ -16,7 +16,7 @@ use crate::ingest::series;
 use crate::scope::conflict::Conflict;
 use crate::storage::event_log::{EventLog, EventLogError, LoggedEvent};
 use crate::storage::findings::StoredPart;
-use crate::tiers::quality::Evidence;
+use crate::tiers::quality::IdEvidence;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -37,7 +37,7 @@ const FILE: &str = "coverage.json";
 /// Every summary carries the conflicts, so only the newest are kept. The audit log has all of them.
 const CONFLICTS_MAX: usize = 256;
 /// A worker that has sent no summary for this long is assumed to have left the cluster.
-const PEER_KEPT: Millis = Millis::days(7);
+const PEER_EXPIRY: Millis = Millis::days(7);
 /// How long a region may take to fetch trades older than its own first trade. Regions subscribe at different times, so
 /// one of them always has earlier trades than the others.
 const BACKFILL_GRACE: Duration = Duration::from_secs(15);
@@ -56,7 +56,7 @@ struct State {
 
 /// The JSON form of [`State`]. Sources are in a list because JSON keys must be strings.
 #[derive(Serialize, Deserialize)]
-struct Saved {
+struct SavedLedger {
     sources: Vec<(Source, SourceRecord)>,
     peers: Vec<PeerRecord>,
     conflicts: Vec<Conflict>,
@@ -107,7 +107,7 @@ impl Ledger {
         // The log's resume points omit holes left by the repair, so they are used only if there is no saved ledger.
         let is_derived = saved.is_none();
         let mut state = saved.unwrap_or_default();
-        let resume = log.resume_all();
+        let resume = log.all_resume_points();
         for (source, record) in &mut state.sources {
             // The event log may have been deleted or replaced by an older one.
             let reached = resume.get(source).map(|it| IdSet::span(0, it.last.id));
@@ -137,20 +137,20 @@ impl Ledger {
         let saved = {
             let state = lock(&self.0);
             let sources = state.sources.clone().into_iter().collect();
-            Saved { sources, peers: state.peers.clone(), conflicts: state.conflicts.clone() }
+            SavedLedger { sources, peers: state.peers.clone(), conflicts: state.conflicts.clone() }
         };
         disk::replace(disk, Path::new(FILE), &checksum::add(&serde_json::to_vec(&saved)?))
     }
 
     /// Records events that are already on disk.
-    pub fn take(&self, events: &[FeedEvent]) {
+    pub fn record_events(&self, events: &[FeedEvent]) {
         let mut state = lock(&self.0);
         for event in events {
             match event {
                 FeedEvent::Trade(trade, _) => {
                     let record = state.record(&trade.source);
                     for fact in record.facts.implied_by(record.received.last(), trade) {
-                        state.take_fact(&trade.source, fact);
+                        state.record_fact(&trade.source, fact);
                     }
                     state.record(&trade.source).receive(trade);
                 }
@@ -164,16 +164,16 @@ impl Ledger {
     }
 
     /// Records a venue fact. Returns whether the fact was new.
-    pub fn take_fact(&self, source: &Source, fact: Fact) -> bool {
-        lock(&self.0).take_fact(source, fact)
+    pub fn record_fact(&self, source: &Source, fact: Fact) -> bool {
+        lock(&self.0).record_fact(source, fact)
     }
 
     /// Returns the evidence used to prove that a source's time ranges are complete.
-    pub fn evidence(&self, source: &Source) -> Evidence {
+    pub fn evidence(&self, source: &Source) -> IdEvidence {
         let (not_issued, lost) = (self.not_issued(source), self.lost(source));
         let state = lock(&self.0);
-        let Some(record) = state.sources.get(source) else { return Evidence::default() };
-        Evidence {
+        let Some(record) = state.sources.get(source) else { return IdEvidence::default() };
+        IdEvidence {
             not_issued,
             lost,
             latest: record.facts.latest,
@@ -217,7 +217,7 @@ impl Ledger {
     }
 
     /// Returns the facts of the sources whose ids are not consecutive.
-    pub(super) fn numberings(&self) -> Vec<(Source, SourceFacts)> {
+    pub(super) fn numbering_facts(&self) -> Vec<(Source, SourceFacts)> {
         let state = lock(&self.0);
         let sources = state
             .sources
@@ -235,7 +235,7 @@ impl Ledger {
     }
 
     /// Marks ids as not received, after a search of the event log did not find them.
-    pub fn forget(&self, absent: &SourceIds) {
+    pub fn mark_not_received(&self, absent: &SourceIds) {
         let mut state = lock(&self.0);
         for (source, ids) in absent {
             let record = state.record(source);
@@ -431,8 +431,13 @@ impl Ledger {
     }
 
     /// Records another worker's coverage summary.
-    pub(super) fn learn(&self, region: &RegionName, summary: Summary, now: WallTime) {
-        let Summary { worker, sources, conflicts, resident } = summary;
+    pub(super) fn record_summary(
+        &self,
+        region: &RegionName,
+        summary: CoverageSummary,
+        now: WallTime,
+    ) {
+        let CoverageSummary { worker, sources, conflicts, resident } = summary;
         conflicts.into_iter().for_each(|conflict| self.add_conflict(conflict));
         let mut state = lock(&self.0);
         let (mut follows, mut available) = (BTreeSet::new(), SourceIds::new());
@@ -447,7 +452,7 @@ impl Ledger {
         }
         state.peers.retain(|peer| {
             (&peer.region, &peer.worker) != (region, &worker)
-                && now.since(peer.heard_at) < PEER_KEPT
+                && now.since(peer.heard_at) < PEER_EXPIRY
         });
         let region = region.clone();
         state.peers.push(PeerRecord {
@@ -478,7 +483,7 @@ impl Ledger {
     }
 
     /// Replaces each trade that lost a conflict with the winner, because a log search finds the first version stored.
-    pub fn correct(&self, trades: &mut [Trade]) {
+    pub fn apply_corrections(&self, trades: &mut [Trade]) {
         for conflict in lock(&self.0).conflicts.iter().filter(|it| it.is_decided()) {
             let wrong = trades.iter_mut().filter(|trade| is_same_id(trade, &conflict.kept));
             wrong.for_each(|trade| trade.clone_from(&conflict.kept));
@@ -491,10 +496,10 @@ impl State {
         self.sources.entry(source.clone()).or_default()
     }
 
-    fn take_fact(&mut self, source: &Source, fact: Fact) -> bool {
+    fn record_fact(&mut self, source: &Source, fact: Fact) -> bool {
         let change = self.changes + 1;
         let record = self.record(source);
-        if !record.facts.take(fact, change) {
+        if !record.facts.apply(fact, change) {
             return false;
         }
         if matches!(fact, Fact::SeriesBegan(_)) {
@@ -588,7 +593,7 @@ fn read(disk: &dyn Disk) -> io::Result<Option<State>> {
     if !disk.exists(Path::new(FILE))? {
         return Ok(None);
     }
-    let Saved { sources, peers, conflicts } =
+    let SavedLedger { sources, peers, conflicts } =
         serde_json::from_slice(checksum::verify(&disk.read(Path::new(FILE))?)?)?;
     Ok(Some(State { sources: sources.into_iter().collect(), peers, conflicts, changes: 0 }))
 }
@@ -599,7 +604,7 @@ fn oldest_trades(
     mut sources: BTreeSet<Source>,
 ) -> Result<BTreeMap<Source, (u64, u64)>, EventLogError> {
     let (mut found, mut at) = (BTreeMap::new(), LogOffset::default());
-    while let Some(start) = sources.iter().map(|source| log.holding(source, 0)).min() {
+    while let Some(start) = sources.iter().map(|source| log.start_offset_for(source, 0)).min() {
         let from = at.max(start);
         let (events, next) = log.read(from)?;
         for event in events {

@@ -28,13 +28,11 @@ pub struct EventLogScrubber {
 impl EventLogScrubber {
     #[boxed]
     pub async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(async {
-            tokio::join!(self.keep_scrubbing(), self.keep_refilling())
-        })
-        .await;
+        stop.run_until_cancelled(async { tokio::join!(self.scrub_loop(), self.refill_loop()) })
+            .await;
     }
 
-    async fn keep_scrubbing(&self) {
+    async fn scrub_loop(&self) {
         loop {
             let next = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY);
             for number in self.log.segment_numbers().rev() {
@@ -51,7 +49,7 @@ impl EventLogScrubber {
         }
     }
 
-    async fn keep_refilling(&self) {
+    async fn refill_loop(&self) {
         let (findings, has_lost) = (self.log.findings(), self.log.has_lost_events());
         let (mut lost, mut is_listed) = (SourceIds::new(), false);
         loop {
@@ -62,7 +60,7 @@ impl EventLogScrubber {
                     sleep(30 * RETRY_INTERVAL).await; // The scrub loop logs the error.
                     continue;
                 };
-                self.ledger.forget(&absent);
+                self.ledger.mark_not_received(&absent);
                 absent
                     .into_iter()
                     .for_each(|(source, ids)| lost.entry(source).or_default().insert_all(&ids));

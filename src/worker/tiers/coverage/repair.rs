@@ -4,12 +4,12 @@
 //! reaches the replicas through the scope's chain.
 
 use super::exchange::TradesRequest;
-use super::{Coverage, CoveredScope, Standing};
+use super::{CoverageTracker, CoveredScope, IdCoverage};
 use crate::ingest::feed::{Fact, FeedEvent, Via};
 use crate::ingest::ids::IdSet;
 use crate::ingest::ids::SourceIds;
 use crate::ingest::model::{Source, Trade};
-use crate::ingest::pace::doubled;
+use crate::ingest::pace::exponential_delay;
 use crate::scope::conflict::Conflict;
 use crate::scope::refill::Refill;
 use cryptorun_core::model::scope::ScopeId;
@@ -22,14 +22,14 @@ use tokio::time::{sleep, timeout};
 
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// A new holder writes its event log backlog immediately, so only holes that remain after this time are repaired.
-const BACKLOG_WRITTEN_WITHIN: Duration = Duration::from_secs(10);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const NEW_HOLDER_GRACE: Duration = Duration::from_secs(10);
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(30);
 /// Pause between 1 MB reads of an event log, so that live trades have priority.
 const READ_PAUSE: Duration = Duration::from_millis(25);
 /// Maximum pages of venue history per source and pass, so that one long hole does not starve the others.
 const VENUE_PAGES_MAX: usize = 20;
 /// Number of consecutive passes in which the venue must omit a trade before the trade counts as lost.
-const ABSENT_ANSWERS: u32 = 3;
+const PASSES_BEFORE_LOST: u32 = 3;
 
 enum Destination<'a> {
     EventLog,
@@ -41,14 +41,14 @@ enum Destination<'a> {
 struct Blocked;
 
 /// Ids that neither the regions nor the venue could supply, or that the venue skipped.
-struct Absent {
+struct UnavailableIds {
     ids: IdSet,
     skipped: IdSet,
 }
 
 /// The state of one scope's repair between passes.
 #[derive(Default)]
-struct Progress {
+struct RepairState {
     next_pass: BootTime,
     fruitless_passes: u32,
     /// Ids that the venue did not list, and the number of consecutive passes in which it did not.
@@ -57,61 +57,61 @@ struct Progress {
     corrected: (Token, Vec<Conflict>),
 }
 
-impl Coverage {
-    pub(super) async fn keep_repairing(&self) {
+impl CoverageTracker {
+    pub(super) async fn repair_loop(&self) {
         // Each scope has its own loop, so that one long backfill does not delay the others.
-        let tiers = self.parts.scopes.iter().map(|(id, scope)| self.keep_repairing_tier(id, scope));
-        tokio::join!(self.keep_repairing_log(), futures_util::future::join_all(tiers));
+        let tiers = self.parts.scopes.iter().map(|(id, scope)| self.tier_repair_loop(id, scope));
+        tokio::join!(self.log_repair_loop(), futures_util::future::join_all(tiers));
     }
 
-    async fn keep_repairing_log(&self) {
-        let (scope, mut progress) = (self.hot_scope(), Progress::default());
+    async fn log_repair_loop(&self) {
+        let (scope, mut progress) = (self.hot_scope(), RepairState::default());
         loop {
             sleep(REPAIR_INTERVAL).await;
             if self.parts.platform.clock.boot() >= progress.next_pass {
-                let holes = holes(self.log_standings());
-                self.pass(&scope, holes, Destination::EventLog, &mut progress).await;
+                let holes = holes(self.log_coverage());
+                self.repair_pass(&scope, holes, Destination::EventLog, &mut progress).await;
             }
         }
     }
 
-    async fn keep_repairing_tier(&self, id: &ScopeId, scope: &CoveredScope) {
-        let mut progress = Progress::default();
+    async fn tier_repair_loop(&self, id: &ScopeId, scope: &CoveredScope) {
+        let mut progress = RepairState::default();
         loop {
             sleep(scope.grace.min(5 * REPAIR_INTERVAL)).await;
             let Some(lease) = self.parts.session.holds(id) else { continue };
             if progress.corrected.0 != lease.token {
                 let next_pass =
-                    self.parts.platform.clock.boot() + scope.grace.min(BACKLOG_WRITTEN_WITHIN);
-                progress = Progress {
+                    self.parts.platform.clock.boot() + scope.grace.min(NEW_HOLDER_GRACE);
+                progress = RepairState {
                     corrected: (lease.token, Vec::new()),
                     next_pass,
-                    ..Progress::default()
+                    ..RepairState::default()
                 };
             }
             if self.parts.platform.clock.boot() < progress.next_pass {
                 continue;
             }
-            let Ok(standings) = self.tier_standings(id, scope).await else { continue };
-            let mut holes = holes(standings);
+            let Ok(coverages) = self.tier_coverage(id, scope).await else { continue };
+            let mut holes = holes(coverages);
             // Skip ids that the event log also lacks: they reach the tier once the log is repaired.
             holes
                 .iter_mut()
                 .for_each(|(source, ids)| *ids = ids.without(&self.ledger.missing(source)));
-            if self.pass(id, holes, Destination::Tier(scope), &mut progress).await {
+            if self.repair_pass(id, holes, Destination::Tier(scope), &mut progress).await {
                 progress.next_pass = self.parts.platform.clock.boot() + scope.grace;
             }
-            self.correct(scope, &mut progress.corrected.1).await;
+            self.send_corrections(scope, &mut progress.corrected.1).await;
         }
     }
 
     /// Runs one repair pass over the local log, other regions and the venue. Returns whether any trade was recovered.
-    async fn pass(
+    async fn repair_pass(
         &self,
         scope: &ScopeId,
         mut holes: SourceIds,
         mut to: Destination<'_>,
-        progress: &mut Progress,
+        progress: &mut RepairState,
     ) -> bool {
         let before = count(&holes);
         if before == 0 {
@@ -119,13 +119,14 @@ impl Coverage {
             return false;
         }
         let absent = self.fetch(&mut holes, &mut to).await.unwrap_or_default();
-        self.give_up(scope, absent, progress);
+        self.record_unavailable(scope, absent, progress);
         let (recovered, missing) = (before - count(&holes), count(&holes));
         if recovered > 0 {
             tracing::info!(%scope, recovered, missing, "holes refilled");
             progress.fruitless_passes = 0;
         } else {
-            let wait = doubled(REPAIR_INTERVAL, progress.fruitless_passes, RETRY_MAX);
+            let wait =
+                exponential_delay(REPAIR_INTERVAL, progress.fruitless_passes, MAX_RETRY_BACKOFF);
             progress.next_pass = self.parts.platform.clock.boot() + wait;
             progress.fruitless_passes = progress.fruitless_passes.saturating_add(1);
         }
@@ -138,29 +139,29 @@ impl Coverage {
         &self,
         wanted: &mut SourceIds,
         to: &mut Destination<'_>,
-    ) -> Result<BTreeMap<Source, Absent>, Blocked> {
+    ) -> Result<BTreeMap<Source, UnavailableIds>, Blocked> {
         if !matches!(to, Destination::EventLog) {
-            let held = part(wanted, |source| self.ledger.retained(source));
+            let held = intersect_ids(wanted, |source| self.ledger.retained(source));
             if let Some(not_found) = self.search(None, held, wanted, to).await? {
-                self.ledger.forget(&not_found);
+                self.ledger.mark_not_received(&not_found);
             }
         }
-        let mut have_all_answered = self.parts.hot.are_all_members_known();
+        let mut have_all_responded = self.parts.hot.are_all_members_known();
         for partner in self.parts.hot.partners() {
             if count(wanted) == 0 {
                 break;
             }
-            let has_answered =
+            let has_responded =
                 self.parts.regions.is_up(&partner.0) && self.exchange(partner.clone()).await;
-            let held = part(wanted, |source| self.ledger.available_in(&partner.0, source));
-            have_all_answered &=
-                has_answered && self.search(Some(&partner), held, wanted, to).await?.is_some();
+            let held = intersect_ids(wanted, |source| self.ledger.available_in(&partner.0, source));
+            have_all_responded &=
+                has_responded && self.search(Some(&partner), held, wanted, to).await?.is_some();
         }
         let mut absent = BTreeMap::new();
         for source in wanted.keys().cloned().collect::<Vec<_>>() {
-            let (ids, skipped) = self.ask_venue(&source, wanted, to).await?;
-            let ids = if have_all_answered { ids } else { skipped.clone() };
-            absent.extend((!ids.is_empty()).then_some((source, Absent { ids, skipped })));
+            let (ids, skipped) = self.fetch_from_venue(&source, wanted, to).await?;
+            let ids = if have_all_responded { ids } else { skipped.clone() };
+            absent.extend((!ids.is_empty()).then_some((source, UnavailableIds { ids, skipped })));
         }
         Ok(absent)
     }
@@ -199,7 +200,7 @@ impl Coverage {
     }
 
     /// Fetches trades from the venue. Returns the wanted ids that its history omits, and the ids that it skipped.
-    async fn ask_venue(
+    async fn fetch_from_venue(
         &self,
         source: &Source,
         wanted: &mut SourceIds,
@@ -214,7 +215,7 @@ impl Coverage {
             let times = self.ledger.times_around(source, ids);
             let times = *times.start()..=now_us.min(*times.end());
             match self.parts.history.trades_by_id(source, ids, times).await {
-                Ok(listed) if listed.answered.is_empty() => {
+                Ok(listed) if listed.covered.is_empty() => {
                     // The venue's history does not include these ids yet, and never will if their series has ended.
                     if self.ledger.has_series_ended(source, ids.first) {
                         answered.insert_range(ids);
@@ -222,7 +223,7 @@ impl Coverage {
                     open.remove_range(ids);
                 }
                 Ok(listed) => {
-                    answered.insert_all(&listed.answered);
+                    answered.insert_all(&listed.covered);
                     skipped.insert_all(&listed.skipped);
                     open = open.without(&answered);
                     self.deliver(listed.trades, &Via::History, wanted, to).await?;
@@ -265,17 +266,22 @@ impl Coverage {
         Ok(())
     }
 
-    fn give_up(&self, scope: &ScopeId, absent: BTreeMap<Source, Absent>, progress: &mut Progress) {
+    fn record_unavailable(
+        &self,
+        scope: &ScopeId,
+        absent: BTreeMap<Source, UnavailableIds>,
+        progress: &mut RepairState,
+    ) {
         let before = std::mem::take(&mut progress.absent);
-        for (source, Absent { ids, skipped }) in absent {
+        for (source, UnavailableIds { ids, skipped }) in absent {
             let again = before.get(&source).map(|(known, passes)| (ids.within(known), passes + 1));
             let (ids, passes) = again.filter(|(ids, _)| !ids.is_empty()).unwrap_or((ids, 1));
-            if passes < ABSENT_ANSWERS {
+            if passes < PASSES_BEFORE_LOST {
                 progress.absent.insert(source, (ids, passes));
                 continue;
             }
             for not_issued in ids.within(&skipped).ranges() {
-                self.ledger.take_fact(&source, Fact::NotIssued(not_issued));
+                self.ledger.record_fact(&source, Fact::NotIssued(not_issued));
             }
             let ids = ids.without(&skipped);
             if ids.is_empty() {
@@ -290,7 +296,7 @@ impl Coverage {
     }
 
     /// Sends each resolved conflict to the writer once, after the tier has stored the trade.
-    async fn correct(&self, scope: &CoveredScope, done: &mut Vec<Conflict>) {
+    async fn send_corrections(&self, scope: &CoveredScope, done: &mut Vec<Conflict>) {
         let mut conflicts = self.ledger.conflicts();
         done.retain(|conflict| conflicts.contains(conflict));
         conflicts.retain(|it| {
@@ -310,7 +316,7 @@ impl Coverage {
                 (SourceIds::from([(source.clone(), needed)]), Vec::new());
             let fetched = self.fetch(&mut wanted, &mut Destination::Memory(&mut neighbours)).await;
             if fetched.is_ok() && count(&wanted) == 0 {
-                self.ledger.correct(&mut neighbours);
+                self.ledger.apply_corrections(&mut neighbours);
                 let refill = Refill::Corrected { conflict: Box::new(conflict.clone()), neighbours };
                 done.extend(send(scope, refill).await.ok().map(|()| conflict));
             }
@@ -324,12 +330,12 @@ async fn send(scope: &CoveredScope, refill: Refill) -> Result<(), Blocked> {
     timeout(scope.grace, scope.refills.send(refill)).await.ok().and_then(Result::ok).ok_or(Blocked)
 }
 
-fn holes(standings: Vec<Standing>) -> SourceIds {
-    let with_holes = standings.into_iter().filter(|it| !it.holes.is_empty());
+fn holes(coverages: Vec<IdCoverage>) -> SourceIds {
+    let with_holes = coverages.into_iter().filter(|it| !it.holes.is_empty());
     with_holes.map(|it| (it.source, it.holes)).collect()
 }
 
-fn part(wanted: &SourceIds, held: impl Fn(&Source) -> IdSet) -> SourceIds {
+fn intersect_ids(wanted: &SourceIds, held: impl Fn(&Source) -> IdSet) -> SourceIds {
     wanted.iter().map(|(source, ids)| (source.clone(), ids.within(&held(source)))).collect()
 }
 

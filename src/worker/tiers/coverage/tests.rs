@@ -1,5 +1,5 @@
 use super::*;
-use crate::app::assembly::testkit::{EAST, EU, Lab, REGIONS, WEST, cold, source, warm};
+use crate::app::assembly::testkit::{EAST, EU, REGIONS, TestWorkers, WEST, cold, source, warm};
 use crate::ingest::feed::Via;
 use crate::ingest::model::Trade;
 use crate::scope::conflict::Decider;
@@ -9,7 +9,12 @@ const BTC: &str = "BTC/USD";
 const ETH: &str = "ETH/USD";
 const BOTH: &str = "BTC/USD, ETH/USD";
 
-async fn coverage(lab: &Lab, region: &str, scope: &ScopeId, symbol: &str) -> SourceCoverage {
+async fn coverage(
+    lab: &TestWorkers,
+    region: &str,
+    scope: &ScopeId,
+    symbol: &str,
+) -> SourceCoverage {
     let rows =
         lab.site(region).shared.coverage.report().await.unwrap().into_iter().map(|(_, row)| row);
     rows.into_iter().find(|row| row.scope == *scope && row.symbol == symbol).unwrap()
@@ -20,8 +25,8 @@ fn hot(region: &str) -> ScopeId {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_returns_with_an_empty_disk_refills_from_other_regions() {
-    let lab = Lab::three([BTC; 3]);
+async fn holder_with_an_empty_disk_refills_from_other_regions() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.state().is_history_down = true;
     lab.run(90, &[BTC]).await;
     lab.kill(EAST);
@@ -37,13 +42,13 @@ async fn a_holder_that_returns_with_an_empty_disk_refills_from_other_regions() {
     assert_eq!(coverage(&lab, EAST, &warm(), BTC).await.holes, []);
     lab.state().is_history_down = false;
     lab.run(60, &[]).await;
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
     assert_eq!(coverage(&lab, EAST, &hot(EAST), BTC).await.state, CoverageState::Complete);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backfill_of_earlier_trades_is_no_gap_of_the_feed() {
-    let lab = Lab::three([BTC; 3]);
+async fn backfill_of_earlier_trades_is_not_reported_as_a_gap() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(60, &[BTC]).await;
     lab.start(EU, BTC);
     let watch = async {
@@ -61,8 +66,8 @@ async fn a_backfill_of_earlier_trades_is_no_gap_of_the_feed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn earlier_trades_of_a_quiet_pair_reach_the_holder_before_they_are_due() {
-    let lab = Lab::three(["BTC/USD, ETH/USD"; 3]);
+async fn quiet_pairs_earlier_trades_reach_the_holder_in_time() {
+    let lab = TestWorkers::three(["BTC/USD, ETH/USD"; 3]);
     lab.run(5, &[BTC]).await;
     let long_ago_us = lab.now().0 * 1000 - 3_600_000_000;
     let trades: Vec<Trade> =
@@ -74,15 +79,17 @@ async fn earlier_trades_of_a_quiet_pair_reach_the_holder_before_they_are_due() {
     assert_eq!(lab.site(EAST).shared.hot.ledger().received(&source(ETH)).count(), 5);
     lab.run(200, &[BTC]).await;
     assert_eq!(REGIONS.map(|region| lab.errors(region, "coverage")), [0; 3]);
-    lab.assert_whole(ETH).await;
+    lab.assert_matches_venue(ETH).await;
 }
 
 #[test]
-fn earlier_trades_that_no_backfill_brings_become_overdue() {
+fn earlier_trades_become_overdue_after_the_backfill_grace() {
     let (ledger, btc) = (Ledger::default(), source(BTC));
-    let trade =
-        Trade { id: 50, ..crate::app::assembly::testkit::State::default().issue(btc.clone(), 1) };
-    ledger.take(&[FeedEvent::Trade(trade, Via::Feed)]);
+    let trade = Trade {
+        id: 50,
+        ..crate::app::assembly::testkit::TestWorkersState::default().issue(btc.clone(), 1)
+    };
+    ledger.record_events(&[FeedEvent::Trade(trade, Via::Feed)]);
     let theirs = exchange::SourceSummary {
         source: btc.clone(),
         available: IdSet::span(10, 50),
@@ -90,16 +97,16 @@ fn earlier_trades_that_no_backfill_brings_become_overdue() {
         ends: None,
     };
     let (worker, conflicts, resident) = Default::default();
-    let summary = exchange::Summary { worker, sources: vec![theirs], conflicts, resident };
-    ledger.learn(&WEST.into(), summary, WallTime(0));
+    let summary = exchange::CoverageSummary { worker, sources: vec![theirs], conflicts, resident };
+    ledger.record_summary(&WEST.into(), summary, WallTime(0));
     let at = |seconds| ledger.advance(BootTime(0) + Duration::from_secs(seconds))[&btc].first;
     assert_eq!((at(0), at(14), ledger.overdue(&btc).count()), (50, 50, 0));
     assert_eq!((at(15), ledger.overdue(&btc)), (10, IdSet::span(10, 49)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_symbol_that_the_holder_leaves_out_is_a_hole_and_is_not_acknowledged() {
-    let lab = Lab::three([BTC, BOTH, BOTH]);
+async fn symbol_omitted_by_the_holder_is_an_unacknowledged_hole() {
+    let lab = TestWorkers::three([BTC, BOTH, BOTH]);
     lab.run(400, &[BTC, ETH]).await;
     for scope in [warm(), cold()] {
         let found = coverage(&lab, WEST, &scope, ETH).await;
@@ -109,23 +116,23 @@ async fn a_symbol_that_the_holder_leaves_out_is_a_hole_and_is_not_acknowledged()
             lab.check(WEST, &scope, Check::Coverage).cause().ends_with("most of kraken:ETH/USD")
         );
     }
-    let waiting = lab.site(WEST).shared.log.needs()["cold/global"];
+    let waiting = lab.site(WEST).shared.log.backlog_bytes()["cold/global"];
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, WEST));
     lab.run(80, &[]).await;
-    lab.assert_whole(ETH).await;
+    lab.assert_matches_venue(ETH).await;
     assert_eq!(lab.check(EU, &cold(), Check::Coverage), CheckResult::Pass);
-    assert!(lab.site(EU).shared.log.needs()["cold/global"] < waiting / 2);
+    assert!(lab.site(EU).shared.log.backlog_bytes()["cold/global"] < waiting / 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn trades_that_no_region_heard_come_from_the_venue_or_are_recorded_as_lost() {
-    let lab = Lab::three([BTC; 3]);
+async fn trades_missed_everywhere_are_refetched_or_marked_lost() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(70, &[BTC]).await;
     lab.state().cut_off = REGIONS.into();
     lab.run(40, &[BTC]).await;
     assert_eq!(coverage(&lab, WEST, &hot(WEST), BTC).await.state, CoverageState::Unknown);
     assert!(lab.site(WEST).shared.hot.lag(&source(BTC)) > Duration::from_secs(30));
-    lab.state().listed.retain(|trade| !(180..=184).contains(&trade.id));
+    lab.state().venue_trades.retain(|trade| !(180..=184).contains(&trade.id));
     lab.state().cut_off.clear();
     lab.state().is_history_down = true;
     lab.run(120, &[BTC]).await;
@@ -153,15 +160,15 @@ async fn trades_that_no_region_heard_come_from_the_venue_or_are_recorded_as_lost
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_trades_of_a_file_that_was_marked_lost_are_stored_again() {
-    let lab = Lab::three([BOTH; 3]);
+async fn trades_of_a_lost_file_are_stored_again() {
+    let lab = TestWorkers::three([BOTH; 3]);
     lab.run(30, &[BTC, ETH]).await;
     let east = lab.site(EAST);
     let file = east
         .tables()
         .copier
         .versions
-        .ask(|store| store.live_files("trades"))
+        .run_query(|store| store.live_files("trades"))
         .await
         .unwrap()
         .remove(1)
@@ -173,14 +180,14 @@ async fn the_trades_of_a_file_that_was_marked_lost_are_stored_again() {
             .unwrap();
     }
     let (table, file) = east.tables().confirm_lost(&file.path()).await.unwrap();
-    east.tables().copier.given_up.add(&table, file);
+    east.tables().copier.pending_losses.add(&table, file);
     lab.run(100, &[]).await;
-    lab.assert_whole(BTC).await;
-    lab.assert_whole(ETH).await;
+    lab.assert_matches_venue(BTC).await;
+    lab.assert_matches_venue(ETH).await;
 }
 
 /// Starts three regions, of which `us-east-1` stores trade 170 with a price that differs from the venue's.
-async fn with_a_wrong_trade(lab: &Lab) {
+async fn with_a_wrong_trade(lab: &TestWorkers) {
     lab.state().scrub_every = Some("1h");
     REGIONS.iter().for_each(|region| lab.start(region, BTC));
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
@@ -189,7 +196,7 @@ async fn with_a_wrong_trade(lab: &Lab) {
         id: 170,
         price: 99_999,
         at_us: lab.now().0 * 1000,
-        ..lab.state().listed[0].clone()
+        ..lab.state().venue_trades[0].clone()
     };
     let (east, wrong) = (lab.site(EAST).shared, [FeedEvent::Trade(wrong, Via::Feed)]);
     lab.state().cut_off.insert(EAST);
@@ -202,7 +209,7 @@ async fn with_a_wrong_trade(lab: &Lab) {
 
 #[tokio::test(start_paused = true)]
 async fn a_correction_reaches_the_candles_and_tables_of_every_region() {
-    let lab = Lab::new();
+    let lab = TestWorkers::new();
     with_a_wrong_trade(&lab).await;
     lab.run(120, &[]).await;
     assert_eq!(
@@ -210,20 +217,20 @@ async fn a_correction_reaches_the_candles_and_tables_of_every_region() {
         1,
         "the replica noticed it and had the trades compared"
     );
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
     assert_eq!(lab.check(WEST, &warm(), Check::Recompute), CheckResult::Pass);
     let [conflict] = &lab.site(EU).shared.coverage.conflicts()[..] else { panic!("one conflict") };
     assert_eq!((conflict.decided_by, conflict.other.price), (Decider::Venue, 99_999));
 }
 
 #[tokio::test(start_paused = true)]
-async fn conflict_resolution_decides_where_the_venue_cannot() {
+async fn conflict_policy_applies_when_venue_history_is_down() {
     for (rule, decider, is_kept) in [
         ("timestamp_wins", Decider::Timestamp, true),
         ("primary_region_wins, primary_region: us-west-2", Decider::PrimaryRegion, false),
         ("manual_review", Decider::ManualReview, true),
     ] {
-        let (lab, file) = (Lab::new(), tempfile::NamedTempFile::new().unwrap());
+        let (lab, file) = (TestWorkers::new(), tempfile::NamedTempFile::new().unwrap());
         std::fs::write(
             &file,
             format!("cold: {{ streaming: {{ replication: {{ conflict_resolution: {rule} }} }} }}"),
@@ -239,8 +246,8 @@ async fn conflict_resolution_decides_where_the_venue_cannot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_region_that_stands_in_follows_the_symbols_that_only_the_lost_region_had() {
-    let lab = Lab::new();
+async fn standby_region_follows_symbols_unique_to_the_lost_region() {
+    let lab = TestWorkers::new();
     lab.state().yaml = "  hot/us-east-1: {}".to_owned();
     [(EAST, "BTC/USD, ETH/USD, SOL/USD"), (WEST, BTC), (EU, BOTH)]
         .iter()
@@ -259,8 +266,8 @@ async fn a_region_that_stands_in_follows_the_symbols_that_only_the_lost_region_h
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_saved_ledger_keeps_lost_trades_and_claims_no_more_than_its_log() {
-    let lab = Lab::three([BTC; 3]);
+async fn reopened_ledger_keeps_lost_ids_and_never_exceeds_its_log() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(10, &[BTC]).await;
     let east = lab.site(EAST);
     east.shared.hot.ledger().mark_lost(&source(BTC), &IdSet::span(50, 60));
@@ -281,6 +288,6 @@ async fn a_saved_ledger_keeps_lost_trades_and_claims_no_more_than_its_log() {
         Ledger::open(&east.disk, &east.shared.log).unwrap().lost(&source(BTC)),
         IdSet::span(50, 60)
     );
-    let empty_log = Lab::new().open(EAST, BTC).shared.log;
+    let empty_log = TestWorkers::new().open(EAST, BTC).shared.log;
     assert!(Ledger::open(&east.disk, &empty_log).unwrap().received(&source(BTC)).is_empty());
 }

@@ -4,7 +4,7 @@ use crate::storage::event_log::{EventLog, EventLogSettings};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -45,14 +45,16 @@ impl Connector for FakeBroker {
 
 #[async_trait]
 impl Broker for FakeClient {
-    async fn publish(&self, messages: &[Message]) -> Result<(), String> {
+    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), String> {
         let delay = self.broker.0.lock().unwrap().publish_delay;
         sleep(delay).await;
         let mut state = self.broker.0.lock().unwrap();
         if self.number <= state.broken_clients {
             return Err("fatal error".to_owned());
         }
-        let id = |message: &Message| message.id.rsplit(':').next().unwrap().parse::<u64>().unwrap();
+        let id = |message: &BrokerMessage| {
+            message.id.rsplit(':').next().unwrap().parse::<u64>().unwrap()
+        };
         state.stored.extend(messages.iter().map(id));
         Ok(())
     }
@@ -72,7 +74,7 @@ impl Origin for FakeOrigin {
         None
     }
 
-    fn leaves(&self, _: &Source, _: &str) -> Result<(), Denied> {
+    fn check_residency(&self, _: &Source, _: &str) -> Result<(), Denied> {
         self.residency.lock().unwrap().clone()
     }
 }
@@ -87,7 +89,7 @@ struct Fixture {
 
 impl Fixture {
     fn start(residency: Result<(), Denied>) -> Self {
-        let driver = || Driver::Task {
+        let driver = || WriterMode::Task {
             spawn: Arc::new(TokioSpawn),
             sync_delay: Arc::new(|| Duration::from_millis(1)),
         };
@@ -126,13 +128,13 @@ impl Fixture {
     }
 }
 
-fn undirected() -> Denied {
-    Denied::Undirected { scope: "warm/global".parse().unwrap(), from: "us-east-1".into() }
+fn no_directive_error() -> Denied {
+    Denied::NoDirective { scope: "warm/global".parse().unwrap(), from: "us-east-1".into() }
 }
 
 #[tokio::test(start_paused = true)]
 async fn trades_wait_for_the_first_directive() {
-    let fixture = Fixture::start(Err(undirected()));
+    let fixture = Fixture::start(Err(no_directive_error()));
     fixture.append_and_wait(1..4, 120).await;
     assert!(fixture.broker().stored.is_empty());
     assert_eq!(fixture.lag_seconds(), 120.0);
@@ -143,14 +145,14 @@ async fn trades_wait_for_the_first_directive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_trades_are_skipped_if_the_directive_keeps_them_at_home() {
-    let fixture = Fixture::start(Err(undirected()));
+async fn waiting_trades_are_skipped_if_residency_forbids_the_broker() {
+    let fixture = Fixture::start(Err(no_directive_error()));
     fixture.append_and_wait(1..4, 60).await;
     let waiting_bytes = fixture.log.status().waiting_bytes;
 
     let (scope, home) = ("warm/global".parse().unwrap(), "eu-west-1".into());
     *fixture.origin.residency.lock().unwrap() =
-        Err(Denied::Stays { scope, home, from: "us-east-1".into() });
+        Err(Denied::Residency { scope, home, from: "us-east-1".into() });
     sleep(MAX_BACKOFF * 2).await;
     assert!(fixture.broker().stored.is_empty());
     assert!(fixture.log.status().waiting_bytes < waiting_bytes);
@@ -186,7 +188,7 @@ async fn lag_grows_during_an_outage_and_returns_to_zero() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lag_keeps_growing_while_a_slow_broker_works_through_a_backlog() {
+async fn lag_grows_while_a_slow_broker_drains_a_backlog() {
     let fixture = Fixture::start(Ok(()));
     fixture.broker().publish_delay = Duration::from_secs(10);
     fixture.append_and_wait(1..20_000, 25).await;
@@ -199,7 +201,7 @@ async fn lag_keeps_growing_while_a_slow_broker_works_through_a_backlog() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lag_stays_low_while_a_distant_broker_keeps_up_with_a_busy_feed() {
+async fn lag_stays_low_while_a_distant_broker_keeps_up() {
     let fixture = Fixture::start(Ok(()));
     fixture.broker().publish_delay = Duration::from_millis(1_500);
     for second in 0..60 {
@@ -210,7 +212,7 @@ async fn lag_stays_low_while_a_distant_broker_keeps_up_with_a_busy_feed() {
 }
 
 #[test]
-fn a_trade_is_sent_with_where_it_came_from() {
+fn message_headers_identify_the_trades_origin() {
     let message = message(&trade(7), &Via::Feed, &"us-east-1".into(), "3.1".parse().ok());
     assert_eq!((&*message.id, &*message.subject), ("kraken:BTC/USD:7", "kraken.BTC-USD"));
     let headers = [("Region", "us-east-1"), ("Via", "feed"), ("Token", "3.1")];

@@ -3,7 +3,7 @@
 //! The venue whose order book was unverified for the least time recently wins, then the one with the lowest delay. The
 //! current preferred venue keeps its place against one that is only slightly better.
 
-use super::Hot;
+use super::HotTier;
 use super::quotes::SourcedQuote;
 use crate::ingest::model::{Source, Symbol, VenueId};
 use std::collections::BTreeMap;
@@ -11,11 +11,12 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 /// Unverified times are compared in steps of this size, so that similar ones tie.
-const DOUBT_STEP: Duration = Duration::from_secs(15);
+const UNVERIFIED_STEP: Duration = Duration::from_secs(15);
 /// Feed delays are compared in steps of this size, so that similar ones tie.
 const DELAY_STEP: Duration = Duration::from_millis(100);
 /// Tie-break order of venues that are otherwise equally good.
-const CASCADE: [VenueId; 4] = [VenueId::Kraken, VenueId::Okx, VenueId::Binance, VenueId::Coinbase];
+const VENUE_PRIORITY: [VenueId; 4] =
+    [VenueId::Kraken, VenueId::Okx, VenueId::Binance, VenueId::Coinbase];
 
 /// A clock error above this is reported as uncertain timing, because no network delay is this long.
 pub const UNCERTAIN_US: u64 = 1_000_000;
@@ -23,27 +24,27 @@ pub const UNCERTAIN_US: u64 = 1_000_000;
 /// The most recently preferred venue of each pair.
 pub type PreferredVenues = BTreeMap<Symbol, VenueId>;
 
-impl Hot {
+impl HotTier {
     /// Returns the quote of each source, sorted by symbol with the preferred venue first.
-    pub fn best_first(&self, sources: Vec<Source>) -> Vec<(Source, Option<SourcedQuote>)> {
+    pub fn ranked_quotes(&self, sources: Vec<Source>) -> Vec<(Source, Option<SourcedQuote>)> {
         let mut all: Vec<_> =
-            sources.into_iter().map(|source| (self.offer(&source), source)).collect();
-        let mut leads = self.leads.lock().unwrap_or_else(PoisonError::into_inner);
+            sources.into_iter().map(|source| (self.quote_with_status(&source), source)).collect();
+        let mut preferred = self.preferred_venues.lock().unwrap_or_else(PoisonError::into_inner);
         all.sort_by_cached_key(|(offer, source)| {
-            let doubted = offer.as_ref().map_or(Duration::MAX, |offer| offer.doubted);
+            let doubted = offer.as_ref().map_or(Duration::MAX, |offer| offer.unverified_for);
             let delay = offer.as_ref().and_then(|offer| offer.delay).unwrap_or_default();
             let symbol = self.parts.symbol_map.configured(source);
-            let led = leads.get(symbol) == Some(&source.venue);
-            let delay = if led { delay.saturating_sub(DELAY_STEP / 2) } else { delay };
+            let was_preferred = preferred.get(symbol) == Some(&source.venue);
+            let delay = if was_preferred { delay.saturating_sub(DELAY_STEP / 2) } else { delay };
             (
                 symbol.clone(),
                 offer.is_none(),
                 offer.as_ref().is_none_or(|offer| offer.stale.is_some()),
-                offer.as_ref().is_none_or(|offer| offer.rests),
-                doubted.as_millis() / DOUBT_STEP.as_millis(),
+                offer.as_ref().is_none_or(|offer| offer.is_idle),
+                doubted.as_millis() / UNVERIFIED_STEP.as_millis(),
                 delay.as_millis() / DELAY_STEP.as_millis(),
-                !led,
-                CASCADE.iter().position(|venue| *venue == source.venue),
+                !was_preferred,
+                VENUE_PRIORITY.iter().position(|venue| *venue == source.venue),
             )
         });
         let symbol = |source| self.parts.symbol_map.configured(source);
@@ -52,7 +53,7 @@ impl Hot {
         }) {
             // A single source was requested by name, which says nothing about the preferred venue.
             if let [(_, first), _, ..] = of_symbol {
-                leads.insert(symbol(first).clone(), first.venue);
+                preferred.insert(symbol(first).clone(), first.venue);
             }
         }
         all.into_iter().map(|(offer, source)| (source, offer)).collect()

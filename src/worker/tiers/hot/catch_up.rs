@@ -1,6 +1,6 @@
 //! Reads trades that were evicted from memory back from the event log, for API clients and lagging regions.
 
-use super::Hot;
+use super::HotTier;
 use super::recent::ReceivedTrade;
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::ids::IdSet;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 /// Events to read beyond a full page, to find late trades that were stored out of order.
-const LOOK_AHEAD: usize = 100_000;
+const LOOK_AHEAD_EVENTS: usize = 100_000;
 
 /// A position in a scan of the event log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,31 +22,31 @@ pub struct CatchUpCursor {
     until: LogOffset,
 }
 
-impl Hot {
+impl HotTier {
     /// Returns a cursor that starts at the oldest of the given `(source, id)` trades.
     pub(super) fn catch_up_cursor(&self, lacking: &[(Source, u64)]) -> Option<CatchUpCursor> {
         let log = self.log.as_ref()?;
-        let at = lacking.iter().map(|(source, id)| log.holding(source, *id)).min()?;
+        let at = lacking.iter().map(|(source, id)| log.start_offset_for(source, *id)).min()?;
         Some(CatchUpCursor { at, until: log.status().end })
     }
 
     /// Reads the next trades at a cursor, and the cursor to continue at if any. Returns `None` if the read fails.
-    pub(super) async fn pass(
+    pub(super) async fn read_at_cursor(
         &self,
-        through: CatchUpCursor,
+        cursor: CatchUpCursor,
     ) -> Option<(Vec<Trade>, Option<CatchUpCursor>)> {
-        let (events, next) = self.with_log(move |log| log.read(through.at)).await?;
+        let (events, next) = self.with_log(move |log| log.read(cursor.at)).await?;
         let trade = |event| match event {
             FeedEvent::Trade(trade, _) => Some(trade),
             _ => None,
         };
-        let rest = next > through.at && next < through.until;
-        let rest = rest.then_some(CatchUpCursor { at: next, ..through });
+        let rest = next > cursor.at && next < cursor.until;
+        let rest = rest.then_some(CatchUpCursor { at: next, ..cursor });
         Some((events.into_iter().filter_map(trade).collect(), rest))
     }
 
     /// Returns a source's evicted trades after an id, in id order.
-    pub(super) async fn past(
+    pub(super) async fn read_evicted(
         &self,
         source: &Source,
         after: u64,
@@ -55,9 +55,9 @@ impl Hot {
         let ids = self.recent().evicted_after(source, after).filter(|_| limit > 0);
         let Some(ids) = ids else { return Vec::new() };
         let (source, now) = (source.clone(), self.now());
-        let found = self.with_log(move |log| find(log, &source, &ids, limit)).await;
-        let heard = |(trade, via)| ReceivedTrade { trade, via, at: now };
-        found.unwrap_or_default().into_iter().map(heard).collect()
+        let found = self.with_log(move |log| find_trades(log, &source, &ids, limit)).await;
+        let to_received = |(trade, via)| ReceivedTrade { trade, via, at: now };
+        found.unwrap_or_default().into_iter().map(to_received).collect()
     }
 
     /// Reads the next part of the log that may hold `wanted` trades. Returns all its trades and the position to
@@ -71,7 +71,7 @@ impl Hot {
         let lacking: Vec<_> = wanted.iter().filter_map(first).collect();
         let Some(start) = self.catch_up_cursor(&lacking) else { return Some((Vec::new(), None)) };
         let (trades, rest) = self
-            .pass(CatchUpCursor { at: start.at.max(from.unwrap_or_default()), ..start })
+            .read_at_cursor(CatchUpCursor { at: start.at.max(from.unwrap_or_default()), ..start })
             .await?;
         Some((trades, rest.map(|rest| rest.at)))
     }
@@ -87,8 +87,10 @@ impl Hot {
 
     /// Returns the ids that the feed knows to be missing and fetches by itself.
     pub(crate) fn gaps_of_feed(&self, source: &Source) -> IdSet {
-        let resume =
-            self.log.as_ref().and_then(|log| log.resume(source.venue).remove(&source.symbol));
+        let resume = self
+            .log
+            .as_ref()
+            .and_then(|log| log.resume_points(source.venue).remove(&source.symbol));
         resume.into_iter().flat_map(|resume| resume.missing).map(|missing| missing.ids).collect()
     }
 
@@ -114,15 +116,15 @@ impl Hot {
 }
 
 /// Returns the first `limit` trades among `ids` from the event log, in id order.
-fn find(
+fn find_trades(
     log: &EventLog,
     source: &Source,
     ids: &IdSet,
     limit: usize,
 ) -> Result<Vec<(Trade, Via)>, EventLogError> {
     let Some(first) = ids.first() else { return Ok(Vec::new()) };
-    let (mut at, mut found, mut read) = (log.holding(source, first), BTreeMap::new(), 0);
-    while read < LOOK_AHEAD {
+    let (mut at, mut found, mut read) = (log.start_offset_for(source, first), BTreeMap::new(), 0);
+    while read < LOOK_AHEAD_EVENTS {
         let (events, next) = log.read(at)?;
         if next == at {
             break;

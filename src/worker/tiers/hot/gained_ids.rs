@@ -1,6 +1,6 @@
 //! Delta encoding of the trade ids that a region announces. A source with a few new consecutive ids takes one byte.
 
-use super::message::State;
+use super::message::LinkState;
 use crate::ingest::model::IdRange;
 
 /// Newly received id ranges, keyed and sorted by the source's index in the last `State` message.
@@ -12,33 +12,33 @@ pub type GainedIds = Vec<(u16, Vec<IdRange>)>;
 /// for each range its zigzag distance from the next expected id and its length minus one.
 pub type IdDeltas = Vec<u64>;
 
-const MORE: u64 = 3;
+const CODE_RANGES: u64 = 3;
 
 /// The last announced id by source index. Both ends of a link keep identical copies.
 #[derive(Default)]
 pub struct LastIds(Vec<u64>);
 
 impl LastIds {
-    pub fn of(state: &State) -> Self {
+    pub fn of(state: &LinkState) -> Self {
         let last = |ids: &[IdRange]| ids.last().map_or(0, |range| range.last);
         Self(state.sources.iter().map(|held| last(&held.ids)).collect())
     }
 
-    pub fn steps(&mut self, gains: GainedIds) -> IdDeltas {
-        let (mut steps, mut behind) = (IdDeltas::new(), 0);
-        for (place, ranges) in gains {
-            let Some(end) = self.0.get_mut(usize::from(place)) else { continue };
-            let header = 4 * (u64::from(place) - behind);
-            behind = u64::from(place) + 1;
+    pub fn encode(&mut self, gains: GainedIds) -> IdDeltas {
+        let (mut steps, mut next_index) = (IdDeltas::new(), 0);
+        for (index, ranges) in gains {
+            let Some(end) = self.0.get_mut(usize::from(index)) else { continue };
+            let header = 4 * (u64::from(index) - next_index);
+            next_index = u64::from(index) + 1;
             if let [IdRange { first, last }] = &ranges[..]
                 && end.checked_add(1) == Some(*first)
-                && last - first < MORE
+                && last - first < CODE_RANGES
             {
                 steps.push(header + last - first);
                 *end = *last;
                 continue;
             }
-            steps.extend([header + MORE, ranges.len() as u64]);
+            steps.extend([header + CODE_RANGES, ranges.len() as u64]);
             for IdRange { first, last } in ranges {
                 let step = first.wrapping_sub(end.wrapping_add(1)).cast_signed();
                 steps.extend([zigzag(step), last - first]);
@@ -49,16 +49,16 @@ impl LastIds {
     }
 
     /// Decodes an announcement, stopping at the first malformed entry.
-    pub fn gains(&mut self, steps: IdDeltas) -> GainedIds {
-        let (mut gains, mut steps, mut behind) = (GainedIds::new(), steps.into_iter(), 0u64);
-        let mut next = |place: u64, steps: &mut std::vec::IntoIter<u64>, code: u64| {
-            let end = self.0.get_mut(usize::try_from(place).ok()?)?;
+    pub fn decode(&mut self, steps: IdDeltas) -> GainedIds {
+        let (mut gains, mut steps, mut next_index) = (GainedIds::new(), steps.into_iter(), 0u64);
+        let mut next = |index: u64, steps: &mut std::vec::IntoIter<u64>, code: u64| {
+            let end = self.0.get_mut(usize::try_from(index).ok()?)?;
             let mut range = |step: u64, more: u64| {
                 let first = end.wrapping_add(1).wrapping_add(step);
                 *end = first.checked_add(more)?;
                 Some(IdRange { first, last: *end })
             };
-            if code < MORE {
+            if code < CODE_RANGES {
                 return Some(vec![range(0, code)?]);
             }
             let count = steps.next()?;
@@ -67,10 +67,10 @@ impl LastIds {
             Some(ranges.collect())
         };
         while let Some(header) = steps.next() {
-            let place = behind.saturating_add(header / 4);
-            let Some(ranges) = next(place, &mut steps, header % 4) else { break };
-            gains.push((place as u16, ranges));
-            behind = place + 1;
+            let index = next_index.saturating_add(header / 4);
+            let Some(ranges) = next(index, &mut steps, header % 4) else { break };
+            gains.push((index as u16, ranges));
+            next_index = index + 1;
         }
         gains
     }
@@ -89,46 +89,46 @@ fn unzigzag(number: u64) -> i64 {
 mod tests {
     use super::*;
     use crate::storage::codec::encode;
-    use crate::tiers::hot::message::{Message, SourceState};
+    use crate::tiers::hot::message::{LinkMessage, SourceState};
     use crate::tiers::hot::tests::source;
     use proptest::prelude::*;
 
-    fn both(lasts: &[u64]) -> [LastIds; 2] {
+    fn codec_pair(lasts: &[u64]) -> [LastIds; 2] {
         let held = |last: &u64| {
             let ids = vec![IdRange { first: 0, last: *last }];
             SourceState { source: source(), ids }
         };
-        let state = State { sources: lasts.iter().map(held).collect(), ..State::default() };
+        let state = LinkState { sources: lasts.iter().map(held).collect(), ..LinkState::default() };
         [LastIds::of(&state), LastIds::of(&state)]
     }
 
     #[test]
-    fn what_goes_on_without_a_gap_costs_little() {
-        let [mut here, _] = both(&[70_000_000; 200]);
+    fn consecutive_ids_take_one_byte_per_source() {
+        let [mut here, _] = codec_pair(&[70_000_000; 200]);
         let next = IdRange { first: 70_000_001, last: 70_000_003 };
-        let steps = here.steps((0..200).map(|place| (place, vec![next])).collect());
-        let bytes = encode(&Message::Have(steps)).len();
+        let steps = here.encode((0..200).map(|index| (index, vec![next])).collect());
+        let bytes = encode(&LinkMessage::Have(steps)).len();
         assert!(bytes <= 200 + 4, "{bytes}");
     }
 
     proptest! {
         #[test]
-        fn both_ends_understand_the_same(
+        fn sender_and_receiver_agree_on_the_ids(
             told in prop::collection::vec((0u16..3, any::<u64>(), 0u64..9), 0..20),
         ) {
-            let [mut here, mut there] = both(&[5, u64::MAX, 0]);
+            let [mut here, mut there] = codec_pair(&[5, u64::MAX, 0]);
             for (place, first, more) in told {
                 let range = IdRange { first, last: first.saturating_add(more) };
                 let gains = vec![(place, vec![range, range])];
-                let steps = here.steps(gains.clone());
-                prop_assert_eq!(there.gains(steps), gains);
+                let steps = here.encode(gains.clone());
+                prop_assert_eq!(there.decode(steps), gains);
             }
         }
 
         #[test]
-        fn what_nobody_said_ends_nothing(steps in prop::collection::vec(any::<u64>(), 0..9)) {
-            let [mut ends, _] = both(&[5, 6, 7]);
-            for (place, ranges) in ends.gains(steps) {
+        fn arbitrary_deltas_never_panic(steps in prop::collection::vec(any::<u64>(), 0..9)) {
+            let [mut ends, _] = codec_pair(&[5, 6, 7]);
+            for (place, ranges) in ends.decode(steps) {
                 prop_assert!(place < 3 && ranges.iter().all(|range| range.first <= range.last));
             }
         }

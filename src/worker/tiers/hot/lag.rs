@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The reported lag is the maximum over this window.
-const WITHIN: Duration = Duration::from_secs(60);
+const LAG_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum id ranges tracked at once. The lag of further ranges is not measured.
 const WAITING_MAX: usize = 10_000;
 
@@ -16,7 +16,7 @@ pub struct LagTracker {
     /// Announced id ranges that have not arrived yet, with the time of the announcement.
     waiting: VecDeque<(BootTime, Source, IdRange)>,
     /// Arrival times and delays by source, in decreasing order of delay (a sliding-window maximum).
-    came: BTreeMap<Source, VecDeque<(BootTime, Duration)>>,
+    arrivals: BTreeMap<Source, VecDeque<(BootTime, Duration)>>,
     /// By venue, when this region was cut off. Announcements cannot arrive either, so the time since then is the lag.
     silent_since: BTreeMap<VenueId, BootTime>,
 }
@@ -30,7 +30,7 @@ impl LagTracker {
     }
 
     /// Starts timing the announced ids that this region lacks.
-    pub fn announced(
+    pub fn on_announced(
         &mut self,
         source: &Source,
         ids: IdRange,
@@ -46,13 +46,13 @@ impl LagTracker {
 
     /// Records the delay of each awaited range that has arrived.
     pub fn update(&mut self, recent: &RecentTrades, now: BootTime) {
-        let Self { waiting, came, .. } = self;
+        let Self { waiting, arrivals, .. } = self;
         waiting.retain(|(since, source, ids)| {
             let is_here = recent.missing(source, *ids).is_empty();
             if is_here {
-                let (came, took) = (came.entry(source.clone()).or_default(), now - *since);
-                while came.pop_back_if(|(_, shorter)| *shorter <= took).is_some() {}
-                came.push_back((now, took));
+                let (arrivals, took) = (arrivals.entry(source.clone()).or_default(), now - *since);
+                while arrivals.pop_back_if(|(_, shorter)| *shorter <= took).is_some() {}
+                arrivals.push_back((now, took));
             }
             !is_here
         });
@@ -60,10 +60,11 @@ impl LagTracker {
 
     /// Returns a source's longest recent delay, including trades that are still awaited.
     pub fn longest(&self, source: &Source, now: BootTime) -> Duration {
-        let came = self.came.get(source).into_iter().flatten();
-        let came = came.filter(|(at, _)| now - *at < WITHIN).map(|(_, took)| *took).max();
+        let arrivals = self.arrivals.get(source).into_iter().flatten();
+        let arrivals =
+            arrivals.filter(|(at, _)| now - *at < LAG_WINDOW).map(|(_, took)| *took).max();
         let waiting = self.waiting.iter().filter(|(_, of, _)| of == source);
         let since = waiting.map(|(since, ..)| since).chain(self.silent_since.get(&source.venue));
-        came.max(since.map(|since| now - *since).max()).unwrap_or_default()
+        arrivals.max(since.map(|since| now - *since).max()).unwrap_or_default()
     }
 }

@@ -1,9 +1,9 @@
 //! The trade replication link with one other region for one venue. Both ends run the same protocol.
 
-use super::Hot;
+use super::HotTier;
 use super::gained_ids::{IdDeltas, LastIds};
-use super::message::{Message, State};
-use super::peer::Peer;
+use super::message::{LinkMessage, LinkState};
+use super::peer::PeerProgress;
 use super::quotes;
 use super::recent::RecentTrades;
 use crate::ingest::ids::IdSet;
@@ -22,46 +22,48 @@ use tokio::sync::mpsc;
 /// New ids are announced in batches of about two venue socket reads, because each announcement wakes two processes.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(90);
 /// Minimum sleep before a due push. In a busy market, new trades wake the link earlier.
-const PUSH_STEP: Duration = Duration::from_millis(60);
+const MIN_PUSH_WAIT: Duration = Duration::from_millis(60);
 /// How often to recheck state that rarely changes: network delays, feed health and residency.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A change of the push delay smaller than this does not trigger a new `State` message.
-const AFTER_STEP_MS: u32 = 50;
+const PUSH_DELAY_TOLERANCE_MS: u32 = 50;
 /// Maximum trades per message.
 const TRADES_MAX: usize = 2_000;
 
 /// Runs the link until either end closes it.
-pub async fn run(hot: &Hot, venue: VenueId, region: &RegionName, duplex: Duplex) {
+pub async fn run(hot: &HotTier, venue: VenueId, region: &RegionName, duplex: Duplex) {
     let Duplex { tx, rx } = duplex;
-    let peer = Mutex::new(Peer::default());
+    let peer = Mutex::new(PeerProgress::default());
     tokio::select! {
-        () = hear(hot, venue, region, rx, &peer) => {}
+        () = receive_updates(hot, venue, region, rx, &peer) => {}
         () = send_updates(hot, venue, region, &tx, &peer) => {}
     }
 }
 
-async fn hear(
-    hot: &Hot,
+async fn receive_updates(
+    hot: &HotTier,
     venue: VenueId,
     region: &RegionName,
     mut rx: mpsc::Receiver<Bytes>,
-    peer: &Mutex<Peer>,
+    peer: &Mutex<PeerProgress>,
 ) {
     while let Some(bytes) = rx.recv().await {
         match codec::decode(&bytes) {
-            Ok(Message::State(state)) => {
-                let gone = lock(peer).begin(state, &hot.recent());
-                *lock(peer).past() = hot.catch_up_cursor(&gone);
+            Ok(LinkMessage::State(state)) => {
+                let gone = lock(peer).reset(state, &hot.recent());
+                *lock(peer).catch_up() = hot.catch_up_cursor(&gone);
             }
-            Ok(Message::Have(gained)) => {
-                let gained = lock(peer).gained(gained);
-                hot.announced(&gained);
+            Ok(LinkMessage::Have(gained)) => {
+                let gained = lock(peer).apply_announcement(gained);
+                hot.on_announced(&gained);
             }
-            Ok(Message::Trades(trades)) => hot.told(venue, region, Update::Trades(trades)).await,
-            Ok(Message::Complete { source, at_us }) => {
-                hot.told(venue, region, Update::Complete { source, at_us }).await;
+            Ok(LinkMessage::Trades(trades)) => {
+                hot.send_to_feed(venue, region, Update::Trades(trades)).await
             }
-            Ok(Message::Quotes(quotes)) => hot.take_quotes(region, quotes),
+            Ok(LinkMessage::Complete { source, at_us }) => {
+                hot.send_to_feed(venue, region, Update::Complete { source, at_us }).await;
+            }
+            Ok(LinkMessage::Quotes(quotes)) => hot.record_peer_quotes(region, quotes),
             Err(error) => {
                 tracing::warn!(%region, error, "cannot decode a peer's message about trades");
                 return;
@@ -71,71 +73,71 @@ async fn hear(
 }
 
 async fn send_updates(
-    hot: &Hot,
+    hot: &HotTier,
     venue: VenueId,
     region: &RegionName,
     tx: &mpsc::Sender<Bytes>,
-    peer: &Mutex<Peer>,
+    peer: &Mutex<PeerProgress>,
 ) {
     let mut changes = hot.changes(venue);
-    let (mut own, mut looked) = (Announced::default(), None::<BootTime>);
-    let mut quoted = (BootTime::default(), Vec::new());
+    let (mut own, mut polled_at) = (Announced::default(), None::<BootTime>);
+    let mut sent_quotes = (BootTime::default(), Vec::new());
     loop {
         let now = hot.now();
         let mut out = Vec::new();
-        if looked.is_none_or(|at| now - at >= POLL_INTERVAL) {
-            looked = Some(now);
+        if polled_at.is_none_or(|at| now - at >= POLL_INTERVAL) {
+            polled_at = Some(now);
             let state = hot.state_for(venue, region);
-            out.extend(own.anew(state, hot.recent().first()).map(Message::State));
+            out.extend(own.state_to_send(state, hot.recent().first()).map(LinkMessage::State));
         }
-        let through = *lock(peer).past();
-        let (past, rest) = match through {
-            Some(through) => hot.pass(through).await.unwrap_or_default(),
+        let cursor = *lock(peer).catch_up();
+        let (past, rest) = match cursor {
+            Some(cursor) => hot.read_at_cursor(cursor).await.unwrap_or_default(),
             None => (Vec::new(), None),
         };
         let wait = {
             let recent = hot.recent();
-            out.extend(own.news(&recent, now).map(Message::Have));
+            out.extend(own.ids_to_announce(&recent, now).map(LinkMessage::Have));
             // Check residency again, because it can change between two polls.
             let mut allowed = BTreeMap::new();
-            let mut leaves = |source: &Source| {
-                *allowed.entry(source.clone()).or_insert_with(|| hot.shares(source, region))
+            let mut may_share = |source: &Source| {
+                *allowed.entry(source.clone()).or_insert_with(|| hot.may_share(source, region))
             };
             let mut peer = lock(peer);
-            let mut due = peer.lacking(past);
-            if *peer.past() == through {
-                *peer.past() = rest; // No new state has reset the cursor meanwhile.
+            let mut due = peer.take_missing(past);
+            if *peer.catch_up() == cursor {
+                *peer.catch_up() = rest; // No new state has reset the cursor meanwhile.
             }
-            due.extend(peer.due(&recent, now));
-            due.retain(|trade| leaves(&trade.source));
-            out.extend(due.chunks(TRADES_MAX).map(|some| Message::Trades(some.to_vec())));
-            let complete = peer.complete(&recent).into_iter();
-            let complete = complete.filter(|(source, _)| leaves(source));
-            out.extend(complete.map(|(source, at_us)| Message::Complete { source, at_us }));
-            let push = peer.next_due().map(|at| (at - now).max(PUSH_STEP));
+            due.extend(peer.take_due(&recent, now));
+            due.retain(|trade| may_share(&trade.source));
+            out.extend(due.chunks(TRADES_MAX).map(|some| LinkMessage::Trades(some.to_vec())));
+            let complete = peer.take_new_watermarks(&recent).into_iter();
+            let complete = complete.filter(|(source, _)| may_share(source));
+            out.extend(complete.map(|(source, at_us)| LinkMessage::Complete { source, at_us }));
+            let push = peer.next_due().map(|at| (at - now).max(MIN_PUSH_WAIT));
             let announce = own.next_due(&recent).map(|at| at - now);
             match rest {
                 Some(_) => Duration::ZERO,
                 None => push.into_iter().chain(announce).fold(POLL_INTERVAL, Duration::min),
             }
         };
-        let is_deaf = lock(peer).has_no_feed();
-        if is_deaf {
+        let peer_has_no_feed = lock(peer).has_no_feed();
+        if peer_has_no_feed {
             let quotes = hot.quotes_for(venue, region);
-            if quoted.1 != quotes || now - quoted.0 >= quotes::AGAIN {
-                out.push(Message::Quotes(quotes.clone()));
-                quoted = (now, quotes);
+            if sent_quotes.1 != quotes || now - sent_quotes.0 >= quotes::RESEND_INTERVAL {
+                out.push(LinkMessage::Quotes(quotes.clone()));
+                sent_quotes = (now, quotes);
             }
         }
         for message in out {
             let bytes = codec::encode(&message);
-            hot.sent(region, bytes.len());
+            hot.count_sent_bytes(region, bytes.len());
             if tx.send(bytes).await.is_err() {
                 return;
             }
         }
         tokio::select! {
-            change = changes.next(is_deaf) => if change.is_none() { return },
+            change = changes.next(peer_has_no_feed) => if change.is_none() { return },
             () = tokio::time::sleep(wait) => {}
         }
     }
@@ -144,8 +146,8 @@ async fn send_updates(
 /// The state and trade ids that have been announced to the peer.
 #[derive(Default)]
 struct Announced {
-    state: Option<State>,
-    ends: LastIds,
+    state: Option<LinkState>,
+    last_ids: LastIds,
     /// The offset of the first trade not yet announced.
     next: u64,
     at: BootTime,
@@ -153,13 +155,13 @@ struct Announced {
 
 impl Announced {
     /// Returns the state to send, if the peer's copy is outdated or unannounced trades were evicted from memory.
-    fn anew(&mut self, (state, end): (State, u64), first: u64) -> Option<State> {
-        let is_same = |known: &State| {
-            let sources = |state: &State| -> Vec<Source> {
+    fn state_to_send(&mut self, (state, end): (LinkState, u64), first: u64) -> Option<LinkState> {
+        let is_same = |known: &LinkState| {
+            let sources = |state: &LinkState| -> Vec<Source> {
                 state.sources.iter().map(|held| held.source.clone()).collect()
             };
             let (known_ms, now_ms) = (known.after_ms, state.after_ms);
-            known_ms.abs_diff(now_ms) < AFTER_STEP_MS
+            known_ms.abs_diff(now_ms) < PUSH_DELAY_TOLERANCE_MS
                 && (known_ms == 0) == (now_ms == 0)
                 && known.first == state.first
                 && sources(known) == sources(&state)
@@ -168,13 +170,13 @@ impl Announced {
             return None;
         }
         self.next = end;
-        self.ends = LastIds::of(&state);
+        self.last_ids = LastIds::of(&state);
         self.state = Some(state.clone());
         Some(state)
     }
 
     /// Returns the ids received since the last announcement, if an announcement is due.
-    fn news(&mut self, recent: &RecentTrades, now: BootTime) -> Option<IdDeltas> {
+    fn ids_to_announce(&mut self, recent: &RecentTrades, now: BootTime) -> Option<IdDeltas> {
         if self.next_due(recent).is_none_or(|due| due > now) {
             return None;
         }
@@ -183,15 +185,15 @@ impl Announced {
             sources.iter().map(|held| &held.source).zip(0..).collect();
         let mut gained: BTreeMap<u16, IdSet> = BTreeMap::new();
         for offset in self.next..recent.end() {
-            let Some(heard) = recent.get(offset) else { continue };
-            if let Some(place) = places.get(&heard.trade.source) {
-                gained.entry(*place).or_default().insert(heard.trade.id);
+            let Some(received) = recent.get(offset) else { continue };
+            if let Some(place) = places.get(&received.trade.source) {
+                gained.entry(*place).or_default().insert(received.trade.id);
             }
         }
         (self.next, self.at) = (recent.end(), now);
-        let news: Vec<_> =
+        let ids_to_announce: Vec<_> =
             gained.into_iter().map(|(place, ids)| (place, ids.ranges().collect())).collect();
-        (!news.is_empty()).then(|| self.ends.steps(news))
+        (!ids_to_announce.is_empty()).then(|| self.last_ids.encode(ids_to_announce))
     }
 
     fn next_due(&self, recent: &RecentTrades) -> Option<BootTime> {
@@ -199,6 +201,6 @@ impl Announced {
     }
 }
 
-fn lock(peer: &Mutex<Peer>) -> MutexGuard<'_, Peer> {
+fn lock(peer: &Mutex<PeerProgress>) -> MutexGuard<'_, PeerProgress> {
     peer.lock().unwrap_or_else(PoisonError::into_inner)
 }

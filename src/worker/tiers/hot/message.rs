@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 /// The stream kind for event log comparisons. It shares its number space with the calls in `replication/protocol.rs`.
 pub const COMPARE: u8 = 14;
 /// A venue's stream kind is this number plus the venue's code.
-const STREAMS: u8 = 15;
+const VENUE_STREAM_BASE: u8 = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Message {
+pub enum LinkMessage {
     /// The sender's full state, which replaces all earlier states and announcements.
-    State(State),
+    State(LinkState),
     /// Ids that the sender has received since its last state or announcement.
     Have(IdDeltas),
     /// Trades that the receiver has not announced in time.
@@ -25,7 +25,7 @@ pub enum Message {
 
 /// The trade ids that a region has, and when it wants missing trades pushed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
+pub struct LinkState {
     /// How long the receiver waits for an announcement of a trade before pushing that trade.
     pub after_ms: u32,
     /// Whether the receiver is the sender's first choice of peer. Only that peer pushes trades from its event log.
@@ -41,11 +41,11 @@ pub struct SourceState {
 }
 
 /// Returns a venue's stream kind. Each venue has its own stream, because feeds fail independently.
-pub fn stream_about(venue: VenueId) -> u8 {
-    STREAMS + venue.code()
+pub fn venue_stream_kind(venue: VenueId) -> u8 {
+    VENUE_STREAM_BASE + venue.code()
 }
 
 /// Returns the venue of a stream kind.
 pub fn venue_of(stream: u8) -> Option<VenueId> {
-    stream.checked_sub(STREAMS).and_then(VenueId::from_code)
+    stream.checked_sub(VENUE_STREAM_BASE).and_then(VenueId::from_code)
 }

@@ -1,13 +1,13 @@
 //! Determines which workers this worker shares trades with, and which sources may leave its region.
 
-use super::Hot;
+use super::HotTier;
 use crate::ingest::model::Source;
 use crate::replication::access::Denied;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use std::collections::BTreeSet;
 
-impl Hot {
+impl HotTier {
     /// Returns whether a scope ingests a source.
     pub fn is_part_of(
         &self,
@@ -19,22 +19,24 @@ impl Hot {
 
     /// Checks that residency allows a source's trades in region `to`. One scope that has the source and allows it is
     /// enough.
-    pub fn leaves(&self, source: &Source, to: &str) -> Result<(), Denied> {
-        let mut stays = Ok(());
-        for (scope, _) in self.parts.scopes.iter().filter(|(_, made_of)| made_of.contains(source)) {
-            match self.parts.access.leaves(scope, to) {
+    pub fn check_residency(&self, source: &Source, to: &str) -> Result<(), Denied> {
+        let mut result = Ok(());
+        for (scope, _) in
+            self.parts.scopes.iter().filter(|(_, scope_sources)| scope_sources.contains(source))
+        {
+            match self.parts.access.check_residency(scope, to) {
                 Ok(()) => return Ok(()),
                 // Keep the "no directive yet" error: that scope may still allow the source.
-                Err(_) if matches!(stays, Err(Denied::Undirected { .. })) => {}
-                Err(denied) => stays = Err(denied),
+                Err(_) if matches!(result, Err(Denied::NoDirective { .. })) => {}
+                Err(denied) => result = Err(denied),
             }
         }
-        stays
+        result
     }
 
     /// Returns whether a source is in one of this worker's scopes and residency allows it in region `to`.
-    pub(crate) fn shares(&self, source: &Source, to: &RegionName) -> bool {
-        self.sources.contains(source) && self.leaves(source, to.as_str()).is_ok()
+    pub(crate) fn may_share(&self, source: &Source, to: &RegionName) -> bool {
+        self.sources.contains(source) && self.check_residency(source, to.as_str()).is_ok()
     }
 
     /// Returns the workers in other regions that serve one of this worker's scopes. Scopes without sources do not
@@ -49,9 +51,10 @@ impl Hot {
 
     /// Returns the region that a source must stay in, if every scope that has it is resident.
     pub fn home_of(&self, source: &Source) -> Option<RegionName> {
-        let scopes = self.parts.scopes.iter().filter(|(_, made_of)| made_of.contains(source));
+        let scopes =
+            self.parts.scopes.iter().filter(|(_, scope_sources)| scope_sources.contains(source));
         let homes: Option<Vec<_>> =
-            scopes.map(|(scope, _)| self.parts.access.home(scope)).collect();
+            scopes.map(|(scope, _)| self.parts.access.residency(scope)).collect();
         homes?.pop()
     }
 

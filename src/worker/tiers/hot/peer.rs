@@ -2,7 +2,7 @@
 
 use super::catch_up::CatchUpCursor;
 use super::gained_ids::{IdDeltas, LastIds};
-use super::message::State;
+use super::message::LinkState;
 use super::recent::RecentTrades;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
@@ -11,26 +11,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 #[derive(Default)]
-pub struct Peer {
+pub struct PeerProgress {
     /// The peer's sources, in the order of its last `State` message.
     sources: Vec<Source>,
-    ends: LastIds,
+    last_ids: LastIds,
     has: BTreeMap<Source, IdSet>,
     push_after: Duration,
     /// The offset of the first local trade not yet checked against the peer's ids.
     next: u64,
     /// Trades that the peer had not announced when checked: the push deadline and the trade's offset.
-    owed: VecDeque<(BootTime, u64)>,
+    pending_pushes: VecDeque<(BootTime, u64)>,
     /// Position in the event log while sending evicted trades that the peer lacks.
-    past: Option<CatchUpCursor>,
+    catch_up: Option<CatchUpCursor>,
     /// By source, the time in the last `Complete` message sent to the peer.
     complete_us: BTreeMap<Source, u64>,
 }
 
-impl Peer {
+impl PeerProgress {
     /// Replaces the peer's state. If this region is the peer's first choice, returns for each source the first evicted
     /// trade that the peer lacks.
-    pub fn begin(&mut self, state: State, recent: &RecentTrades) -> Vec<(Source, u64)> {
+    pub fn reset(&mut self, state: LinkState, recent: &RecentTrades) -> Vec<(Source, u64)> {
         let has = state.sources.iter().map(|held| {
             let mut ids = IdSet::new();
             held.ids.iter().for_each(|ids_held| ids.insert_range(*ids_held));
@@ -42,37 +42,38 @@ impl Peer {
         });
         let has: BTreeMap<Source, IdSet> = has.collect();
         // Start at the first trade that the peer lacks, because states may arrive every second.
-        let lacking = has.iter().filter_map(|(source, ids)| recent.first_beyond(source, ids));
-        let gone = has.iter().filter(|_| state.first).filter_map(|(source, ids)| {
-            Some((source.clone(), recent.first_gone_beyond(source, ids)?))
+        let lacking =
+            has.iter().filter_map(|(source, ids)| recent.first_offset_not_in(source, ids));
+        let evicted = has.iter().filter(|_| state.first).filter_map(|(source, ids)| {
+            Some((source.clone(), recent.first_evicted_not_in(source, ids)?))
         });
-        let gone = gone.collect();
+        let evicted = evicted.collect();
         *self = Self {
             next: lacking.min().unwrap_or(recent.end()),
             has,
             push_after: Duration::from_millis(state.after_ms.into()),
-            ends: LastIds::of(&state),
+            last_ids: LastIds::of(&state),
             sources: state.sources.into_iter().map(|held| held.source).collect(),
             ..Self::default()
         };
-        gone
+        evicted
     }
 
-    pub fn past(&mut self) -> &mut Option<CatchUpCursor> {
-        &mut self.past
+    pub fn catch_up(&mut self) -> &mut Option<CatchUpCursor> {
+        &mut self.catch_up
     }
 
     /// Returns the trades that the peer lacks, and marks them as sent.
-    pub fn lacking(&mut self, trades: Vec<Trade>) -> Vec<Trade> {
+    pub fn take_missing(&mut self, trades: Vec<Trade>) -> Vec<Trade> {
         let lacks =
             |trade: &Trade| self.has.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id));
         trades.into_iter().filter(lacks).collect()
     }
 
     /// Applies an announcement from the peer, and returns the decoded ids by source.
-    pub fn gained(&mut self, news: IdDeltas) -> Vec<(Source, IdRange)> {
+    pub fn apply_announcement(&mut self, updates: IdDeltas) -> Vec<(Source, IdRange)> {
         let mut all = Vec::new();
-        for (at, gained) in self.ends.gains(news) {
+        for (at, gained) in self.last_ids.decode(updates) {
             let Some(source) = self.sources.get(usize::from(at)) else { continue };
             let Some(ids) = self.has.get_mut(source) else { continue };
             gained.iter().for_each(|range| ids.insert_range(*range));
@@ -82,23 +83,24 @@ impl Peer {
     }
 
     /// Returns the trades that the peer has not announced in time, and marks them as sent.
-    pub fn due(&mut self, recent: &RecentTrades, now: BootTime) -> Vec<Trade> {
+    pub fn take_due(&mut self, recent: &RecentTrades, now: BootTime) -> Vec<Trade> {
         for offset in self.next.max(recent.first())..recent.end() {
-            let Some(heard) = recent.get(offset) else { continue };
-            if self.lacks(&heard.trade) {
-                self.owed.push_back((heard.at + self.push_after, offset));
+            let Some(received) = recent.get(offset) else { continue };
+            if self.lacks(&received.trade) {
+                self.pending_pushes.push_back((received.at + self.push_after, offset));
             }
         }
         self.next = recent.end();
         let mut due = Vec::new();
-        while let Some((_, offset)) = self.owed.pop_front_if(|(at, _)| *at <= now) {
-            let Some(heard) = recent.get(offset).filter(|heard| self.lacks(&heard.trade)) else {
+        while let Some((_, offset)) = self.pending_pushes.pop_front_if(|(at, _)| *at <= now) {
+            let Some(received) = recent.get(offset).filter(|received| self.lacks(&received.trade))
+            else {
                 continue;
             };
-            if let Some(ids) = self.has.get_mut(&heard.trade.source) {
-                ids.insert(heard.trade.id); // The stream either delivers the trade or closes.
+            if let Some(ids) = self.has.get_mut(&received.trade.source) {
+                ids.insert(received.trade.id); // The stream either delivers the trade or closes.
             }
-            due.push(heard.trade.clone());
+            due.push(received.trade.clone());
         }
         due
     }
@@ -109,24 +111,24 @@ impl Peer {
     }
 
     /// Returns the watermarks that have advanced, once all trades were sent. A peer without a feed has none of its own.
-    pub fn complete(&mut self, recent: &RecentTrades) -> Vec<(Source, u64)> {
-        if !self.has_no_feed() || !self.owed.is_empty() {
+    pub fn take_new_watermarks(&mut self, recent: &RecentTrades) -> Vec<(Source, u64)> {
+        if !self.has_no_feed() || !self.pending_pushes.is_empty() {
             return Vec::new();
         }
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         for source in &self.sources {
-            let (told, at_us) =
+            let (sent_us, at_us) =
                 (self.complete_us.entry(source.clone()).or_default(), recent.watermark_us(source));
-            if at_us > *told {
-                *told = at_us;
-                news.push((source.clone(), at_us));
+            if at_us > *sent_us {
+                *sent_us = at_us;
+                updates.push((source.clone(), at_us));
             }
         }
-        news
+        updates
     }
 
     pub fn next_due(&self) -> Option<BootTime> {
-        self.owed.front().map(|(at, _)| *at)
+        self.pending_pushes.front().map(|(at, _)| *at)
     }
 
     fn lacks(&self, trade: &Trade) -> bool {

@@ -3,10 +3,10 @@
 //! Quotes come from this region's verified order books. Another region's quotes are used if there is no local book, or
 //! if that region's feed is the one served here.
 
-use super::Hot;
+use super::HotTier;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
 use crate::ingest::model::{Quote, Source, VenueId};
-use crate::ingest::stream::DOUBTED_WITHIN;
+use crate::ingest::stream::UNVERIFIED_WINDOW;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
@@ -17,31 +17,31 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Quotes are resent to a peer at this interval even if unchanged.
-pub const AGAIN: Duration = Duration::from_secs(1);
+pub const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// A peer's quote expires if it is not resent within this time.
-const GONE_AFTER: Duration = Duration::from_secs(5);
+const PEER_QUOTE_TTL: Duration = Duration::from_secs(5);
 
 /// A book unchanged for longer than this is still current, but ranks behind active books.
-const FRESH: Duration = Duration::from_secs(60);
+const IDLE_AFTER: Duration = Duration::from_secs(60);
 /// With a larger clock error, all quotes are marked stale.
-const CLOCK_OFF_MAX: Duration = Duration::from_secs(10);
+const CLOCK_ERROR_MAX: Duration = Duration::from_secs(10);
 /// A source's best bid and ask, with its origin and reliability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourcedQuote {
     pub quote: Quote,
     pub via: Via,
     /// Why the quote may be out of date.
-    pub stale: Option<Stale>,
+    pub stale: Option<StaleReason>,
     /// Whether the book is unchanged for over a minute, or not verified now.
-    pub rests: bool,
+    pub is_idle: bool,
     /// Time within the last five minutes without a verified book in this region.
-    pub doubted: Duration,
+    pub unverified_for: Duration,
     /// Typical delay of the venue's messages, if this region has a feed from the venue.
     pub delay: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stale {
+pub enum StaleReason {
     /// There is no verified book now, so the quote is the last verified one.
     Unverified,
     /// Like `Unverified`, with a known reason: the venue is in maintenance, or the pair is suspended.
@@ -50,7 +50,7 @@ pub enum Stale {
     Clock(Duration),
 }
 
-impl fmt::Display for Stale {
+impl fmt::Display for StaleReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unverified => f.write_str("no verified book now; these were the last prices"),
@@ -65,36 +65,38 @@ impl fmt::Display for Stale {
 /// By source, the last quote from another region, with its arrival time and sender.
 pub type PeerQuotes = BTreeMap<Source, (BootTime, RegionName, Quote)>;
 
-impl Hot {
+impl HotTier {
     /// Returns a source's current quote and its origin.
     pub fn quote(&self, source: &Source) -> Option<(Quote, Via)> {
-        let own = self.report_on(source).and_then(|report| quoted(&report, source));
+        let own = self.feed_report(source).and_then(|report| quoted(&report, source));
         let own = own.map(|quote| (quote, Via::Feed));
-        let served_by = self.served_by();
-        let told = self.told_quotes();
-        let told = told.get(source).filter(|(at, region, _)| {
+        let served_by = self.serving_region();
+        let reported = self.peer_quotes();
+        let reported = reported.get(source).filter(|(at, region, _)| {
             let counts = own.is_none() || served_by.as_ref() == Some(region);
-            counts && self.now() - *at < GONE_AFTER
+            counts && self.now() - *at < PEER_QUOTE_TTL
         });
-        told.map(|(_, region, quote)| (*quote, Via::Region(region.clone()))).or(own)
+        reported.map(|(_, region, quote)| (*quote, Via::Region(region.clone()))).or(own)
     }
 
     /// Returns a source's current quote, or else its last verified one, with details on its reliability.
-    pub fn offer(&self, source: &Source) -> Option<SourcedQuote> {
-        let (told, error_us) = (self.told_by_feed(source), self.clock_error_us());
-        let doubted = told.as_ref().map_or(DOUBTED_WITHIN, |(_, told)| told.doubted);
-        let delay = told.as_ref().and_then(|(delay_us, _)| *delay_us);
+    pub fn quote_with_status(&self, source: &Source) -> Option<SourcedQuote> {
+        let (reported, error_us) = (self.feed_status(source), self.clock_error_us());
+        let unverified_for =
+            reported.as_ref().map_or(UNVERIFIED_WINDOW, |(_, reported)| reported.unverified_for);
+        let delay = reported.as_ref().and_then(|(delay_us, _)| *delay_us);
         let delay = delay.map(|delay_us| micros(delay_us.saturating_sub(error_us)));
         let Some((quote, via)) = self.quote(source) else {
-            let quote = told?.1.last_quote?;
-            let stale =
-                Some(self.unavailable(source).map_or(Stale::Unverified, Stale::Unavailable));
+            let quote = reported?.1.last_quote?;
+            let stale = Some(
+                self.unavailable(source).map_or(StaleReason::Unverified, StaleReason::Unavailable),
+            );
             return Some(SourcedQuote {
                 quote,
                 via: Via::Feed,
                 stale,
-                rests: true,
-                doubted,
+                is_idle: true,
+                unverified_for,
                 delay,
             });
         };
@@ -102,14 +104,14 @@ impl Hot {
         let age =
             micros((now_us.cast_signed() - quote.at_us.cast_signed()).saturating_sub(error_us));
         let off = Duration::from_micros(error_us.unsigned_abs());
-        let stale = (off > CLOCK_OFF_MAX).then_some(Stale::Clock(off));
-        let rests = quote.at_us > 0 && age > FRESH;
-        Some(SourcedQuote { quote, via, stale, rests, doubted, delay })
+        let stale = (off > CLOCK_ERROR_MAX).then_some(StaleReason::Clock(off));
+        let is_idle = quote.at_us > 0 && age > IDLE_AFTER;
+        Some(SourcedQuote { quote, via, stale, is_idle, unverified_for, delay })
     }
 
     /// Returns why the venue supplies no book of a source now, if that is known.
     pub fn unavailable(&self, source: &Source) -> Option<String> {
-        let feed = self.report_on(source)?;
+        let feed = self.feed_report(source)?;
         if let Some(status) = &feed.maintenance {
             return Some(format!("{} is in maintenance (status {status})", source.venue));
         }
@@ -117,8 +119,8 @@ impl Hot {
     }
 
     /// Returns the venue's message delay in microseconds, and the local feed's report on a source.
-    fn told_by_feed(&self, source: &Source) -> Option<(Option<i64>, SymbolReport)> {
-        let feed = self.report_on(source)?;
+    fn feed_status(&self, source: &Source) -> Option<(Option<i64>, SymbolReport)> {
+        let feed = self.feed_report(source)?;
         Some((feed.delay_us, feed.symbols.get(&source.symbol)?.clone()))
     }
 
@@ -129,22 +131,22 @@ impl Hot {
         sources.filter_map(|source| Some((source.clone(), quoted(&report, source)?))).collect()
     }
 
-    pub(super) fn take_quotes(&self, region: &RegionName, quotes: Vec<(Source, Quote)>) {
+    pub(super) fn record_peer_quotes(&self, region: &RegionName, quotes: Vec<(Source, Quote)>) {
         let (now, sources) = (self.now(), &self.sources);
         let followed = quotes.into_iter().filter(|(source, _)| sources.contains(source));
-        let told = followed.map(|(source, quote)| (source, (now, region.clone(), quote)));
-        self.told_quotes().extend(told);
+        let reported = followed.map(|(source, quote)| (source, (now, region.clone(), quote)));
+        self.peer_quotes().extend(reported);
         self.end.send_modify(|_| {}); // Wake subscribers, because quotes have changed.
     }
 
     /// Subscribes to new trades, and to changes of a venue's quotes.
-    pub fn changes(&self, venue: VenueId) -> Changes {
+    pub fn changes(&self, venue: VenueId) -> HotChanges {
         let report = self.parts.feeds.get(&venue).map(|feed| feed.report.clone());
-        Changes { trades: self.end.subscribe(), report }
+        HotChanges { trades: self.end.subscribe(), report }
     }
 
-    fn told_quotes(&self) -> MutexGuard<'_, PeerQuotes> {
-        self.told_quotes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn peer_quotes(&self) -> MutexGuard<'_, PeerQuotes> {
+        self.peer_quotes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -157,21 +159,21 @@ fn quoted(report: &FeedReport, source: &Source) -> Option<Quote> {
     report.symbols.get(&source.symbol)?.quote
 }
 
-pub struct Changes {
+pub struct HotChanges {
     trades: watch::Receiver<u64>,
     /// `None` if the venue is not followed here.
     report: Option<watch::Receiver<Arc<FeedReport>>>,
 }
 
-impl Changes {
+impl HotChanges {
     /// Waits for a new trade or, if `quotes` is set, a possible quote change. Returns `None` after shutdown.
     pub async fn next(&mut self, quotes: bool) -> Option<()> {
         let quoted = async {
-            let told = match self.report.as_mut().filter(|_| quotes) {
+            let reported = match self.report.as_mut().filter(|_| quotes) {
                 Some(report) => report.changed().await.is_ok(),
                 None => false,
             };
-            if !told {
+            if !reported {
                 pending().await
             }
         };

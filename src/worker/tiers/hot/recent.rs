@@ -33,7 +33,7 @@ pub struct RecentTrades {
 struct Stream {
     ids: IdSet,
     /// The received ids that are no longer in memory.
-    gone: IdSet,
+    evicted: IdSet,
     /// The offset of each buffered trade, by id.
     offsets: BTreeMap<u64, u64>,
     watermark_us: u64,
@@ -46,22 +46,22 @@ impl RecentTrades {
             let mut ids = IdSet::new();
             ids.insert_range(IdRange { first: 0, last: resume.last.id });
             resume.missing.iter().for_each(|missing| ids.remove_range(missing.ids));
-            (source, Stream { gone: ids.clone(), ids, ..Stream::default() })
+            (source, Stream { evicted: ids.clone(), ids, ..Stream::default() })
         };
         Self { streams: resume.into_iter().map(stream).collect(), ..Self::default() }
     }
 
     /// Applies an event from the log. A trade replaces an earlier one with the same id.
-    pub fn take(&mut self, event: &FeedEvent, now: BootTime) {
+    pub fn apply(&mut self, event: &FeedEvent, now: BootTime) {
         match event {
             FeedEvent::Trade(trade, via) => {
                 let stream = self.streams.entry(trade.source.clone()).or_default();
                 let known = stream.offsets.get(&trade.id).and_then(|at| at.checked_sub(self.first));
                 match known.and_then(|at| self.trades.get_mut(usize::try_from(at).ok()?)) {
-                    Some(heard) => heard.trade.clone_from(trade),
+                    Some(received) => received.trade.clone_from(trade),
                     None => {
                         stream.ids.insert(trade.id);
-                        stream.gone.remove(trade.id);
+                        stream.evicted.remove(trade.id);
                         self.push(ReceivedTrade {
                             trade: trade.clone(),
                             via: via.clone(),
@@ -81,19 +81,19 @@ impl RecentTrades {
         }
     }
 
-    fn push(&mut self, heard: ReceivedTrade) {
+    fn push(&mut self, received: ReceivedTrade) {
         let offset = self.end();
-        if let Some(stream) = self.streams.get_mut(&heard.trade.source) {
-            stream.offsets.insert(heard.trade.id, offset);
+        if let Some(stream) = self.streams.get_mut(&received.trade.source) {
+            stream.offsets.insert(received.trade.id, offset);
         }
-        self.trades.push_back(heard);
+        self.trades.push_back(received);
         if self.trades.len() > TRADES_MAX
             && let Some(old) = self.trades.pop_front()
         {
             self.first += 1;
             if let Some(stream) = self.streams.get_mut(&old.trade.source) {
                 stream.offsets.remove(&old.trade.id);
-                stream.gone.insert(old.trade.id);
+                stream.evicted.insert(old.trade.id);
             }
         }
     }
@@ -121,9 +121,9 @@ impl RecentTrades {
     /// Returns the highest id of a source that had arrived by `then`.
     pub fn last_before(&self, source: &Source, then: BootTime) -> Option<u64> {
         let stream = self.streams.get(source)?;
-        let was_here = |at: &u64| self.get(*at).is_some_and(|heard| heard.at <= then);
-        let at_hand = stream.offsets.iter().rev().find(|(_, at)| was_here(at));
-        at_hand.map(|(id, _)| *id).or(stream.gone.last())
+        let was_here = |at: &u64| self.get(*at).is_some_and(|received| received.at <= then);
+        let in_memory = stream.offsets.iter().rev().find(|(_, at)| was_here(at));
+        in_memory.map(|(id, _)| *id).or(stream.evicted.last())
     }
 
     /// Returns the offset after the newest trade.
@@ -142,7 +142,7 @@ impl RecentTrades {
     }
 
     /// Returns the offset of the first buffered trade whose id is not in `ids`.
-    pub fn first_beyond(&self, source: &Source, ids: &IdSet) -> Option<u64> {
+    pub fn first_offset_not_in(&self, source: &Source, ids: &IdSet) -> Option<u64> {
         let stream = self.streams.get(source)?;
         let beyond = stream.ids.ranges().flat_map(|held| ids.missing_in(held));
         beyond
@@ -153,15 +153,15 @@ impl RecentTrades {
 
     /// Returns a source's evicted ids above `after`, if any.
     pub fn evicted_after(&self, source: &Source, after: u64) -> Option<IdSet> {
-        let mut gone = self.streams.get(source)?.gone.clone();
-        gone.remove_range(IdRange { first: 0, last: after });
-        (!gone.is_empty()).then_some(gone)
+        let mut evicted = self.streams.get(source)?.evicted.clone();
+        evicted.remove_range(IdRange { first: 0, last: after });
+        (!evicted.is_empty()).then_some(evicted)
     }
 
     /// Returns the lowest evicted id that is not in `ids`.
-    pub fn first_gone_beyond(&self, source: &Source, ids: &IdSet) -> Option<u64> {
-        let gone = &self.streams.get(source)?.gone;
-        gone.ranges().flat_map(|range| ids.missing_in(range)).map(|lacks| lacks.first).next()
+    pub fn first_evicted_not_in(&self, source: &Source, ids: &IdSet) -> Option<u64> {
+        let evicted = &self.streams.get(source)?.evicted;
+        evicted.ranges().flat_map(|range| ids.missing_in(range)).map(|lacks| lacks.first).next()
     }
 
     pub fn watermark_us(&self, source: &Source) -> u64 {

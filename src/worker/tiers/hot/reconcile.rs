@@ -9,7 +9,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-use super::{Hot, POLL_INTERVAL};
+use super::{HotTier, POLL_INTERVAL};
 use crate::ingest::model::{IdRange, Source, Trade};
 use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::types::region::RegionName;
@@ -29,44 +29,44 @@ pub use session::CompareProgress;
 /// Time between comparisons with the same region, whichever side started the last one.
 pub const EVERY: Duration = Duration::from_secs(4 * 60 * 60);
 /// Regions start their comparisons this fraction of the interval apart, so that they do not start together.
-const APART: u32 = 16;
+const STAGGER_DIVISOR: u32 = 16;
 
 /// The state of the running or most recent comparison run.
 #[derive(Default)]
 pub struct Comparisons {
-    last: Mutex<Run>,
+    last: Mutex<ComparisonRun>,
     /// When each region was last compared successfully.
-    compared: Mutex<BTreeMap<RegionName, BootTime>>,
+    last_compared: Mutex<BTreeMap<RegionName, BootTime>>,
 }
 
 /// One round of comparisons with other regions, made one region at a time.
 #[derive(Clone, Default)]
-pub struct Run {
+pub struct ComparisonRun {
     /// `None` before the first run.
     pub began: Option<WallTime>,
     pub ended: Option<WallTime>,
-    pub with: Vec<Comparison>,
+    pub comparisons: Vec<Comparison>,
 }
 
 #[derive(Clone)]
 pub struct Comparison {
     pub region: RegionName,
-    pub tally: watch::Receiver<CompareProgress>,
+    pub progress: watch::Receiver<CompareProgress>,
     /// The error that ended the comparison early.
     pub failed: Option<String>,
 }
 
-impl Run {
-    fn is_under_way(&self) -> bool {
+impl ComparisonRun {
+    fn is_running(&self) -> bool {
         self.began.is_some() && self.ended.is_none()
     }
 
     /// Returns the result to report to the cluster, or `None` if no comparison succeeded.
     fn summary(&self) -> Option<ComparedTrades> {
         let mut all = ComparedTrades::default();
-        for comparison in self.with.iter().filter(|it| it.failed.is_none()) {
+        for comparison in self.comparisons.iter().filter(|it| it.failed.is_none()) {
             let CompareProgress { compared, received, sent, bytes, conflicts } =
-                &*comparison.tally.borrow();
+                &*comparison.progress.borrow();
             if !all.with.contains(&comparison.region) {
                 all.with.push(comparison.region.clone());
             }
@@ -74,15 +74,15 @@ impl Run {
             all.received += received;
             all.sent += sent;
             all.bytes += bytes;
-            conflicts.iter().for_each(|conflict| all.name(conflict));
+            conflicts.iter().for_each(|conflict| all.add_conflict(conflict));
         }
         (!all.with.is_empty()).then_some(all)
     }
 }
 
-impl Hot {
+impl HotTier {
     /// Returns the running or most recent comparison run.
-    pub fn comparison(&self) -> Run {
+    pub fn comparison(&self) -> ComparisonRun {
         self.last_run().clone()
     }
 
@@ -98,13 +98,13 @@ impl Hot {
     /// Periodically compares with each region whose last comparison is older than the interval.
     pub(super) async fn run_anti_entropy(self: Arc<Self>, stop: CancellationToken) {
         let (began, every) = (self.now(), self.parts.compare_every);
-        let look_every = POLL_INTERVAL.max(every / 1_000);
-        while stop.run_until_cancelled(tokio::time::sleep(look_every)).await.is_some() {
+        let poll_interval = POLL_INTERVAL.max(every / 1_000);
+        while stop.run_until_cancelled(tokio::time::sleep(poll_interval)).await.is_some() {
             let mut due = self.partners();
             let before = due.iter().filter(|(region, _)| *region < self.parts.region).count();
-            let wait = every + every / APART * u32::try_from(before).unwrap_or_default();
+            let wait = every + every / STAGGER_DIVISOR * u32::try_from(before).unwrap_or_default();
             due.retain(|(region, _)| {
-                let last = self.compared().get(region).copied().unwrap_or(began);
+                let last = self.last_compared().get(region).copied().unwrap_or(began);
                 self.now() - last >= wait
             });
             if !due.is_empty() && self.begin_run() {
@@ -117,10 +117,10 @@ impl Hot {
     }
 
     /// Serves a comparison that another region started.
-    pub(super) async fn answer_comparison(&self, region: &RegionName, duplex: Duplex) {
-        let tally = watch::Sender::new(CompareProgress::default());
-        match CompareSession::new(self, region, duplex, &tally).run(false).await {
-            Ok(()) => self.was_compared(region),
+    pub(super) async fn accept_comparison(&self, region: &RegionName, duplex: Duplex) {
+        let progress = watch::Sender::new(CompareProgress::default());
+        match CompareSession::new(self, region, duplex, &progress).run(false).await {
+            Ok(()) => self.mark_compared(region),
             Err(error) => {
                 tracing::warn!(%region, error = &error as &dyn std::error::Error, "trade comparison failed");
             }
@@ -129,23 +129,23 @@ impl Hot {
 
     fn begin_run(&self) -> bool {
         let mut run = self.last_run();
-        let begins = !run.is_under_way();
+        let begins = !run.is_running();
         if begins {
             let began = Some(self.parts.platform.clock.wall());
-            *run = Run { began, ..Run::default() };
+            *run = ComparisonRun { began, ..ComparisonRun::default() };
         }
         begins
     }
 
     /// Compares with each worker in turn. If one supplies trades, the earlier ones are compared again to pass them on.
     async fn compare_with_all(&self, others: BTreeSet<(RegionName, u64)>) {
-        let mut again = 0;
+        let mut repeat_count = 0;
         for (at, (region, number)) in others.iter().enumerate() {
             if self.compare(region, *number).await > 0 {
-                again = at;
+                repeat_count = at;
             }
         }
-        for (region, number) in others.into_iter().take(again) {
+        for (region, number) in others.into_iter().take(repeat_count) {
             self.compare(&region, number).await;
         }
         let summary = {
@@ -162,25 +162,25 @@ impl Hot {
 
     /// Compares with one worker, and returns the number of trades received.
     async fn compare(&self, region: &RegionName, number: u64) -> u64 {
-        let tally = watch::Sender::new(CompareProgress::default());
+        let progress = watch::Sender::new(CompareProgress::default());
         let comparison =
-            Comparison { region: region.clone(), tally: tally.subscribe(), failed: None };
-        self.last_run().with.push(comparison);
+            Comparison { region: region.clone(), progress: progress.subscribe(), failed: None };
+        self.last_run().comparisons.push(comparison);
         let compared = async {
             let stream = self.parts.regions.peers.stream(number, super::message::COMPARE).await;
-            let duplex = stream.map_err(|_| CompareError::Gone)?;
-            CompareSession::new(self, region, duplex, &tally).run(true).await
+            let duplex = stream.map_err(|_| CompareError::Unreachable)?;
+            CompareSession::new(self, region, duplex, &progress).run(true).await
         };
         match compared.await {
-            Ok(()) => self.was_compared(region),
+            Ok(()) => self.mark_compared(region),
             Err(error) => {
                 tracing::warn!(%region, error = &error as &dyn std::error::Error, "trade comparison failed");
-                if let Some(this) = self.last_run().with.last_mut() {
+                if let Some(this) = self.last_run().comparisons.last_mut() {
                     this.failed = Some(error.to_string());
                 }
             }
         }
-        tally.borrow().received
+        progress.borrow().received
     }
 
     /// Returns the id range to compare for each source that `region` may see. It starts after the deleted segments, and
@@ -199,31 +199,31 @@ impl Hot {
             (first <= last).then(|| (source.clone(), IdRange { first, last }))
         };
         let sources = self.sources.iter();
-        let known = sources.filter(|source| self.leaves(source, region.as_str()).is_ok());
+        let known = sources.filter(|source| self.check_residency(source, region.as_str()).is_ok());
         Some(known.filter_map(span).collect())
     }
 
     /// Waits until a trade is on disk. Returns false after the timeout `within`.
-    async fn has(&self, trade: Option<&Trade>, within: Duration) -> bool {
+    async fn wait_until_stored(&self, trade: Option<&Trade>, within: Duration) -> bool {
         let mut grown = self.end.subscribe();
         let is_here = |_: &u64| {
             let recent = self.recent();
-            let heard = trade.and_then(|it| recent.get(recent.offset(&it.source, it.id)?));
-            heard.map(|heard| &heard.trade) == trade
+            let received = trade.and_then(|it| recent.get(recent.offset(&it.source, it.id)?));
+            received.map(|received| &received.trade) == trade
         };
         tokio::time::timeout(within, grown.wait_for(is_here)).await.is_ok()
     }
 
-    fn was_compared(&self, region: &RegionName) {
+    fn mark_compared(&self, region: &RegionName) {
         let now = self.now();
-        self.compared().insert(region.clone(), now);
+        self.last_compared().insert(region.clone(), now);
     }
 
-    fn last_run(&self) -> MutexGuard<'_, Run> {
+    fn last_run(&self) -> MutexGuard<'_, ComparisonRun> {
         self.comparisons.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn compared(&self) -> MutexGuard<'_, BTreeMap<RegionName, BootTime>> {
-        self.comparisons.compared.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_compared(&self) -> MutexGuard<'_, BTreeMap<RegionName, BootTime>> {
+        self.comparisons.last_compared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,12 +3,12 @@
 //! Its records have no rows, because every region has the trades anyway. Each record carries its writer's watermark.
 
 use crate::ingest::feed::FeedReport;
-use crate::scope::tier::{PendingWrite, Tier, TierError};
+use crate::scope::tier::{PendingWrite, TierError, TierWriter};
 use crate::storage::fenced_log::record::{RecordError, decode_header};
-use crate::storage::fenced_log::sqlite::{SharedStore, Table};
-use crate::storage::fenced_log::store::Page;
-use crate::tiers::context::{AssembledScope, ScopeContext, scope_job};
-use crate::tiers::handle::Rows;
+use crate::storage::fenced_log::sqlite::{SharedStore, TierTables};
+use crate::storage::fenced_log::store::RowPage;
+use crate::tiers::context::{AssembledScope, TierContext, scope_job};
+use crate::tiers::handle::ScopeData;
 use async_trait::async_trait;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 /// The table of a hot scope, which stores no rows.
 pub struct NoRows;
 
-pub type Chain = SharedStore<NoRows>;
+pub type HotScopeStore = SharedStore<NoRows>;
 
 /// Validates a hot scope's record, which must have no rows.
 pub fn check(record: &[u8]) -> Result<(), RecordError> {
@@ -29,20 +29,20 @@ pub fn check(record: &[u8]) -> Result<(), RecordError> {
     }
 }
 
-impl Table for NoRows {
+impl TierTables for NoRows {
     type Row = ();
     type Observer = ();
 
     const SCHEMA: &'static str = "";
-    const STAGE: &'static str = "";
+    const CREATE_STAGED: &'static str = "";
     const DROP_STAGED: &'static str = "";
-    const TAKE_STAGED: &'static str = "";
+    const INSTALL_STAGED: &'static str = "";
 
-    fn rows(record: &[u8]) -> Result<Vec<()>, RecordError> {
+    fn decode_rows(record: &[u8]) -> Result<Vec<()>, RecordError> {
         check(record).map(|()| Vec::new())
     }
 
-    fn row(_: &[u8]) -> Result<(), RecordError> {
+    fn decode_row(_: &[u8]) -> Result<(), RecordError> {
         Err(RecordError::Malformed { field: "rows" })
     }
 
@@ -58,12 +58,12 @@ impl Table for NoRows {
         Ok(())
     }
 
-    fn settle(_: &Transaction<'_>, _: u64) -> rusqlite::Result<()> {
+    fn discard_undo(_: &Transaction<'_>, _: u64) -> rusqlite::Result<()> {
         Ok(())
     }
 
-    fn page(_: &Connection, _: Option<&str>, _: usize) -> rusqlite::Result<Page> {
-        Ok(Page { rows: Vec::new(), next: None })
+    fn page(_: &Connection, _: Option<&str>, _: usize) -> rusqlite::Result<RowPage> {
+        Ok(RowPage { rows: Vec::new(), next: None })
     }
 }
 
@@ -71,7 +71,7 @@ impl Table for NoRows {
 pub struct ServedFeed(pub Vec<watch::Receiver<Arc<FeedReport>>>);
 
 impl ServedFeed {
-    fn heard_to(&self) -> WallTime {
+    fn watermark(&self) -> WallTime {
         let newest = |feed: &watch::Receiver<Arc<FeedReport>>| {
             feed.borrow().symbols.values().map(|symbol| symbol.watermark_us).max()
         };
@@ -80,17 +80,25 @@ impl ServedFeed {
 }
 
 #[async_trait]
-impl Tier for ServedFeed {
-    type Forked = ();
+impl TierWriter for ServedFeed {
+    type ForkData = ();
 
     async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
-        Ok(PendingWrite { watermark: before.max(self.heard_to()), ..PendingWrite::default() })
+        Ok(PendingWrite { watermark: before.max(self.watermark()), ..PendingWrite::default() })
     }
 }
 
-pub(crate) fn assemble(context: &ScopeContext<'_>) -> AssembledScope {
+pub(crate) fn assemble(context: &TierContext<'_>) -> AssembledScope {
     let reports = context.hot.parts.feeds.values().map(|feed| feed.report.clone());
-    let scope =
-        scope_job(context.parts(context.settings.seal_every, None), ServedFeed(reports.collect()));
-    AssembledScope { scope, rows: Rows::None, validator: None, coverage: None, jobs: Vec::new() }
+    let scope = scope_job(
+        context.scope_parts(context.settings.seal_every, None),
+        ServedFeed(reports.collect()),
+    );
+    AssembledScope {
+        scope,
+        rows: ScopeData::None,
+        validator: None,
+        coverage: None,
+        jobs: Vec::new(),
+    }
 }

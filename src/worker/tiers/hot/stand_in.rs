@@ -3,7 +3,7 @@
 //!
 //! The symbols come from the other region's coverage summaries, which omit its resident sources.
 
-use super::{Hot, POLL_INTERVAL, lock};
+use super::{HotTier, POLL_INTERVAL, lock};
 use crate::ingest::feed::{FeedEvent, FeedReport};
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::sequence::{ResumePoint, ResumePoints, TradeMark};
@@ -25,7 +25,7 @@ pub(super) struct StandInFeeds {
 }
 
 pub struct StandIn {
-    pub hot: Arc<Hot>,
+    pub hot: Arc<HotTier>,
     pub venues: Arc<dyn Venues>,
     /// This worker's configured venues. Standby connections are opened only to these.
     pub settings: Vec<VenueSettings>,
@@ -86,7 +86,7 @@ impl StandIn {
     }
 }
 
-impl Hot {
+impl HotTier {
     /// Returns whether a source is followed here, for a scope or by a standby subscription.
     pub(super) fn follows(&self, source: &Source) -> bool {
         self.sources.contains(source) || lock(&self.stand_in).sources.contains(source)
@@ -97,7 +97,7 @@ impl Hot {
     }
 
     /// Returns the state of the feed that carries a source.
-    pub(super) fn report_on(&self, source: &Source) -> Option<Arc<FeedReport>> {
+    pub(super) fn feed_report(&self, source: &Source) -> Option<Arc<FeedReport>> {
         let stand_in = lock(&self.stand_in);
         let feeds =
             if stand_in.sources.contains(source) { &stand_in.feeds } else { &self.parts.feeds };

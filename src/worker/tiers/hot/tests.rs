@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
-use crate::ingest::history::Histories;
+use crate::ingest::history::VenueHistories;
 use crate::ingest::model::{Level, Quote, Side, Symbol, Trade, VenueId};
 use crate::replication::access::tests::{directive, session};
 use crate::replication::peers::tests::peer;
@@ -13,7 +13,7 @@ use cryptorun_platform::clock::{Clock, TokioClock};
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::net::NoPeers;
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
 use tokio::sync::mpsc;
 
@@ -35,21 +35,21 @@ pub(super) fn trade(id: u64) -> Trade {
 }
 
 struct Site {
-    hot: Arc<Hot>,
+    hot: Arc<HotTier>,
     session: Arc<SessionState>,
     feed: watch::Sender<Arc<FeedReport>>,
     /// The ids of the trades that other regions pushed.
-    brought: Arc<Mutex<Vec<u64>>>,
+    pushed_ids: Arc<Mutex<Vec<u64>>>,
     complete_us: Arc<Mutex<u64>>,
 }
 
 /// Returns a region's hot tier configuration. `home` is the scope's residency, if any.
-pub(super) fn parts(
+pub(super) fn hot_config(
     clock: &Arc<TokioClock>,
     region: &str,
     home: Option<&str>,
     feeds: BTreeMap<VenueId, Feed>,
-) -> HotParts {
+) -> HotTierConfig {
     let session = session();
     session.direct(vec![directive(home)]);
     let platform = Platform {
@@ -59,9 +59,9 @@ pub(super) fn parts(
         disk: Arc::new(SimDisk::new()),
     };
     // There are no peers to dial: the tests connect the links themselves.
-    let (nobody, locate) = (Arc::new(NoPeers), Box::new(|_, _| {}));
-    let regions = Regions::new(nobody, clock.clone(), BTreeMap::new(), locate);
-    HotParts {
+    let (no_peers, locate) = (Arc::new(NoPeers), Box::new(|_, _| {}));
+    let regions = Regions::new(no_peers, clock.clone(), BTreeMap::new(), locate);
+    HotTierConfig {
         conflicts: ConflictPolicy::default(),
         symbol_map: Arc::default(),
         region: region.into(),
@@ -71,7 +71,7 @@ pub(super) fn parts(
         regions,
         scopes: BTreeMap::from([(scope(), [source()].into())]),
         feeds,
-        history: Arc::new(Histories(BTreeMap::new())),
+        history: Arc::new(VenueHistories(BTreeMap::new())),
         compare_every: COMPARE_EVERY,
         compared: mpsc::unbounded_channel().0,
     }
@@ -90,18 +90,19 @@ fn site_with(
     log: Option<&EventLog>,
 ) -> Site {
     let feed = watch::Sender::new(Arc::new(FeedReport::default()));
-    let (updates, mut told) = mpsc::channel::<RegionUpdate>(8);
+    let (updates, mut updates_rx) = mpsc::channel::<RegionUpdate>(8);
     let own = Feed { report: feed.subscribe(), updates };
-    let parts = parts(clock, region, home, BTreeMap::from([(VenueId::Kraken, own)]));
+    let parts = hot_config(clock, region, home, BTreeMap::from([(VenueId::Kraken, own)]));
     let session = parts.session.clone();
     let hot = match log {
-        Some(log) => Hot::open(parts, log).unwrap(),
-        None => Hot::empty(parts),
+        Some(log) => HotTier::open(parts, log).unwrap(),
+        None => HotTier::empty(parts),
     };
-    let (brought, complete_us) = (Arc::<Mutex<Vec<u64>>>::default(), Arc::<Mutex<u64>>::default());
-    let (stored, ids, complete) = (hot.clone(), brought.clone(), complete_us.clone());
+    let (pushed_ids, complete_us) =
+        (Arc::<Mutex<Vec<u64>>>::default(), Arc::<Mutex<u64>>::default());
+    let (stored, ids, complete) = (hot.clone(), pushed_ids.clone(), complete_us.clone());
     tokio::spawn(async move {
-        while let Some(RegionUpdate { region, update }) = told.recv().await {
+        while let Some(RegionUpdate { region, update }) = updates_rx.recv().await {
             match update {
                 Update::Trades(trades) | Update::Repaired(trades) => {
                     ids.lock().unwrap().extend(trades.iter().map(|trade| trade.id));
@@ -113,16 +114,16 @@ fn site_with(
             }
         }
     });
-    Site { hot, session, feed, brought, complete_us }
+    Site { hot, session, feed, pushed_ids, complete_us }
 }
 
 impl Site {
-    fn hears(&self, alive: bool) {
-        let phase = if alive { Phase::Live } else { Phase::Disconnected };
+    fn set_feed_live(&self, alive: bool) {
+        let phase = if alive { ConnectionPhase::Live } else { ConnectionPhase::Disconnected };
         self.feed.send_replace(Arc::new(FeedReport { phase, live: true, ..FeedReport::default() }));
     }
 
-    fn hear(&self, id: u64) {
+    fn receive_trade(&self, id: u64) {
         self.hot.on_stored(&[FeedEvent::Trade(trade(id), Via::Feed)]);
     }
 
@@ -136,24 +137,24 @@ fn join(a: &Site, b: &Site) {
     for (here, there, end) in [(a, b, one), (b, a, other)] {
         let (hot, region) = (here.hot.clone(), there.hot.parts.region.clone());
         tokio::spawn(async move {
-            hot.answer(message::stream_about(VenueId::Kraken), &region, end).await
+            hot.accept_stream(message::venue_stream_kind(VenueId::Kraken), &region, end).await
         });
     }
 }
 
-async fn three(home: Option<&str>) -> [Site; 3] {
+async fn three_regions(home: Option<&str>) -> [Site; 3] {
     let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
     let sites = REGIONS.map(|region| site(&clock, region, home));
     tokio::time::sleep(Duration::from_secs(1)).await;
     for (at, site) in sites.iter().enumerate() {
-        site.hears(true);
+        site.set_feed_live(true);
         for (other, region) in REGIONS.iter().enumerate().filter(|(other, _)| *other != at) {
             let regions = &site.hot.parts.regions;
-            let number = regions.know(&scope(), &peer(region));
+            let number = regions.register(&scope(), &peer(region));
             // The round-trip time grows with the distance between two regions in the list.
-            let way = Duration::from_millis(70 * at.abs_diff(other) as u64);
-            let sent = BootTime(clock.boot().0 - u64::try_from(way.as_nanos()).unwrap());
-            regions.probed(number, sent, true);
+            let round_trip = Duration::from_millis(70 * at.abs_diff(other) as u64);
+            let sent = BootTime(clock.boot().0 - u64::try_from(round_trip.as_nanos()).unwrap());
+            regions.record_probe(number, sent, true);
         }
     }
     for (a, b) in [(0, 1), (0, 2), (1, 2)] {
@@ -164,7 +165,7 @@ async fn three(home: Option<&str>) -> [Site; 3] {
 
 #[tokio::test(start_paused = true)]
 async fn regions_that_lost_different_trades_end_with_all_of_them() {
-    let sites = three(None).await;
+    let sites = three_regions(None).await;
     let mut lost = 0;
     for id in 1..=2000u64 {
         for (at, site) in sites.iter().enumerate() {
@@ -172,29 +173,29 @@ async fn regions_that_lost_different_trades_end_with_all_of_them() {
             let missed = if id > 1995 { at != 1 } else { id % 5 == 0 && id / 5 % 3 == at as u64 };
             lost += usize::from(missed);
             if !missed {
-                site.hear(id);
+                site.receive_trade(id);
             }
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let mut brought = 0;
+    let mut pushed_ids = 0;
     for site in &sites {
         let view = site.view();
         assert_eq!((view.trades.len(), view.missing), (2000, vec![]), "{}", site.hot.parts.region);
-        brought += site.brought.lock().unwrap().len();
+        pushed_ids += site.pushed_ids.lock().unwrap().len();
     }
-    assert_eq!(brought, lost, "only missing trades are pushed");
+    assert_eq!(pushed_ids, lost, "only missing trades are pushed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_region_whose_feed_is_down_gets_everything_at_once_and_is_told_how_far() {
-    let [eu, east, west] = three(None).await;
-    west.hears(false);
+async fn region_without_a_feed_gets_trades_and_watermarks_immediately() {
+    let [eu, east, west] = three_regions(None).await;
+    west.set_feed_live(false);
     tokio::time::sleep(Duration::from_secs(2)).await;
     for id in 1..=500 {
-        eu.hear(id);
-        east.hear(id);
+        eu.receive_trade(id);
+        east.receive_trade(id);
         let at_us = id * 10_000;
         east.hot.on_stored(&[FeedEvent::Watermark { source: source(), at_us }]);
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -203,12 +204,12 @@ async fn a_region_whose_feed_is_down_gets_everything_at_once_and_is_told_how_far
     assert_eq!(west.view().trades.len(), 500);
     assert!(west.view().trades.iter().all(|heard| heard.via == Via::Region("us-east-1".into())));
     assert_eq!(*west.complete_us.lock().unwrap(), 5_000_000);
-    assert_eq!(west.brought.lock().unwrap().len(), 500, "only the nearest region pushes");
+    assert_eq!(west.pushed_ids.lock().unwrap().len(), 500, "only the nearest region pushes");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_region_without_a_book_shows_the_nearest_ones_until_that_is_silent() {
-    let [eu, east, west] = three(None).await;
+async fn region_without_a_book_serves_peer_quotes_until_they_expire() {
+    let [eu, east, west] = three_regions(None).await;
     let level = |price| Level { price, qty: 5 };
     let quote = |bid| Quote {
         bid: level(bid),
@@ -217,36 +218,36 @@ async fn a_region_without_a_book_shows_the_nearest_ones_until_that_is_silent() {
         qty_scale: 8,
         at_us: 7,
     };
-    let hears = |site: &Site, quote| {
+    let set_quote = |site: &Site, quote| {
         let symbol = SymbolReport { quote: Some(quote), ..SymbolReport::default() };
         site.feed.send_replace(Arc::new(FeedReport {
             venue: Some(VenueId::Kraken),
-            phase: Phase::Live,
+            phase: ConnectionPhase::Live,
             symbols: BTreeMap::from([(source().symbol, symbol)]),
             ..FeedReport::default()
         }));
     };
-    hears(&eu, quote(100));
-    hears(&east, quote(200));
-    west.hears(false);
+    set_quote(&eu, quote(100));
+    set_quote(&east, quote(200));
+    west.set_feed_live(false);
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(east.hot.quote(&source()), Some((quote(200), Via::Feed)));
-    hears(&east, quote(300));
+    set_quote(&east, quote(300));
     tokio::time::sleep(Duration::from_millis(10)).await;
     let from_east = Some((quote(300), Via::Region("us-east-1".into())));
     assert_eq!(west.hot.quote(&source()), from_east);
-    east.hears(false);
+    east.set_feed_live(false);
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(west.hot.quote(&source()), from_east, "the quote has not expired yet");
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_ne!(west.hot.quote(&source()), from_east);
-    hears(&west, quote(400));
+    set_quote(&west, quote(400));
     assert_eq!(west.hot.quote(&source()), Some((quote(400), Via::Feed)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_region_that_stands_in_is_the_one_that_is_served() {
-    let [eu, east, west] = three(None).await;
+async fn quotes_come_from_the_hot_scopes_holder() {
+    let [eu, east, west] = three_regions(None).await;
     let quote = |bid| {
         let level = |price| Level { price, qty: 5 };
         Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
@@ -255,7 +256,7 @@ async fn the_region_that_stands_in_is_the_one_that_is_served() {
         let symbol = SymbolReport { quote: Some(quote(bid)), ..SymbolReport::default() };
         site.feed.send_replace(Arc::new(FeedReport {
             venue: Some(VenueId::Kraken),
-            phase: Phase::Live,
+            phase: ConnectionPhase::Live,
             symbols: BTreeMap::from([(source().symbol, symbol)]),
             ..FeedReport::default()
         }));
@@ -277,7 +278,7 @@ async fn the_region_that_stands_in_is_the_one_that_is_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade() {
+async fn venues_rank_by_freshness_reliability_delay_and_priority() {
     let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
     let sources = VenueId::ALL.map(|venue| Source { venue, ..source() });
     let senders = VenueId::ALL.map(|_| watch::Sender::new(Arc::new(FeedReport::default())));
@@ -285,19 +286,19 @@ async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade
         (venue, Feed { report: sender.subscribe(), updates: mpsc::channel(1).0 })
     };
     let feeds = VenueId::ALL.into_iter().zip(&senders).map(feed).collect();
-    let hot = Hot::empty(parts(&clock, REGIONS[0], None, feeds));
-    let report = |secs_ago: u64, doubted: u64, valid: bool| {
+    let hot = HotTier::empty(hot_config(&clock, REGIONS[0], None, feeds));
+    let report = |secs_ago: u64, unverified_for: u64, valid: bool| {
         let level = Level { price: 10, qty: 5 };
         let at_us = 1_700_000_000_000_000 - secs_ago * 1_000_000;
         let quote = Quote { bid: level, ask: level, price_scale: 1, qty_scale: 8, at_us };
-        let (last_quote, doubted) = (Some(quote), Duration::from_secs(doubted));
+        let (last_quote, unverified_for) = (Some(quote), Duration::from_secs(unverified_for));
         let quote = last_quote.filter(|_| valid);
-        let symbol = SymbolReport { quote, last_quote, doubted, ..SymbolReport::default() };
+        let symbol = SymbolReport { quote, last_quote, unverified_for, ..SymbolReport::default() };
         let symbols = BTreeMap::from([(source().symbol, symbol)]);
         Arc::new(FeedReport { symbols, ..FeedReport::default() })
     };
     let best = || -> Vec<(&str, bool)> {
-        let all = hot.best_first(sources.to_vec()).into_iter();
+        let all = hot.ranked_quotes(sources.to_vec()).into_iter();
         all.map(|(of, offer)| (of.venue.as_str(), offer.unwrap().stale.is_some())).collect()
     };
     let [kraken, binance, coinbase, okx] = senders;
@@ -344,19 +345,19 @@ async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade
 }
 
 #[tokio::test(start_paused = true)]
-async fn trades_that_may_not_leave_their_region_are_not_spoken_of() {
-    let [eu, east, west] = three(Some("eu-west-1")).await;
-    east.hears(false);
+async fn resident_trades_are_not_replicated() {
+    let [eu, east, west] = three_regions(Some("eu-west-1")).await;
+    east.set_feed_live(false);
     for id in 1..=20 {
-        eu.hear(id);
+        eu.receive_trade(id);
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
     for site in [&east, &west] {
         assert!(site.view().last.is_none(), "{}", site.hot.parts.region);
-        assert!(site.brought.lock().unwrap().is_empty());
+        assert!(site.pushed_ids.lock().unwrap().is_empty());
     }
-    assert!(eu.hot.leaves(&source(), "eu-west-1").is_ok());
-    assert!(eu.hot.leaves(&source(), "us-east-1").is_err());
+    assert!(eu.hot.check_residency(&source(), "eu-west-1").is_ok());
+    assert!(eu.hot.check_residency(&source(), "us-east-1").is_err());
 }
 
 /// Returns an event log of `count` trades, in small segments so that opening it loads only a few into memory.
@@ -364,23 +365,23 @@ async fn log_of(count: u64) -> EventLog {
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 4096, ..usual };
     let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
-    let driver: MakeDriver = Arc::new(|| Driver::Thread);
-    let queue = EventLog::open(clock, Arc::new(SimDisk::new()), settings, driver).unwrap();
+    let driver: MakeDriver = Arc::new(|| WriterMode::Thread);
+    let event_log = EventLog::open(clock, Arc::new(SimDisk::new()), settings, driver).unwrap();
     for id in 1..=count {
-        queue.append(&[FeedEvent::Trade(trade(id), Via::Feed)]).await.unwrap();
+        event_log.append(&[FeedEvent::Trade(trade(id), Via::Feed)]).await.unwrap();
     }
-    queue
+    event_log
 }
 
 #[tokio::test]
-async fn what_is_at_hand_no_longer_comes_from_the_event_log() {
+async fn evicted_trades_are_read_from_the_event_log() {
     let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
     let (all, some) = (log_of(600).await, log_of(100).await);
     let east = site_with(&clock, "us-east-1", None, Some(&all));
     assert!(east.view().count < 200, "{} in memory", east.view().count);
     let ids = async |after, limit| {
-        let view = east.hot.read_past(&source(), after, limit).await.unwrap();
-        view.trades.iter().map(|heard| heard.trade.id).collect::<Vec<_>>()
+        let view = east.hot.read_with_evicted(&source(), after, limit).await.unwrap();
+        view.trades.iter().map(|received| received.trade.id).collect::<Vec<_>>()
     };
     assert_eq!(ids(0, 5).await, [1, 2, 3, 4, 5]);
     assert!(ids(0, 0).await.is_empty());
@@ -390,40 +391,40 @@ async fn what_is_at_hand_no_longer_comes_from_the_event_log() {
     // A region that is far behind catches up from its peer's event log.
     let west = site_with(&clock, "us-west-2", None, Some(&some));
     for site in [&east, &west] {
-        site.hears(true);
+        site.set_feed_live(true);
     }
     join(&east, &west);
-    let whole = async {
+    let caught_up = async {
         while west.view().last != Some(600) || !west.view().missing.is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), whole).await.unwrap();
-    let mut brought = west.brought.lock().unwrap().clone();
-    brought.sort_unstable();
-    assert_eq!(brought, (101..=600).collect::<Vec<_>>());
+    tokio::time::timeout(Duration::from_secs(60), caught_up).await.unwrap();
+    let mut pushed_ids = west.pushed_ids.lock().unwrap().clone();
+    pushed_ids.sort_unstable();
+    assert_eq!(pushed_ids, (101..=600).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_message_reads_back_and_a_broken_one_is_refused() {
-    use super::message::Message;
+fn messages_round_trip_and_malformed_ones_are_rejected() {
+    use super::message::LinkMessage;
     use crate::storage::codec::{decode, encode};
     let ids = vec![IdRange { first: 0, last: 70_000_000 }];
-    let state = State {
+    let state = LinkState {
         after_ms: 110,
         first: true,
         sources: vec![SourceState { source: source(), ids: ids.clone() }],
     };
     for message in [
-        Message::State(state),
-        Message::Have(vec![0, 7, 5]),
-        Message::Trades(vec![trade(7), trade(8)]),
-        Message::Complete { source: source(), at_us: 9 },
-        Message::Quotes(vec![]),
+        LinkMessage::State(state),
+        LinkMessage::Have(vec![0, 7, 5]),
+        LinkMessage::Trades(vec![trade(7), trade(8)]),
+        LinkMessage::Complete { source: source(), at_us: 9 },
+        LinkMessage::Quotes(vec![]),
     ] {
         let bytes = encode(&message);
         assert_eq!(decode(&bytes).as_ref(), Ok(&message));
-        assert!(decode::<Message>(&bytes[..bytes.len() - 1]).is_err());
-        assert!(decode::<Message>(&[&bytes[..], &[0]].concat()).is_err());
+        assert!(decode::<LinkMessage>(&bytes[..bytes.len() - 1]).is_err());
+        assert!(decode::<LinkMessage>(&[&bytes[..], &[0]].concat()).is_err());
     }
 }

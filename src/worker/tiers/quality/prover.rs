@@ -1,6 +1,6 @@
 //! Computes the proofs that a scope's holder writes into each record.
 
-use super::Evidence;
+use super::IdEvidence;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
 use crate::ingest::ids::SourceIds;
@@ -8,7 +8,7 @@ use crate::ingest::model::Source;
 use crate::ingest::sequence::TradeMark;
 use crate::storage::event_log::LoggedEvent;
 use crate::storage::fenced_log::fence::Sink;
-use crate::storage::fenced_log::proofs::{Proof, Proofs};
+use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::tiers::coverage::Ledger;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::types::time::WallTime;
@@ -71,11 +71,14 @@ impl Prover {
             let (evidence, held) = (self.evidence(source), held(source));
             let before = self.proofs.get(source).unwrap_or_default();
             // A proof claims nothing before the scope starts recording a source, so a new source's age counts from now.
-            let is_new = before == Proof::default() && evidence.live(&held).is_empty();
-            let before = if is_new { Proof { proven_to: now, ..before } } else { before };
+            let is_new = before == SourceProof::default() && evidence.live(&held).is_empty();
+            let before = if is_new { SourceProof { proven_to: now, ..before } } else { before };
             let observed = self.observed.get(source).copied().unwrap_or_default();
             let proof = evidence.extend(before, &held, observed.newest, now);
-            (source.clone(), Proof { watermark: proof.watermark.max(observed.watermark), ..proof })
+            (
+                source.clone(),
+                SourceProof { watermark: proof.watermark.max(observed.watermark), ..proof },
+            )
         };
         let proofs = Proofs::new(sources.iter().map(prove).collect());
         self.proofs = Arc::new(proofs.with_expired_before(self.proofs.expired_before()));
@@ -116,7 +119,7 @@ impl Prover {
         Arc::clone(&self.proofs)
     }
 
-    pub fn evidence(&self, source: &Source) -> Evidence {
+    pub fn evidence(&self, source: &Source) -> IdEvidence {
         self.ledger.evidence(source)
     }
 

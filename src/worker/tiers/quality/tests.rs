@@ -1,5 +1,5 @@
 use super::*;
-use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::quality::UnprovenReason;
 
 const NOW: WallTime = WallTime(1_000);
 
@@ -8,31 +8,31 @@ fn ids(ranges: &[(u64, u64)]) -> IdSet {
 }
 
 /// Returns evidence in which trade `id` happened at `id` milliseconds.
-fn evidence(latest: Option<(u64, u64)>) -> Evidence {
+fn evidence(latest: Option<(u64, u64)>) -> IdEvidence {
     let latest = latest.map(|(id, to_ms)| Latest {
         last_id: Some(id),
         to_us: to_ms * 1000,
         is_halted: false,
     });
-    Evidence {
+    IdEvidence {
         latest,
         times_us: [10, 20, 30, 40].map(|id| (id, id * 1000)).into(),
-        ..Evidence::default()
+        ..IdEvidence::default()
     }
 }
 
-fn proven_to(evidence: &Evidence, held: &[(u64, u64)]) -> u64 {
-    evidence.extend(Proof::default(), &ids(held), None, NOW).proven_to.0
+fn proven_to(evidence: &IdEvidence, held: &[(u64, u64)]) -> u64 {
+    evidence.extend(SourceProof::default(), &ids(held), None, NOW).proven_to.0
 }
 
 #[test]
-fn a_proof_stops_at_a_hole_until_its_ids_are_held_lost_or_not_issued() {
+fn proof_stops_at_a_hole_until_it_is_resolved() {
     let (answered, held) = (evidence(Some((40, 500))), [(10, 20), (30, 40)]);
     assert_eq!(proven_to(&answered, &held), 20);
     assert_eq!(proven_to(&answered, &[(10, 40)]), 500);
     assert_eq!(
         proven_to(
-            &Evidence { lost: ids(&[(21, 25)]), not_issued: ids(&[(26, 29)]), ..answered },
+            &IdEvidence { lost: ids(&[(21, 25)]), not_issued: ids(&[(26, 29)]), ..answered },
             &held
         ),
         500
@@ -40,15 +40,15 @@ fn a_proof_stops_at_a_hole_until_its_ids_are_held_lost_or_not_issued() {
 }
 
 #[test]
-fn an_answer_proves_nothing_for_a_copy_that_lacks_its_last_trade_or_if_it_is_dated_ahead() {
+fn venue_fact_with_missing_trade_or_future_time_is_ignored() {
     assert_eq!(proven_to(&evidence(Some((41, 500))), &[(10, 40)]), 40);
     assert_eq!(proven_to(&evidence(Some((40, 60_000))), &[(10, 40)]), 40);
 }
 
 #[test]
-fn the_first_ids_replace_a_time_that_no_id_has_proven() {
+fn first_held_ids_replace_an_unproven_time() {
     let extended = |last_id, held: &[(u64, u64)]| {
-        let before = Proof { last_id, proven_to: WallTime(900), ..Proof::default() };
+        let before = SourceProof { last_id, proven_to: WallTime(900), ..SourceProof::default() };
         evidence(None).extend(before, &ids(held), None, NOW).proven_to.0
     };
     assert_eq!(extended(None, &[]), 900);
@@ -57,8 +57,8 @@ fn the_first_ids_replace_a_time_that_no_id_has_proven() {
 }
 
 #[test]
-fn a_time_without_an_id_does_not_prove_what_follows_trades_from_before_the_first_live_one() {
-    let before = Proof { proven_to: WallTime(900), ..Proof::default() };
+fn proof_without_an_id_ends_at_the_newest_held_trade() {
+    let before = SourceProof { proven_to: WallTime(900), ..SourceProof::default() };
     let newest = Some(TradeMark { id: 3, at_us: 3_000 });
     let proof = evidence(None).extend(before, &ids(&[(1, 3)]), newest, NOW);
     assert_eq!((proof.last_id, proof.proven_to), (None, WallTime(3)));
@@ -91,12 +91,12 @@ fn a_candle_needs_both_neighbours_or_the_proof_of_its_end() {
 }
 
 #[test]
-fn a_complete_candle_does_not_prove_a_span_whose_candles_are_still_to_be_built() {
+fn minutes_awaiting_a_rebuild_are_not_proven() {
     let minutes = |first: u64, end: u64| first * 60_000_000..end * 60_000_000;
     let timeline = Timeline::new(None, minutes(90, 90).start, u64::MAX, false);
     assert_eq!(timeline.doubt(minutes(10, 80), true), None);
     let timeline = timeline.with_stale(Some(&ids(&[(20, 100)])));
-    assert_eq!(timeline.doubt(minutes(10, 80), true), Some(Doubt::Repairing));
+    assert_eq!(timeline.doubt(minutes(10, 80), true), Some(UnprovenReason::Repairing));
     // The time before the stale minutes and the live range are unaffected.
     assert_eq!([minutes(10, 20), minutes(90, 91)].map(|it| timeline.doubt(it, true)), [None; 2]);
 }

@@ -1,10 +1,10 @@
 //! The unproven time ranges of one source in one replica, each with the reason (a [`Doubt`]).
 
-use super::Evidence;
+use super::IdEvidence;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
-use crate::storage::fenced_log::proofs::Proof;
-use cryptorun_core::types::quality::Doubt;
+use crate::storage::fenced_log::proofs::SourceProof;
+use cryptorun_core::types::quality::UnprovenReason;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ const OVERDUE_AFTER: Millis = Millis::secs(30);
 /// Extra proof age allowed per pair, because quiet pairs share the venue's limit of about four requests a second.
 const OVERDUE_PER_PAIR_MS: u64 = 400;
 /// Maximum gap between imported files without ids, or before the first live trade, that still counts as continuous.
-const IMPORT_SEAM_US: u64 = 15 * MINUTE_US;
+const IMPORT_GAP_MAX_US: u64 = 15 * MINUTE_US;
 
 /// A range of trade ids that a replica lacks between two ids that it has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,11 +27,11 @@ pub struct Hole {
 #[derive(Clone, Debug)]
 pub struct Timeline {
     /// `None` if the scope's writer does not follow the source.
-    pub proof: Option<Proof>,
+    pub proof: Option<SourceProof>,
     /// The time from which live trades were recorded.
     live_from_us: u64,
     /// The unproven ranges of the live period. The first entry starts where the proof ends.
-    doubts: Vec<(Range<u64>, Doubt)>,
+    doubts: Vec<(Range<u64>, UnprovenReason)>,
     /// The time ranges of imported files without trade ids, before the live period.
     imported: Vec<Range<u64>>,
     /// The minutes, since 1970, whose candles do not reflect an import or a revert yet.
@@ -54,16 +54,17 @@ impl Timeline {
     /// Returns a timeline in which only the time after the proof is unproven. Before `linked_to_us`, trade ids alone
     /// decide, so that one old hole does not make all later data unproven.
     pub fn new(
-        proof: Option<Proof>,
+        proof: Option<SourceProof>,
         live_from_us: u64,
         linked_to_us: u64,
         is_overdue: bool,
     ) -> Self {
         let (proven_to, doubt) = match proof {
-            Some(proof) => {
-                (proof.proven_to, if is_overdue { Doubt::Overdue } else { Doubt::Unconfirmed })
-            }
-            None => (WallTime(0), Doubt::NotRecorded),
+            Some(proof) => (
+                proof.proven_to,
+                if is_overdue { UnprovenReason::Overdue } else { UnprovenReason::Unconfirmed },
+            ),
+            None => (WallTime(0), UnprovenReason::NotRecorded),
         };
         let doubts = vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, doubt)];
         Self {
@@ -81,7 +82,10 @@ impl Timeline {
     pub fn with_expired(mut self, before: WallTime, continues: bool) -> Self {
         self.expired_before_us = before.0.saturating_mul(1000);
         if !continues && before.0 > 0 {
-            self.doubts.push((self.expired_before_us - 1..self.expired_before_us, Doubt::Expired));
+            self.doubts.push((
+                self.expired_before_us - 1..self.expired_before_us,
+                UnprovenReason::Expired,
+            ));
         }
         self
     }
@@ -98,17 +102,17 @@ impl Timeline {
     pub fn with_holes(
         mut self,
         holes: &[Hole],
-        evidence: &Evidence,
+        evidence: &IdEvidence,
         replaced: Option<&IdSet>,
     ) -> Self {
         for Hole { ids, times } in holes {
             let missing = IdSet::span(ids.first, ids.last).without(&evidence.not_issued);
             let lost = missing.within(&evidence.lost);
             if !replaced.map_or(lost.is_empty(), |replaced| lost.without(replaced).is_empty()) {
-                self.doubts.push((times.clone(), Doubt::Lost));
+                self.doubts.push((times.clone(), UnprovenReason::Lost));
             }
             if missing != lost || !lost.is_empty() && self.is_stale(times) {
-                self.doubts.push((times.clone(), Doubt::Repairing));
+                self.doubts.push((times.clone(), UnprovenReason::Repairing));
             }
         }
         self
@@ -117,8 +121,9 @@ impl Timeline {
     /// Adds minutes whose candles are not served.
     #[must_use]
     pub fn with_withheld(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
-        self.doubts
-            .extend(opens_us.into_iter().map(|at_us| (at_us..at_us + MINUTE_US, Doubt::Withheld)));
+        self.doubts.extend(
+            opens_us.into_iter().map(|at_us| (at_us..at_us + MINUTE_US, UnprovenReason::Withheld)),
+        );
         self
     }
 
@@ -128,7 +133,7 @@ impl Timeline {
         let live = self.live_from_us.saturating_sub(MINUTE_US)..u64::MAX;
         for times in files.into_iter().chain([live]) {
             match self.imported.last_mut() {
-                Some(last) if times.start <= last.end.saturating_add(IMPORT_SEAM_US) => {
+                Some(last) if times.start <= last.end.saturating_add(IMPORT_GAP_MAX_US) => {
                     last.end = last.end.max(times.end)
                 }
                 _ if times.end == u64::MAX => {}
@@ -150,22 +155,22 @@ impl Timeline {
     }
 
     /// Returns the worst [`Doubt`] in a range of the live period. An empty range checks the boundary at its start.
-    pub fn live_doubt(&self, times: &Range<u64>) -> Option<Doubt> {
+    pub fn live_doubt(&self, times: &Range<u64>) -> Option<UnprovenReason> {
         self.overlapping(times).map(|(_, doubt)| *doubt).max()
     }
 
     /// Returns the worst [`Doubt`] in a time range. Before the live period only complete candles prove anything; set
     /// `is_linked` if such a candle covers or adjoins the range.
-    pub fn doubt(&self, times: Range<u64>, is_linked: bool) -> Option<Doubt> {
+    pub fn doubt(&self, times: Range<u64>, is_linked: bool) -> Option<UnprovenReason> {
         let is_imported =
             self.imported.iter().any(|it| it.start <= times.start && times.end <= it.end);
         let history = match () {
-            () if is_imported => Doubt::Imported,
-            () if times.start < self.expired_before_us => Doubt::Expired,
-            () => Doubt::NotRecorded,
+            () if is_imported => UnprovenReason::Imported,
+            () if times.start < self.expired_before_us => UnprovenReason::Expired,
+            () => UnprovenReason::NotRecorded,
         };
         let history = match self.is_stale(&(times.start..times.end.min(self.live_from_us))) {
-            true => Some(Doubt::Repairing),
+            true => Some(UnprovenReason::Repairing),
             false => Some(history).filter(|_| !is_linked),
         };
         self.live_doubt(&times).max(history.filter(|_| times.start < self.live_from_us))
@@ -178,11 +183,11 @@ impl Timeline {
         times: Range<u64>,
         is_closed: bool,
         is_linked: bool,
-    ) -> Option<Doubt> {
+    ) -> Option<UnprovenReason> {
         let own = match (is_closed, is_linked) {
-            (true, false) if times.start >= self.live_from_us => Some(Doubt::Repairing),
+            (true, false) if times.start >= self.live_from_us => Some(UnprovenReason::Repairing),
             (true, _) => None,
-            (false, _) => Some(Doubt::Unconfirmed),
+            (false, _) => Some(UnprovenReason::Unconfirmed),
         };
         self.doubt(times, is_linked).max(own)
     }
@@ -195,10 +200,15 @@ impl Timeline {
     /// Returns the latest minute boundary up to `at_us` that is not inside or at the end of a temporarily unknown
     /// range.
     pub fn known_to(&self, mut at_us: u64) -> u64 {
-        let is_passing = |doubt: Doubt| doubt.voids_values() && doubt != Doubt::Lost;
+        let is_temporary =
+            |doubt: UnprovenReason| doubt.voids_values() && doubt != UnprovenReason::Lost;
         loop {
             let moment = at_us.saturating_sub(1)..at_us;
-            match self.overlapping(&moment).filter(|it| is_passing(it.1)).map(|it| it.0.start).min()
+            match self
+                .overlapping(&moment)
+                .filter(|it| is_temporary(it.1))
+                .map(|it| it.0.start)
+                .min()
             {
                 Some(start) if start >= self.live_from_us => at_us = start - start % MINUTE_US,
                 _ => return at_us,
@@ -208,7 +218,7 @@ impl Timeline {
 
     /// Returns the open times of the withheld minutes within a span.
     pub fn withheld(&self, times: &Range<u64>) -> impl Iterator<Item = u64> {
-        self.overlapping(times).filter(|it| it.1 == Doubt::Withheld).map(|it| it.0.start)
+        self.overlapping(times).filter(|it| it.1 == UnprovenReason::Withheld).map(|it| it.0.start)
     }
 
     fn is_stale(&self, times: &Range<u64>) -> bool {
@@ -217,7 +227,10 @@ impl Timeline {
         self.stale.contains_any(minutes)
     }
 
-    fn overlapping(&self, times: &Range<u64>) -> impl Iterator<Item = &(Range<u64>, Doubt)> {
+    fn overlapping(
+        &self,
+        times: &Range<u64>,
+    ) -> impl Iterator<Item = &(Range<u64>, UnprovenReason)> {
         self.doubts.iter().filter(|(span, _)| span.start < times.end && span.end > times.start)
     }
 }

@@ -8,7 +8,7 @@
 
 use crate::ingest::model::{IdRange, Source, Symbol, VenueId};
 use crate::storage::fenced_log::record::{
-    FieldReader, Header, Record, RecordError, take_header_and_proofs,
+    BatchHeader, BatchRecord, FieldReader, RecordError, read_header_and_proofs,
 };
 use crate::tiers::warm::candle::{Candle, CandleState};
 use cryptorun_client::session::state::ClockState;
@@ -17,41 +17,45 @@ use cryptorun_client::session::state::ClockState;
 const HOLES_MAX: usize = 65_535;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Batch {
-    pub header: Header,
+pub struct CandleBatch {
+    pub header: BatchHeader,
     /// The encoded proofs, as in [`Record`].
     pub proofs: Vec<u8>,
     pub rows: Vec<Candle>,
 }
 
-impl From<Batch> for Record {
-    fn from(Batch { header, proofs, rows }: Batch) -> Self {
+impl From<CandleBatch> for BatchRecord {
+    fn from(CandleBatch { header, proofs, rows }: CandleBatch) -> Self {
         Self { header, proofs, rows: encode_rows(&rows) }
     }
 }
 
-impl Batch {
+impl CandleBatch {
     /// Encodes the batch into the bytes that the chain hash covers.
     pub fn encode(&self) -> Vec<u8> {
-        Record { header: self.header, proofs: self.proofs.clone(), rows: encode_rows(&self.rows) }
-            .encode()
+        BatchRecord {
+            header: self.header,
+            proofs: self.proofs.clone(),
+            rows: encode_rows(&self.rows),
+        }
+        .encode()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut take = FieldReader { bytes, at: 0 };
-        let (header, proofs) = take_header_and_proofs(&mut take)?;
+        let mut reader = FieldReader { bytes, at: 0 };
+        let (header, proofs) = read_header_and_proofs(&mut reader)?;
         let mut rows = Vec::new();
         for _ in 0..header.rows {
-            rows.push(take_row(&mut take)?);
+            rows.push(take_row(&mut reader)?);
         }
-        take.end()?;
+        reader.expect_end()?;
         Ok(Self { header, proofs: proofs.to_vec(), rows })
     }
 }
 
 /// Validates that a record's rows decode as candles.
 pub fn check(record: &[u8]) -> Result<(), RecordError> {
-    Batch::decode(record).map(drop)
+    CandleBatch::decode(record).map(drop)
 }
 
 /// Encodes rows as they follow a record's header.
@@ -69,9 +73,9 @@ pub fn encode_row(row: &Candle) -> Vec<u8> {
 }
 
 pub fn decode_row(bytes: &[u8]) -> Result<Candle, RecordError> {
-    let mut take = FieldReader { bytes, at: 0 };
-    let row = take_row(&mut take)?;
-    take.end()?;
+    let mut reader = FieldReader { bytes, at: 0 };
+    let row = take_row(&mut reader)?;
+    reader.expect_end()?;
     Ok(row)
 }
 
@@ -117,7 +121,7 @@ pub(crate) fn state_code(state: CandleState) -> u8 {
 }
 
 /// Returns a candle state's name in the API.
-pub fn state_word(state: CandleState) -> &'static str {
+pub fn state_name(state: CandleState) -> &'static str {
     match state {
         CandleState::Open => "open",
         CandleState::Closed => "closed",
@@ -125,28 +129,28 @@ pub fn state_word(state: CandleState) -> &'static str {
     }
 }
 
-fn take_row(take: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
-    let code = take.u8("venue")?;
+fn take_row(reader: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
+    let code = reader.u8("venue")?;
     let venue =
         VenueId::from_code(code).ok_or(RecordError::Unknown { field: "venue", value: code })?;
-    let len = usize::from(take.u8("symbol")?);
-    let symbol: Symbol = std::str::from_utf8(take.slice(len, "symbol")?)
+    let len = usize::from(reader.u8("symbol")?);
+    let symbol: Symbol = std::str::from_utf8(reader.slice(len, "symbol")?)
         .ok()
-        .and_then(|text| Symbol::exact(text).ok())
+        .and_then(|text| Symbol::parse_exact(text).ok())
         .ok_or(RecordError::Malformed { field: "symbol" })?;
-    let (interval_us, open_us) = (take.u64("interval")?, take.u64("open time")?);
-    let (price_scale, qty_scale) = (take.u8("scale")?, take.u8("scale")?);
-    let mut price = || Ok(i64::from_le_bytes(take.array("price")?));
+    let (interval_us, open_us) = (reader.u64("interval")?, reader.u64("open time")?);
+    let (price_scale, qty_scale) = (reader.u8("scale")?, reader.u8("scale")?);
+    let mut price = || Ok(i64::from_le_bytes(reader.array("price")?));
     let (open, high, low, close) = (price()?, price()?, price()?, price()?);
-    let mut sum = || Ok(i128::from_le_bytes(take.array("volume")?));
+    let mut sum = || Ok(i128::from_le_bytes(reader.array("volume")?));
     let (volume, quote_volume) = (sum()?, sum()?);
     let (trades, first_trade_id, last_trade_id) =
-        (take.u64("trades")?, take.u64("ids")?, take.u64("ids")?);
+        (reader.u64("trades")?, reader.u64("ids")?, reader.u64("ids")?);
     let mut holes = Vec::new();
-    for _ in 0..u16::from_le_bytes(take.array("holes")?) {
-        holes.push(IdRange { first: take.u64("holes")?, last: take.u64("holes")? });
+    for _ in 0..u16::from_le_bytes(reader.array("holes")?) {
+        holes.push(IdRange { first: reader.u64("holes")?, last: reader.u64("holes")? });
     }
-    let flags = take.u8("completeness")?;
+    let flags = reader.u8("completeness")?;
     let complete = flags & 1 == 1;
     let clock = match flags >> 1 {
         0 => ClockState::Ok,
@@ -154,12 +158,12 @@ fn take_row(take: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
         2 => ClockState::Quarantined,
         _ => return Err(RecordError::Unknown { field: "completeness", value: flags }),
     };
-    let code = take.u8("state")?;
+    let code = reader.u8("state")?;
     let state = [CandleState::Open, CandleState::Closed, CandleState::Revised]
         .into_iter()
         .find(|state| state_code(*state) == code)
         .ok_or(RecordError::Unknown { field: "candle state", value: code })?;
-    let revision = take.u32("revision")?;
+    let revision = reader.u32("revision")?;
     Ok(Candle {
         source: Source { venue, symbol },
         interval_us,
@@ -186,7 +190,7 @@ fn take_row(take: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::storage::fenced_log::record::{Kind, decode_header};
+    use crate::storage::fenced_log::record::{BatchKind, decode_header};
     use cryptorun_core::types::position::Position;
     use cryptorun_core::types::time::WallTime;
     use cryptorun_core::types::token::Token;
@@ -216,8 +220,13 @@ pub(crate) mod tests {
         }
     }
 
-    pub(crate) fn batch(token: Token, prev: Position, kind: Kind, rows: Vec<Candle>) -> Batch {
-        let header = Header {
+    pub(crate) fn batch(
+        token: Token,
+        prev: Position,
+        kind: BatchKind,
+        rows: Vec<Candle>,
+    ) -> CandleBatch {
+        let header = BatchHeader {
             token,
             prev,
             kind,
@@ -226,28 +235,29 @@ pub(crate) mod tests {
             watermark: WallTime(900),
             rows: u32::try_from(rows.len()).unwrap(),
         };
-        Batch { header, proofs: Vec::new(), rows }
+        CandleBatch { header, proofs: Vec::new(), rows }
     }
 
     #[test]
-    fn a_batch_reads_back_and_any_cut_of_it_is_refused() {
+    fn batch_round_trips_and_truncation_is_rejected() {
         let rows = vec![row("BTC/USD", 3, 7), row("ETH/USD", 3, -4)];
-        let made = batch(Token { incarnation: 1, epoch: 9 }, Position::START, Kind::Data, rows);
+        let made =
+            batch(Token { incarnation: 1, epoch: 9 }, Position::START, BatchKind::Data, rows);
         let bytes = made.encode();
-        assert_eq!(Batch::decode(&bytes), Ok(made.clone()));
+        assert_eq!(CandleBatch::decode(&bytes), Ok(made.clone()));
         assert_eq!(decode_header(&bytes), Ok(made.header));
         for len in 0..bytes.len() {
-            assert!(Batch::decode(&bytes[..len]).is_err(), "{len} bytes were taken");
+            assert!(CandleBatch::decode(&bytes[..len]).is_err(), "{len} bytes were taken");
         }
         let mut long = bytes;
         long.push(0);
-        assert_eq!(Batch::decode(&long), Err(RecordError::Long { extra: 1 }));
+        assert_eq!(CandleBatch::decode(&long), Err(RecordError::TrailingBytes { extra: 1 }));
     }
 
     proptest! {
         #[test]
-        fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let _ = Batch::decode(&bytes);
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+            let _ = CandleBatch::decode(&bytes);
             let _ = decode_row(&bytes);
         }
     }

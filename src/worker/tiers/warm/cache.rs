@@ -15,21 +15,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Maximum cached candles per source: ten hours, which is more than a request's default limit.
-pub const OF_ONE: usize = 600;
+pub const CANDLES_PER_SOURCE_MAX: usize = 600;
 /// Maximum cached candles in total, about 50 MB. Beyond that, the least recently read sources are evicted.
-const OF_ALL: usize = 200_000;
+const TOTAL_CANDLES_MAX: usize = 200_000;
 /// The window over which the recent hit rate is reported.
-const LATELY: Duration = Duration::from_secs(300);
-const STEP: Duration = Duration::from_secs(30);
+const STATS_WINDOW: Duration = Duration::from_secs(300);
+const STATS_BUCKET: Duration = Duration::from_secs(30);
 
 /// Counts of cache lookups and hits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reads {
+pub struct CacheStats {
     pub all: u64,
     pub hits: u64,
 }
 
-impl Reads {
+impl CacheStats {
     fn add(&mut self, more: Self) {
         self.all += more.all;
         self.hits += more.hits;
@@ -38,16 +38,16 @@ impl Reads {
 
 /// A handle to the candle cache. Clones share the cache.
 #[derive(Clone, Default)]
-pub struct Cache(Arc<Mutex<Cached>>);
+pub struct CandleCache(Arc<Mutex<CacheState>>);
 
 #[derive(Default)]
-struct Cached {
+struct CacheState {
     at: Position,
     /// The fencing token of the last applied record. The cache is cleared when the token changes.
     token: Option<Token>,
     series: BTreeMap<Source, Series>,
-    reads: Reads,
-    lately: VecDeque<(Instant, Reads)>,
+    reads: CacheStats,
+    recent_stats: VecDeque<(Instant, CacheStats)>,
 }
 
 struct Series {
@@ -55,7 +55,7 @@ struct Series {
     from_us: u64,
     candles: BTreeMap<u64, Candle>,
     /// The sequence number of the last lookup of this source, for LRU eviction.
-    asked: u64,
+    last_read: u64,
 }
 
 impl Series {
@@ -74,13 +74,13 @@ impl Series {
         if candle.open_us >= self.from_us {
             self.candles.insert(candle.open_us, candle.clone());
         }
-        while self.candles.len() > OF_ONE {
+        while self.candles.len() > CANDLES_PER_SOURCE_MAX {
             self.from_us = self.candles.pop_first().map_or(0, |(open_us, _)| open_us + 1);
         }
     }
 }
 
-impl Cache {
+impl CandleCache {
     /// Returns a source's latest `limit` candles that open in `times` and the store's position, or `None` on a miss.
     pub fn latest(
         &self,
@@ -92,23 +92,23 @@ impl Cache {
         let (at, number) = (cached.at, cached.reads.all);
         let series = cached.series.get_mut(source);
         let found = series.and_then(|series| {
-            series.asked = number;
+            series.last_read = number;
             series.latest(times, limit)
         });
-        cached.count(Reads { all: 1, hits: u64::from(found.is_some()) });
+        cached.count(CacheStats { all: 1, hits: u64::from(found.is_some()) });
         Some((found?, at))
     }
 
     /// Caches a source's newest [`CANDLES_PER_SOURCE_MAX`] candles, or all if it has fewer. Requires the store's lock.
     pub fn fill(&self, source: &Source, newest: &[Candle], at: Position) {
         let Some(first) = newest.first() else { return };
-        let from_us = if newest.len() < OF_ONE { 0 } else { first.open_us };
+        let from_us = if newest.len() < CANDLES_PER_SOURCE_MAX { 0 } else { first.open_us };
         let candles = newest.iter().map(|candle| (candle.open_us, candle.clone())).collect();
         let mut cached = self.cached();
         cached.at = at;
-        let asked = cached.reads.all;
-        cached.series.insert(source.clone(), Series { from_us, candles, asked });
-        cached.make_room(source);
+        let last_read = cached.reads.all;
+        cached.series.insert(source.clone(), Series { from_us, candles, last_read });
+        cached.evict(source);
     }
 
     /// Returns the token of the last record that was applied since the start.
@@ -130,46 +130,50 @@ impl Cache {
     }
 
     /// Returns the read counts since the process started, and within [`STATS_WINDOW`].
-    pub fn reads(&self) -> (Reads, Reads) {
+    pub fn reads(&self) -> (CacheStats, CacheStats) {
         let cached = self.cached();
-        let mut lately = Reads::default();
-        let recent = cached.lately.iter().filter(|(since, _)| since.elapsed() < LATELY);
-        recent.for_each(|(_, reads)| lately.add(*reads));
-        (cached.reads, lately)
+        let mut recent_stats = CacheStats::default();
+        let recent = cached.recent_stats.iter().filter(|(since, _)| since.elapsed() < STATS_WINDOW);
+        recent.for_each(|(_, reads)| recent_stats.add(*reads));
+        (cached.reads, recent_stats)
     }
 
-    fn cached(&self) -> MutexGuard<'_, Cached> {
+    fn cached(&self) -> MutexGuard<'_, CacheState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Cached {
-    fn count(&mut self, reads: Reads) {
+impl CacheState {
+    fn count(&mut self, reads: CacheStats) {
         self.reads.add(reads);
-        match self.lately.back_mut().filter(|(since, _)| since.elapsed() < STEP) {
+        match self.recent_stats.back_mut().filter(|(since, _)| since.elapsed() < STATS_BUCKET) {
             Some((_, step)) => step.add(reads),
             None => {
-                while self.lately.pop_front_if(|(since, _)| since.elapsed() >= LATELY).is_some() {}
-                self.lately.push_back((Instant::now(), reads));
+                while self
+                    .recent_stats
+                    .pop_front_if(|(since, _)| since.elapsed() >= STATS_WINDOW)
+                    .is_some()
+                {}
+                self.recent_stats.push_back((Instant::now(), reads));
             }
         }
     }
 
-    fn make_room(&mut self, but: &Source) {
+    fn evict(&mut self, except: &Source) {
         let count = |series: &BTreeMap<_, Series>| -> usize {
             series.values().map(|series| series.candles.len()).sum()
         };
-        while count(&self.series) > OF_ALL {
-            let others = self.series.iter().filter(|(source, _)| *source != but);
-            let Some(oldest) = others.min_by_key(|(_, series)| series.asked) else { return };
+        while count(&self.series) > TOTAL_CANDLES_MAX {
+            let others = self.series.iter().filter(|(source, _)| *source != except);
+            let Some(oldest) = others.min_by_key(|(_, series)| series.last_read) else { return };
             let oldest = oldest.0.clone();
             self.series.remove(&oldest);
         }
     }
 }
 
-impl RowObserver<Candle> for Cache {
-    fn applied(&self, rows: &[Candle], at: Position, token: Token) {
+impl RowObserver<Candle> for CandleCache {
+    fn on_applied(&self, rows: &[Candle], at: Position, token: Token) {
         let mut cached = self.cached();
         if cached.token.replace(token).is_some_and(|before| before != token) {
             cached.series.clear();
@@ -182,7 +186,7 @@ impl RowObserver<Candle> for Cache {
         }
     }
 
-    fn replaced(&self) {
+    fn on_replaced(&self) {
         self.cached().series.clear();
     }
 }
@@ -190,33 +194,33 @@ impl RowObserver<Candle> for Cache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::fenced_log::record::{Kind, position_after};
+    use crate::storage::fenced_log::record::{BatchKind, position_after};
     use crate::storage::fenced_log::store::Store as _;
     use crate::tiers::warm::batch::tests::{batch, row};
-    use crate::tiers::warm::candles::Candles;
+    use crate::tiers::warm::candles::CandleStoreHandle;
     use cryptorun_platform::spawn::{Spawn, TokioSpawn};
     use proptest::prelude::*;
 
     const MINUTE: u64 = 60_000_000;
 
-    fn in_memory() -> Candles {
-        Candles::open(&(Arc::new(TokioSpawn) as Arc<dyn Spawn>), None).unwrap()
+    fn in_memory() -> CandleStoreHandle {
+        CandleStoreHandle::open(&(Arc::new(TokioSpawn) as Arc<dyn Spawn>), None).unwrap()
     }
 
     #[derive(Clone, Debug)]
-    enum Does {
+    enum Operation {
         Write { symbol: usize, minute: u64, close: i64 },
         Undo { records: u64 },
         Read { symbol: usize, from: u64, to: u64, limit: usize },
     }
 
-    fn does() -> impl Strategy<Value = Does> {
-        let write = (0..3_usize, 0..2 * OF_ONE as u64, 1..9_i64);
+    fn any_operation() -> impl Strategy<Value = Operation> {
+        let write = (0..3_usize, 0..2 * CANDLES_PER_SOURCE_MAX as u64, 1..9_i64);
         let read = (0..4_usize, 0..900_u64, 0..1_300_u64, 0..700_usize);
         prop_oneof![
-            6 => write.prop_map(|(symbol, minute, close)| Does::Write { symbol, minute, close }),
-            1 => (1..4_u64).prop_map(|records| Does::Undo { records }),
-            4 => read.prop_map(|(symbol, from, to, limit)| Does::Read { symbol, from, to, limit }),
+            6 => write.prop_map(|(symbol, minute, close)| Operation::Write { symbol, minute, close }),
+            1 => (1..4_u64).prop_map(|records| Operation::Undo { records }),
+            4 => read.prop_map(|(symbol, from, to, limit)| Operation::Read { symbol, from, to, limit }),
         ]
     }
 
@@ -225,36 +229,36 @@ mod tests {
 
         /// The cache agrees with the store after any sequence of writes, rollbacks and reads.
         #[test]
-        fn an_answer_is_what_the_store_says(all in prop::collection::vec(does(), 1..60)) {
+        fn cached_rows_equal_the_stored_rows(all in prop::collection::vec(any_operation(), 1..60)) {
             tokio::runtime::Runtime::new().unwrap().block_on(async {
                 let candles = in_memory();
                 let symbols = ["BTC/USD", "ETH/USD", "SOL/USD", "XRP/USD"];
                 let put = |end: Position, rows| {
                     let token = Token { incarnation: 0, epoch: 1 };
-                    let bytes = batch(token, end, Kind::Data, rows).encode();
+                    let bytes = batch(token, end, BatchKind::Data, rows).encode();
                     let end = position_after(end, &bytes);
                     candles.store().lock().unwrap().apply(&bytes, end.hash).unwrap();
                     end
                 };
                 // Start with more candles than the cache keeps.
-                let many = (0..OF_ONE as u64 + 50).map(|minute| row("BTC/USD", minute, 1));
+                let many = (0..CANDLES_PER_SOURCE_MAX as u64 + 50).map(|minute| row("BTC/USD", minute, 1));
                 let mut end = put(Position::START, many.collect());
                 for done in all {
                     match done {
-                        Does::Write { symbol, minute, close } => {
+                        Operation::Write { symbol, minute, close } => {
                             end = put(end, vec![row(symbols[symbol], minute, close)]);
                         }
-                        Does::Undo { records } => {
+                        Operation::Undo { records } => {
                             let store = candles.store();
                             let mut store = store.lock().unwrap();
                             store.roll_back(end.seq.saturating_sub(records).max(1)).unwrap();
                             end = store.position();
                         }
-                        Does::Read { symbol, from, to, limit } => {
+                        Operation::Read { symbol, from, to, limit } => {
                             let source = row(symbols[symbol], 0, 0).source;
                             let times = from * MINUTE..to * MINUTE;
                             let found = candles.latest(&source, times.clone(), limit).await.unwrap();
-                            let stored = candles.ask(move |store| {
+                            let stored = candles.query(move |store| {
                                 let rows = store.candles_latest(&source, times.start, times.end, limit)?;
                                 Ok((rows, store.position()))
                             });
@@ -267,19 +271,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_read_once_is_answered_from_memory_batch_after_batch() {
+    async fn cached_source_stays_current_across_batches() {
         let candles = in_memory();
         let source = row("BTC/USD", 0, 0).source;
         let mut end = Position::START;
         for minute in 0..10 {
             let token = Token { incarnation: 0, epoch: 1 };
-            let bytes = batch(token, end, Kind::Data, vec![row("BTC/USD", minute, 5)]).encode();
+            let bytes =
+                batch(token, end, BatchKind::Data, vec![row("BTC/USD", minute, 5)]).encode();
             end = position_after(end, &bytes);
             candles.store().lock().unwrap().apply(&bytes, end.hash).unwrap();
             let found = candles.latest(&source, 0..u64::MAX, 500).await.unwrap();
             assert_eq!((found.rows.len() as u64, found.at), (minute + 1, end));
         }
-        let expected = Reads { all: 10, hits: 9 };
+        let expected = CacheStats { all: 10, hits: 9 };
         assert_eq!(candles.cache().reads(), (expected, expected));
     }
 }

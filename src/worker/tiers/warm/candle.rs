@@ -26,7 +26,7 @@ use crate::ingest::model::{IdRange, Source, Trade};
 use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
 use cryptorun_client::session::state::ClockState;
 
-pub use union::{UnionResult, of_trades, settle};
+pub use union::{UnionResult, merge_candles, of_trades};
 
 mod union;
 
@@ -105,13 +105,13 @@ impl Default for CandleSettings {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ApplyOutcome {
     Added,
     /// Added to a closed candle, which will be emitted again with the next revision.
     Revises,
     Duplicate,
     /// The trade's candle is no longer in memory. Nothing changed; the caller must revise the stored candle.
-    Forgotten {
+    Evicted {
         open_us: u64,
     },
 }
@@ -225,16 +225,16 @@ impl Aggregator {
         Ok(())
     }
 
-    pub fn apply(&mut self, trade: &Trade) -> Result<Outcome, ApplyError> {
+    pub fn apply(&mut self, trade: &Trade) -> Result<ApplyOutcome, ApplyError> {
         let open_us = trade.at_us - trade.at_us % self.interval_us;
         let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
         let series = self.series.entry(trade.source.clone()).or_default();
         series.recheck(open_us);
         if series.seen.contains(trade.id) {
-            return Ok(Outcome::Duplicate);
+            return Ok(ApplyOutcome::Duplicate);
         }
         if open_us < series.floor_us && !series.buckets.contains_key(&open_us) {
-            return Ok(Outcome::Forgotten { open_us });
+            return Ok(ApplyOutcome::Evicted { open_us });
         }
         let late = series.watermark_us >= closes_at;
         match series.buckets.get_mut(&open_us) {
@@ -252,20 +252,20 @@ impl Aggregator {
         }
         series.seen.insert(trade.id);
         series.seen.forget_oldest(SEEN_SPANS_MAX);
-        let Some(bucket) = series.buckets.get_mut(&open_us) else { return Ok(Outcome::Added) };
+        let Some(bucket) = series.buckets.get_mut(&open_us) else { return Ok(ApplyOutcome::Added) };
         bucket.ids.insert(trade.id);
         bucket.dirty = true;
-        Ok(if bucket.published { Outcome::Revises } else { Outcome::Added })
+        Ok(if bucket.published { ApplyOutcome::Revises } else { ApplyOutcome::Added })
     }
 
     /// Applies a trade that the store was found to lack, even if it was counted before.
-    pub fn restore(&mut self, trade: &Trade) -> Result<Outcome, ApplyError> {
+    pub fn restore(&mut self, trade: &Trade) -> Result<ApplyOutcome, ApplyError> {
         let series = self.series.entry(trade.source.clone()).or_default();
         let open_us = trade.at_us - trade.at_us % self.interval_us;
         let mut near = series.buckets.range_mut(open_us.saturating_sub(self.interval_us)..);
         if let Some((_, bucket)) = near.find(|(_, bucket)| bucket.ids.contains(trade.id)) {
             bucket.dirty = true;
-            return Ok(Outcome::Duplicate);
+            return Ok(ApplyOutcome::Duplicate);
         }
         series.seen.remove(trade.id);
         self.apply(trade)
@@ -302,7 +302,7 @@ impl Aggregator {
     }
 
     /// Marks a candle to be emitted by the next drain. Returns whether the candle is in memory.
-    pub fn touch(&mut self, source: &Source, open_us: u64) -> bool {
+    pub fn mark_dirty(&mut self, source: &Source, open_us: u64) -> bool {
         let bucket = self.series.get_mut(source).and_then(|it| it.buckets.get_mut(&open_us));
         bucket.map(|bucket| bucket.dirty = true).is_some()
     }
@@ -326,7 +326,7 @@ impl Aggregator {
     pub fn drain(&mut self, with_open: bool) -> Vec<Candle> {
         let mut changed = Vec::new();
         for series in self.series.values_mut() {
-            series.reassess();
+            series.recheck_completeness();
             for bucket in series.buckets.values_mut().filter(|bucket| bucket.dirty) {
                 let open = bucket.candle.state == CandleState::Open && !bucket.published;
                 if open && !with_open {
@@ -338,12 +338,12 @@ impl Aggregator {
                 }
                 bucket.published = !open;
                 bucket.dirty = false;
-                bucket.candle.holes = bucket.ids.missing_in(bucket.candle.whole());
+                bucket.candle.holes = bucket.ids.missing_in(bucket.candle.id_span());
                 bucket.candle.complete =
                     bucket.candle.is_proven(&series.seen, &series.not_issued, series.proven_to);
                 changed.push(bucket.candle.clone());
             }
-            series.forget(self.keep, self.interval_us);
+            series.evict_oldest(self.keep, self.interval_us);
         }
         changed
     }
@@ -352,8 +352,8 @@ impl Aggregator {
     pub fn current(&self, source: &Source, open_us: u64) -> Option<Candle> {
         let bucket = self.series.get(source)?.buckets.get(&open_us)?;
         let candle = &bucket.candle;
-        let whole = IdRange { first: candle.first_trade_id, last: candle.last_trade_id };
-        Some(Candle { holes: bucket.ids.missing_in(whole), ..candle.clone() })
+        let id_span = IdRange { first: candle.first_trade_id, last: candle.last_trade_id };
+        Some(Candle { holes: bucket.ids.missing_in(id_span), ..candle.clone() })
     }
 
     /// Replaces a candle with one that has more trades, to be emitted by the next drain. Returns the candle unused if
@@ -423,7 +423,7 @@ impl Series {
     }
 
     /// Marks as dirty the candles that have become complete, and the previously newest one if it no longer is.
-    fn reassess(&mut self) {
+    fn recheck_completeness(&mut self) {
         let newest_us = std::mem::replace(
             &mut self.newest_us,
             self.buckets.last_key_value().map(|(at, _)| *at),
@@ -450,7 +450,7 @@ impl Series {
     }
 
     /// Evicts the oldest closed and drained candles beyond `keep`.
-    fn forget(&mut self, keep: usize, interval_us: u64) {
+    fn evict_oldest(&mut self, keep: usize, interval_us: u64) {
         while self.buckets.len() > keep {
             let Some(oldest) = self.buckets.first_entry() else { return };
             if oldest.get().dirty || !oldest.get().published {
@@ -471,7 +471,7 @@ impl Candle {
     /// Applies [`quality::is_complete`] to this candle.
     pub fn is_proven(&self, held: &IdSet, not_issued: &IdSet, proven_to: WallTime) -> bool {
         quality::is_complete(
-            self.whole(),
+            self.id_span(),
             self.open_us.saturating_add(self.interval_us),
             held,
             not_issued,
@@ -508,7 +508,7 @@ impl Candle {
                 }
             }
         }
-        Ok(candle.map(|candle| Self { holes: ids.missing_in(candle.whole()), ..candle }))
+        Ok(candle.map(|candle| Self { holes: ids.missing_in(candle.id_span()), ..candle }))
     }
 
     /// Checks that the candle's prices, volumes and ids are consistent.
@@ -519,7 +519,7 @@ impl Candle {
         self.checked_ids(self.interval_us).map(drop)
     }
 
-    fn whole(&self) -> IdRange {
+    fn id_span(&self) -> IdRange {
         IdRange { first: self.first_trade_id, last: self.last_trade_id }
     }
 
@@ -552,14 +552,14 @@ impl Candle {
     /// Returns the candle's trade ids, after checking that it is a consistent candle of `interval_us`.
     fn checked_ids(&self, interval_us: u64) -> Result<IdSet, SeedError> {
         let malformed = |what| Err(SeedError::Malformed { name: name_of(self), what });
-        let whole = IdRange { first: self.first_trade_id, last: self.last_trade_id };
+        let id_span = IdRange { first: self.first_trade_id, last: self.last_trade_id };
         if interval_us == 0
             || self.interval_us != interval_us
             || !self.open_us.is_multiple_of(interval_us)
         {
             return malformed("another interval");
         }
-        if whole.first > whole.last {
+        if id_span.first > id_span.last {
             return malformed("its first id is above its last");
         }
         let prices = [self.open, self.close, self.high, self.low];
@@ -567,9 +567,9 @@ impl Candle {
             return malformed("a price outside low and high");
         }
         let mut ids = IdSet::new();
-        ids.insert_range(whole);
+        ids.insert_range(id_span);
         for hole in &self.holes {
-            if hole.first > hole.last || hole.first <= whole.first || hole.last >= whole.last {
+            if hole.first > hole.last || hole.first <= id_span.first || hole.last >= id_span.last {
                 return malformed("a hole outside its ids");
             }
             ids.remove_range(*hole);

@@ -8,12 +8,12 @@ use crate::scope::conflict::Conflict;
 use crate::storage::fenced_log::sqlite::SharedStore;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::coverage::{Ledger, StoredIds};
-use crate::tiers::warm::cache::{self, Cache};
+use crate::tiers::warm::cache::{self, CandleCache};
 use crate::tiers::warm::candle::{Candle, CandleState};
-use crate::tiers::warm::damage::Damage;
+use crate::tiers::warm::damage::DamagedCandles;
 use crate::tiers::warm::extent::Extents;
 use crate::tiers::warm::isolated_writer::IsolatedRows;
-use crate::tiers::warm::store::{CandleStore, CandleTable, Digest};
+use crate::tiers::warm::store::{CandleDigest, CandleStore, CandleTable};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::position::Position;
 use cryptorun_platform::boxed;
@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex};
 
 /// A handle to a scope's candle store. Clones share the store, and only the scope's sink writes records to it.
 #[derive(Clone)]
-pub struct Candles {
+pub struct CandleStoreHandle {
     shared: SharedStore<CandleTable>,
     isolated: Arc<IsolatedRows>,
     /// The most recently read extents.
@@ -40,7 +40,7 @@ pub struct CandlesAt {
     pub others: Vec<Source>,
 }
 
-impl Candles {
+impl CandleStoreHandle {
     /// Opens the SQLite store in `file`, or an in-memory store if `file` is `None`.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
         Ok(Self {
@@ -60,23 +60,23 @@ impl Candles {
         &self.isolated
     }
 
-    pub fn cache(&self) -> &Cache {
-        &self.shared.watch().cache
+    pub fn cache(&self) -> &CandleCache {
+        &self.shared.observer().cache
     }
 
-    pub fn damage(&self) -> &Damage {
-        &self.shared.watch().damage
+    pub fn damage(&self) -> &DamagedCandles {
+        &self.shared.observer().damage
     }
 
     /// Returns the extents at the store's position. They are read once per record. Blocks.
     pub fn extents(&self, ledger: &Ledger) -> Result<Arc<Extents>, StoreError> {
-        self.with(|store| self.extents_of(store, ledger))
+        self.query_blocking(|store| self.extents_of(store, ledger))
     }
 
     /// Like [`Self::extents`], but runs on a blocking thread.
     pub async fn read_extents(&self, ledger: Arc<Ledger>) -> Result<Arc<Extents>, StoreError> {
         let candles = self.clone();
-        self.ask(move |store| candles.extents_of(store, &ledger)).await
+        self.query(move |store| candles.extents_of(store, &ledger)).await
     }
 
     fn extents_of(&self, store: &CandleStore, ledger: &Ledger) -> Result<Arc<Extents>, StoreError> {
@@ -130,17 +130,18 @@ impl Candles {
             return Ok(CandlesAt { rows, at, others: Vec::new() });
         }
         let of = source.clone();
-        self.ask(move |store| {
+        self.query(move |store| {
             let at = store.position();
-            if !store.watch().cache.has(&of) {
-                let newest = store.candles_latest(&of, 0, u64::MAX, cache::OF_ONE)?;
-                if newest.is_empty() && store.watch().damage.of(&of, &(0..u64::MAX)).is_empty() {
+            if !store.observer().cache.has(&of) {
+                let newest =
+                    store.candles_latest(&of, 0, u64::MAX, cache::CANDLES_PER_SOURCE_MAX)?;
+                if newest.is_empty() && store.observer().damage.of(&of, &(0..u64::MAX)).is_empty() {
                     let others = store.newest(1)?.into_iter().map(|candle| candle.source);
                     return Ok(CandlesAt { at, others: others.collect(), ..CandlesAt::default() });
                 }
                 // Do not cache a source with a damaged row: the cache would treat the remaining rows as complete.
-                if store.watch().damage.of(&of, &(0..u64::MAX)).is_empty() {
-                    store.watch().cache.fill(&of, &newest, at);
+                if store.observer().damage.of(&of, &(0..u64::MAX)).is_empty() {
+                    store.observer().cache.fill(&of, &newest, at);
                 }
             }
             let rows = store.candles_latest(&of, times.start, times.end, limit)?;
@@ -150,41 +151,41 @@ impl Candles {
     }
 
     /// Runs a query against the store on a blocking thread.
-    pub async fn ask<T: Send + 'static>(
+    pub async fn query<T: Send + 'static>(
         &self,
-        ask: impl FnOnce(&mut CandleStore) -> Result<T, StoreError> + Send + 'static,
+        query: impl FnOnce(&mut CandleStore) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.shared.ask(ask).await
+        self.shared.run_query(query).await
     }
 
     /// Runs a query against the store on the current thread, which must be allowed to block.
-    pub fn with<T>(&self, ask: impl FnOnce(&mut CandleStore) -> T) -> T {
-        self.shared.with(ask)
+    pub fn query_blocking<T>(&self, query: impl FnOnce(&mut CandleStore) -> T) -> T {
+        self.shared.run_query_blocking(query)
     }
 
     /// Computes the digest of all candles, without blocking writes to a store on disk.
     #[boxed]
-    pub async fn digest(&self) -> Result<Digest, StoreError> {
-        match self.ask(|store| Ok(store.file().map(Path::to_owned))).await? {
+    pub async fn digest(&self) -> Result<CandleDigest, StoreError> {
+        match self.query(|store| Ok(store.file().map(Path::to_owned))).await? {
             Some(file) => {
-                let read = self.shared.run(move || Digest::read(&file)).await;
+                let read = self.shared.run_blocking(move || CandleDigest::read(&file)).await;
                 read.unwrap_or(Err(StoreError::Stopped))
             }
-            None => self.ask(|store| store.digest()).await,
+            None => self.query(|store| store.digest()).await,
         }
     }
 }
 
 #[async_trait::async_trait]
-impl StoredIds for Candles {
+impl StoredIds for CandleStoreHandle {
     async fn stored_ids(&self) -> Result<SourceIds, StoreError> {
-        self.ask(|store| store.ids()).await
+        self.query(|store| store.ids()).await
     }
 
     /// Returns the ids of the conflict's closed candle, whose high and low can only be recomputed from all its trades.
     async fn needed_to_correct(&self, conflict: &Conflict) -> Result<Option<IdSet>, StoreError> {
         let conflict = conflict.clone();
-        let found = self.ask(move |store| store.holding(&conflict)).await?;
+        let found = self.query(move |store| store.candle_of_conflict(&conflict)).await?;
         Ok(found.filter(|candle| candle.state != CandleState::Open).map(|candle| candle.ids()))
     }
 }

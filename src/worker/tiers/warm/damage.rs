@@ -37,12 +37,12 @@ pub struct DamagedRow {
 
 /// The set of damaged rows. Clones share the set.
 #[derive(Clone, Default)]
-pub struct Damage {
+pub struct DamagedCandles {
     rows: Arc<Mutex<BTreeMap<Source, BTreeSet<u64>>>>,
     found: Arc<Notify>,
 }
 
-impl Damage {
+impl DamagedCandles {
     pub fn add(&self, DamagedRow { source, open_us, .. }: DamagedRow) {
         if source.is_some_and(|source| self.rows().entry(source).or_default().insert(open_us)) {
             self.found.notify_one();

@@ -7,14 +7,14 @@
 mod revisions;
 
 use crate::ingest::feed::FeedEvent;
-use crate::ingest::history::History;
+use crate::ingest::history::TradeHistory;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
 use crate::replication::forks;
-use crate::scope::ScopeParts;
+use crate::scope::ScopeContext;
 use crate::scope::refill::Refill;
 use crate::scope::tier::{
-    EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, Tier, TierError,
+    EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, TierError, TierWriter,
 };
 use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent, trades_of};
 use crate::storage::fenced_log::proofs::Proofs;
@@ -24,11 +24,11 @@ use crate::tiers::coverage::StoredIds;
 use crate::tiers::quality::Prover;
 use crate::tiers::warm::batch::encode_rows;
 use crate::tiers::warm::candle::{
-    Aggregator, ApplyError, Candle, CandleSettings, CandleState, Outcome, SeedError,
+    Aggregator, ApplyError, ApplyOutcome, Candle, CandleSettings, CandleState, SeedError,
 };
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::isolated_writer;
-use crate::tiers::warm::reconcile::{self, Minute, Prepared};
+use crate::tiers::warm::reconcile::{self, CandleMergeInput, MinuteMerge};
 use async_trait::async_trait;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::position::Hash;
@@ -48,12 +48,12 @@ const READ_BYTES: usize = 256 << 10;
 const EXPIRY_STEP_MS: u64 = 15 * 60_000;
 
 /// [`Aggregator::apply`] or [`Aggregator::restore`].
-type AddTrade = fn(&mut Aggregator, &Trade) -> Result<Outcome, ApplyError>;
+type AddTrade = fn(&mut Aggregator, &Trade) -> Result<ApplyOutcome, ApplyError>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FeederError {
     #[error(transparent)]
-    Queue(#[from] EventLogError),
+    EventLog(#[from] EventLogError),
     #[error("stored candles contradict each other: {0}")]
     Seed(#[from] SeedError),
     #[error(transparent)]
@@ -72,13 +72,13 @@ pub struct Feeder {
     consumer: Consumer,
     sources: BTreeSet<Source>,
     settings: CandleSettings,
-    stored: Candles,
+    stored: CandleStoreHandle,
     /// The venues' trade history, used to resolve minutes in which forks conflict.
-    history: Arc<dyn History>,
+    history: Arc<dyn TradeHistory>,
     /// `Some` while this worker writes the scope.
     candles: Option<Aggregator>,
     /// Changed candles that are too old for the aggregator, waiting to be written.
-    past: BTreeMap<(Source, u64), Candle>,
+    old_revisions: BTreeMap<(Source, u64), Candle>,
     /// Minutes whose stored candle is damaged and not in memory, with the trades held back until it is repaired. A
     /// candle built from those trades alone would replace the intact candle in every region.
     awaiting_repair: BTreeMap<(Source, u64), Vec<Trade>>,
@@ -101,8 +101,8 @@ impl Feeder {
         consumer: Consumer,
         sources: BTreeSet<Source>,
         prover: Prover,
-        stored: Candles,
-        history: Arc<dyn History>,
+        stored: CandleStoreHandle,
+        history: Arc<dyn TradeHistory>,
         refills: mpsc::Receiver<Refill>,
         clock: Box<dyn Fn() -> ClockState + Send + Sync>,
     ) -> Self {
@@ -114,28 +114,28 @@ impl Feeder {
             stored,
             history,
             candles: None,
-            past: BTreeMap::new(),
+            old_revisions: BTreeMap::new(),
             awaiting_repair: BTreeMap::new(),
             refills,
             clock,
         }
     }
 
-    pub fn stored(&self) -> &Candles {
+    pub fn stored(&self) -> &CandleStoreHandle {
         &self.stored
     }
 
-    async fn read_in(&mut self, mut events: Vec<LoggedEvent>) -> Result<(), FeederError> {
+    async fn apply_events(&mut self, mut events: Vec<LoggedEvent>) -> Result<(), FeederError> {
         self.prover.observe(&mut events);
         if self.candles.is_none() {
-            self.consumer.await_trades(trades_of(&events, &self.sources));
+            self.consumer.track_unconfirmed(trades_of(&events, &self.sources));
             return Ok(());
         }
         let mut old = Vec::new();
         for LoggedEvent { event, .. } in events {
             match event {
                 FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
-                    old.extend(self.count(trade, Aggregator::apply)?);
+                    old.extend(self.add_trade(trade, Aggregator::apply)?);
                 }
                 FeedEvent::Watermark { source, at_us } if self.sources.contains(&source) => {
                     self.candles.iter_mut().for_each(|candles| candles.advance(&source, at_us));
@@ -148,7 +148,7 @@ impl Feeder {
 
     /// Adds a trade to its candle, or holds it back until that candle is repaired. Returns the trade if its candle is
     /// no longer in memory.
-    fn count(&mut self, trade: Trade, add: AddTrade) -> Result<Option<Trade>, FeederError> {
+    fn add_trade(&mut self, trade: Trade, add: AddTrade) -> Result<Option<Trade>, FeederError> {
         if !self.awaiting_repair.is_empty()
             && let Some(waiting) = self.awaiting_repair.get_mut(&self.minute_of(&trade))
         {
@@ -156,27 +156,32 @@ impl Feeder {
             return Ok(None);
         }
         let Some(candles) = &mut self.candles else { return Ok(None) };
-        Ok(matches!(add(candles, &trade)?, Outcome::Forgotten { .. }).then_some(trade))
+        Ok(matches!(add(candles, &trade)?, ApplyOutcome::Evicted { .. }).then_some(trade))
     }
 
-    async fn compare(&mut self, forked: &Prepared) -> Result<ForkMergeResult, FeederError> {
+    async fn apply_fork(
+        &mut self,
+        forked: &CandleMergeInput,
+    ) -> Result<ForkMergeResult, FeederError> {
         let Some(candles) = &mut self.candles else { return Ok(ForkMergeResult::default()) };
-        let standing = |(source, open_us): &(Source, u64)| candles.current(source, *open_us);
-        let mut taken = ForkMergeResult::default();
-        for Minute { leads, settled } in reconcile::compare(&self.stored, forked, standing).await? {
-            taken.fates += settled.fates;
-            taken.gained += settled.gained;
-            let Some(candle) = settled.becomes else { continue };
+        let in_memory = |(source, open_us): &(Source, u64)| candles.current(source, *open_us);
+        let mut totals = ForkMergeResult::default();
+        for MinuteMerge { current, outcome } in
+            reconcile::compare(&self.stored, forked, in_memory).await?
+        {
+            totals.fates += outcome.fates;
+            totals.gained += outcome.gained;
+            let Some(candle) = outcome.merged else { continue };
             if let Some(old) = candles.put(candle)? {
-                let (state, revision) = match &leads {
-                    Some(leads) => (CandleState::Revised, leads.revision + 1),
+                let (state, revision) = match &current {
+                    Some(current) => (CandleState::Revised, current.revision + 1),
                     None => (CandleState::Closed, 0),
                 };
-                self.past
+                self.old_revisions
                     .insert((old.source.clone(), old.open_us), Candle { state, revision, ..old });
             }
         }
-        Ok(taken)
+        Ok(totals)
     }
 
     /// Extends the proofs over the candles that [`Feeder::drain_candles`] returns next, and returns them.
@@ -190,7 +195,7 @@ impl Feeder {
         for source in &self.sources {
             held.entry(source.clone()).or_default().insert_all(&candles.ids(source));
         }
-        for candle in self.past.values() {
+        for candle in self.old_revisions.values() {
             held.entry(candle.source.clone()).or_default().insert_all(&candle.ids());
         }
         let proofs = self
@@ -212,7 +217,9 @@ impl Feeder {
     async fn advance_expiry(&mut self) -> Result<(), FeederError> {
         let Some(due) = self.prover.retained_from() else { return Ok(()) };
         let done = match self.prover.proofs().expired_before().0 {
-            0 => self.stored.ask(|store| store.time_span()).await?.map_or(due.0, |it| it.0 / 1000),
+            0 => {
+                self.stored.query(|store| store.time_span()).await?.map_or(due.0, |it| it.0 / 1000)
+            }
             done => done,
         };
         let next = (done / EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS;
@@ -230,7 +237,9 @@ impl Feeder {
         };
         let mut rows = candles.drain(true);
         let room = ROWS_MAX.saturating_sub(rows.len());
-        rows.extend(std::iter::from_fn(|| self.past.pop_first()).take(room).map(|(_, row)| row));
+        rows.extend(
+            std::iter::from_fn(|| self.old_revisions.pop_first()).take(room).map(|(_, row)| row),
+        );
         let clock = (self.clock)();
         rows.iter_mut().for_each(|row| row.clock = clock);
         let marks: Option<Vec<u64>> =
@@ -241,14 +250,14 @@ impl Feeder {
 }
 
 #[async_trait]
-impl Tier for Feeder {
-    type Forked = Prepared;
+impl TierWriter for Feeder {
+    type ForkData = CandleMergeInput;
 
     async fn begin(&mut self) -> Result<(), TierError> {
         let keep = self.settings.keep;
-        let stored = self
-            .stored
-            .ask(move |store| Ok((store.newest(keep)?, store.ids()?, store.watch().damage.all())));
+        let stored = self.stored.query(move |store| {
+            Ok((store.newest(keep)?, store.ids()?, store.observer().damage.all()))
+        });
         let (newest, ids, damaged) = stored.await.map_err(FeederError::from)?;
         self.awaiting_repair = damaged.into_iter().map(|minute| (minute, Vec::new())).collect();
         let mut candles = Aggregator::new(self.settings);
@@ -267,20 +276,20 @@ impl Tier for Feeder {
 
     fn end(&mut self) {
         self.candles = None;
-        self.past.clear();
+        self.old_revisions.clear();
         self.awaiting_repair.clear();
         self.consumer.rewind();
     }
 
     async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
-        self.continue_repaired().await?;
+        self.reload_repaired().await?;
         self.release_quarantined().await?;
         self.advance_expiry().await?;
         let proofs = Some(self.prove().await?);
-        Ok(PendingWrite { proofs, ..self.in_flight(before).unwrap_or_default() })
+        Ok(PendingWrite { proofs, ..self.pending_rows(before).unwrap_or_default() })
     }
 
-    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
+    async fn run_isolated(&mut self, parts: &ScopeContext, stop: &CancellationToken) {
         isolated_writer::run(parts, self, stop).await;
     }
 
@@ -288,7 +297,7 @@ impl Tier for Feeder {
         Some(self)
     }
 
-    fn forks(&mut self) -> Option<&mut dyn ForkMerger<Prepared>> {
+    fn forks(&mut self) -> Option<&mut dyn ForkMerger<CandleMergeInput>> {
         Some(self)
     }
 }
@@ -302,11 +311,11 @@ impl EventReader for Feeder {
         }
     }
 
-    async fn take(&mut self, input: Input) -> Result<(), TierError> {
+    async fn process(&mut self, input: Input) -> Result<(), TierError> {
         Ok(match input {
-            Input::Events(events) => self.read_in(events).await,
+            Input::Events(events) => self.apply_events(events).await,
             Input::Refill(Refill::Missing(trades)) => {
-                self.count_all(trades, Aggregator::restore).await
+                self.add_trades(trades, Aggregator::restore).await
             }
             Input::Refill(Refill::Corrected { conflict, neighbours }) => {
                 self.correct(*conflict, neighbours).await
@@ -320,27 +329,33 @@ impl EventReader for Feeder {
             if events.is_empty() {
                 return Ok(());
             }
-            self.read_in(events).await?;
+            self.apply_events(events).await?;
         }
     }
 
     fn has_backlog(&self) -> bool {
-        !self.past.is_empty()
+        !self.old_revisions.is_empty()
     }
 
-    fn in_flight(&mut self, before: WallTime) -> Option<PendingWrite> {
-        let Drained { rows, watermark, upto } = self.drain_candles(before);
+    fn pending_rows(&mut self, before: WallTime) -> Option<PendingWrite> {
+        let Drained { rows, watermark, upto: acknowledge_up_to } = self.drain_candles(before);
         let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
-        Some(PendingWrite { rows: encode_rows(&rows), count, watermark, proofs: None, upto })
+        Some(PendingWrite {
+            rows: encode_rows(&rows),
+            count,
+            watermark,
+            proofs: None,
+            acknowledge_up_to,
+        })
     }
 
-    fn written(&mut self, upto: LogOffset) {
+    fn acknowledge_written(&mut self, upto: LogOffset) {
         if !self.has_backlog() {
             self.consumer.acknowledge(upto);
         }
     }
 
-    async fn followed(&mut self) -> Result<(), TierError> {
+    async fn acknowledge_replicated(&mut self) -> Result<(), TierError> {
         let stored = self.stored.stored_ids().await.map_err(FeederError::from)?;
         self.consumer.confirm(&self.prover.with_expired(stored, &self.sources));
         Ok(())
@@ -348,23 +363,26 @@ impl EventReader for Feeder {
 }
 
 #[async_trait]
-impl ForkMerger<Prepared> for Feeder {
+impl ForkMerger<CandleMergeInput> for Feeder {
     fn gather(
         &self,
-        parts: &ScopeParts,
+        parts: &ScopeContext,
         others: Vec<RegionName>,
-        looked_at: Hash,
-    ) -> BoxFuture<'static, Result<Prepared, String>> {
+        reviewed_digest: Hash,
+    ) -> BoxFuture<'static, Result<CandleMergeInput, String>> {
         let (sink, regions) = (parts.sink.clone(), Arc::clone(&parts.regions));
         let (stored, history) = (self.stored.clone(), Arc::clone(&self.history));
         let clock = Arc::clone(&parts.platform.clock);
         Box::pin(async move {
             let gathered = forks::gather(&sink, &regions, &others).await;
-            reconcile::prepare(gathered, &stored, looked_at, &*history, clock.wall()).await
+            reconcile::prepare(gathered, &stored, reviewed_digest, &*history, clock.wall()).await
         })
     }
 
-    async fn merge_fork(&mut self, forked: &Prepared) -> Result<ForkMergeResult, TierError> {
-        Ok(self.compare(forked).await?)
+    async fn merge_fork(
+        &mut self,
+        forked: &CandleMergeInput,
+    ) -> Result<ForkMergeResult, TierError> {
+        Ok(self.apply_fork(forked).await?)
     }
 }

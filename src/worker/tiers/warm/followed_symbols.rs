@@ -8,9 +8,9 @@
 use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
 use crate::ingest::model::{Source, VenueId};
 use crate::tiers::symbol_map::SymbolMap;
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use cryptorun_core::model::decision::Verdict;
-use cryptorun_core::model::report::COVERS;
+use cryptorun_core::model::report::COVERS_PREFIX;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::spawn::Spawn;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,16 +32,16 @@ pub struct FollowedSymbols {
     symbol_map: Arc<SymbolMap>,
     /// Whether the symbol list comes from the cluster. If so, a symbol that is not on it was removed on purpose.
     is_replicated: bool,
-    seen: Mutex<Seen>,
+    seen: Mutex<SymbolActivity>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct SymbolActivity {
     /// The sources with a stored candle within the last day.
     written: BTreeSet<Source>,
-    looked: Option<BootTime>,
+    refreshed_at: Option<BootTime>,
     /// When each silent source was first seen silent.
-    silent: BTreeMap<Source, BootTime>,
+    silent_since: BTreeMap<Source, BootTime>,
 }
 
 impl FollowedSymbols {
@@ -55,16 +55,16 @@ impl FollowedSymbols {
 
     /// Rereads the store's sources if that is due. Runs in the background, so that lease renewals never wait for the
     /// disk.
-    pub fn refresh(coverage: &Arc<Self>, of: &Candles, spawn: &dyn Spawn, now: BootTime) {
+    pub fn refresh(coverage: &Arc<Self>, of: &CandleStoreHandle, spawn: &dyn Spawn, now: BootTime) {
         let mut seen = coverage.seen();
-        if coverage.is_replicated || seen.looked.is_some_and(|at| now - at < POLL_INTERVAL) {
+        if coverage.is_replicated || seen.refreshed_at.is_some_and(|at| now - at < POLL_INTERVAL) {
             return;
         }
-        seen.looked = Some(now);
+        seen.refreshed_at = Some(now);
         drop(seen);
         let (coverage, candles) = (Arc::clone(coverage), of.clone());
-        let look = Box::pin(async move {
-            let newest = candles.ask(|store| store.newest(1)).await;
+        let task = Box::pin(async move {
+            let newest = candles.query(|store| store.newest(1)).await;
             // Other checks report an unreadable store. Keep the previous list.
             let Ok(newest) = newest else { return };
             let last = newest.iter().map(|candle| candle.open_us).max().unwrap_or(0);
@@ -73,7 +73,7 @@ impl FollowedSymbols {
                 newest.into_iter().filter(|candle| candle.open_us.saturating_add(day) > last);
             coverage.seen().written = recent.map(|candle| candle.source).collect();
         });
-        drop(spawn.spawn("coverage", look));
+        drop(spawn.spawn("coverage", task));
     }
 
     /// Returns the check results for a report: one entry per uncovered symbol.
@@ -86,14 +86,17 @@ impl FollowedSymbols {
         });
         let counted = (more > 0).then(|| format!("{more} more"));
         // Inconclusive, not failed: if the holder is lost, a region with most symbols is better than none.
-        named.chain(counted).map(|it| (format!("{COVERS}{it}"), Verdict::Inconclusive)).collect()
+        named
+            .chain(counted)
+            .map(|it| (format!("{COVERS_PREFIX}{it}"), Verdict::Inconclusive))
+            .collect()
     }
 
     fn missing(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<Source> {
         let mut seen = self.seen();
         let all: BTreeSet<Source> = self.configured.union(&seen.written).cloned().collect();
-        let Seen { silent, .. } = &mut *seen;
-        silent.retain(|source, _| all.contains(source));
+        let SymbolActivity { silent_since, .. } = &mut *seen;
+        silent_since.retain(|source, _| all.contains(source));
         let is_traded = |source: &&Source| {
             let aside = report(source, feeds).and_then(|it| it.set_aside.as_ref());
             !aside.is_some_and(|aside| aside.cause.is_venue_wide())
@@ -113,18 +116,18 @@ impl FollowedSymbols {
                 match report.map(|report| report.state) {
                     None | Some(SymbolState::Refused) => true,
                     Some(SymbolState::Live | SymbolState::Gap { .. }) => {
-                        silent.remove(source);
+                        silent_since.remove(source);
                         false
                     }
                     Some(SymbolState::Waiting | SymbolState::Stale { .. }) => {
-                        now - *silent.entry(source.clone()).or_insert(now) > SILENT_MAX
+                        now - *silent_since.entry(source.clone()).or_insert(now) > SILENT_MAX
                     }
                 }
             })
             .collect()
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, SymbolActivity> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_symbol_that_is_refused_or_written_elsewhere_alone_is_not_covered() {
+    fn rejected_or_unconfigured_symbol_is_not_covered() {
         let coverage =
             FollowedSymbols::new([source("BTC/USD"), source("XYZ/USD")].into(), Arc::default());
         coverage.seen().written = [source("BTC/USD"), source("ETH/USD")].into();
@@ -175,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_that_one_venue_does_not_trade_counts_only_if_it_leaves_a_symbol_or_a_venue_empty() {
+    fn unlisted_pair_is_ignored_if_another_venue_has_it() {
         let missing = |kraken: [bool; 2], okx: [bool; 2]| {
             let feed = |venue, traded: [bool; 2]| {
                 let report = |traded| match traded {
@@ -218,12 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn of_many_symbols_a_report_names_a_few_and_counts_the_rest() {
+    fn report_names_a_few_symbols_and_counts_the_rest() {
         let all: Vec<String> = (10..40).map(|n| format!("A{n}/USD")).collect();
         let coverage =
             FollowedSymbols::new(all.iter().map(|name| source(name)).collect(), Arc::default());
-        let told = uncovered(&coverage, &[], BootTime(1));
-        assert_eq!(told.len(), NAMED_MAX + 1);
-        assert_eq!(told[0], "covers 22 more");
+        let reported = uncovered(&coverage, &[], BootTime(1));
+        assert_eq!(reported.len(), NAMED_MAX + 1);
+        assert_eq!(reported[0], "covers 22 more");
     }
 }

@@ -10,13 +10,13 @@
 //! 3. The first response from the cluster ends the isolation; a restart does not.
 
 use crate::ingest::model::Source;
-use crate::scope::ScopeParts;
-use crate::scope::tier::{EventReader, Tier, TierError};
+use crate::scope::ScopeContext;
+use crate::scope::tier::{EventReader, TierError, TierWriter};
 use crate::storage::fenced_log::proofs::Proofs;
-use crate::storage::fenced_log::record::{Header, Kind, ROWS_MAX};
-use crate::tiers::warm::batch::Batch;
+use crate::storage::fenced_log::record::{BatchHeader, BatchKind, ROWS_MAX};
+use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::Candle;
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::feeder::{Drained, Feeder};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -27,9 +27,9 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// How long to wait for the cluster before isolating, because a process that was paused also looks cut off.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+const CLUSTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between writes to the fork. Candles lost in a crash are rebuilt from the event log.
-const KEEP_EVERY: Duration = Duration::from_secs(60);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Candles by source and open time.
 type Minutes = BTreeMap<(Source, u64), Candle>;
@@ -48,35 +48,35 @@ struct Published {
 impl IsolatedRows {
     /// Returns the proofs and the watermark of the isolated candles, or `None` if the scope is not isolated.
     pub fn freshness(&self) -> Option<(Arc<Proofs>, WallTime)> {
-        self.told().as_ref().map(|told| (Arc::clone(&told.proofs), told.watermark))
+        self.published().as_ref().map(|served| (Arc::clone(&served.proofs), served.watermark))
     }
 
     /// Overlays a source's isolated candles on `stored`, and returns the latest `limit` that open in `from_us..to_us`.
-    pub fn over(
+    pub fn overlay(
         &self,
         stored: Vec<Candle>,
         source: &Source,
         (from_us, to_us): (u64, u64),
         limit: usize,
     ) -> Vec<Candle> {
-        let told = self.told();
-        let Some(told) = told.as_ref().filter(|_| from_us < to_us) else { return stored };
+        let served = self.published();
+        let Some(served) = served.as_ref().filter(|_| from_us < to_us) else { return stored };
         let mut rows: BTreeMap<u64, Candle> =
             stored.into_iter().map(|candle| (candle.open_us, candle)).collect();
-        let newer = told.minutes.range((source.clone(), from_us)..(source.clone(), to_us));
+        let newer = served.minutes.range((source.clone(), from_us)..(source.clone(), to_us));
         rows.extend(newer.map(|((_, open_us), candle)| (*open_us, candle.clone())));
         let before = rows.len().saturating_sub(limit);
         rows.into_values().skip(before).collect()
     }
 
     fn publish(&self, rows: &[Candle], proofs: Arc<Proofs>, watermark: WallTime) {
-        let mut told = self.told();
-        let told = told.get_or_insert_default();
-        told.minutes.extend(rows.iter().map(|row| (key(row), row.clone())));
-        (told.proofs, told.watermark) = (proofs, watermark);
+        let mut served = self.published();
+        let served = served.get_or_insert_default();
+        served.minutes.extend(rows.iter().map(|row| (key(row), row.clone())));
+        (served.proofs, served.watermark) = (proofs, watermark);
     }
 
-    fn told(&self) -> MutexGuard<'_, Option<Published>> {
+    fn published(&self) -> MutexGuard<'_, Option<Published>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -86,12 +86,12 @@ fn key(candle: &Candle) -> (Source, u64) {
 }
 
 /// Writes in isolation until the cluster responds or the worker stops.
-pub async fn run(parts: &ScopeParts, feeder: &mut Feeder, stop: &CancellationToken) {
+pub async fn run(parts: &ScopeContext, feeder: &mut Feeder, stop: &CancellationToken) {
     let scope = parts.sink.scope();
-    let (told, opened_at) = (feeder.stored().clone(), parts.platform.clock.wall());
-    let mut writer = Writer { parts, told: told.clone(), owed: Minutes::new(), opened_at };
-    let answered = timeout(ANSWERED_WITHIN, parts.session.heard());
-    match stop.run_until_cancelled(answered).await {
+    let (served, opened_at) = (feeder.stored().clone(), parts.platform.clock.wall());
+    let mut writer = Writer { parts, served: served.clone(), pending: Minutes::new(), opened_at };
+    let responded = timeout(CLUSTER_RESPONSE_TIMEOUT, parts.session.heard());
+    match stop.run_until_cancelled(responded).await {
         None => return,
         // If an earlier process left a fork open, continue: the fork needs the served candles and a final record.
         Some(Ok(())) if !parts.sink.is_isolated().await => return,
@@ -100,7 +100,7 @@ pub async fn run(parts: &ScopeParts, feeder: &mut Feeder, stop: &CancellationTok
     tracing::warn!(%scope, "cluster unreachable; writing in isolation for this region's readers only");
     let ended = writer.run(feeder, stop).await;
     feeder.end();
-    *told.isolated().told() = None;
+    *served.isolated().published() = None;
     match ended {
         Ok(()) => tracing::warn!(%scope, "no longer writing in isolation"),
         Err(error) => tracing::error!(%scope, %error, "cannot write in isolation"),
@@ -108,11 +108,11 @@ pub async fn run(parts: &ScopeParts, feeder: &mut Feeder, stop: &CancellationTok
 }
 
 struct Writer<'a> {
-    parts: &'a ScopeParts,
+    parts: &'a ScopeContext,
     /// The store through which this region's readers get the isolated candles.
-    told: Candles,
+    served: CandleStoreHandle,
     /// The candles changed since the fork's last record.
-    owed: Minutes,
+    pending: Minutes,
     opened_at: WallTime,
 }
 
@@ -123,49 +123,50 @@ impl Writer<'_> {
         stop: &CancellationToken,
     ) -> Result<(), TierError> {
         let sink = &self.parts.sink;
-        sink.seal(sink.view().highest).await?;
+        sink.seal(sink.view().highest_token).await?;
         if !sink.is_isolated().await {
-            self.keep(Kind::EpochStart).await;
+            self.flush(BatchKind::EpochStart).await;
         }
         feeder.begin().await?;
-        let mut kept_at = Instant::now();
+        let mut flushed_at = Instant::now();
         loop {
             feeder.drain_input().await?;
             let proofs = feeder.prove().await?;
-            let before = self.told.isolated().freshness().map(|(_, watermark)| watermark);
+            let before = self.served.isolated().freshness().map(|(_, watermark)| watermark);
             let Drained { rows, watermark, .. } = feeder.drain_candles(before.unwrap_or_default());
-            self.told.isolated().publish(&rows, proofs, watermark);
-            self.owed.extend(rows.into_iter().map(|row| (key(&row), row)));
+            self.served.isolated().publish(&rows, proofs, watermark);
+            self.pending.extend(rows.into_iter().map(|row| (key(&row), row)));
             let next = timeout(self.parts.seal_every, self.parts.session.heard());
-            let (kind, over) = match stop.run_until_cancelled(next).await {
-                None => (Kind::Data, true), // Leave the fork open; the next process continues it.
-                Some(Ok(())) => (Kind::Barrier, true),
-                Some(Err(_)) if kept_at.elapsed() < KEEP_EVERY => continue,
-                Some(Err(_)) => (Kind::Data, false),
+            let (kind, is_done) = match stop.run_until_cancelled(next).await {
+                None => (BatchKind::Data, true), // Leave the fork open; the next process continues it.
+                Some(Ok(())) => (BatchKind::Barrier, true),
+                Some(Err(_)) if flushed_at.elapsed() < FLUSH_INTERVAL => continue,
+                Some(Err(_)) => (BatchKind::Data, false),
             };
-            self.keep(kind).await;
-            if over {
+            self.flush(kind).await;
+            if is_done {
                 return Ok(());
             }
-            kept_at = Instant::now();
+            flushed_at = Instant::now();
         }
     }
 
     /// Writes the pending candles to the fork. Candles that could not be written stay pending.
-    async fn keep(&mut self, kind: Kind) {
-        let owed = std::mem::take(&mut self.owed);
-        if owed.is_empty() && kind == Kind::Data {
+    async fn flush(&mut self, kind: BatchKind) {
+        let pending = std::mem::take(&mut self.pending);
+        if pending.is_empty() && kind == BatchKind::Data {
             return;
         }
-        let rows: Vec<Candle> = owed.values().take(ROWS_MAX).cloned().collect();
+        let rows: Vec<Candle> = pending.values().take(ROWS_MAX).cloned().collect();
         let (opened_at, sealed_at) = (self.opened_at, self.parts.platform.clock.wall());
-        let stands = self.told.isolated().freshness();
-        let watermark = stands.map(|(_, watermark)| watermark).unwrap_or_default();
+        let freshness = self.served.isolated().freshness();
+        let watermark = freshness.map(|(_, watermark)| watermark).unwrap_or_default();
         let make = move |prev| {
             let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
             let token = Token::NONE;
-            let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
-            Batch { header, proofs: Vec::new(), rows }
+            let header =
+                BatchHeader { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
+            CandleBatch { header, proofs: Vec::new(), rows }
         };
         let written = match self.parts.sink.write_isolated(make).await {
             Ok(()) => ROWS_MAX,
@@ -175,7 +176,7 @@ impl Writer<'_> {
                 0
             }
         };
-        self.owed = owed.into_iter().skip(written).collect();
+        self.pending = pending.into_iter().skip(written).collect();
         self.opened_at = sealed_at;
     }
 }
@@ -186,20 +187,20 @@ mod tests {
     use crate::tiers::warm::batch::tests::row;
 
     #[test]
-    fn readers_here_get_the_chain_with_what_was_written_in_isolation_over_it() {
+    fn isolated_candles_overlay_the_stored_ones() {
         let isolated = IsolatedRows::default();
         let stored = || vec![row("BTC/USD", 1, 1), row("BTC/USD", 2, 2)];
         let source = stored()[0].source.clone();
         let closes = |limit, to_us| -> Vec<i64> {
-            let rows = isolated.over(stored(), &source, (0, to_us), limit);
+            let rows = isolated.overlay(stored(), &source, (0, to_us), limit);
             rows.iter().map(|candle| candle.close).collect()
         };
         assert_eq!((closes(9, u64::MAX), isolated.freshness()), (vec![1, 2], None));
-        let news = [row("BTC/USD", 2, 5), row("BTC/USD", 3, 6), row("ETH/USD", 3, 9)];
-        isolated.publish(&news, Arc::default(), WallTime(4));
+        let updates = [row("BTC/USD", 2, 5), row("BTC/USD", 3, 6), row("ETH/USD", 3, 9)];
+        isolated.publish(&updates, Arc::default(), WallTime(4));
         assert_eq!(isolated.freshness(), Some((Arc::default(), WallTime(4))));
         assert_eq!(closes(9, u64::MAX), [1, 5, 6]);
         assert_eq!(closes(2, u64::MAX), [5, 6], "the latest");
-        assert_eq!(closes(9, news[1].open_us), [1, 5]);
+        assert_eq!(closes(9, updates[1].open_us), [1, 5]);
     }
 }

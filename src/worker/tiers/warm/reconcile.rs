@@ -4,14 +4,14 @@
 //! merges when the cluster directs it to, only for the forks that a user reviewed, and writes the changes under its own
 //! token.
 
-use crate::ingest::history::History;
+use crate::ingest::history::TradeHistory;
 use crate::ingest::model::Source;
 use crate::ingest::series::in_series_of;
 use crate::replication::forks::FetchedForks;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::warm::batch::Batch;
-use crate::tiers::warm::candle::{Candle, UnionResult, of_trades, settle};
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::batch::CandleBatch;
+use crate::tiers::warm::candle::{Candle, UnionResult, merge_candles, of_trades};
+use crate::tiers::warm::candles::CandleStoreHandle;
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -22,20 +22,20 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// How long after a minute ends the venue's history can be expected to list all its trades.
-const LISTED_AFTER: Duration = Duration::from_secs(5);
+const VENUE_HISTORY_DELAY: Duration = Duration::from_secs(5);
 
 /// Maximum minutes fetched from a venue per merge, at one request per second.
-const ASKED_MAX: usize = 120;
+const VENUE_MINUTES_MAX: usize = 120;
 
-impl From<Vec<Candle>> for Prepared {
+impl From<Vec<Candle>> for CandleMergeInput {
     fn from(rows: Vec<Candle>) -> Self {
-        Self { rows, told: BTreeMap::new() }
+        Self { rows, from_venue: BTreeMap::new() }
     }
 }
 
 /// Decodes the candles in fork records.
 pub fn rows(records: &[(RegionName, Bytes)]) -> Vec<Candle> {
-    let batches = records.iter().filter_map(|(_, record)| Batch::decode(record).ok());
+    let batches = records.iter().filter_map(|(_, record)| CandleBatch::decode(record).ok());
     batches.flat_map(|batch| batch.rows).collect()
 }
 
@@ -44,9 +44,9 @@ type Key = (Source, u64);
 
 /// The input of a merge: the reviewed forks' rows, and candles from the venue's history for conflicting minutes.
 #[derive(Clone, Debug, Default)]
-pub struct Prepared {
+pub struct CandleMergeInput {
     rows: Vec<Candle>,
-    told: BTreeMap<Key, Candle>,
+    from_venue: BTreeMap<Key, Candle>,
 }
 
 /// Fetches all input of a merge in advance, so that the writer never waits for the network. If forks conflict in the
@@ -56,32 +56,32 @@ pub struct Prepared {
 /// Fails if the forks have changed since they were reviewed, or cannot be read.
 pub async fn prepare(
     gathered: FetchedForks,
-    stored: &Candles,
-    looked_at: Hash,
-    history: &dyn History,
+    stored: &CandleStoreHandle,
+    reviewed_digest: Hash,
+    history: &dyn TradeHistory,
     now: WallTime,
-) -> Result<Prepared, String> {
-    let prepared = Prepared::from(rows(&gathered.of(looked_at)?));
+) -> Result<CandleMergeInput, String> {
+    let prepared = CandleMergeInput::from(rows(&gathered.into_reviewed_records(reviewed_digest)?));
     let minutes = compare(stored, &prepared, |_| None).await.map_err(|error| error.to_string())?;
-    let open = minutes.iter().filter_map(|minute| minute.settled.quarantined.first());
-    let open: Vec<&Candle> = open.take(ASKED_MAX).collect();
+    let open = minutes.iter().filter_map(|minute| minute.outcome.quarantined.first());
+    let open: Vec<&Candle> = open.take(VENUE_MINUTES_MAX).collect();
     if let Some(end_us) = open.iter().map(|row| row.open_us.saturating_add(row.interval_us)).max() {
         let left = Duration::from_micros(end_us.saturating_sub(now.0.saturating_mul(1000)));
         if left > Duration::ZERO {
-            tokio::time::sleep(left.min(MINUTE) + LISTED_AFTER).await;
+            tokio::time::sleep(left.min(MINUTE) + VENUE_HISTORY_DELAY).await;
         }
     }
-    let mut told = BTreeMap::new();
+    let mut from_venue = BTreeMap::new();
     for row in open {
-        if let Some(whole) = whole(history, row).await {
-            told.insert((row.source.clone(), row.open_us), whole);
+        if let Some(whole) = fetch_venue_candle(history, row).await {
+            from_venue.insert((row.source.clone(), row.open_us), whole);
         }
     }
-    Ok(Prepared { told, ..prepared })
+    Ok(CandleMergeInput { from_venue, ..prepared })
 }
 
 /// Builds the candle of a row's minute from the venue's history.
-async fn whole(history: &dyn History, row: &Candle) -> Option<Candle> {
+async fn fetch_venue_candle(history: &dyn TradeHistory, row: &Candle) -> Option<Candle> {
     let Candle { source, open_us, interval_us, .. } = row;
     match history.trades(source, *open_us, open_us.saturating_add(*interval_us)).await {
         Ok(trades) => {
@@ -96,33 +96,33 @@ async fn whole(history: &dyn History, row: &Candle) -> Option<Candle> {
 }
 
 /// One source's current candle for a minute, and the result of merging that minute's fork rows into it.
-pub struct Minute {
-    pub leads: Option<Candle>,
-    pub settled: UnionResult,
+pub struct MinuteMerge {
+    pub current: Option<Candle>,
+    pub outcome: UnionResult,
 }
 
 /// Computes the merge result of each minute, against the candle that `now` returns or else the stored one.
 pub async fn compare(
-    stored: &Candles,
-    prepared: &Prepared,
+    stored: &CandleStoreHandle,
+    prepared: &CandleMergeInput,
     now: impl Fn(&Key) -> Option<Candle>,
-) -> Result<Vec<Minute>, StoreError> {
+) -> Result<Vec<MinuteMerge>, StoreError> {
     let mut minutes: BTreeMap<Key, Vec<Candle>> = BTreeMap::new();
     for row in &prepared.rows {
         minutes.entry((row.source.clone(), row.open_us)).or_default().push(row.clone());
     }
     let mut found = Vec::new();
     for (key, rows) in minutes {
-        let leads = match now(&key) {
-            Some(leads) => Some(leads),
+        let current = match now(&key) {
+            Some(current) => Some(current),
             None => {
                 let (source, open_us) = key.clone();
                 let to = open_us.saturating_add(1);
-                stored.ask(move |store| store.candles(&source, open_us, to, 1)).await?.pop()
+                stored.query(move |store| store.candles(&source, open_us, to, 1)).await?.pop()
             }
         };
-        let settled = settle(leads.as_ref(), prepared.told.get(&key).cloned(), rows);
-        found.push(Minute { leads, settled });
+        let outcome = merge_candles(current.as_ref(), prepared.from_venue.get(&key).cloned(), rows);
+        found.push(MinuteMerge { current, outcome });
     }
     Ok(found)
 }

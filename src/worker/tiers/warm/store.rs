@@ -14,13 +14,13 @@ use crate::scope::conflict::Conflict;
 use crate::storage::fenced_log::proofs::Proofs;
 use crate::storage::fenced_log::record::RecordError;
 use crate::storage::fenced_log::sqlite::{
-    self, Checksummed, RowObserver, Snapshot, SqliteStore, Table,
+    self, Checksummed, RowObserver, Snapshot, SqliteStore, TierTables,
 };
-use crate::storage::fenced_log::store::{Page, StoreError};
-use crate::tiers::warm::batch::{self, Batch};
-use crate::tiers::warm::cache::Cache;
+use crate::storage::fenced_log::store::{RowPage, StoreError};
+use crate::tiers::warm::batch::{self, CandleBatch};
+use crate::tiers::warm::cache::CandleCache;
 use crate::tiers::warm::candle::Candle;
-use crate::tiers::warm::damage::{Damage, DamagedRow, Flaw};
+use crate::tiers::warm::damage::{DamagedCandles, DamagedRow, Flaw};
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::token::Token;
@@ -88,13 +88,13 @@ const LATEST: &str = select!(
 
 /// A hash and a count of all candles in key order. Replicas at the same position have the same digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Digest {
+pub struct CandleDigest {
     pub position: Position,
     pub hash: Hash,
     pub rows: u64,
 }
 
-impl Digest {
+impl CandleDigest {
     /// Computes the digest of the store at `path` over a separate connection, so that writes are not blocked.
     pub fn read(path: &Path) -> Result<Self, StoreError> {
         let read = Snapshot::of(path).and_then(|snapshot| digest(&snapshot.db));
@@ -102,7 +102,7 @@ impl Digest {
     }
 }
 
-fn digest(db: &Connection) -> rusqlite::Result<Digest> {
+fn digest(db: &Connection) -> rusqlite::Result<CandleDigest> {
     let position = sqlite::position(db)?;
     let mut query = db.prepare_cached("SELECT row FROM candle ORDER BY venue, symbol, open_us")?;
     let mut found = query.query([])?;
@@ -111,7 +111,7 @@ fn digest(db: &Connection) -> rusqlite::Result<Digest> {
         hasher.update(&Hash::of(row.get_ref(0)?.as_blob()?).0);
         rows += 1;
     }
-    Ok(Digest { position, hash: Hash(*hasher.finalize().as_bytes()), rows })
+    Ok(CandleDigest { position, hash: Hash(*hasher.finalize().as_bytes()), rows })
 }
 
 /// The table of candles, keyed by source and open time.
@@ -128,7 +128,7 @@ impl SqliteStore<CandleTable> {
         to_us: u64,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
-        Ok(self.sound(self.range(EARLIEST, source, from_us..to_us, limit)?))
+        Ok(self.intact_candles(self.range(EARLIEST, source, from_us..to_us, limit)?))
     }
 
     /// Like [`CandleStore::candles`], but returns the last `limit` candles.
@@ -139,13 +139,13 @@ impl SqliteStore<CandleTable> {
         to_us: u64,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
-        let mut rows = self.sound(self.range(LATEST, source, from_us..to_us, limit)?);
+        let mut rows = self.intact_candles(self.range(LATEST, source, from_us..to_us, limit)?);
         rows.reverse();
         Ok(rows)
     }
 
     /// Returns the candle that holds a conflict's trade, looking at the times of both versions.
-    pub fn holding(
+    pub fn candle_of_conflict(
         &self,
         Conflict { kept, other, .. }: &Conflict,
     ) -> Result<Option<Candle>, StoreError> {
@@ -161,7 +161,7 @@ impl SqliteStore<CandleTable> {
     /// Returns up to `limit` candles that were written under a quarantined clock.
     pub fn quarantined(&self, limit: usize) -> Result<Vec<Candle>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        Ok(self.sound(self.read(select!("WHERE quarantined = 1 LIMIT ?1"), [limit])?))
+        Ok(self.intact_candles(self.read(select!("WHERE quarantined = 1 LIMIT ?1"), [limit])?))
     }
 
     /// Returns the newest `keep` candles of each source.
@@ -170,7 +170,7 @@ impl SqliteStore<CandleTable> {
         let mut found = Vec::new();
         let mut source = (-1, String::new());
         while let Some(next) = self.source_after(&source)? {
-            found.extend(self.sound(self.read(NEWEST_OF, params![next.0, next.1, keep])?));
+            found.extend(self.intact_candles(self.read(NEWEST_OF, params![next.0, next.1, keep])?));
             source = next;
         }
         Ok(found)
@@ -188,12 +188,12 @@ impl SqliteStore<CandleTable> {
             None => first(NEXT_VENUE, &[venue]),
             found => Ok(found),
         };
-        next().map_err(|source| self.failed(source))
+        next().map_err(|source| self.classify_error(source))
     }
 
     /// Like [`CandleDigest::read`], but over the store's own connection.
-    pub fn digest(&self) -> Result<Digest, StoreError> {
-        digest(self.connection()).map_err(|source| self.failed(source))
+    pub fn digest(&self) -> Result<CandleDigest, StoreError> {
+        digest(self.connection()).map_err(|source| self.classify_error(source))
     }
 
     fn range(
@@ -214,12 +214,13 @@ impl SqliteStore<CandleTable> {
     fn read(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<StoredRow>, StoreError> {
         let read = || self.connection().prepare_cached(sql)?.query_map(with, verified)?.collect();
         let rows: rusqlite::Result<Vec<StoredRow>> = read();
-        rows.map_err(|source| self.failed(source))
+        rows.map_err(|source| self.classify_error(source))
     }
 
     /// Returns the intact rows, and records the damaged ones for repair.
-    fn sound(&self, rows: Vec<StoredRow>) -> Vec<Candle> {
-        let sound = |row: StoredRow| row.map_err(|damaged| self.watch().damage.add(damaged)).ok();
+    fn intact_candles(&self, rows: Vec<StoredRow>) -> Vec<Candle> {
+        let sound =
+            |row: StoredRow| row.map_err(|damaged| self.observer().damage.add(damaged)).ok();
         rows.into_iter().filter_map(sound).map(|(candle, _)| candle).collect()
     }
 }
@@ -251,7 +252,7 @@ fn verified(row: &rusqlite::Row<'_>) -> rusqlite::Result<StoredRow> {
 
 fn source_of(venue: i64, symbol: &str) -> Option<Source> {
     let venue = VenueId::from_code(venue.try_into().ok()?)?;
-    Some(Source { venue, symbol: Symbol::exact(symbol).ok()? })
+    Some(Source { venue, symbol: Symbol::parse_exact(symbol).ok()? })
 }
 
 fn checksum(bytes: &[u8]) -> i64 {
@@ -261,22 +262,22 @@ fn checksum(bytes: &[u8]) -> i64 {
 /// The in-memory state that is updated whenever rows change.
 #[derive(Clone, Default)]
 pub struct Observers {
-    pub cache: Cache,
-    pub damage: Damage,
+    pub cache: CandleCache,
+    pub damage: DamagedCandles,
 }
 
 impl RowObserver<Candle> for Observers {
-    fn applied(&self, rows: &[Candle], at: Position, token: Token) {
-        self.cache.applied(rows, at, token);
+    fn on_applied(&self, rows: &[Candle], at: Position, token: Token) {
+        self.cache.on_applied(rows, at, token);
         rows.iter().for_each(|row| self.damage.clear(&row.source, row.open_us..row.open_us + 1));
     }
 
-    fn replaced(&self) {
-        self.cache.replaced();
+    fn on_replaced(&self) {
+        self.cache.on_replaced();
     }
 }
 
-impl Table for CandleTable {
+impl TierTables for CandleTable {
     type Row = Candle;
     type Observer = Observers;
 
@@ -286,10 +287,10 @@ impl Table for CandleTable {
            seq INTEGER NOT NULL, venue INTEGER NOT NULL, symbol TEXT NOT NULL, open_us INTEGER NOT NULL,
            old_seq INTEGER, old BLOB, PRIMARY KEY (seq, venue, symbol, open_us)) WITHOUT ROWID;"
     );
-    const STAGE: &'static str = concat!(table!("staged"), ids_table!("staged_ids"));
+    const CREATE_STAGED: &'static str = concat!(table!("staged"), ids_table!("staged_ids"));
     const DROP_STAGED: &'static str =
         "DROP TABLE IF EXISTS staged; DROP TABLE IF EXISTS staged_ids;";
-    const TAKE_STAGED: &'static str = concat!(
+    const INSTALL_STAGED: &'static str = concat!(
         "DROP TABLE candle; ALTER TABLE staged RENAME TO candle; DELETE FROM undo;
          DROP TABLE ids; ALTER TABLE staged_ids RENAME TO ids;",
         quarantined_index!()
@@ -298,7 +299,7 @@ impl Table for CandleTable {
     const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
 
     /// Adds the checksum and quarantine columns and the id table. Earlier releases ignore them and do not update them.
-    fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
+    fn migrate(db: &mut Connection) -> rusqlite::Result<()> {
         let tx = db.transaction()?;
         for table in ["candle", "staged"] {
             if tx.table_exists(None, table)? && !tx.column_exists(None, table, "sum")? {
@@ -330,15 +331,15 @@ impl Table for CandleTable {
         recovery::salvage(db, keep).map(|()| base)
     }
 
-    fn positioned(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
-        ids::positioned(tx, at)
+    fn on_position_change(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
+        ids::record_position(tx, at)
     }
 
-    fn rows(record: &[u8]) -> Result<Vec<Candle>, RecordError> {
-        Ok(Batch::decode(record)?.rows)
+    fn decode_rows(record: &[u8]) -> Result<Vec<Candle>, RecordError> {
+        Ok(CandleBatch::decode(record)?.rows)
     }
 
-    fn row(bytes: &[u8]) -> Result<Candle, RecordError> {
+    fn decode_row(bytes: &[u8]) -> Result<Candle, RecordError> {
         batch::decode_row(bytes)
     }
 
@@ -385,13 +386,13 @@ impl Table for CandleTable {
         Ok(())
     }
 
-    fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
+    fn discard_undo(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
         tx.prepare_cached("DELETE FROM undo WHERE seq <= ?1")?.execute([seq.cast_signed()])?;
         Ok(())
     }
 
     /// A cursor is the last row's key, such as `1 BTC/USD 1735689600000000`.
-    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page> {
+    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<RowPage> {
         let mut key = after.unwrap_or_default().splitn(3, ' ');
         let venue: i64 = key.next().and_then(|venue| venue.parse().ok()).unwrap_or(-1);
         let symbol = key.next().unwrap_or_default();
@@ -401,7 +402,7 @@ impl Table for CandleTable {
         let (mut rows, mut size, mut last) = (Vec::<Vec<u8>>::new(), 0, None);
         while let Some(row) = found.next()? {
             if size >= bytes_max {
-                return Ok(Page { rows, next: last });
+                return Ok(RowPage { rows, next: last });
             }
             // Skip a damaged row, which the receiver would give a valid checksum. Its validator fetches the row later.
             if verified(row)?.is_ok() {
@@ -412,7 +413,7 @@ impl Table for CandleTable {
             let key: (i64, String, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
             last = Some(format!("{} {} {}", key.0, key.1, key.2));
         }
-        Ok(Page { rows, next: None })
+        Ok(RowPage { rows, next: None })
     }
 }
 
@@ -427,8 +428,14 @@ fn replace(
     let mut old =
         tx.prepare_cached(select!("WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3"))?;
     let old = old.query_row(key, verified).optional()?.and_then(Result::ok);
-    let (gone, came) = (old.map(|(old, _)| old.ids()), new.map(|(_, new)| new.ids()));
-    ids::change(tx, ids::CURRENT, source, &gone.unwrap_or_default(), &came.unwrap_or_default())?;
+    let (removed, added) = (old.map(|(old, _)| old.ids()), new.map(|(_, new)| new.ids()));
+    ids::change(
+        tx,
+        ids::CURRENT,
+        source,
+        &removed.unwrap_or_default(),
+        &added.unwrap_or_default(),
+    )?;
     match new {
         Some((seq, row)) => insert(tx, PUT, seq, row),
         None => {
@@ -457,8 +464,8 @@ fn insert(tx: &Transaction<'_>, put: &str, seq: u64, row: &Candle) -> rusqlite::
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::fenced_log::record::{Kind, position_after};
-    use crate::storage::fenced_log::store::{Applied, Store as _};
+    use crate::storage::fenced_log::record::{BatchKind, position_after};
+    use crate::storage::fenced_log::store::{ApplyResult, Store as _};
     use crate::tiers::warm::batch::tests::{batch, row};
 
     fn token() -> Token {
@@ -472,7 +479,7 @@ mod tests {
             .iter()
             .map(|(minute, close)| {
                 let rows = vec![row("BTC/USD", *minute, *close)];
-                let bytes = batch(token(), end, Kind::Data, rows).encode();
+                let bytes = batch(token(), end, BatchKind::Data, rows).encode();
                 end = position_after(end, &bytes);
                 (bytes, end)
             })
@@ -481,19 +488,19 @@ mod tests {
 
     fn apply(store: &mut CandleStore, records: &[(Vec<u8>, Position)]) {
         for (bytes, end) in records {
-            assert_eq!(store.apply(bytes, end.hash).unwrap(), Applied::New);
+            assert_eq!(store.apply(bytes, end.hash).unwrap(), ApplyResult::New);
         }
     }
 
     #[test]
-    fn a_record_applies_once_in_order_and_on_its_own_predecessor() {
+    fn records_apply_once_and_only_in_chain_order() {
         let records = chain(&[(1, 5), (1, 6), (2, 7)]);
         let mut store = CandleStore::in_memory().unwrap();
         let gap = store.apply(&records[1].0, records[1].1.hash);
         assert!(matches!(gap, Err(StoreError::Gap { at: 0, offered: 2 })));
         apply(&mut store, &records);
         assert_eq!(store.position(), records[2].1);
-        assert_eq!(store.apply(&records[1].0, records[1].1.hash).unwrap(), Applied::Duplicate);
+        assert_eq!(store.apply(&records[1].0, records[1].1.hash).unwrap(), ApplyResult::Duplicate);
         let other = chain(&[(1, 5), (1, 9)]);
         let verdict = store.apply(&other[1].0, other[1].1.hash);
         assert!(matches!(verdict, Err(StoreError::Diverged { seq: 2, .. })));
@@ -501,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn going_back_gives_the_store_that_never_saw_the_fork() {
+    fn rollback_restores_the_state_before_the_fork() {
         let records = chain(&[(1, 5), (2, 6), (1, 7), (1, 8), (3, 1)]);
         for to in 0..records.len() {
             let (mut store, mut never) =
@@ -517,16 +524,16 @@ mod tests {
     }
 
     #[test]
-    fn expiry_keeps_the_newest_candle_and_is_taken_back_with_its_record() {
+    fn expiry_keeps_the_newest_candle_and_can_be_rolled_back() {
         let records = chain(&[(1, 5), (2, 6), (3, 7)]);
         let mut store = CandleStore::in_memory().unwrap();
         apply(&mut store, &records);
         let (before, ids) = (store.digest().unwrap(), store.ids().unwrap());
         let proofs = Proofs::new([].into())
             .with_expired_before(cryptorun_core::types::time::WallTime(600_000));
-        let expiring = Batch {
+        let expiring = CandleBatch {
             proofs: proofs.encode(),
-            ..batch(token(), records[2].1, Kind::Heartbeat, vec![])
+            ..batch(token(), records[2].1, BatchKind::Heartbeat, vec![])
         };
         let bytes = expiring.encode();
         apply(&mut store, &[(bytes.clone(), position_after(records[2].1, &bytes))]);
@@ -536,13 +543,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_holder_reads_no_more_where_ten_times_as_much_is_stored() {
+    fn reading_newest_candles_is_independent_of_store_size() {
         let steps = |minutes: u64| {
             let mut store = CandleStore::in_memory().unwrap();
             let mut end = Position::START;
             for minute in 1..=minutes {
                 let rows = ["BTC/USD", "ETH/USD", "SOL/USD"].map(|symbol| row(symbol, minute, 1));
-                let bytes = batch(token(), end, Kind::Data, rows.to_vec()).encode();
+                let bytes = batch(token(), end, BatchKind::Data, rows.to_vec()).encode();
                 end = position_after(end, &bytes);
                 store.apply(&bytes, end.hash).unwrap();
             }
@@ -558,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_read_while_somebody_writes() {
+    fn digest_can_be_read_during_a_write() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("candles.sqlite");
         let mut store = CandleStore::open(&path).unwrap();
@@ -566,7 +573,7 @@ mod tests {
         let before = store.digest().unwrap();
         let writing = store.connection().unchecked_transaction().unwrap();
         writing.execute("DELETE FROM candle", []).unwrap();
-        assert_eq!(Digest::read(store.file().unwrap()).unwrap(), before);
+        assert_eq!(CandleDigest::read(store.file().unwrap()).unwrap(), before);
         drop(writing);
         assert_eq!((before.position, before.rows), (store.position(), 2));
         assert_eq!(CandleStore::in_memory().unwrap().file(), None);

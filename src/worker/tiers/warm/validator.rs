@@ -8,12 +8,12 @@ mod samples;
 mod tests;
 
 use crate::lock;
-use crate::scope::validation::{CheckResults, Others, Validator};
+use crate::scope::validation::{CheckResults, PeerRegions, Validator};
 use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::store::StoreError;
 use crate::storage::scrub_pace::rest_after;
-use crate::tiers::hot::Hot;
-use crate::tiers::warm::candles::Candles;
+use crate::tiers::hot::HotTier;
+use crate::tiers::warm::candles::CandleStoreHandle;
 use crate::tiers::warm::followed_symbols::FollowedSymbols;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -32,9 +32,9 @@ const RECHECKED_MAX: usize = 4;
 
 pub struct CandleValidator {
     platform: Platform,
-    candles: Candles,
-    others: Others,
-    hot: Arc<Hot>,
+    candles: CandleStoreHandle,
+    others: PeerRegions,
+    hot: Arc<HotTier>,
     followed: Arc<FollowedSymbols>,
     results: Arc<CheckResults>,
     /// The buckets with unrepaired findings, by start time.
@@ -47,9 +47,9 @@ pub struct CandleValidator {
 impl CandleValidator {
     pub fn new(
         platform: Platform,
-        candles: Candles,
-        others: Others,
-        hot: Arc<Hot>,
+        candles: CandleStoreHandle,
+        others: PeerRegions,
+        hot: Arc<HotTier>,
         followed: Arc<FollowedSymbols>,
         results: Arc<CheckResults>,
     ) -> Self {
@@ -59,7 +59,7 @@ impl CandleValidator {
 
     async fn validate_recent(&self) -> Result<bool, StoreError> {
         let (span, schema) =
-            self.candles.ask(|store| Ok((store.time_span()?, store.schema_fault()?))).await?;
+            self.candles.query(|store| Ok((store.time_span()?, store.schema_fault()?))).await?;
         let newest =
             bucket(span.map_or(self.others.session.cluster_time().0 * 1000, |(_, newest)| newest));
         let mut older: BTreeSet<u64> =
@@ -120,7 +120,7 @@ impl Validator for CandleValidator {
 
     async fn scrub(&self) {
         // Ignore read errors here: the next validation reports them.
-        let Ok(Some((oldest, newest))) = self.candles.ask(|store| store.time_span()).await else {
+        let Ok(Some((oldest, newest))) = self.candles.query(|store| store.time_span()).await else {
             return;
         };
         for from in (oldest / BUCKET_US..(newest / BUCKET_US).saturating_sub(1)).rev() {
@@ -132,17 +132,17 @@ impl Validator for CandleValidator {
         }
     }
 
-    async fn damage_found(&self) {
+    async fn wait_for_damage(&self) {
         self.candles.damage().found().await;
     }
 
-    async fn answer(&self, request: &[u8]) -> Result<Bytes, String> {
+    async fn handle_comparison(&self, request: &[u8]) -> Result<Bytes, String> {
         let request: rows::Request = decode(request)?;
-        let answer = self.candles.ask(move |store| request.answer(store)).await;
+        let answer = self.candles.query(move |store| request.execute(store)).await;
         answer.map(|answer| encode(&answer)).map_err(|error| error.to_string())
     }
 
-    async fn amend(&self, report: &mut ScopeReport) {
+    async fn extend_report(&self, report: &mut ScopeReport) {
         let now = self.platform.clock.boot();
         FollowedSymbols::refresh(&self.followed, &self.candles, self.platform.spawn.as_ref(), now);
         let feeds: Vec<_> = self.hot.feeds().map(|(_, report)| report).collect();

@@ -3,7 +3,7 @@
 //! The reader checks all lines against the trailer's hash before it returns any data. [`crate::output::line_file`]
 //! writes the file.
 
-use crate::output::line_file::{Chain, file_error};
+use crate::output::line_file::{LineHashChain, file_error};
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::Backup;
@@ -16,7 +16,7 @@ use std::path::Path;
 /// One line of a backup file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Line {
+pub enum BackupLine {
     /// The header line. Its records and audit entries are stored in separate lines.
     CryptorunBackup(Box<Backup>),
     /// An audit entry; the oldest comes first.
@@ -57,7 +57,7 @@ pub fn read_from(from: impl BufRead, path: &Path) -> Result<BackupFile, Failure>
         )
     };
     let (mut header, mut audit, mut records) = (None, Vec::new(), Vec::new());
-    let mut chain = Chain::default();
+    let mut chain = LineHashChain::default();
     let mut ended = false;
     for line in from.lines() {
         let text = line.map_err(|e| file_error("read", path, &e))?;
@@ -65,14 +65,18 @@ pub fn read_from(from: impl BufRead, path: &Path) -> Result<BackupFile, Failure>
         if ended {
             return Err(damaged(number, "comes after its end"));
         }
-        let parsed: Line = serde_json::from_str(&text)
+        let parsed: BackupLine = serde_json::from_str(&text)
             .map_err(|e| damaged(number, &format!("cannot be read: {e}")))?;
         match parsed {
-            Line::CryptorunBackup(it) if header.is_none() => header = Some(*it),
-            Line::Audit(entry) if header.is_some() => audit.push(entry),
-            Line::Record(record) if header.is_some() => records.push(record),
-            Line::End { lines, hash } if lines == chain.lines && hash == chain.hash => ended = true,
-            Line::End { .. } => return Err(damaged(number, "does not fit the lines before it")),
+            BackupLine::CryptorunBackup(it) if header.is_none() => header = Some(*it),
+            BackupLine::Audit(entry) if header.is_some() => audit.push(entry),
+            BackupLine::Record(record) if header.is_some() => records.push(record),
+            BackupLine::End { lines, hash } if lines == chain.lines && hash == chain.hash => {
+                ended = true
+            }
+            BackupLine::End { .. } => {
+                return Err(damaged(number, "does not fit the lines before it"));
+            }
             _ => return Err(damaged(number, "is out of order")),
         }
         if !ended {
@@ -88,7 +92,7 @@ pub fn read_from(from: impl BufRead, path: &Path) -> Result<BackupFile, Failure>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::line_file::Writer;
+    use crate::output::line_file::LineFileWriter;
     use cryptorun_core::model::config::ClusterId;
     use cryptorun_core::types::position::Position;
     use cryptorun_core::types::time::Stamp;
@@ -111,19 +115,19 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_reads_back_and_no_changed_byte_and_no_missing_line_goes_unnoticed() {
+    fn backup_round_trips_and_detects_changed_bytes_and_missing_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.backup");
-        let mut writer = Writer::create(&path).unwrap();
-        writer.line(&Line::CryptorunBackup(Box::new(header()))).unwrap();
+        let mut writer = LineFileWriter::create(&path).unwrap();
+        writer.write_line(&BackupLine::CryptorunBackup(Box::new(header()))).unwrap();
         for record in ["Yg==", "Yw=="] {
-            writer.line(&Line::Record(record.to_owned())).unwrap();
+            writer.write_line(&BackupLine::Record(record.to_owned())).unwrap();
         }
         assert!(!path.exists(), "the file must not appear before it is complete");
         let hash = writer.finish().unwrap();
         let whole = read(&path).unwrap();
         assert_eq!((whole.hash, whole.records.len(), whole.header), (hash, 2, header()));
-        assert!(Writer::create(&path).is_err(), "an existing file must not be overwritten");
+        assert!(LineFileWriter::create(&path).is_err(), "an existing file must not be overwritten");
 
         let good = std::fs::read(&path).unwrap();
         let bad = dir.path().join("b.backup");

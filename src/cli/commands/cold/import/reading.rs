@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use cryptorun_archive::file::SCALE;
 use cryptorun_archive::import::batch::{Group, encode};
-use cryptorun_archive::import::collect::{CollectError, Collector, IdRuns, Order, OrderDetector};
-use cryptorun_archive::import::files::{Part, is_by_pair, parts};
-use cryptorun_archive::import::rows::{DetectedFormat, Row, Rows};
+use cryptorun_archive::import::collect::{
+    CollectError, Collector, IdRuns, OrderDetector, RowOrder,
+};
+use cryptorun_archive::import::files::{ImportFile, is_by_pair, list_import_files};
+use cryptorun_archive::import::rows::{DetectedFormat, ImportReader, ImportRow};
 use cryptorun_archive::import::{ImportError, ImportOptions};
-use cryptorun_archive::trades::Trade;
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_core::types::decimal::render;
 use cryptorun_core::types::time::WallTime;
 use glob::Pattern;
@@ -17,20 +19,20 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 
 /// Maximum number of unreadable rows reported individually; the rest are only counted.
-const NAMED_MAX: usize = 10;
+const MAX_REPORTED_ERRORS: usize = 10;
 /// Reading stops after this many unreadable rows, unless they are skipped.
 const UNREADABLE_MAX: u64 = 100_000;
 
 /// Selects the archive members and rows to import.
 #[derive(Clone)]
-pub struct Filter {
+pub struct InputFilter {
     /// Patterns for the archive members to read; all members if empty.
     pub members: Vec<Pattern>,
     pub skips_unreadable: bool,
 }
 
-impl Filter {
-    fn selects(&self, part: &Part) -> bool {
+impl InputFilter {
+    fn selects(&self, part: &ImportFile) -> bool {
         let Some(path) = part.member.as_deref().filter(|_| !self.members.is_empty()) else {
             return true;
         };
@@ -44,15 +46,15 @@ impl Filter {
 pub struct FileReport {
     pub file: String,
     #[serde(skip)]
-    pub source: Option<Source>,
+    pub source: Option<ValidatedInput>,
     pub understood: Option<DetectedFormat>,
     pub rows: u64,
     /// The first row, as it would be stored.
-    pub first: Option<Stored>,
-    pub last: Option<Stored>,
+    pub first: Option<RowPreview>,
+    pub last: Option<RowPreview>,
     /// Number of unreadable rows.
     pub refused: u64,
-    pub refusals: Vec<Refusal>,
+    pub refusals: Vec<ImportProblem>,
     #[serde(skip)]
     pub repeated: BTreeMap<String, u64>,
     #[serde(skip)]
@@ -60,7 +62,7 @@ pub struct FileReport {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Refusal {
+pub struct ImportProblem {
     /// Line number; `None` if the error concerns the whole file.
     pub line: Option<u64>,
     pub why: String,
@@ -69,7 +71,7 @@ pub struct Refusal {
 
 /// A trade as it would be stored in the table, formatted for display.
 #[derive(Clone, Debug, Serialize)]
-pub struct Stored {
+pub struct RowPreview {
     pub source: String,
     /// The trade id; `None` if it is derived from the time.
     pub id: Option<u64>,
@@ -81,13 +83,13 @@ pub struct Stored {
 
 /// A validated file or archive member, ready to be sent.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct ValidatedInput {
     path: PathBuf,
-    part: Part,
-    order: Option<Order>,
+    part: ImportFile,
+    order: Option<RowOrder>,
 }
 
-impl Source {
+impl ValidatedInput {
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -99,13 +101,14 @@ impl FileReport {
         self.refusals.iter().all(|it| skips && it.line.is_some() && self.rows > 0)
     }
 
-    fn refuse(&mut self, refused: ImportError) {
+    fn record_error(&mut self, refused: ImportError) {
         self.refused += u64::from(refused.line.is_some());
         // Report errors that the same option would fix only once.
-        let is_said = self.refusals.iter().any(|it| it.hint.is_some() && it.hint == refused.hint);
-        if refused.line.is_none() || self.refusals.len() < NAMED_MAX && !is_said {
-            let ImportError { line, why, hint } = refused;
-            self.refusals.push(Refusal { line, why, hint });
+        let is_duplicate =
+            self.refusals.iter().any(|it| it.hint.is_some() && it.hint == refused.hint);
+        if refused.line.is_none() || self.refusals.len() < MAX_REPORTED_ERRORS && !is_duplicate {
+            let ImportError { line, reason, hint } = refused;
+            self.refusals.push(ImportProblem { line, why: reason, hint });
         }
     }
 }
@@ -113,8 +116,8 @@ impl FileReport {
 /// Validates a file or its selected archive members, and collects the ranges of trade ids.
 pub fn check(
     path: &Path,
-    said: &ImportOptions,
-    filter: &Filter,
+    options: &ImportOptions,
+    filter: &InputFilter,
     done: &AtomicU64,
 ) -> (Vec<FileReport>, IdRuns) {
     let mut runs = IdRuns::default();
@@ -130,14 +133,14 @@ pub fn check(
         repeated: BTreeMap::new(),
         is_empty: false,
     };
-    let selected = parts(path).and_then(|mut all| {
-        let is_by_pair = is_by_pair(&all, said);
+    let selected = list_import_files(path).and_then(|mut all| {
+        let is_by_pair = is_by_pair(&all, options);
         all.retain(|part| filter.selects(part));
         if all.is_empty() && !filter.members.is_empty() {
             let hint = Some("list its members with unzip -l".to_owned());
             return Err(ImportError {
                 line: None,
-                why: "no member matches --member".to_owned(),
+                reason: "no member matches --member".to_owned(),
                 hint,
             });
         }
@@ -147,22 +150,24 @@ pub fn check(
         Ok(selected) => selected,
         Err(refused) => {
             let mut none = report(path.display().to_string());
-            none.refuse(refused);
+            none.record_error(refused);
             return (vec![none], runs);
         }
     };
     let is_one_of_many = all.len() > 1;
-    let of = |part: Part| {
+    let of = |part: ImportFile| {
         let mut report = report(part.name.clone());
         let read = part.read(done, |body| {
-            let rows = Rows::open(body, &part.name, said)?;
+            let rows = ImportReader::open(body, &part.name, options)?;
             if !rows.has_pairs() {
-                part.check_pair(said, is_by_pair)?;
+                part.check_pair(options, is_by_pair)?;
             }
-            look(rows, filter, &mut report, &mut runs)
+            scan_rows(rows, filter, &mut report, &mut runs)
         });
         match read {
-            Ok(order) => report.source = Some(Source { path: path.to_owned(), part, order }),
+            Ok(order) => {
+                report.source = Some(ValidatedInput { path: path.to_owned(), part, order })
+            }
             Err(mut refused) => {
                 report.is_empty = refused.is_empty_file();
                 if is_one_of_many {
@@ -172,7 +177,7 @@ pub fn check(
                         own.unwrap_or_default()
                     ));
                 }
-                report.refuse(refused);
+                report.record_error(refused);
             }
         }
         report
@@ -181,90 +186,90 @@ pub fn check(
 }
 
 /// Reads all rows into `report`. Returns their time order if they have no trade ids.
-fn look(
-    mut rows: Rows<'_>,
-    filter: &Filter,
+fn scan_rows(
+    mut rows: ImportReader<'_>,
+    filter: &InputFilter,
     report: &mut FileReport,
     runs: &mut IdRuns,
-) -> Result<Option<Order>, ImportError> {
-    let (mut course, mut last) = (OrderDetector::default(), None);
-    let is_numbered = rows.is_numbered();
+) -> Result<Option<RowOrder>, ImportError> {
+    let (mut order_detector, mut last) = (OrderDetector::default(), None);
+    let is_numbered = rows.has_ids();
     let mut numbers = is_numbered.then(|| Collector::new(None));
-    report.understood = Some(rows.understood());
+    report.understood = Some(rows.detected_format());
     while let Some(row) = rows.next() {
         let trade = match row {
-            Ok(Row { trade, .. }) => trade,
+            Ok(ImportRow { trade, .. }) => trade,
             Err(refused) if refused.line.is_none() => return Err(refused),
             Err(refused) => {
-                report.refuse(refused);
+                report.record_error(refused);
                 if report.refused == UNREADABLE_MAX && !filter.skips_unreadable {
-                    let why = format!("reading stopped after {UNREADABLE_MAX} unreadable rows");
-                    return Err(ImportError { line: None, why, hint: None });
+                    let reason = format!("reading stopped after {UNREADABLE_MAX} unreadable rows");
+                    return Err(ImportError { line: None, reason, hint: None });
                 }
                 continue;
             }
         };
         if report.rows == 0 {
-            report.understood = Some(rows.understood());
-            report.first = Some(Stored::of(&trade, is_numbered));
+            report.understood = Some(rows.detected_format());
+            report.first = Some(RowPreview::of(&trade, is_numbered));
         }
         report.rows += 1;
         match &mut numbers {
             Some(numbers) => numbers
                 .add(trade.clone())
-                .map_err(unfit)?
+                .map_err(to_import_error)?
                 .iter()
                 .flatten()
                 .for_each(|it| runs.add(it)),
-            None => course.add(&trade).map_err(unfit)?,
+            None => order_detector.add(&trade).map_err(to_import_error)?,
         }
         last = Some(trade);
     }
-    report.last = last.as_ref().map(|trade| Stored::of(trade, is_numbered));
+    report.last = last.as_ref().map(|trade| RowPreview::of(trade, is_numbered));
     match numbers {
-        Some(mut numbers) => numbers.end().map(|batches| {
+        Some(mut numbers) => numbers.finish().map(|batches| {
             batches.iter().flatten().for_each(|group| runs.add(group));
             report.repeated = numbers.repeated;
             None
         }),
-        None => course.order().map(Some),
+        None => order_detector.order().map(Some),
     }
-    .map_err(unfit)
+    .map_err(to_import_error)
 }
 
 /// Reads a file again and passes its batches to `to`, stopping early if `to` returns false.
 pub fn send(
-    source: &Source,
-    said: &ImportOptions,
+    source: &ValidatedInput,
+    options: &ImportOptions,
     done: &AtomicU64,
     to: &dyn Fn(Bytes) -> bool,
 ) -> Result<(), String> {
-    let Source { part, order, .. } = source;
+    let ValidatedInput { part, order, .. } = source;
     let out = |batches: Vec<Vec<Group>>| batches.iter().all(|batch| to(encode(batch).into()));
     let read = part.read(done, |body| {
         let mut collector = Collector::new(*order);
-        for row in Rows::open(body, &part.name, said)? {
+        for row in ImportReader::open(body, &part.name, options)? {
             let trade = match row {
-                Ok(Row { trade, .. }) => trade,
+                Ok(ImportRow { trade, .. }) => trade,
                 Err(refused) if refused.line.is_none() => return Err(refused),
                 Err(_) => continue, // Already reported by the validation pass.
             };
-            if !out(collector.add(trade).map_err(unfit)?) {
+            if !out(collector.add(trade).map_err(to_import_error)?) {
                 return Ok(());
             }
         }
-        out(collector.end().map_err(unfit)?);
+        out(collector.finish().map_err(to_import_error)?);
         Ok(())
     });
     read.map_err(|refused| format!("{}: {refused}", part.name))
 }
 
-fn unfit(why: CollectError) -> ImportError {
-    ImportError { line: None, why: why.to_string(), hint: None }
+fn to_import_error(reason: CollectError) -> ImportError {
+    ImportError { line: None, reason: reason.to_string(), hint: None }
 }
 
-impl Stored {
-    fn of(trade: &Trade, is_numbered: bool) -> Self {
+impl RowPreview {
+    fn of(trade: &TableTrade, is_numbered: bool) -> Self {
         Self {
             source: trade.source(),
             id: is_numbered.then_some(trade.id),

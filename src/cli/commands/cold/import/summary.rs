@@ -1,13 +1,13 @@
 //! Renders the detected file formats and the result of an import.
 
 use super::Report;
-use super::reading::{FileReport, Refusal, Stored};
+use super::reading::{FileReport, ImportProblem, RowPreview};
 use crate::output::screen::Screen;
 use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::rows::DetectedFormat;
 use cryptorun_view::failure::Failure;
 use cryptorun_view::render::table::Table;
-use cryptorun_view::render::text::{moment, one_line};
+use cryptorun_view::render::text::{format_time, one_line};
 use std::fmt::Write;
 
 pub fn report(report: &Report, screen: &Screen) -> String {
@@ -24,10 +24,10 @@ pub fn report(report: &Report, screen: &Screen) -> String {
             let skipped = it.overlapping + it.conflicting + it.repeated;
             table.row(vec![(&it.source).into(), it.new.into(), it.known.into(), skipped.into()]);
         }
-        text.push_str(&table.draw(&screen.facts));
+        text.push_str(&table.draw(&screen.terminal));
     }
     for it in &report.sources {
-        let from = it.overlapping_from.map(moment).unwrap_or_default();
+        let from = it.overlapping_from.map(format_time).unwrap_or_default();
         for (count, reason) in [
             (
                 it.overlapping,
@@ -82,7 +82,7 @@ fn file(text: &mut String, file: &FileReport) {
         let _ = writeln!(text, "  times    {unit}");
     }
     for (name, row) in [("first", &file.first), ("last", &file.last)] {
-        if let Some(Stored { source, id, time, price, quantity, taker }) = row {
+        if let Some(RowPreview { source, id, time, price, quantity, taker }) = row {
             let id = id.map_or("no number".to_owned(), |id| format!("number {id}"));
             let _ = writeln!(
                 text,
@@ -99,21 +99,21 @@ fn file(text: &mut String, file: &FileReport) {
     text.push('\n');
 }
 
-fn refusal(Refusal { line, why, hint }: &Refusal) -> String {
+fn refusal(ImportProblem { line, why, hint }: &ImportProblem) -> String {
     let line = line.map(|line| format!("line {line}: ")).unwrap_or_default();
     let hint = hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
     one_line(&format!("{line}{why}{hint}"))
 }
 
 /// Returns the error that lists the unreadable files and rows that prevented the import.
-pub fn refused(files: &[FileReport], skips: bool) -> Failure {
+pub fn unreadable_input_error(files: &[FileReport], skips: bool) -> Failure {
     let mut text = String::new();
     let mut hint = None;
     for file in files.iter().filter(|file| !file.is_readable(skips)) {
-        for Refusal { line, why, hint: settles } in &file.refusals {
+        for ImportProblem { line, why, hint: fix } in &file.refusals {
             let line = line.map(|line| format!(":{line}")).unwrap_or_default();
             let _ = write!(text, "{}{line}: {}\n  ", one_line(&file.file), one_line(why));
-            hint = hint.or(settles.clone());
+            hint = hint.or(fix.clone());
         }
         if file.refused > file.refusals.len() as u64 {
             let _ = write!(text, "{}: {} rows like these\n  ", one_line(&file.file), file.refused);

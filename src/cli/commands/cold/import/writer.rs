@@ -1,6 +1,6 @@
 //! Sends requests to the worker that writes a cold scope, and follows the scope when it moves.
 
-use crate::commands::cold::READ_WITHIN;
+use crate::commands::cold::REQUEST_TIMEOUT;
 use crate::invocation::Context;
 use bytes::Bytes;
 use cryptorun_archive::responses::ImportProgress;
@@ -12,22 +12,22 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long another worker may take to become the writer.
-const PATIENCE: Duration = Duration::from_secs(120);
+const HOLDER_CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-pub struct Writer {
+pub struct ColdHolderClient {
     scope: ScopeId,
     worker: Option<String>,
     has_answered: bool,
 }
 
-impl Writer {
+impl ColdHolderClient {
     pub fn new(scope: ScopeId) -> Self {
         Self { scope, worker: None, has_answered: false }
     }
 
     /// Posts to `/v1/cold/ROUTE` repeatedly until the worker reports that the work is done.
-    pub async fn repeat(
+    pub async fn post_until_done(
         &mut self,
         route: &str,
         parameters: &str,
@@ -45,20 +45,20 @@ impl Writer {
         body: Bytes,
         context: &mut Context,
     ) -> Result<T, Failure> {
-        let (begun, mut has_said) = (Instant::now(), false);
+        let (begun, mut has_warned) = (Instant::now(), false);
         loop {
             let failure = match self.try_post(route, parameters, body.clone(), context).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            let may_pass = match &failure {
+            let is_transient = match &failure {
                 Failure::Refused(problem) => problem.name() == "not_the_writer",
                 Failure::Unreachable { .. } => self.has_answered,
                 // The scope has no holder.
                 Failure::Check { .. } => true,
                 _ => false,
             };
-            if !may_pass || begun.elapsed() > PATIENCE {
+            if !is_transient || begun.elapsed() > HOLDER_CHANGE_TIMEOUT {
                 return Err(match failure {
                     Failure::Check { message, .. } => Failure::Unreachable {
                         tried: vec![cryptorun_client::api::FailedEndpoint {
@@ -73,8 +73,8 @@ impl Writer {
                     other => other,
                 });
             }
-            if !std::mem::replace(&mut has_said, true) {
-                context.screen.say(format_args!("{failure}; waiting for the writer"));
+            if !std::mem::replace(&mut has_warned, true) {
+                context.screen.print_stderr(format_args!("{failure}; waiting for the writer"));
             }
             self.worker = None;
             sleep(RETRY_AFTER).await;
@@ -92,13 +92,13 @@ impl Writer {
             Some(worker) => worker,
             None => {
                 let (worker, scope) =
-                    crate::commands::warm::worker(&self.scope, None, context).await?;
+                    crate::commands::warm::find_worker(&self.scope, None, context).await?;
                 self.scope = scope;
                 worker
             }
         };
         let path = format!("/v1/cold/{route}?scope={}{parameters}", query(&self.scope.to_string()));
-        let response = context.client.at(&worker).within(READ_WITHIN).send(&path, body).await?;
+        let response = context.client.at(&worker).within(REQUEST_TIMEOUT).send(&path, body).await?;
         (self.worker, self.has_answered) = (Some(worker), true);
         Ok(response)
     }

@@ -3,15 +3,15 @@
 //! The candles to send depend only on the last record sent and the current one, so a stream can resume in any region. A
 //! resumed stream may repeat the candles of one record.
 
-use super::cursor::{Progress, RecordMark};
-use super::{Api, Step, reset};
+use super::cursor::{CursorAdvance, RecordCursor};
+use super::{Step, WorkerApi, reset};
 use crate::ingest::model::Source;
-use crate::query::ReadError;
+use crate::query::QueryError;
 use crate::query::candles::selects;
-use crate::storage::fenced_log::proofs::{Proof, Proofs};
+use crate::storage::fenced_log::proofs::{Proofs, SourceProof};
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::cold::closed::closed_to;
-use crate::tiers::warm::batch::Batch;
+use crate::tiers::warm::batch::CandleBatch;
 use crate::tiers::warm::candle::CandleState;
 use crate::tiers::warm::store::CandleStore;
 use axum::response::sse::Event;
@@ -32,34 +32,34 @@ const STORE_RETRY: Duration = Duration::from_secs(1);
 const MINUTE_US: u64 = 60_000_000;
 
 pub struct CandleWatch {
-    pub api: Api,
+    pub api: WorkerApi,
     pub peer: Peer,
     pub group: Option<String>,
     pub selection: Selection,
     pub interval: Interval,
-    pub sent: RecordMark,
+    pub sent: RecordCursor,
 }
 
 /// The records after the client's cursor, with the proofs before and after them.
 struct Changes {
     before: Proofs,
     after: Proofs,
-    batches: Vec<Batch>,
+    batches: Vec<CandleBatch>,
 }
 
 /// The sources with a candle to send, by the start of the candle's interval.
-type Due = BTreeMap<u64, BTreeSet<String>>;
+type DueCandles = BTreeMap<u64, BTreeSet<String>>;
 
 impl CandleWatch {
     /// Waits for new records and returns their events. Returns `None` once the caller may no longer read the scope.
     pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
-        let handle = self.api.handle(&self.peer, None, self.group.as_deref()).ok()?.clone();
+        let handle = self.api.scope_for_rows(&self.peer, None, self.group.as_deref()).ok()?.clone();
         let (sent, mut view) = (self.sent, handle.sink.watch());
         drop(timeout(CATCH_UP_MAX, view.wait_for(|view| view.end.seq >= sent.seq)).await.map(drop));
-        view.wait_for(|view| RecordMark::of(view.end) != sent).await.ok()?;
+        view.wait_for(|view| RecordCursor::of(view.end) != sent).await.ok()?;
         let (end, changes) =
-            handle.candles().ok()?.ask(move |store| Changes::after(store, sent)).await.ok()?;
-        self.sent = RecordMark::of(end);
+            handle.candles().ok()?.query(move |store| Changes::after(store, sent)).await.ok()?;
+        self.sent = RecordCursor::of(end);
         let events = match changes {
             Some(changes) => self.read(changes.due(&self.selection, self.interval)).await?,
             None => vec![reset()],
@@ -70,11 +70,11 @@ impl CandleWatch {
         // Only the last event advances the cursor, so a client that disconnects midway misses no candle.
         let mut steps: Vec<Step> = events.into_iter().map(|event| (Some(event), None)).collect();
         let last = steps.pop().and_then(|(event, _)| event);
-        steps.push((last, Some(Progress::Record(self.sent))));
+        steps.push((last, Some(CursorAdvance::Record(self.sent))));
         Some((steps, self))
     }
 
-    async fn read(&self, due: Due) -> Option<Vec<Event>> {
+    async fn read(&self, due: DueCandles) -> Option<Vec<Event>> {
         if due.is_empty() {
             return Some(Vec::new());
         }
@@ -107,7 +107,7 @@ impl CandleWatch {
                     );
                 }
             }
-            Ok::<_, ReadError>(events)
+            Ok::<_, QueryError>(events)
         };
         self.api.offload(read).await.ok()
     }
@@ -117,12 +117,12 @@ impl Changes {
     /// Returns the position reached and the changes after `sent`, or `None` if `sent` is not in the store's chain.
     fn after(
         store: &CandleStore,
-        sent: RecordMark,
+        sent: RecordCursor,
     ) -> Result<(Position, Option<Self>), StoreError> {
         let position_at =
             |seq| Ok::<_, StoreError>(store.hash_at(seq)?.map(|hash| Position { seq, hash }));
         let end = store.position();
-        if sent == RecordMark::of(end) {
+        if sent == RecordCursor::of(end) {
             return Ok((
                 end,
                 Some(Self {
@@ -133,8 +133,9 @@ impl Changes {
             ));
         }
         let records = store.records(sent.seq.min(end.seq), end.seq, RECORDS_BYTES_MAX)?;
-        let batches: Vec<Batch> = records.iter().map_while(|it| Batch::decode(it).ok()).collect();
-        let follows = batches.first().is_some_and(|it| RecordMark::of(it.header.prev) == sent);
+        let batches: Vec<CandleBatch> =
+            records.iter().map_while(|it| CandleBatch::decode(it).ok()).collect();
+        let follows = batches.first().is_some_and(|it| RecordCursor::of(it.header.prev) == sent);
         let Some(reached) =
             position_at(sent.seq.saturating_add(batches.len() as u64).min(end.seq))?
                 .filter(|_| follows)
@@ -146,8 +147,8 @@ impl Changes {
         Ok((reached, Some(Self { before, after, batches })))
     }
 
-    fn due(&self, selection: &Selection, interval: Interval) -> Due {
-        let mut due = Due::new();
+    fn due(&self, selection: &Selection, interval: Interval) -> DueCandles {
+        let mut due = DueCandles::new();
         let rows =
             self.batches.iter().flat_map(|it| &it.rows).filter(|it| selects(selection, &it.source));
         let mut sources: BTreeSet<&Source> =
@@ -159,7 +160,7 @@ impl Changes {
             }
         }
         // A candle longer than a minute can close or become proven without any row changing.
-        let ends: [fn(Proof) -> u64; 2] =
+        let ends: [fn(SourceProof) -> u64; 2] =
             [|it| closed_to(it.watermark) * MINUTE_US, |it| it.proven_to.0.saturating_mul(1000)];
         for source in
             sources.into_iter().filter(|it| interval != Interval::Minute && selects(selection, it))

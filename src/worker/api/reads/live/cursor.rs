@@ -7,15 +7,15 @@ use std::fmt;
 use std::str::FromStr;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cursor {
+pub struct StreamCursor {
     /// `None` in a stream without candles.
-    pub record: Option<RecordMark>,
+    pub record: Option<RecordCursor>,
     pub trade: TradeMark,
 }
 
 /// The last warm record whose candles were sent. Records are identical in every region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordMark {
+pub struct RecordCursor {
     pub seq: u64,
     /// A prefix of the record's hash, which distinguishes it from a record that replaced it after a failover.
     hash: u64,
@@ -29,12 +29,12 @@ pub struct TradeMark {
 }
 
 #[derive(Clone, Copy)]
-pub enum Progress {
-    Record(RecordMark),
+pub enum CursorAdvance {
+    Record(RecordCursor),
     Trade(TradeMark),
 }
 
-impl RecordMark {
+impl RecordCursor {
     pub fn of(Position { seq, hash: Hash(hash) }: Position) -> Self {
         Self { seq, hash: hash.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes)).into() }
     }
@@ -46,24 +46,24 @@ impl TradeMark {
     }
 }
 
-impl Cursor {
-    pub fn advance(&mut self, progress: Progress) {
+impl StreamCursor {
+    pub fn advance(&mut self, progress: CursorAdvance) {
         match progress {
-            Progress::Record(record) => self.record = Some(record),
-            Progress::Trade(trade) => self.trade = trade,
+            CursorAdvance::Record(record) => self.record = Some(record),
+            CursorAdvance::Trade(trade) => self.trade = trade,
         }
     }
 }
 
-impl fmt::Display for Cursor {
+impl fmt::Display for StreamCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let TradeMark { at: LogOffset { segment, offset }, at_us } = self.trade;
         write!(f, "{at_us}-{segment}-{offset}")?;
-        self.record.iter().try_for_each(|RecordMark { seq, hash }| write!(f, "-{seq}-{hash}"))
+        self.record.iter().try_for_each(|RecordCursor { seq, hash }| write!(f, "-{seq}-{hash}"))
     }
 }
 
-impl FromStr for Cursor {
+impl FromStr for StreamCursor {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -72,7 +72,7 @@ impl FromStr for Cursor {
         let (&[at_us, segment, offset], record) = numbers.split_first_chunk().ok_or(())?;
         let record = match *record {
             [] => None,
-            [seq, hash] => Some(RecordMark { seq, hash }),
+            [seq, hash] => Some(RecordCursor { seq, hash }),
             _ => return Err(()),
         };
         Ok(Self { record, trade: TradeMark { at: LogOffset { segment, offset }, at_us } })

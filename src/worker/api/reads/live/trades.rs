@@ -1,12 +1,12 @@
 //! The trade events of `/v1/data/stream`, read from the event log in arrival order.
 
-use super::cursor::{Progress, TradeMark};
-use super::{Api, Step, reset};
+use super::cursor::{CursorAdvance, TradeMark};
+use super::{Step, WorkerApi, reset};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::query::candles::selects;
-use crate::storage::event_log::{LoggedTrade, Tail};
-use crate::tiers::cold::writer::row;
+use crate::storage::event_log::{LoggedTrade, TradeTail};
+use crate::tiers::cold::writer::to_table_trade;
 use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, json_row};
 use cryptorun_archive::scan::Selection;
@@ -19,21 +19,27 @@ use std::collections::BTreeMap;
 const OVERLAP_US: u64 = 60_000_000;
 
 pub struct TradeWatch {
-    api: Api,
+    api: WorkerApi,
     peer: Peer,
-    tail: Tail,
+    tail: TradeTail,
     /// The ids already sent, by selected source. The event log may hold a trade twice.
     sent: BTreeMap<Source, IdSet>,
     /// During a replay by time: the earliest trade time to send, and the log offset where the replay ends.
     replay: Option<(u64, LogOffset)>,
     /// Whether the event log no longer reaches back to the client's cursor.
-    has_missed: bool,
+    needs_reset: bool,
 }
 
 impl TradeWatch {
-    pub fn new(api: &Api, peer: &Peer, selection: &Selection, after: Option<TradeMark>) -> Self {
-        let is_served =
-            |it: &&Source| selects(selection, it) && api.hot.leaves(it, &peer.id.region).is_ok();
+    pub fn new(
+        api: &WorkerApi,
+        peer: &Peer,
+        selection: &Selection,
+        after: Option<TradeMark>,
+    ) -> Self {
+        let is_served = |it: &&Source| {
+            selects(selection, it) && api.hot.check_residency(it, &peer.id.region).is_ok()
+        };
         let sent = api
             .hot
             .sources()
@@ -41,30 +47,30 @@ impl TradeWatch {
             .filter(is_served)
             .map(|it| (it.clone(), IdSet::new()))
             .collect();
-        let (mut tail, mut replay, mut has_missed) = (api.log.tail(), None, false);
+        let (mut tail, mut replay, mut needs_reset) = (api.log.tail(), None, false);
         if let Some(TradeMark { at, at_us }) = after {
             match api.log.tail_after(at, at_us) {
                 Some(exact) => tail = exact,
                 None => {
                     let from_us = at_us.saturating_sub(OVERLAP_US);
                     let (earlier, reaches) = api.log.tail_since(from_us);
-                    (replay, has_missed) = (
+                    (replay, needs_reset) = (
                         Some((from_us, std::mem::replace(&mut tail, earlier).position())),
                         !reaches,
                     );
                 }
             }
         }
-        Self { api: api.clone(), peer: peer.clone(), tail, sent, replay, has_missed }
+        Self { api: api.clone(), peer: peer.clone(), tail, sent, replay, needs_reset }
     }
 
     /// Waits for new trades and returns their events. Returns `None` once the caller may no longer read them.
     pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
-        if std::mem::take(&mut self.has_missed) {
+        if std::mem::take(&mut self.needs_reset) {
             return Some((vec![(Some(reset()), None)], self));
         }
         let trades = self.tail.next().await.ok()?;
-        self.api.access.reads(&self.peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).ok()?;
+        self.api.access.check_read(&self.peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).ok()?;
         let (mut steps, mut times) = (Vec::new(), TimeWriter::default());
         for LoggedTrade { trade, at } in trades {
             if self
@@ -76,12 +82,12 @@ impl TradeWatch {
             }
             let mut event = None;
             if self.sent.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id)) {
-                self.api.hot.leaves(&trade.source, &self.peer.id.region).ok()?;
+                self.api.hot.check_residency(&trade.source, &self.peer.id.region).ok()?;
                 let mut json = Vec::new();
-                json_row(&mut json, &row(&trade), &mut times);
+                json_row(&mut json, &to_table_trade(&trade), &mut times);
                 event = Some(Event::default().event("trade").data(String::from_utf8_lossy(&json)));
             }
-            steps.push((event, Some(Progress::Trade(TradeMark { at, at_us: trade.at_us }))));
+            steps.push((event, Some(CursorAdvance::Trade(TradeMark { at, at_us: trade.at_us }))));
         }
         Some((steps, self))
     }

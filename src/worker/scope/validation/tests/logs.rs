@@ -10,15 +10,15 @@ fn segment(folder: &str, number: u64) -> PathBuf {
     Path::new(folder).join(format!("{number:020}.seg"))
 }
 
-fn zero(disk: &SimDisk, path: &Path) {
+fn zero_bytes(disk: &SimDisk, path: &Path) {
     disk.corrupt(path, |bytes| bytes[2_000..6_000].fill(0)).unwrap();
 }
 
-fn event_log_repairs(lab: &Lab, region: &str, part: StoredPart) -> u64 {
+fn event_log_repairs(lab: &TestWorkers, region: &str, part: StoredPart) -> u64 {
     repairs(lab, region, &ScopeId::new(Tier::Hot, region), part)
 }
 
-fn assert_event_log_is_whole(lab: &Lab, region: &str) {
+fn assert_event_log_is_complete(lab: &TestWorkers, region: &str) {
     let (log, mut at, mut ids) = (lab.site(region).shared.log, LogOffset::default(), IdSet::new());
     while let (events, next) = log.read(at).unwrap()
         && next != at
@@ -30,17 +30,17 @@ fn assert_event_log_is_whole(lab: &Lab, region: &str) {
         }
         at = next;
     }
-    assert_eq!(ids, IdSet::span(101, lab.state().listed.last().unwrap().id), "{region}");
+    assert_eq!(ids, IdSet::span(101, lab.state().venue_trades.last().unwrap().id), "{region}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn trades_that_the_event_log_loses_come_back_from_another_region() {
-    let lab = Lab::three([BTC; 3]);
+async fn lost_trades_are_refetched_from_another_region() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(60, &[BTC]).await;
     lab.state().is_history_down = true;
-    zero(&lab.site(WEST).disk, &segment("queue", 0));
+    zero_bytes(&lab.site(WEST).disk, &segment("queue", 0));
     lab.run(20, &[BTC]).await;
-    assert_event_log_is_whole(&lab, WEST);
+    assert_event_log_is_complete(&lab, WEST);
     assert_eq!(event_log_repairs(&lab, WEST, StoredPart::EventLog), 1);
     assert!(
         lab.site(WEST).disk.exists(&segment("queue", 0).with_extension("seg.damaged")).unwrap()
@@ -50,12 +50,11 @@ async fn trades_that_the_event_log_loses_come_back_from_another_region() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_region_without_a_second_copy_starts_and_fails_a_check_until_the_venue_has_refilled_its_log()
- {
-    let lab = on_files(&[EU], "2s");
+async fn damaged_only_copy_fails_its_check_until_the_venue_refills_it() {
+    let lab = start_file_backed_lab(&[EU], "2s");
     lab.run(60, &[BTC]).await;
     lab.state().is_history_down = true;
-    lab.restart(EU, BTC, |disk| zero(disk, &segment("queue", 0))).await;
+    lab.restart(EU, BTC, |disk| zero_bytes(disk, &segment("queue", 0))).await;
     lab.run(20, &[BTC]).await;
     for _ in 0..2 {
         assert!(lab.check(EU, &warm(), Check::EventLog).cause().contains("00.seg was damaged"));
@@ -63,18 +62,18 @@ async fn a_region_without_a_second_copy_starts_and_fails_a_check_until_the_venue
     assert_eq!(event_log_repairs(&lab, EU, StoredPart::EventLog), 0);
     lab.state().is_history_down = false;
     assert_recovered(&lab).await;
-    assert_event_log_is_whole(&lab, EU);
+    assert_event_log_is_complete(&lab, EU);
     assert_eq!(event_log_repairs(&lab, EU, StoredPart::EventLog), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_reads_on_when_its_position_is_in_the_damaged_part() {
-    let lab = Lab::three([BTC; 3]);
+async fn consumer_continues_when_its_position_is_in_damaged_data() {
+    let lab = TestWorkers::three([BTC; 3]);
     let site = lab.site(WEST);
     let mut consumer = site.shared.log.consumer("test").unwrap();
     lab.run(5, &[BTC]).await;
     assert!(!consumer.poll(1).unwrap().is_empty());
-    flip(&site.disk, segment("queue", 0), consumer.position().offset as usize + 5);
+    flip_bit(&site.disk, segment("queue", 0), consumer.position().offset as usize + 5);
     let is_trade = |event: &FeedEvent| matches!(event, FeedEvent::Trade(..));
     assert_eq!(
         consumer.poll(usize::MAX).unwrap().iter().filter(|it| is_trade(&it.event)).count(),
@@ -84,8 +83,8 @@ async fn a_consumer_reads_on_when_its_position_is_in_the_damaged_part() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_coverage_record_with_a_changed_digit_is_not_believed() {
-    let lab = on_files(&REGIONS, "2s");
+async fn corrupted_coverage_record_is_rejected() {
+    let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(20, &[BTC]).await;
     let change = |bytes: &mut Vec<u8>| {
         let text = String::from_utf8(bytes.clone()).unwrap();
@@ -98,25 +97,25 @@ async fn a_coverage_record_with_a_changed_digit_is_not_believed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_log_is_written_again_whether_the_scrub_or_the_start_meets_the_damage() {
+async fn batch_log_is_rewritten_after_scrub_or_startup_finds_damage() {
     const LOG: &str = "warm-global/log";
     fn newest(disk: &SimDisk) -> PathBuf {
         let names = disk.list(Path::new(LOG)).unwrap();
         Path::new(LOG).join(names.iter().rfind(|name| name.ends_with(".seg")).unwrap())
     }
-    let lab = on_files(&[EU], "2s");
+    let lab = start_file_backed_lab(&[EU], "2s");
     lab.run(70, &[BTC]).await;
     let state = || {
         let view = lab.site(EU).handle(&warm()).sink.view();
-        (view.end, view.rows, view.highest)
+        (view.end, view.rows, view.highest_token)
     };
-    type Harm<'a> = &'a dyn Fn(&SimDisk);
-    let harms: [(bool, Harm<'_>); 6] = [
-        (false, &|disk| zero(disk, &newest(disk))),
-        (false, &|disk| flip(disk, "warm-global/log.start", 20)),
-        (true, &|disk| flip(disk, newest(disk), 200)),
-        (true, &|disk| flip(disk, newest(disk), 20)),
-        (true, &|disk| flip(disk, "warm-global/log.start", 20)),
+    type Corruption<'a> = &'a dyn Fn(&SimDisk);
+    let harms: [(bool, Corruption<'_>); 6] = [
+        (false, &|disk| zero_bytes(disk, &newest(disk))),
+        (false, &|disk| flip_bit(disk, "warm-global/log.start", 20)),
+        (true, &|disk| flip_bit(disk, newest(disk), 200)),
+        (true, &|disk| flip_bit(disk, newest(disk), 20)),
+        (true, &|disk| flip_bit(disk, "warm-global/log.start", 20)),
         (true, &|disk| disk.corrupt(&newest(disk), |it| it.truncate(100)).unwrap()),
     ];
     for (case, (is_stopped, harm)) in harms.into_iter().enumerate() {

@@ -2,19 +2,19 @@
 
 use super::*;
 use crate::replication::forks;
-use crate::tiers::cold::import::{Reply, Work};
-use crate::tiers::cold::tests::imports::{batch, note, numbered};
+use crate::tiers::cold::import::{ImportJob, ImportJobResult};
+use crate::tiers::cold::tests::imports::{batch, group_with_ids, note};
 use cryptorun_archive::version::ImportNote;
 use cryptorun_client::session::client::Reporter as _;
-use cryptorun_core::model::reconcile::{End, Forks, Order, digest};
+use cryptorun_core::model::reconcile::{End, ForksByRegion, Order, digest};
 use cryptorun_core::model::report::ScopeReport;
 
-async fn report(lab: &Lab, region: &str) -> ScopeReport {
+async fn report(lab: &TestWorkers, region: &str) -> ScopeReport {
     lab.site(region).reporter.report().await.scopes.remove(&cold()).unwrap()
 }
 
 /// Runs an import job on the holder, without waiting for replication.
-async fn work(lab: &Lab, region: &str, work: Work) -> Reply {
+async fn run_import_job(lab: &TestWorkers, region: &str, work: ImportJob) -> ImportJobResult {
     let (answer, reply) = tokio::sync::oneshot::channel();
     lab.site(region).tables().copier.imports.add(work, answer).unwrap();
     lab.run(12, &[]).await;
@@ -22,10 +22,12 @@ async fn work(lab: &Lab, region: &str, work: Work) -> Reply {
 }
 
 /// Returns the number of trades in a region's table, and the number that its candles count.
-async fn counts(lab: &Lab, region: &str) -> (u64, u64) {
+async fn counts(lab: &TestWorkers, region: &str) -> (u64, u64) {
     use cryptorun_archive::{intervals::Interval, scan::Scanner, scan::Selection};
     let copier = lab.site(region).tables().copier.clone();
-    let files = |table| copier.versions.with(|store| store.live_files(table)).unwrap().into_iter();
+    let files = |table| {
+        copier.versions.run_query_blocking(|store| store.live_files(table)).unwrap().into_iter()
+    };
     let candles = files("candles").flat_map(|kept| {
         let mut file =
             Scanner::open(copier.folder.open_file("candles", &kept.file).unwrap()).unwrap();
@@ -34,17 +36,17 @@ async fn counts(lab: &Lab, region: &str) -> (u64, u64) {
     (files("trades").map(|kept| kept.file.rows).sum(), candles.map(|it| it.trades).sum())
 }
 
-fn is_enhanced(lab: &Lab, region: &str) -> bool {
+fn is_enhanced(lab: &TestWorkers, region: &str) -> bool {
     lab.site(region).shared.metrics.enhanced_alerting.get(["cold", "global", region]) == Some(1.0)
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_import_that_was_cut_off_is_merged_with_its_candles_and_can_be_reverted() {
-    let lab = on_files(&REGIONS, "2s");
+async fn forked_import_is_merged_with_candles_and_can_be_reverted() {
+    let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(8, &[]).await;
     lab.state().cut_off.insert(EAST);
     for ids in [1..31, 31..51] {
-        work(&lab, EAST, Work::Batch(batch(1, numbered(ids)))).await;
+        run_import_job(&lab, EAST, ImportJob::Batch(batch(1, group_with_ids(ids)))).await;
     }
     let east = lab.state().sites.remove(EAST).unwrap();
     lab.grant(&cold(), WEST);
@@ -54,7 +56,7 @@ async fn an_import_that_was_cut_off_is_merged_with_its_candles_and_can_be_revert
     assert_eq!(counts(&lab, EAST).await, (0, 0));
 
     // The cluster, the plan and the holder must name the same forks.
-    let reported = Forks::from([(EAST.into(), report(&lab, EAST).await.forks)]);
+    let reported = ForksByRegion::from([(EAST.into(), report(&lab, EAST).await.forks)]);
     assert_eq!(report(&lab, WEST).await.forks, []);
     let west = lab.site(WEST);
     let planned =
@@ -66,7 +68,7 @@ async fn an_import_that_was_cut_off_is_merged_with_its_candles_and_can_be_revert
 
     // A fork's file is scrubbed like any other.
     let (disk, folder) = (lab.site(EAST).disk, Path::new("cold-global/forks"));
-    flip(&disk, folder.join(&disk.list(folder).unwrap()[0]), 100);
+    flip_bit(&disk, folder.join(&disk.list(folder).unwrap()[0]), 100);
     lab.run(12, &[]).await;
     assert_eq!(repairs(&lab, EAST, &cold(), StoredPart::Fork), 1);
     lab.restart(EAST, BTC, |_| {}).await;
@@ -82,7 +84,9 @@ async fn an_import_that_was_cut_off_is_merged_with_its_candles_and_can_be_revert
         }
     }
     assert!(
-        !work(&lab, WEST, Work::Revert(ImportNote { reverts: true, ..note(1) })).await.has_more
+        !run_import_job(&lab, WEST, ImportJob::Revert(ImportNote { reverts: true, ..note(1) }))
+            .await
+            .has_more
     );
     assert_eq!(counts(&lab, EU).await, (0, 0));
 
@@ -93,11 +97,11 @@ async fn an_import_that_was_cut_off_is_merged_with_its_candles_and_can_be_revert
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_merge_a_lasting_failure_is_escalated_until_the_checks_have_passed() {
-    let lab = Lab::three([BTC; 3]);
+async fn persistent_failure_after_a_merge_escalates_until_checks_pass() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(12, &[BTC]).await;
     let west = lab.site(WEST).disk;
-    flip(&west, "cold-global/trades/_delta_log/00000000000000000000.json", 300);
+    flip_bit(&west, "cold-global/trades/_delta_log/00000000000000000000.json", 300);
     west.set_capacity(Some(0));
     lab.run(60, &[]).await;
     assert!(!is_enhanced(&lab, WEST) && !report(&lab, WEST).await.is_escalated());

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 
 const PAGE_BYTES: u64 = 4096;
 
-fn store(lab: &Lab, region: &str, scope: &ScopeId) -> PathBuf {
+fn store(lab: &TestWorkers, region: &str, scope: &ScopeId) -> PathBuf {
     let name =
         if *scope == warm() { "warm-global/candles.sqlite" } else { "cold-global/versions.sqlite" };
     lab.state().data.as_ref().unwrap().path().join(region).join(name)
@@ -31,7 +31,7 @@ fn destroy_page(path: &Path, of: Option<&str>) {
 }
 
 /// Issues ten trades per second for 130 s, so that the warm log deletes its oldest segments.
-async fn shorten_warm_log(lab: &Lab, region: &str) {
+async fn shorten_warm_log(lab: &TestWorkers, region: &str) {
     let trade = async {
         for _ in 0..1290 {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -46,7 +46,7 @@ async fn shorten_warm_log(lab: &Lab, region: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_does_not_trust_damaged_ids() {
-    let lab = on_files(&REGIONS, "2s");
+    let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(20, &[BTC]).await;
     let claims_all =
         "UPDATE ids SET ids = x'6500000000000000ffffff0000000000' WHERE name = 'trades'";
@@ -59,16 +59,16 @@ async fn a_holder_does_not_trust_damaged_ids() {
 
 #[tokio::test(start_paused = true)]
 async fn damage_to_any_table_of_a_running_store_is_repaired() {
-    let lab = on_files(&REGIONS, "2s");
+    let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(130, &[BTC]).await;
-    let bent_entry = "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB) WHERE number = 2";
+    let corrupted_entry = "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB) WHERE number = 2";
     let edits = [
         (cold(), "DELETE FROM ids WHERE seq = (SELECT min(seq) FROM ids)"),
         (cold(), "UPDATE file SET until = 5 WHERE name = 'trades'"),
         (cold(), "UPDATE settings SET keep_s = 1 WHERE name = 'trades'"),
         (cold(), "UPDATE region SET name = 'x' || name WHERE true"),
         (cold(), "UPDATE batch SET bytes = CAST(bytes || x'00' AS BLOB) WHERE seq = 3"),
-        (cold(), bent_entry),
+        (cold(), corrupted_entry),
         (cold(), "DELETE FROM version WHERE name = 'trades' AND number = 1"),
         (cold(), "DROP TABLE settings"),
         (warm(), "UPDATE ids SET ids = x'00' WHERE true"),
@@ -93,7 +93,7 @@ async fn damage_to_any_table_of_a_running_store_is_repaired() {
 
 #[tokio::test(start_paused = true)]
 async fn a_damaged_record_or_version_is_never_sent_to_another_region() {
-    let lab = on_files(&REGIONS, "2s");
+    let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(20, &[BTC]).await;
     let path = store(&lab, EAST, &cold());
     edit(
@@ -101,16 +101,19 @@ async fn a_damaged_record_or_version_is_never_sent_to_another_region() {
         "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB) WHERE true",
     );
     edit(&path, "UPDATE batch SET bytes = CAST(bytes || x'00' AS BLOB) WHERE seq = 2");
-    let (page, records) = lab.site(EAST).tables().copier.versions.with(|store| {
+    let (page, records) = lab.site(EAST).tables().copier.versions.run_query_blocking(|store| {
         use crate::storage::fenced_log::store::Store as _;
-        (store.rows().unwrap().page(None, usize::MAX).err(), store.records(0, 2, usize::MAX).err())
+        (
+            store.row_snapshot().unwrap().page(None, usize::MAX).err(),
+            store.records(0, 2, usize::MAX).err(),
+        )
     });
     assert!(page.unwrap().is_damage() && records.unwrap().is_damage());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_sqlite_cannot_read_is_rebuilt_from_the_log_or_another_region() {
-    let lab = on_files(&REGIONS, "100ms");
+async fn unreadable_store_is_rebuilt_from_the_log_or_another_region() {
+    let lab = start_file_backed_lab(&REGIONS, "100ms");
     shorten_warm_log(&lab, EAST).await;
     for (region, page) in [(EAST, None), (WEST, Some("ids"))] {
         let paths = [warm(), cold()].map(|scope| store(&lab, region, &scope));
@@ -125,8 +128,8 @@ async fn a_store_that_sqlite_cannot_read_is_rebuilt_from_the_log_or_another_regi
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_without_a_source_serves_nothing_and_fails_its_check_until_one_is_back() {
-    let lab = on_files(&REGIONS, "100ms");
+async fn lost_store_serves_nothing_until_a_repair_source_is_reachable() {
+    let lab = start_file_backed_lab(&REGIONS, "100ms");
     shorten_warm_log(&lab, WEST).await;
     lab.state().cut_off.insert(WEST);
     let path = store(&lab, WEST, &warm());
@@ -142,7 +145,7 @@ async fn a_store_without_a_source_serves_nothing_and_fails_its_check_until_one_i
 
 #[tokio::test(start_paused = true)]
 async fn the_only_copy_is_rebuilt_from_its_readable_rows_and_from_trades() {
-    let lab = on_files(&[EU], "100ms");
+    let lab = start_file_backed_lab(&[EU], "100ms");
     shorten_warm_log(&lab, EU).await;
     for page in ["undo", "candle"] {
         let path = store(&lab, EU, &warm());
@@ -156,10 +159,10 @@ async fn the_only_copy_is_rebuilt_from_its_readable_rows_and_from_trades() {
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_whose_store_rejects_records_is_degraded_until_it_accepts_them() {
-    let lab = on_files(&REGIONS, "2s");
+    let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(12, &[BTC]).await;
     let east = lab.site(EAST);
-    let authority = |scope| east.shared.facts(east.handle(&scope)).authority;
+    let authority = |scope| east.shared.provenance(east.handle(&scope)).authority;
     let reject =
         "CREATE TRIGGER fault BEFORE INSERT ON batch BEGIN SELECT RAISE(ABORT, 'injected'); END";
     [warm(), cold()].iter().for_each(|scope| edit(&store(&lab, EAST, scope), reject));
@@ -177,13 +180,15 @@ async fn a_holder_whose_store_rejects_records_is_degraded_until_it_accepts_them(
 
 #[tokio::test(start_paused = true)]
 async fn no_space_for_a_store_or_a_table_is_reported_as_a_full_disk() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(12, &[BTC]).await;
     let disk = async |region| lab.site(region).reporter.report().await.disk;
     use cryptorun_client::session::client::Reporter as _;
     let limit = |pages: u32| {
         let limit = format!("PRAGMA max_page_count = {pages}");
-        lab.site(EAST).candles().with(|store| store.connection().execute_batch(&limit).unwrap());
+        lab.site(EAST)
+            .candles()
+            .query_blocking(|store| store.connection().execute_batch(&limit).unwrap());
     };
     limit(1);
     lab.site(WEST).disk.set_capacity(Some(0));

@@ -23,29 +23,29 @@ fn copy(disk: &SimDisk, from: PathBuf, to: PathBuf) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_kind_of_damage_to_a_tables_log_is_repaired_on_holder_and_replica() {
+async fn table_log_damage_is_repaired_on_holder_and_replica() {
     use StoredPart::{Checkpoint, TableLog};
-    let lab = Lab::three([BTC; 3]);
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(340, &[BTC]).await;
     lab.run(20, &[]).await;
     let (right, next) =
         (log_of(&lab.site(EU).disk), lab.site(EU).tables().inventory()["trades"].versions);
     assert!(next > 65, "{next} versions have fewer than two checkpoints");
     let pointer = || Path::new(LOG).join("_last_checkpoint");
-    type Harm<'a> = &'a dyn Fn(&SimDisk);
-    let harms: [(StoredPart, Harm<'_>); 13] = [
-        (TableLog, &|disk| flip(disk, entry(next - 1), 300)),
-        (TableLog, &|disk| flip(disk, entry(3), 300)),
+    type Corruption<'a> = &'a dyn Fn(&SimDisk);
+    let harms: [(StoredPart, Corruption<'_>); 13] = [
+        (TableLog, &|disk| flip_bit(disk, entry(next - 1), 300)),
+        (TableLog, &|disk| flip_bit(disk, entry(3), 300)),
         (TableLog, &|disk| disk.corrupt(&entry(4), |it| it.truncate(9)).unwrap()),
         (TableLog, &|disk| disk.remove(&entry(next - 1)).unwrap()),
         (TableLog, &|disk| copy(disk, entry(next - 1), entry(next))),
         (TableLog, &|disk| copy(disk, pointer(), entry(next + 9))),
         (TableLog, &|disk| copy(disk, checkpoint(32), checkpoint(96))),
         (TableLog, &|disk| copy(disk, checkpoint(32), checkpoint(65))),
-        (Checkpoint, &|disk| flip(disk, checkpoint(64), 300)),
-        (Checkpoint, &|disk| flip(disk, checkpoint(32), 300)),
+        (Checkpoint, &|disk| flip_bit(disk, checkpoint(64), 300)),
+        (Checkpoint, &|disk| flip_bit(disk, checkpoint(32), 300)),
         (Checkpoint, &|disk| disk.remove(&checkpoint(64)).unwrap()),
-        (Checkpoint, &|disk| flip(disk, pointer(), 17)),
+        (Checkpoint, &|disk| flip_bit(disk, pointer(), 17)),
         (Checkpoint, &|disk| disk.remove(&pointer()).unwrap()),
     ];
     for (case, (part, harm)) in harms.into_iter().enumerate() {
@@ -62,7 +62,7 @@ async fn every_kind_of_damage_to_a_tables_log_is_repaired_on_holder_and_replica(
 
 #[tokio::test(start_paused = true)]
 async fn a_stray_entry_does_not_keep_a_restarted_holder_from_writing() {
-    let lab = on_files(&REGIONS, "2s");
+    let lab = start_file_backed_lab(&REGIONS, "2s");
     lab.run(22, &[BTC]).await;
     lab.run(10, &[]).await;
     let next = lab.site(EAST).tables().inventory()["trades"].versions;
@@ -73,11 +73,11 @@ async fn a_stray_entry_does_not_keep_a_restarted_holder_from_writing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_check_fails_while_an_entry_cannot_be_written_again() {
-    let lab = Lab::three([BTC; 3]);
+async fn storage_check_fails_while_an_entry_cannot_be_rewritten() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(22, &[BTC]).await;
     let west = lab.site(WEST).disk;
-    flip(&west, entry(1), 300);
+    flip_bit(&west, entry(1), 300);
     west.set_capacity(Some(0));
     lab.run(25, &[]).await;
     for _ in 0..2 {

@@ -6,15 +6,15 @@ use crate::storage::fenced_log::store::{Store, StoreError};
 
 /// Brings a store to the end of the log. If the log's records cannot do that, withholds the store until it is rebuilt.
 pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
-    use StoreError::{Diverged, Gap, TooFarBack, Unfollowed};
+    use StoreError::{Diverged, Gap, NoSuccessorInLog, RollbackTooDeep};
     // Complete an interrupted row copy if the log continues from the staged rows' position.
     if store.staged_at()?.is_some_and(|at| log.position_at(at.seq) == Some(at)) {
-        store.take_staged(true)?;
+        store.install_or_discard_staged(true)?;
     }
     store.ensure_readable()?;
-    roll_and_replay(store, log).inspect_err(|error| {
+    roll_back_and_replay(store, log).inspect_err(|error| {
         if let SinkError::Store(
-            Diverged { .. } | Gap { .. } | TooFarBack { .. } | Unfollowed { .. },
+            Diverged { .. } | Gap { .. } | RollbackTooDeep { .. } | NoSuccessorInLog { .. },
         ) = error
         {
             store.withhold(&error.to_string());
@@ -23,7 +23,7 @@ pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), Sin
 }
 
 /// Rolls the store back to the last record that it shares with the log, then applies the log's later records.
-fn roll_and_replay(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
+fn roll_back_and_replay(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
     let mut at = store.position().seq.min(log.end().seq);
     while at > 0
         && let Some(position) = log.position_at(at)
@@ -32,7 +32,7 @@ fn roll_and_replay(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkErr
         at -= 1;
     }
     store.roll_back(at)?;
-    if let Some(entries) = log.since(at) {
+    if let Some(entries) = log.entries_after(at) {
         for entry in entries {
             store.apply(&entry.bytes, entry.position.hash)?;
         }
@@ -56,6 +56,6 @@ fn roll_and_replay(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkErr
     })?;
     match store.position() == log.end() {
         true => Ok(()),
-        false => Err(StoreError::Unfollowed { at: store.position().seq }.into()),
+        false => Err(StoreError::NoSuccessorInLog { at: store.position().seq }.into()),
     }
 }

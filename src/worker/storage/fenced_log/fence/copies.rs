@@ -3,8 +3,8 @@
 use super::{Inner, Sink, SinkError};
 use crate::storage::fenced_log::fork;
 use crate::storage::fenced_log::log::{ChainError, LogError};
-use crate::storage::fenced_log::record::Header;
-use crate::storage::fenced_log::store::{Page, Rows, StoreError};
+use crate::storage::fenced_log::record::BatchHeader;
+use crate::storage::fenced_log::store::{RowPage, RowSnapshot, StoreError};
 use bytes::Bytes;
 use cryptorun_core::model::scope::Epoch;
 use cryptorun_core::types::position::Position;
@@ -16,19 +16,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 #[derive(Clone)]
 pub struct RowsCopy {
     pub at: Position,
-    pub last: Header,
+    pub last: BatchHeader,
     /// The total number of rows in the chain up to `at`.
     pub count: u64,
-    rows: Arc<Mutex<Box<dyn Rows>>>,
+    rows: Arc<Mutex<Box<dyn RowSnapshot>>>,
 }
 
 impl Sink {
     /// Takes a snapshot of the rows, which can be read while writes continue.
     #[boxed]
     pub async fn copy_rows(&self) -> Result<RowsCopy, SinkError> {
-        self.run(|inner| async move {
-            let _gate = inner.enter().await?;
-            let rows = inner.with_store(|store| store.rows()).await??;
+        self.run_to_completion(|inner| async move {
+            let _gate = inner.lock_gate().await?;
+            let rows = inner.with_store(|store| store.row_snapshot()).await??;
             let (at, end) = (rows.at(), inner.log.end());
             let last = inner.log.last().filter(|_| at == end);
             let last = last.ok_or(StoreError::Gap { at: at.seq, offered: end.seq })?;
@@ -40,18 +40,18 @@ impl Sink {
 
     /// Returns about `bytes_max` bytes of a snapshot's rows after a cursor.
     #[boxed]
-    pub async fn page(
+    pub async fn read_page(
         &self,
         copy: &RowsCopy,
         after: Option<String>,
         bytes_max: usize,
-    ) -> Result<Page, SinkError> {
+    ) -> Result<RowPage, SinkError> {
         let rows = Arc::clone(&copy.rows);
         let read = move || {
             let rows = rows.lock().unwrap_or_else(PoisonError::into_inner);
             rows.page(after.as_deref(), bytes_max)
         };
-        Ok(self.0.blocking(read).await??)
+        Ok(self.0.run_blocking(read).await??)
     }
 
     /// Stages rows from another region's snapshot next to the local rows. `anew` first discards any staged rows.
@@ -63,16 +63,16 @@ impl Sink {
     /// Replaces the local rows with the staged ones, which must be the complete snapshot at `at`, and continues the
     /// chain from there.
     #[boxed]
-    pub async fn take_staged(
+    pub async fn install_staged(
         &self,
         at: Position,
-        last: Header,
+        last: BatchHeader,
         count: u64,
         epochs: Vec<Epoch>,
     ) -> Result<(), SinkError> {
-        self.run(|inner| async move {
-            let _gate = inner.enter().await?;
-            inner.take_staged(at, last, count, &epochs).await
+        self.run_to_completion(|inner| async move {
+            let _gate = inner.lock_gate().await?;
+            inner.install_staged(at, last, count, &epochs).await
         })
         .await
     }
@@ -81,10 +81,10 @@ impl Sink {
 impl Inner {
     /// Installs the staged rows. A crash leaves either the old chain with the old rows, or a state that [`catch_up`]
     /// completes.
-    async fn take_staged(
+    async fn install_staged(
         &self,
         at: Position,
-        last: Header,
+        last: BatchHeader,
         count: u64,
         epochs: &[Epoch],
     ) -> Result<(), SinkError> {
@@ -102,10 +102,10 @@ impl Inner {
         if at.seq <= end || last.seq() != at.seq {
             return Err(ChainError::Gap { end, offered: at.seq }.into());
         }
-        self.has_space()?;
-        self.with_store(move |store| store.staged(at)).await??;
-        let start = self.log.start_behind(at, last, count).await?;
-        let path = self.start.lock().await;
+        self.ensure_writable()?;
+        self.with_store(move |store| store.finish_staging(at)).await??;
+        let start = self.log.start_after(at, last, count).await?;
+        let path = self.start_path.lock().await;
         start.write(self.platform.disk.as_ref(), &path).map_err(LogError::from)?;
         self.log.resume_from(start);
         self.catch_up().await

@@ -1,9 +1,9 @@
 //! Opens a sink: its log, its forks and its store, in whatever state a crash or a damaged disk left them.
 
 use super::catch_up::catch_up;
-use super::{Guarded, Inner, RecordValidator, Sink, SinkView, proofs_in};
+use super::{GateState, Inner, RecordValidator, Sink, SinkView, stored_proofs};
 use crate::lock;
-use crate::storage::fenced_log::fork::Forks;
+use crate::storage::fenced_log::fork::ForkStore;
 use crate::storage::fenced_log::journal::{JournalEntry, Timestamp};
 use crate::storage::fenced_log::log::{FILLER, LogError, RecordLog};
 use crate::storage::fenced_log::start::LogStart;
@@ -15,7 +15,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::Fate;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::segments::{self, Driver, Log, Owner, Settings};
+use cryptorun_platform::segments::{self, Owner, SegmentedLog, Settings, WriterMode};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::watch;
 
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum SinkOpenError {
     #[error("cannot open the log of {scope}: {source}")]
     Log { scope: ScopeId, source: LogError },
     #[error("cannot open the store of {scope}: {source}")]
@@ -33,21 +33,28 @@ pub enum OpenError {
 }
 
 /// The folder, store and settings of a sink.
-pub struct SinkLocation<'a> {
+pub struct SinkConfig<'a> {
     /// Relative to the platform's disk.
     pub dir: &'a Path,
     /// Receives every record, in order.
     pub store: Arc<Mutex<dyn Store>>,
-    pub check: RecordValidator,
+    pub validate_record: RecordValidator,
     pub owner: Owner,
     pub segment_bytes: u64,
 }
 
 /// Restores journal entries that a crash lost: a fork reaches the disk before its entry.
-fn note_forks_again(log: &RecordLog, forks: &Forks, at: Timestamp) {
+fn restore_fork_journal_entries(log: &RecordLog, forks: &ForkStore, at: Timestamp) {
     for Fork { token, from_seq, to_seq, rows, .. } in forks.list() {
         if !log.with_journal(|journal| journal.has_forked(token, from_seq, to_seq)) {
-            log.note(JournalEntry { token, fate: Fate::Forked, from_seq, to_seq, rows, at });
+            log.add_journal_entry(JournalEntry {
+                token,
+                fate: Fate::Forked,
+                from_seq,
+                to_seq,
+                rows,
+                at,
+            });
         }
     }
 }
@@ -55,12 +62,12 @@ fn note_forks_again(log: &RecordLog, forks: &Forks, at: Timestamp) {
 /// Opens the log, repairing damaged segments and restoring their records from the store.
 fn open_log(
     disk: &Arc<dyn Disk>,
-    place: &SinkLocation<'_>,
+    config: &SinkConfig<'_>,
     start: &Path,
-    driver: Driver,
+    driver: WriterMode,
 ) -> Result<RecordLog, LogError> {
-    let settings = Settings { segment_bytes: place.segment_bytes, ..Settings::new(place.owner) };
-    let (dir, store) = (place.dir.join("log"), lock(&place.store));
+    let settings = Settings { segment_bytes: config.segment_bytes, ..Settings::new(config.owner) };
+    let (dir, store) = (config.dir.join("log"), lock(&config.store));
     let found = |cause: String| store.findings().found(StoredPart::BatchLog, cause);
     let start = match LogStart::read(disk.as_ref(), start) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -69,22 +76,23 @@ fn open_log(
         }
         read => Some(read.map_err(LogError::Start)?),
     };
-    let bytes_max = usize::try_from(2 * place.segment_bytes).unwrap_or(usize::MAX);
+    let bytes_max = usize::try_from(2 * config.segment_bytes).unwrap_or(usize::MAX);
     let stored = |after| store.records(after, store.position().seq, 1).unwrap_or_default();
     let log = loop {
         let open = |visit: &mut dyn FnMut(_)| {
-            Log::open_with(Arc::clone(disk), &dir, settings.clone(), driver.clone(), visit)
+            SegmentedLog::open_with(Arc::clone(disk), &dir, settings.clone(), driver.clone(), visit)
         };
         match RecordLog::open(start.clone(), bytes_max, &stored, open) {
             Err(LogError::Open(error)) => {
-                let mended = segments::mend_closed(disk.as_ref(), &dir, &settings, FILLER, error)?;
+                let mended =
+                    segments::repair_closed_log(disk.as_ref(), &dir, &settings, FILLER, error)?;
                 mended.iter().for_each(|mended| found(mended.to_string()));
             }
             opened => break opened?,
         }
     };
     if log.was_incomplete() {
-        found(format!("{} lacks entries", disk.show(&dir).display()));
+        found(format!("{} lacks entries", disk.display_path(&dir).display()));
     }
     Ok(log)
 }
@@ -93,39 +101,44 @@ impl Sink {
     /// Opens or creates a sink; replays what the store lacks. Damage is left to `scope/scrubber.rs` to repair.
     pub fn open(
         platform: &Platform,
-        place: SinkLocation<'_>,
+        config: SinkConfig<'_>,
         scope: &ScopeId,
         region: &RegionName,
-        driver: Driver,
-    ) -> Result<Self, OpenError> {
-        let (start, findings) = (place.dir.join("log.start"), lock(&place.store).findings());
+        driver: WriterMode,
+    ) -> Result<Self, SinkOpenError> {
+        let (start, findings) = (config.dir.join("log.start"), lock(&config.store).findings());
         let was_set_aside = findings.damage(StoredPart::Store).is_some();
-        let log = open_log(&platform.disk, &place, &start, driver)
-            .map_err(|source| OpenError::Log { scope: scope.clone(), source })?;
-        let forks =
-            Forks::open(platform.disk.as_ref(), &place.dir.join("forks"), scope, region, &findings)
-                .map_err(|source| OpenError::Forks { scope: scope.clone(), source })?;
+        let log = open_log(&platform.disk, &config, &start, driver)
+            .map_err(|source| SinkOpenError::Log { scope: scope.clone(), source })?;
+        let forks = ForkStore::open(
+            platform.disk.as_ref(),
+            &config.dir.join("forks"),
+            scope,
+            region,
+            &findings,
+        )
+        .map_err(|source| SinkOpenError::Forks { scope: scope.clone(), source })?;
         let at = Timestamp { wall: platform.clock.wall(), boot_ns: platform.clock.boot().0 };
-        note_forks_again(&log, &forks, at);
-        let SinkLocation { store, check, .. } = place;
+        restore_fork_journal_entries(&log, &forks, at);
+        let SinkConfig { store, validate_record, .. } = config;
         let stored = {
             let mut store = lock(&store);
             // Discard any rows that are still staged after catching up: the log does not continue from them.
-            catch_up(&mut *store, &log).and_then(|()| Ok(store.take_staged(false)?))
+            catch_up(&mut *store, &log).and_then(|()| Ok(store.install_or_discard_staged(false)?))
         };
         if stored.is_ok() && was_set_aside {
             findings.repaired(StoredPart::Store, "rebuilt from the log");
         }
-        let fenced = log.with_journal(|journal| {
+        let rejected_writes = log.with_journal(|journal| {
             journal.ranges().iter().filter(|r| r.fate == Fate::Fenced).count() as u64
         });
         let view = SinkView {
             end: log.end(),
             last: log.last(),
-            proofs: proofs_in(&*lock(&store)),
+            proofs: stored_proofs(&*lock(&store)),
             rows: log.rows(),
-            highest: log.fence(),
-            fenced,
+            highest_token: log.fence(),
+            rejected_writes,
             forks: forks.list(),
             ..SinkView::default()
         };
@@ -134,18 +147,18 @@ impl Sink {
             region: region.clone(),
             platform: platform.clone(),
             log: Arc::new(log),
-            log_dir: place.dir.join("log"),
+            log_dir: config.dir.join("log"),
             store,
-            check,
-            gate: tokio::sync::Mutex::new(Guarded { forks, unseen: None }),
+            validate_record,
+            gate: tokio::sync::Mutex::new(GateState { forks, late_record: None }),
             view: watch::Sender::new(view),
-            behind: Mutex::default(),
-            start: tokio::sync::Mutex::new(start),
+            store_error: Mutex::default(),
+            start_path: tokio::sync::Mutex::new(start),
             may_shorten: AtomicBool::new(false),
             findings,
             count_fork_rows: OnceLock::new(),
         };
-        drop(inner.note_stored(stored));
+        drop(inner.record_store_result(stored));
         Ok(Self(Arc::new(inner)))
     }
 }

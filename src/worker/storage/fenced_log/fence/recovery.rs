@@ -2,7 +2,7 @@
 //! them.
 
 use super::catch_up::catch_up;
-use super::{Inner, Sink, SinkError, proofs_in};
+use super::{Inner, Sink, SinkError, stored_proofs};
 use crate::lock;
 use crate::storage::fenced_log::log::LogError;
 use crate::storage::fenced_log::start::LogStart;
@@ -27,7 +27,7 @@ impl Sink {
 
     /// Returns why the store lacks the end of the chain, if it does.
     pub fn store_failure(&self) -> Option<String> {
-        self.0.behind()
+        self.0.store_error()
     }
 
     /// Retries the records that the store has rejected.
@@ -36,11 +36,11 @@ impl Sink {
     /// The store still lacks records, so nothing may be derived from its rows.
     #[boxed]
     pub async fn ensure_stored(&self) -> Result<(), SinkError> {
-        if self.0.behind().is_none() {
+        if self.0.store_error().is_none() {
             return Ok(());
         }
-        self.run(|inner| async move {
-            let _gate = inner.enter().await?;
+        self.run_to_completion(|inner| async move {
+            let _gate = inner.lock_gate().await?;
             inner.catch_up().await
         })
         .await
@@ -50,7 +50,7 @@ impl Sink {
     #[boxed]
     pub async fn examine_store(&self) -> Result<Option<StoreFault>, SinkError> {
         let examination = self.0.with_store(|store| store.examination()).await?;
-        Ok(self.0.blocking(examination).await??)
+        Ok(self.0.run_blocking(examination).await??)
     }
 
     /// Repairs the store from its own rows.
@@ -84,16 +84,16 @@ impl Sink {
     #[boxed]
     pub async fn scrub_log(&self) -> Result<(), SinkError> {
         let log = Arc::clone(&self.0.log);
-        let damage = self.0.blocking(move || log.scrub()).await?;
+        let damage = self.0.run_blocking(move || log.scrub()).await?;
         let damage = damage.unwrap_or_else(|error| Some(error.to_string()));
         damage.inspect(|cause| self.0.findings.found(StoredPart::BatchLog, cause));
-        self.run(|inner| async move {
-            let (gate, disk) = (inner.enter().await?, inner.platform.disk.as_ref());
+        self.run_to_completion(|inner| async move {
+            let (gate, disk) = (inner.lock_gate().await?, inner.platform.disk.as_ref());
             gate.forks.scrub(disk, &inner.findings).map_err(SinkError::Fork)?;
-            let path = inner.start.lock().await;
+            let path = inner.start_path.lock().await;
             let start = LogStart::read(disk, &path).map_err(|error| error.to_string());
             let is_missing = |start| start == LogStart::default() && inner.log.is_shortened();
-            let missing = || format!("{} is missing", disk.show(&path).display());
+            let missing = || format!("{} is missing", disk.display_path(&path).display());
             if let Some(cause) = start.map_or_else(Some, |it| is_missing(it).then(missing)) {
                 inner.findings.found(StoredPart::BatchLog, cause);
             }
@@ -102,13 +102,13 @@ impl Sink {
             }
             // The records before the log's new start must be durable in the store. A reader may block that sync.
             let settle = |store: &mut dyn Store| {
-                Ok::<_, StoreError>(store.ensure_readable().is_err() || store.settle()?)
+                Ok::<_, StoreError>(store.ensure_readable().is_err() || store.try_sync()?)
             };
             if inner.with_store(settle).await?? {
-                inner.has_space()?;
+                inner.ensure_writable()?;
                 let start = inner.log.rewrite().await?;
                 start.write(disk, &path).map_err(LogError::from)?;
-                inner.log.rewritten(&start);
+                inner.log.finish_rewrite(&start);
                 inner.log.shorten(&start).map_err(LogError::from)?;
                 inner.findings.repaired(StoredPart::BatchLog, "wrote its records again");
             }
@@ -123,18 +123,18 @@ impl Replacement {
     #[boxed]
     pub async fn stage(&self, rows: Vec<Bytes>, is_first: bool) -> Result<(), SinkError> {
         let store = Arc::clone(&self.store);
-        Ok(self.sink.0.blocking(move || lock(&store).stage(&rows, is_first)).await??)
+        Ok(self.sink.0.run_blocking(move || lock(&store).stage(&rows, is_first)).await??)
     }
 
     /// Installs the staged rows, which must be the complete snapshot at `at`.
     #[boxed]
-    pub async fn take_staged(&self, at: Position) -> Result<(), SinkError> {
+    pub async fn install_staged(&self, at: Position) -> Result<(), SinkError> {
         let store = Arc::clone(&self.store);
         let take = move || {
             let mut store = lock(&store);
-            store.staged(at).and_then(|()| store.take_staged(true))
+            store.finish_staging(at).and_then(|()| store.install_or_discard_staged(true))
         };
-        Ok(self.sink.0.blocking(take).await??)
+        Ok(self.sink.0.run_blocking(take).await??)
     }
 
     /// Copies the rows that are still readable from the old store.
@@ -151,11 +151,11 @@ impl Replacement {
     #[boxed]
     pub async fn finish(self, how: String) -> Result<(), SinkError> {
         let Self { sink, store: new } = self;
-        sink.run(|inner| async move {
-            let (_gate, log) = (inner.enter().await?, Arc::clone(&inner.log));
-            inner.blocking(move || catch_up(&mut *lock(&new), &log)).await??;
+        sink.run_to_completion(|inner| async move {
+            let (_gate, log) = (inner.lock_gate().await?, Arc::clone(&inner.log));
+            inner.run_blocking(move || catch_up(&mut *lock(&new), &log)).await??;
             let take = move |store: &mut dyn Store| {
-                store.take_replacement()?;
+                store.install_replacement()?;
                 store.findings().repaired(StoredPart::Store, &how);
                 Ok(())
             };
@@ -177,18 +177,22 @@ impl Inner {
         &self,
         change: impl FnOnce(&mut dyn Store) -> Result<(), SinkError> + Send + 'static,
     ) -> Result<(), SinkError> {
-        let (result, proofs) = self.with_store(|store| (change(store), proofs_in(store))).await?;
+        let (result, proofs) =
+            self.with_store(|store| (change(store), stored_proofs(store))).await?;
         self.set_proofs(proofs);
-        let result = self.note_stored(result);
-        self.show(None);
+        let result = self.record_store_result(result);
+        self.update_view(None);
         result
     }
 
     /// Records whether the store has reached the end of the chain, and returns `result` unchanged.
-    pub(super) fn note_stored(&self, result: Result<(), SinkError>) -> Result<(), SinkError> {
+    pub(super) fn record_store_result(
+        &self,
+        result: Result<(), SinkError>,
+    ) -> Result<(), SinkError> {
         let now = result.as_ref().err().map(ToString::to_string);
         let is_full = matches!(result, Err(SinkError::Store(StoreError::Full { .. })));
-        let before = std::mem::replace(&mut *lock(&self.behind), now.clone());
+        let before = std::mem::replace(&mut *lock(&self.store_error), now.clone());
         match (&before, &now) {
             (None, Some(error)) => {
                 tracing::warn!(scope = %self.scope, error, "the store rejects records")

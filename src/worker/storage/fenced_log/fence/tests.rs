@@ -1,16 +1,16 @@
 use super::*;
-use crate::storage::fenced_log::record::Kind;
+use crate::storage::fenced_log::record::BatchKind;
 use crate::storage::findings::StoredPart;
 use crate::tiers::warm::batch::tests::{batch, row};
-use crate::tiers::warm::candles::Candles;
-use crate::tiers::warm::store::Digest;
+use crate::tiers::warm::candles::CandleStoreHandle;
+use crate::tiers::warm::store::CandleDigest;
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::types::time::{Stamp, WallTime};
 use cryptorun_platform::clock::ManualClock;
-use cryptorun_platform::disk::{Disk, Fault, Keep, SimDisk};
+use cryptorun_platform::disk::{Disk, DiskFault, Keep, SimDisk};
 use cryptorun_platform::random::SeededRandom;
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
 use proptest::prelude::*;
 use std::path::Path;
@@ -19,12 +19,12 @@ use std::time::Duration;
 
 /// A sink together with its candle store.
 #[derive(Clone)]
-pub(crate) struct Kept {
+pub(crate) struct CandleSink {
     pub(crate) sink: Sink,
-    pub(crate) candles: Candles,
+    pub(crate) candles: CandleStoreHandle,
 }
 
-impl std::ops::Deref for Kept {
+impl std::ops::Deref for CandleSink {
     type Target = Sink;
 
     fn deref(&self) -> &Sink {
@@ -37,7 +37,7 @@ pub(crate) struct Host {
     pub(crate) disk: SimDisk,
     pub(crate) clock: Arc<ManualClock>,
     region: RegionName,
-    sync_takes: Duration,
+    sync_delay: Duration,
     /// The SQLite file, for tests in which the store must outlive a sink.
     pub(crate) store: Option<PathBuf>,
 }
@@ -48,7 +48,7 @@ impl Host {
             disk: SimDisk::new(),
             clock: Arc::new(ManualClock::new(WallTime(1_000_000))),
             region: RegionName::from(region),
-            sync_takes: Duration::ZERO,
+            sync_delay: Duration::ZERO,
             store: None,
         }
     }
@@ -62,22 +62,22 @@ impl Host {
         }
     }
 
-    pub(crate) fn open(&self) -> Result<Kept, OpenError> {
-        let takes = self.sync_takes;
+    pub(crate) fn open(&self) -> Result<CandleSink, SinkOpenError> {
+        let takes = self.sync_delay;
         let driver =
-            Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(move || takes) };
+            WriterMode::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(move || takes) };
         let scope = ScopeId::new(Tier::Warm, "global");
         let platform = self.platform();
-        let candles = Candles::open(&platform.spawn, self.store.as_deref()).unwrap();
-        let place = SinkLocation {
+        let candles = CandleStoreHandle::open(&platform.spawn, self.store.as_deref()).unwrap();
+        let place = SinkConfig {
             dir: Path::new("warm-global"),
             store: candles.store(),
-            check: crate::tiers::warm::batch::check,
+            validate_record: crate::tiers::warm::batch::check,
             owner: Owner([7; 16]),
             segment_bytes: 64 << 10,
         };
         let sink = Sink::open(&platform, place, &scope, &self.region, driver)?;
-        Ok(Kept { sink, candles })
+        Ok(CandleSink { sink, candles })
     }
 
     /// Simulates a crash. `keep` selects which unsynced writes survive.
@@ -101,41 +101,47 @@ pub(crate) fn epoch_of(epoch: u64, region: &str, start: Position) -> Epoch {
     }
 }
 
-fn always() -> LeaseCheck {
+fn always_valid() -> LeaseCheck {
     Arc::new(|| true)
 }
 
 /// Returns a lease check that succeeds `checks` times and then fails.
-fn lives_for(checks: u32) -> LeaseCheck {
+fn valid_for_checks(checks: u32) -> LeaseCheck {
     let left = AtomicU32::new(checks);
     Arc::new(move || {
         left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok()
     })
 }
 
-async fn write(sink: &Sink, epoch: u64, kind: Kind, minute: u64) -> Result<Entry, SinkError> {
-    write_while(sink, epoch, kind, minute, always()).await
-}
-
-async fn write_while(
+async fn write(
     sink: &Sink,
     epoch: u64,
-    kind: Kind,
+    kind: BatchKind,
     minute: u64,
-    lives: LeaseCheck,
-) -> Result<Entry, SinkError> {
+) -> Result<ChainEntry, SinkError> {
+    write_with_lease(sink, epoch, kind, minute, always_valid()).await
+}
+
+async fn write_with_lease(
+    sink: &Sink,
+    epoch: u64,
+    kind: BatchKind,
+    minute: u64,
+    is_lease_valid: LeaseCheck,
+) -> Result<ChainEntry, SinkError> {
     let rows = match kind {
-        Kind::Data => vec![row("BTC/USD", minute, 10 + minute.cast_signed())],
+        BatchKind::Data => vec![row("BTC/USD", minute, 10 + minute.cast_signed())],
         _ => Vec::new(),
     };
-    sink.write(token(epoch), move |prev| batch(token(epoch), prev, kind, rows), lives).await
+    sink.write(token(epoch), move |prev| batch(token(epoch), prev, kind, rows), is_lease_valid)
+        .await
 }
 
 /// Begins an epoch at the end of the sink's chain.
-pub(crate) async fn begin(sink: &Sink, epoch: u64, region: &str) -> Epoch {
+pub(crate) async fn begin_epoch(sink: &Sink, epoch: u64, region: &str) -> Epoch {
     let begun = epoch_of(epoch, region, sink.view().end);
     sink.acknowledge(vec![begun.clone()]).await.unwrap();
-    write(sink, epoch, Kind::EpochStart, 0).await.unwrap();
+    write(sink, epoch, BatchKind::EpochStart, 0).await.unwrap();
     begun
 }
 
@@ -143,55 +149,58 @@ async fn records(sink: &Sink, after: Position) -> Vec<Bytes> {
     sink.read(after, usize::MAX).await.unwrap().unwrap()
 }
 
-async fn digest(kept: &Kept) -> Digest {
+async fn digest(kept: &CandleSink) -> CandleDigest {
     kept.candles.digest().await.unwrap()
 }
 
-fn fates(sink: &Sink, fate: Fate) -> Vec<(Token, u64, u64, u64)> {
+fn ranges_with_fate(sink: &Sink, fate: Fate) -> Vec<(Token, u64, u64, u64)> {
     let ranges = sink.journal();
     let of = ranges.iter().filter(|range| range.fate == fate);
     of.map(|r| (r.token, r.from_seq, r.to_seq, r.rows)).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lower_token_is_turned_away_counted_and_kept_as_a_fork() {
+async fn lower_token_is_rejected_counted_and_kept_as_a_fork() {
     let host = Host::new("us-east-1");
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
-    write(&sink, 1, Kind::Data, 1).await.unwrap();
+    begin_epoch(&sink, 1, "us-east-1").await;
+    write(&sink, 1, BatchKind::Data, 1).await.unwrap();
     let sealed = sink.seal(token(2)).await.unwrap();
     assert_eq!(sealed.end.seq, 2);
-    let refused = write(&sink, 1, Kind::Data, 2).await;
+    let refused = write(&sink, 1, BatchKind::Data, 2).await;
     assert!(matches!(refused, Err(SinkError::Fenced { presented, current })
         if presented == token(1) && current == token(2)));
-    assert_eq!(sink.view().fenced, 1);
+    assert_eq!(sink.view().rejected_writes, 1);
     assert_eq!(sink.view().end, sealed.end, "the end that a seal returned is final");
-    assert_eq!(fates(&sink, Fate::Fenced), [(token(1), 3, 3, 1)]);
+    assert_eq!(ranges_with_fate(&sink, Fate::Fenced), [(token(1), 3, 3, 1)]);
     let fork = &sink.view().forks[0];
     assert_eq!((fork.name.as_str(), fork.rows), ("warm-global-0.1-us-east-1", 1));
     // The reserved token cannot write either until it is granted.
-    assert!(matches!(write(&sink, 2, Kind::EpochStart, 0).await, Err(SinkError::Sealed { .. })));
     assert!(matches!(
-        write(&sink, 9, Kind::EpochStart, 0).await,
+        write(&sink, 2, BatchKind::EpochStart, 0).await,
+        Err(SinkError::Sealed { .. })
+    ));
+    assert!(matches!(
+        write(&sink, 9, BatchKind::EpochStart, 0).await,
         Err(SinkError::NotGranted { .. })
     ));
     sink.acknowledge(vec![epoch_of(2, "us-east-1", sealed.end)]).await.unwrap();
-    write(&sink, 2, Kind::EpochStart, 0).await.unwrap();
+    write(&sink, 2, BatchKind::EpochStart, 0).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_note_of_a_fork_that_a_crash_took_is_made_again_once() {
+async fn fork_journal_entry_lost_in_a_crash_is_restored_once() {
     let mut host = Host::new("us-east-1");
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
-    write(&sink, 1, Kind::Data, 1).await.unwrap();
+    begin_epoch(&sink, 1, "us-east-1").await;
+    write(&sink, 1, BatchKind::Data, 1).await.unwrap();
     sink.seal(token(2)).await.unwrap();
-    assert!(write(&sink, 1, Kind::Data, 2).await.is_err());
+    assert!(write(&sink, 1, BatchKind::Data, 2).await.is_err());
     for _ in 0..2 {
         host.crash(Keep::Nothing);
         let sink = host.open().unwrap();
         assert_eq!(sink.view().forks.len(), 1);
-        assert_eq!(fates(&sink, Fate::Forked), [(token(1), 3, 3, 1)]);
+        assert_eq!(ranges_with_fate(&sink, Fate::Forked), [(token(1), 3, 3, 1)]);
         // The seal syncs the restored entry, so the second iteration reads it from the disk.
         sink.seal(token(3)).await.unwrap();
     }
@@ -201,32 +210,32 @@ async fn the_note_of_a_fork_that_a_crash_took_is_made_again_once() {
 async fn the_highest_token_survives_a_power_cut() {
     let mut host = Host::new("us-east-1");
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
+    begin_epoch(&sink, 1, "us-east-1").await;
     sink.seal(token(5)).await.unwrap();
     host.crash(Keep::Nothing);
     let sink = host.open().unwrap();
-    assert_eq!(sink.view().highest, token(5));
-    assert!(matches!(write(&sink, 1, Kind::Data, 1).await, Err(SinkError::Fenced { .. })));
+    assert_eq!(sink.view().highest_token, token(5));
+    assert!(matches!(write(&sink, 1, BatchKind::Data, 1).await, Err(SinkError::Fenced { .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_seal_waits_for_the_write_in_flight_and_answers_its_end() {
+async fn seal_waits_for_the_write_in_flight_and_includes_it() {
     let mut host = Host::new("us-east-1");
-    host.sync_takes = Duration::from_millis(50);
+    host.sync_delay = Duration::from_millis(50);
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
+    begin_epoch(&sink, 1, "us-east-1").await;
     let (wrote, sealed) =
-        tokio::join!(write(&sink, 1, Kind::Data, 1), async { sink.seal(token(2)).await });
+        tokio::join!(write(&sink, 1, BatchKind::Data, 1), async { sink.seal(token(2)).await });
     assert_eq!(wrote.unwrap().position, sealed.unwrap().end);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_gives_up_leaves_no_write_half_done() {
+async fn cancelled_write_still_completes() {
     let mut host = Host::new("us-east-1");
-    host.sync_takes = Duration::from_millis(50);
+    host.sync_delay = Duration::from_millis(50);
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
-    let impatient = write(&sink, 1, Kind::Data, 1);
+    begin_epoch(&sink, 1, "us-east-1").await;
+    let impatient = write(&sink, 1, BatchKind::Data, 1);
     assert!(tokio::time::timeout(Duration::from_millis(10), impatient).await.is_err());
     let sealed = sink.seal(token(2)).await.unwrap();
     assert_eq!(sealed.end.seq, 2, "the write ended by itself, before the seal");
@@ -237,11 +246,11 @@ async fn a_caller_that_gives_up_leaves_no_write_half_done() {
 async fn a_lease_that_ends_during_the_sync_leaves_a_fork_and_nothing_visible() {
     let mut host = Host::new("us-east-1");
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
-    let end = write(&sink, 1, Kind::Data, 1).await.unwrap().position;
-    let late = write_while(&sink, 1, Kind::Data, 2, lives_for(1)).await;
+    begin_epoch(&sink, 1, "us-east-1").await;
+    let end = write(&sink, 1, BatchKind::Data, 1).await.unwrap().position;
+    let late = write_with_lease(&sink, 1, BatchKind::Data, 2, valid_for_checks(1)).await;
     assert!(matches!(late, Err(SinkError::Late { synced: true, .. })));
-    let early = write_while(&sink, 1, Kind::Data, 3, lives_for(0)).await;
+    let early = write_with_lease(&sink, 1, BatchKind::Data, 3, valid_for_checks(0)).await;
     assert!(matches!(early, Err(SinkError::Late { synced: false, .. })));
     for reopened in [false, true] {
         if reopened {
@@ -251,26 +260,26 @@ async fn a_lease_that_ends_during_the_sync_leaves_a_fork_and_nothing_visible() {
         assert_eq!(sink.view().end, end, "reopened: {reopened}");
         assert_eq!(digest(&sink).await.position, end);
         assert_eq!(sink.view().forks[0].rows, 2);
-        assert_eq!(fates(&sink, Fate::Visible), [(token(1), 1, 2, 1)]);
+        assert_eq!(ranges_with_fate(&sink, Fate::Visible), [(token(1), 1, 2, 1)]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_between_the_sync_and_the_fork_keeps_the_gate_shut_until_it_is_not() {
+async fn late_record_on_a_full_disk_blocks_writes_and_seals() {
     let mut host = Host::new("us-east-1");
     let sink = host.open().unwrap();
-    let first = begin(&sink, 1, "us-east-1").await;
-    let end = write(&sink, 1, Kind::Data, 1).await.unwrap().position;
+    let first = begin_epoch(&sink, 1, "us-east-1").await;
+    let end = write(&sink, 1, BatchKind::Data, 1).await.unwrap().position;
     host.disk.set_capacity(Some(0)); // The log's current segment is already allocated.
-    let late = write_while(&sink, 1, Kind::Data, 2, lives_for(1)).await;
+    let late = write_with_lease(&sink, 1, BatchKind::Data, 2, valid_for_checks(1)).await;
     assert!(matches!(late, Err(SinkError::Fork(_))), "{late:?}");
-    assert!(matches!(write(&sink, 1, Kind::Data, 3).await, Err(SinkError::Fork(_))));
+    assert!(matches!(write(&sink, 1, BatchKind::Data, 3).await, Err(SinkError::Fork(_))));
     assert!(matches!(sink.acknowledge(vec![first]).await, Err(SinkError::Fork(_))));
     assert!(matches!(sink.seal(token(2)).await, Err(SinkError::Fork(_))));
     assert_eq!(sink.view().end, end);
 
     host.disk.set_capacity(None);
-    let next = write(&sink, 1, Kind::Data, 4).await.unwrap();
+    let next = write(&sink, 1, BatchKind::Data, 4).await.unwrap();
     assert_eq!(next.position.seq, end.seq + 1);
     assert_eq!(sink.view().forks[0].rows, 1);
     let before = digest(&sink).await;
@@ -280,47 +289,47 @@ async fn a_full_disk_between_the_sync_and_the_fork_keeps_the_gate_shut_until_it_
 }
 
 #[tokio::test(start_paused = true)]
-async fn behind_a_barrier_comes_a_reopening_or_a_higher_token() {
+async fn only_a_reopen_or_higher_token_may_follow_a_barrier() {
     let host = Host::new("us-east-1");
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
-    write(&sink, 1, Kind::Barrier, 0).await.unwrap();
-    let behind = write(&sink, 1, Kind::Data, 1).await;
-    assert!(matches!(behind, Err(SinkError::Chain(ChainError::BehindBarrier { seq: 3, .. }))));
-    write(&sink, 1, Kind::Reopen, 0).await.unwrap();
-    write(&sink, 1, Kind::Data, 1).await.unwrap();
-    write(&sink, 1, Kind::Barrier, 0).await.unwrap();
-    begin(&sink, 2, "us-east-1").await;
+    begin_epoch(&sink, 1, "us-east-1").await;
+    write(&sink, 1, BatchKind::Barrier, 0).await.unwrap();
+    let behind = write(&sink, 1, BatchKind::Data, 1).await;
+    assert!(matches!(behind, Err(SinkError::Chain(ChainError::AfterBarrier { seq: 3, .. }))));
+    write(&sink, 1, BatchKind::Reopen, 0).await.unwrap();
+    write(&sink, 1, BatchKind::Data, 1).await.unwrap();
+    write(&sink, 1, BatchKind::Barrier, 0).await.unwrap();
+    begin_epoch(&sink, 2, "us-east-1").await;
 }
 
 /// Two regions after a failover in which the promoted west lacked the east's last two records.
 struct Split {
-    east: Kept,
-    west: Kept,
+    east: CandleSink,
+    west: CandleSink,
     epochs: Vec<Epoch>,
 }
 
 async fn split(east: &Host, west: &Host) -> Split {
     let (east, west) = (east.open().unwrap(), west.open().unwrap());
-    let first = begin(&east, 1, "us-east-1").await;
+    let first = begin_epoch(&east, 1, "us-east-1").await;
     for minute in 1..=2 {
-        write(&east, 1, Kind::Data, minute).await.unwrap();
+        write(&east, 1, BatchKind::Data, minute).await.unwrap();
     }
     west.acknowledge(vec![first.clone()]).await.unwrap();
     west.follow(records(&east, Position::START).await, vec![first.clone()]).await.unwrap();
     for minute in 2..=3 {
-        write(&east, 1, Kind::Data, minute).await.unwrap();
+        write(&east, 1, BatchKind::Data, minute).await.unwrap();
     }
     let start = west.seal(token(2)).await.unwrap().end;
     let epochs = vec![first, epoch_of(2, "us-west-2", start)];
     west.acknowledge(epochs.clone()).await.unwrap();
-    write(&west, 2, Kind::EpochStart, 0).await.unwrap();
-    write(&west, 2, Kind::Data, 7).await.unwrap();
+    write(&west, 2, BatchKind::EpochStart, 0).await.unwrap();
+    write(&west, 2, BatchKind::Data, 7).await.unwrap();
     Split { east, west, epochs }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_former_holder_cuts_its_fork_and_ends_up_equal() {
+async fn former_holder_cuts_its_fork_and_converges() {
     let (host, other) = (Host::new("us-east-1"), Host::new("us-west-2"));
     let Split { east, west, epochs } = split(&host, &other).await;
     // The west rejects the east's late records, even before the east learns of the new epoch.
@@ -333,18 +342,18 @@ async fn a_former_holder_cuts_its_fork_and_ends_up_equal() {
     assert_eq!(east.view().end, epochs[1].start);
     let fork = east.view().forks[0].clone();
     assert_eq!((fork.from_seq, fork.to_seq, fork.rows), (4, 5, 2));
-    assert_eq!(fates(&east, Fate::Forked), [(token(1), 4, 5, 2)]);
+    assert_eq!(ranges_with_fate(&east, Fate::Forked), [(token(1), 4, 5, 2)]);
     let missing = records(&west, east.view().end).await;
     assert_eq!(east.follow(missing, epochs).await.unwrap(), 2);
     assert_eq!(digest(&east).await, digest(&west).await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_that_a_crash_interrupts_is_made_again_at_the_next_contact() {
+async fn cut_interrupted_by_a_crash_is_repeated_after_restart() {
     for changes in 0..40 {
         let (mut host, other) = (Host::new("us-east-1"), Host::new("us-west-2"));
         let Split { east, west, epochs } = split(&host, &other).await;
-        host.disk.fail_after(changes, Fault::Broken);
+        host.disk.fail_after(changes, DiskFault::Io);
         let done = east.acknowledge(epochs.clone()).await.is_ok();
         drop(east);
         host.crash(Keep::Torn { bytes: 100 });
@@ -363,11 +372,11 @@ async fn a_cut_that_a_crash_interrupts_is_made_again_at_the_next_contact() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_tail_of_a_sealed_sink_is_taken_over_as_it_is() {
+async fn tail_of_a_sealed_sink_is_adopted_unchanged() {
     let (host, other) = (Host::new("us-east-1"), Host::new("us-west-2"));
     let (east, west) = (host.open().unwrap(), other.open().unwrap());
-    let first = begin(&east, 1, "us-east-1").await;
-    write(&east, 1, Kind::Data, 1).await.unwrap();
+    let first = begin_epoch(&east, 1, "us-east-1").await;
+    write(&east, 1, BatchKind::Data, 1).await.unwrap();
     west.acknowledge(vec![first.clone()]).await.unwrap();
     let to = east.seal(token(2)).await.unwrap().end;
     assert_eq!(west.seal(token(2)).await.unwrap().end.seq, 0);
@@ -381,26 +390,27 @@ async fn the_tail_of_a_sealed_sink_is_taken_over_as_it_is() {
     assert_eq!(west.adopt(token(2), to, tail).await.unwrap(), 0, "twice adds nothing");
     assert_eq!(west.view().end, to);
     assert_eq!(digest(&west).await, digest(&east).await);
-    assert_eq!(fates(&west, Fate::Visible), []);
+    assert_eq!(ranges_with_fate(&west, Fate::Visible), []);
     west.acknowledge(vec![first, epoch_of(2, "us-west-2", to)]).await.unwrap();
-    write(&west, 2, Kind::EpochStart, 0).await.unwrap();
-    assert_eq!(fates(&west, Fate::Visible), [(token(2), 3, 3, 0)]);
+    write(&west, 2, BatchKind::EpochStart, 0).await.unwrap();
+    assert_eq!(ranges_with_fate(&west, Fate::Visible), [(token(2), 3, 3, 0)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn whatever_was_acknowledged_is_there_after_a_crash_at_any_disk_change() {
+async fn acknowledged_writes_survive_a_crash_at_any_disk_operation() {
     let mut reached_the_end = false;
     for changes in 0..60 {
         for keep in [Keep::Nothing, Keep::Torn { bytes: 77 }, Keep::Sectors { seed: changes }] {
             let mut host = Host::new("us-east-1");
-            host.disk.fail_after(changes, Fault::Broken);
+            host.disk.fail_after(changes, DiskFault::Io);
             let mut acknowledged = Position::START;
             let mut fenced = Token::NONE;
             if let Ok(sink) = host.open() {
                 let first = epoch_of(1, "us-east-1", Position::START);
                 if sink.acknowledge(vec![first]).await.is_ok() {
                     fenced = token(1);
-                    let steps = [(Kind::EpochStart, 0), (Kind::Data, 1), (Kind::Data, 1)];
+                    let steps =
+                        [(BatchKind::EpochStart, 0), (BatchKind::Data, 1), (BatchKind::Data, 1)];
                     for (kind, minute) in steps {
                         if let Ok(entry) = write(&sink, 1, kind, minute).await {
                             acknowledged = entry.position;
@@ -414,9 +424,9 @@ async fn whatever_was_acknowledged_is_there_after_a_crash_at_any_disk_change() {
             let sink = host.open().unwrap();
             let view = sink.view();
             assert!(view.end.seq >= acknowledged.seq, "{changes} {keep:?}");
-            assert!(view.highest >= fenced);
+            assert!(view.highest_token >= fenced);
             assert_eq!(digest(&sink).await.position, view.end, "the store is at the chain's end");
-            let noted = fates(&sink, Fate::Visible).last().map_or(0, |range| range.2);
+            let noted = ranges_with_fate(&sink, Fate::Visible).last().map_or(0, |range| range.2);
             assert_eq!(noted, view.end.seq, "the journal covers every record");
         }
     }
@@ -424,7 +434,7 @@ async fn whatever_was_acknowledged_is_there_after_a_crash_at_any_disk_change() {
 }
 
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     Write(u64),
     Late(u64),
     Seal(u64),
@@ -432,13 +442,13 @@ enum Act {
     Restart,
 }
 
-fn acts() -> impl Strategy<Value = Vec<Act>> {
+fn action_sequences() -> impl Strategy<Value = Vec<Action>> {
     let act = prop_oneof![
-        4 => (1u64..6).prop_map(Act::Write),
-        1 => (1u64..6).prop_map(Act::Late),
-        1 => (1u64..6).prop_map(Act::Seal),
-        2 => (1u64..6).prop_map(Act::Grant),
-        1 => Just(Act::Restart),
+        4 => (1u64..6).prop_map(Action::Write),
+        1 => (1u64..6).prop_map(Action::Late),
+        1 => (1u64..6).prop_map(Action::Seal),
+        2 => (1u64..6).prop_map(Action::Grant),
+        1 => Just(Action::Restart),
     ];
     prop::collection::vec(act, 1..40)
 }
@@ -448,7 +458,7 @@ proptest! {
 
     /// Holds on a single sink for any sequence of writes, seals, grants and restarts.
     #[test]
-    fn visible_ranges_of_two_tokens_never_overlap(acts in acts()) {
+    fn visible_ranges_of_two_tokens_never_overlap(acts in action_sequences()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
@@ -458,32 +468,32 @@ proptest! {
             for act in acts {
                 host.clock.advance(Duration::from_millis(3));
                 match act {
-                    Act::Write(epoch) => {
+                    Action::Write(epoch) => {
                         let opened = sink.view().last.is_some_and(|l| l.token == token(epoch));
-                        let kind = if opened { Kind::Data } else { Kind::EpochStart };
+                        let kind = if opened { BatchKind::Data } else { BatchKind::EpochStart };
                         let _ = write(&sink, epoch, kind, 1).await;
                     }
-                    Act::Late(epoch) => {
-                        let _ = write_while(&sink, epoch, Kind::Data, 2, lives_for(1)).await;
+                    Action::Late(epoch) => {
+                        let _ = write_with_lease(&sink, epoch, BatchKind::Data, 2, valid_for_checks(1)).await;
                     }
-                    Act::Seal(epoch) => drop(sink.seal(token(epoch)).await),
-                    Act::Grant(epoch) => {
-                        if token(epoch) >= sink.view().highest {
+                    Action::Seal(epoch) => drop(sink.seal(token(epoch)).await),
+                    Action::Grant(epoch) => {
+                        if token(epoch) >= sink.view().highest_token {
                             let begun = epoch_of(epoch, "us-east-1", sink.view().end);
                             sink.acknowledge(vec![begun]).await.unwrap();
                         }
                     }
-                    Act::Restart => {
+                    Action::Restart => {
                         drop(sink);
                         host.crash(Keep::Everything);
                         sink = host.open().unwrap();
                     }
                 }
-                let now = sink.view().highest;
+                let now = sink.view().highest_token;
                 assert!(now >= highest, "the highest token fell from {highest} to {now}");
                 highest = now;
             }
-            let mut visible = fates(&sink, Fate::Visible);
+            let mut visible = ranges_with_fate(&sink, Fate::Visible);
             visible.sort_by_key(|(_, from, ..)| *from);
             for pair in visible.windows(2) {
                 assert!(pair[0].2 < pair[1].1, "{pair:?} overlap");
@@ -494,9 +504,9 @@ proptest! {
 }
 
 /// Writes until the disk has no space for another segment. Returns the number of successful writes and the error.
-async fn fill(sink: &Sink, epoch: u64) -> (u64, SinkError) {
+async fn write_until_full(sink: &Sink, epoch: u64) -> (u64, SinkError) {
     for minute in 1.. {
-        match write(sink, epoch, Kind::Data, minute).await {
+        match write(sink, epoch, BatchKind::Data, minute).await {
             Ok(_) => {}
             Err(error) => return (minute - 1, error),
         }
@@ -505,12 +515,12 @@ async fn fill(sink: &Sink, epoch: u64) -> (u64, SinkError) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_takes_no_records_and_still_a_seal_and_is_recovered_from_alone() {
+async fn full_disk_rejects_records_allows_a_seal_and_recovers() {
     let mut host = Host::new("us-east-1");
     host.disk.set_capacity(Some(2 * (64 << 10) + 1000));
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
-    let (written, error) = fill(&sink, 1).await;
+    begin_epoch(&sink, 1, "us-east-1").await;
+    let (written, error) = write_until_full(&sink, 1).await;
     let SinkError::Full(short) = error else { panic!("{error}") };
     assert_eq!(short.path, Path::new("warm-global/log"));
     assert!(written > 10);
@@ -524,8 +534,8 @@ async fn a_full_disk_takes_no_records_and_still_a_seal_and_is_recovered_from_alo
     tokio::time::sleep(Duration::from_secs(3)).await;
     let epoch = epoch_of(2, "us-east-1", end);
     sink.acknowledge(vec![epoch]).await.unwrap();
-    write(&sink, 2, Kind::EpochStart, 0).await.unwrap();
-    write(&sink, 2, Kind::Data, 500).await.unwrap();
+    write(&sink, 2, BatchKind::EpochStart, 0).await.unwrap();
+    write(&sink, 2, BatchKind::Data, 500).await.unwrap();
     let before = digest(&sink).await;
     host.crash(Keep::Nothing);
     assert_eq!(digest(&host.open().unwrap()).await, before);
@@ -533,13 +543,13 @@ async fn a_full_disk_takes_no_records_and_still_a_seal_and_is_recovered_from_alo
 
 /// A record that SQLite rejected stays in the chain, and the store applies it with the next record.
 #[tokio::test(start_paused = true)]
-async fn a_store_that_fails_is_said_and_catches_up_with_the_next_record() {
+async fn failed_store_is_degraded_and_catches_up_on_next_write() {
     let host = Host::new("us-east-1");
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
-    write(&sink, 1, Kind::Data, 1).await.unwrap();
+    begin_epoch(&sink, 1, "us-east-1").await;
+    write(&sink, 1, BatchKind::Data, 1).await.unwrap();
     let rename = |from: &'static str, to: &'static str| {
-        sink.candles.ask(move |store| {
+        sink.candles.query(move |store| {
             store
                 .connection()
                 .execute_batch(&format!("ALTER TABLE {from} RENAME TO {to}"))
@@ -548,47 +558,47 @@ async fn a_store_that_fails_is_said_and_catches_up_with_the_next_record() {
         })
     };
     rename("candle", "gone").await.unwrap();
-    write(&sink, 1, Kind::Data, 2).await.unwrap_err();
+    write(&sink, 1, BatchKind::Data, 2).await.unwrap_err();
     assert!(sink.view().degraded.is_some());
-    write(&sink, 1, Kind::Data, 3).await.unwrap_err();
+    write(&sink, 1, BatchKind::Data, 3).await.unwrap_err();
     assert_eq!(sink.view().end.seq, 3, "nothing follows a record that the store lacks");
     rename("gone", "candle").await.unwrap();
-    write(&sink, 1, Kind::Data, 4).await.unwrap();
+    write(&sink, 1, BatchKind::Data, 4).await.unwrap();
     assert_eq!(sink.view().degraded, None);
-    let Digest { position, rows, .. } = digest(&sink).await;
+    let CandleDigest { position, rows, .. } = digest(&sink).await;
     assert_eq!((position, rows), (sink.view().end, 3));
 }
 
 /// Returns the number of segments that opening the log would read.
-fn segments(host: &Host) -> usize {
+fn segment_count(host: &Host) -> usize {
     let names = host.disk.list(Path::new("warm-global/log")).unwrap();
     names.iter().filter(|name| name.ends_with(".seg")).count()
 }
 
 #[tokio::test(start_paused = true)]
-async fn opening_reads_no_more_of_a_log_that_is_three_times_as_long_and_everything_is_there() {
+async fn shortening_bounds_the_log_without_losing_state() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::new("us-east-1");
     host.store = Some(folder.path().join("candles.sqlite"));
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
-    write_while(&sink, 1, Kind::Data, 1, lives_for(1)).await.unwrap_err();
+    begin_epoch(&sink, 1, "us-east-1").await;
+    write_with_lease(&sink, 1, BatchKind::Data, 1, valid_for_checks(1)).await.unwrap_err();
     let mut read = Vec::new();
     for minute in 1..=2_100 {
-        write(&sink, 1, Kind::Data, minute).await.unwrap();
+        write(&sink, 1, BatchKind::Data, minute).await.unwrap();
         if minute % 700 == 0 {
-            read.push(segments(&host));
+            read.push(segment_count(&host));
         }
         if minute == 1_400 {
             // Until now, an older binary that cannot open a shortened log might have needed it.
-            sink.may_shorten();
+            sink.enable_log_shortening();
         }
     }
     assert!(
         read[1] > read[0] + 2 && read[2] <= read[0] + 2,
         "segments after 700, 1400 and 2100 batches: {read:?}"
     );
-    let (view, journal, stands) = (sink.view(), sink.journal(), digest(&sink).await);
+    let (view, journal, expected_digest) = (sink.view(), sink.journal(), digest(&sink).await);
     let all = records(&sink, Position::START).await;
     drop(sink);
     host.crash(Keep::Nothing);
@@ -596,9 +606,9 @@ async fn opening_reads_no_more_of_a_log_that_is_three_times_as_long_and_everythi
     let again = host.open().unwrap();
     assert_eq!(again.view(), view);
     assert_eq!(again.journal(), journal);
-    assert_eq!(digest(&again).await, stands);
+    assert_eq!(digest(&again).await, expected_digest);
     assert_eq!(records(&again, Position::START).await, all);
-    write(&again, 1, Kind::Data, 3_000).await.unwrap();
+    write(&again, 1, BatchKind::Data, 3_000).await.unwrap();
     drop(again);
     host.crash(Keep::Nothing);
 
@@ -611,40 +621,44 @@ async fn opening_reads_no_more_of_a_log_that_is_three_times_as_long_and_everythi
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_lost_everything_is_made_anew_from_more_than_memory_keeps() {
+async fn lost_store_is_rebuilt_from_the_log_on_disk() {
     let mut host = Host::new("us-east-1");
     let sink = host.open().unwrap();
-    begin(&sink, 1, "us-east-1").await;
+    begin_epoch(&sink, 1, "us-east-1").await;
     // This record is synced and then cut. The replay must not restore it.
-    write_while(&sink, 1, Kind::Data, 9_000, lives_for(1)).await.unwrap_err();
+    write_with_lease(&sink, 1, BatchKind::Data, 9_000, valid_for_checks(1)).await.unwrap_err();
     for minute in 1..=700 {
-        write(&sink, 1, Kind::Data, minute).await.unwrap();
+        write(&sink, 1, BatchKind::Data, minute).await.unwrap();
     }
-    let stands = digest(&sink).await;
+    let expected_digest = digest(&sink).await;
     drop(sink);
     host.crash(Keep::Nothing);
-    assert_eq!(digest(&host.open().unwrap()).await, stands);
+    assert_eq!(digest(&host.open().unwrap()).await, expected_digest);
 }
 
 /// Returns a sink that has written one batch per hour, so that its oldest records have been pruned.
-pub(crate) async fn with_a_past(host: &Host, region: &str, hours: u64) -> (Kept, Epoch) {
+pub(crate) async fn sink_with_history(
+    host: &Host,
+    region: &str,
+    hours: u64,
+) -> (CandleSink, Epoch) {
     let sink = host.open().unwrap();
-    let epoch = begin(&sink, 1, region).await;
+    let epoch = begin_epoch(&sink, 1, region).await;
     for hour in 1..=hours {
         let make = move |prev| {
             let rows = vec![row("BTC/USD", hour, 10), row("ETH/USD", hour, 20)];
-            let mut made = batch(token(1), prev, Kind::Data, rows);
+            let mut made = batch(token(1), prev, BatchKind::Data, rows);
             made.header.sealed_at = WallTime(hour * 3_600_000);
             made
         };
-        sink.write(token(1), make, always()).await.unwrap();
+        sink.write(token(1), make, always_valid()).await.unwrap();
     }
     (sink, epoch)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_while_copied_rows_take_their_place_leaves_the_old_chain_or_the_new_one() {
-    let (source, epoch) = with_a_past(&Host::new("us-east-1"), "us-east-1", 700).await;
+async fn installing_copied_rows_is_atomic_across_a_crash() {
+    let (source, epoch) = sink_with_history(&Host::new("us-east-1"), "us-east-1", 700).await;
     let gone = source.read(Position::START, usize::MAX).await;
     assert!(matches!(gone, Err(SinkError::TooOld { oldest }) if oldest > 100), "{gone:?}");
     for is_on_the_disk in [false, true] {
@@ -656,7 +670,7 @@ async fn a_crash_while_copied_rows_take_their_place_leaves_the_old_chain_or_the_
         let copy = source.copy_rows().await.unwrap();
         let (mut next, mut anew) = (None, true);
         loop {
-            let page = source.page(&copy, next, 10_000).await.unwrap();
+            let page = source.read_page(&copy, next, 10_000).await.unwrap();
             let rows = page.rows.into_iter().map(Bytes::from).collect();
             sink.stage(rows, std::mem::take(&mut anew)).await.unwrap();
             next = page.next;
@@ -667,10 +681,10 @@ async fn a_crash_while_copied_rows_take_their_place_leaves_the_old_chain_or_the_
         // Perform the steps of `install_staged` up to the crash.
         let RowsCopy { at, last, count, .. } = copy;
         let inner = &sink.sink.0;
-        inner.with_store(move |store| store.staged(at)).await.unwrap().unwrap();
+        inner.with_store(move |store| store.finish_staging(at)).await.unwrap().unwrap();
         if is_on_the_disk {
-            let start = inner.log.start_behind(at, last, count).await.unwrap();
-            start.write(inner.platform.disk.as_ref(), &inner.start.lock().await).unwrap();
+            let start = inner.log.start_after(at, last, count).await.unwrap();
+            start.write(inner.platform.disk.as_ref(), &inner.start_path.lock().await).unwrap();
         }
         drop(sink);
         host.crash(Keep::Nothing);
@@ -679,10 +693,13 @@ async fn a_crash_while_copied_rows_take_their_place_leaves_the_old_chain_or_the_
         assert_eq!((again.view().end, digest(&again).await.position), (end, end));
         if is_on_the_disk {
             assert_eq!(digest(&again).await, digest(&source).await);
-            assert_eq!((again.view().rows, again.view().highest), (source.view().rows, token(1)));
-            let more = write(&source, 1, Kind::Data, 9_000).await.unwrap();
-            let news = records(&source, at).await;
-            assert_eq!(again.follow(news, vec![epoch.clone()]).await.unwrap(), 1);
+            assert_eq!(
+                (again.view().rows, again.view().highest_token),
+                (source.view().rows, token(1))
+            );
+            let more = write(&source, 1, BatchKind::Data, 9_000).await.unwrap();
+            let new_records = records(&source, at).await;
+            assert_eq!(again.follow(new_records, vec![epoch.clone()]).await.unwrap(), 1);
             assert_eq!(again.view().end, more.position);
         }
     }

@@ -4,12 +4,12 @@
 //! worse off than one that lost its disk: it replicates from other regions, and the cluster's directives restore its
 //! fence and cuts.
 
-use super::{Entry, FILLER, LogError, Memory, Origin, RECORD, RecordLog, put_entry};
+use super::{ChainEntry, FILLER, LogError, MemoryState, Origin, RECORD, RecordLog, encode_entry};
 use crate::storage::fenced_log::journal::Timestamp;
 use crate::storage::fenced_log::record::{decode_header, position_after};
 use crate::storage::fenced_log::start::LogStart;
 use bytes::Bytes;
-use cryptorun_platform::segments::{LogOffset, ReadError};
+use cryptorun_platform::segments::{LogOffset, SegmentReadError};
 
 /// Returns some of the store's intact records after a sequence number, oldest first.
 pub type StoredRecords<'a> = &'a dyn Fn(u64) -> Vec<Vec<u8>>;
@@ -25,11 +25,11 @@ impl RecordLog {
         let mut damage = None;
         for number in self.log.first_segment()..=self.log.current_segment() {
             match self.log.verify(number) {
-                Err(error @ ReadError::Corrupt { segment, .. }) => {
+                Err(error @ SegmentReadError::Corrupt { segment, .. }) => {
                     // The segment may have been deleted in the meantime.
                     if segment >= self.log.first_segment() {
                         damage.get_or_insert(error.to_string());
-                        self.log.mend(segment, FILLER)?;
+                        self.log.repair(segment, FILLER)?;
                     }
                 }
                 verified => verified?,
@@ -47,24 +47,25 @@ impl RecordLog {
         let entries = self.memory().entries.clone();
         for entry in &entries {
             self.log.wait_for_capacity().await;
-            self.log.append(RECORD, |out| put_entry(out, entry), None);
+            self.log.append(RECORD, |out| encode_entry(out, entry), None);
         }
         self.log.flush().await?;
-        Ok(LogStart { from: start.noted, ..start })
+        Ok(LogStart { from: start.journal_from, ..start })
     }
 
     /// Switches to the start returned by [`RecordLog::rewrite`], which must already be durable.
-    pub fn rewritten(&self, start: &LogStart) {
+    pub fn finish_rewrite(&self, start: &LogStart) {
         let mut memory = self.memory();
-        (memory.from, memory.noted, memory.is_incomplete) = (start.from, start.noted, false);
-        memory.entries.iter_mut().for_each(|entry| entry.behind = start.from);
+        (memory.from, memory.journal_from, memory.is_incomplete) =
+            (start.from, start.journal_from, false);
+        memory.entries.iter_mut().for_each(|entry| entry.log_offset = start.from);
     }
 }
 
-impl Memory {
+impl MemoryState {
     /// Adds a record to the chain, tolerating lost or repeated entries before it.
-    pub(super) fn join(&mut self, mut entry: Entry) {
-        let Entry { position, header, .. } = entry;
+    pub(super) fn push_recovered(&mut self, mut entry: ChainEntry) {
+        let ChainEntry { position, header, .. } = entry;
         if position.seq <= self.base.seq || self.position_at(position.seq) == Some(position) {
             return;
         }
@@ -82,7 +83,12 @@ impl Memory {
     }
 
     /// Extends the chain with the store's records, up to sequence number `to`. Returns whether any were added.
-    pub(super) fn fill(&mut self, stored: StoredRecords<'_>, to: u64, behind: LogOffset) -> bool {
+    pub(super) fn fill_from_store(
+        &mut self,
+        stored: StoredRecords<'_>,
+        to: u64,
+        log_offset: LogOffset,
+    ) -> bool {
         let before = self.end();
         while self.end().seq < to {
             let end = self.end();
@@ -92,9 +98,19 @@ impl Memory {
                 if is_fork || header.seq() > to {
                     break;
                 }
-                let (position, shown) = (position_after(header.prev, &bytes), header.token);
-                let (origin, at) = (Origin::Followed, Timestamp::default());
-                self.join(Entry { position, header, bytes, origin, shown, at, rows: 0, behind });
+                let (position, presented_token) =
+                    (position_after(header.prev, &bytes), header.token);
+                let (origin, at) = (Origin::Replicated, Timestamp::default());
+                self.push_recovered(ChainEntry {
+                    position,
+                    header,
+                    bytes,
+                    origin,
+                    presented_token,
+                    at,
+                    rows: 0,
+                    log_offset,
+                });
             }
             if self.end() == end {
                 break;

@@ -1,7 +1,8 @@
 //! Checks a store's file for damage, repairs it from its own rows where possible, and swaps in a rebuilt file.
 
 use super::{
-    Snapshot, SqliteStore, Table, at, connect, corrupt, is_environmental, position, verified_record,
+    Snapshot, SqliteStore, TierTables, at, connect, corrupt, is_environmental, position,
+    verified_record,
 };
 use crate::lock;
 use crate::storage::fenced_log::sqlite::RowObserver;
@@ -14,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
-const DAMAGED: &str = ".damaged";
-const REBUILT: &str = ".rebuilt";
+const DAMAGED_SUFFIX: &str = ".damaged";
+const REBUILT_SUFFIX: &str = ".rebuilt";
 
-impl<T: Table> Recovery for SqliteStore<T> {
+impl<T: TierTables> Recovery for SqliteStore<T> {
     fn findings(&self) -> Findings {
         self.findings.clone()
     }
@@ -25,7 +26,7 @@ impl<T: Table> Recovery for SqliteStore<T> {
     fn withhold(&mut self, cause: &str) {
         self.findings.found(StoredPart::Store, format!("{}: {cause}", self.path.display()));
         self.is_withheld = true;
-        self.watch.replaced();
+        self.observer.on_replaced();
     }
 
     fn ensure_readable(&self) -> Result<(), StoreError> {
@@ -72,15 +73,15 @@ impl<T: Table> Recovery for SqliteStore<T> {
             }
             tx.commit()
         };
-        repair(&mut self.db).map_err(|source| self.failed(source))?;
-        self.watch.replaced();
+        repair(&mut self.db).map_err(|source| self.classify_error(source))?;
+        self.observer.on_replaced();
         Ok(())
     }
 
     fn begin_replacement(&mut self) -> Result<Arc<Mutex<dyn Store>>, StoreError> {
         self.drop_replacement();
         let empty = match self.file() {
-            Some(path) => Self::create(&with_suffix(path, REBUILT))?,
+            Some(path) => Self::create(&with_suffix(path, REBUILT_SUFFIX))?,
             None => Self::in_memory()?,
         };
         Ok(self.replacement.insert(Arc::new(Mutex::new(empty))).clone())
@@ -89,7 +90,7 @@ impl<T: Table> Recovery for SqliteStore<T> {
     fn salvage(&mut self, base: Position) -> Result<(), StoreError> {
         let mut new = lock(self.replacement.as_ref().ok_or(StoreError::Stopped)?);
         // If the file failed to open, it has already been set aside, so read that copy.
-        let aside = self.file().map(|path| with_suffix(path, DAMAGED));
+        let aside = self.file().map(|path| with_suffix(path, DAMAGED_SUFFIX));
         let aside = aside.filter(|path| self.position == Position::START && path.exists());
         let aside = aside.and_then(|path| connect(&path, Default::default()).ok());
         new.stage(&[], true)?;
@@ -99,18 +100,18 @@ impl<T: Table> Recovery for SqliteStore<T> {
             let at = T::salvage(old, base, &mut |row| T::put_staged(&tx, row))?;
             tx.commit().map(|()| at)
         };
-        let at = copy().map_err(|source| self.failed(source))?;
-        new.staged(at)?;
-        new.take_staged(true)
+        let at = copy().map_err(|source| self.classify_error(source))?;
+        new.finish_staging(at)?;
+        new.install_or_discard_staged(true)
     }
 
-    fn take_replacement(&mut self) -> Result<(), StoreError> {
+    fn install_replacement(&mut self) -> Result<(), StoreError> {
         let new = self.replacement.take().ok_or(StoreError::Stopped)?;
         let new = std::mem::replace(&mut *lock(&new), Self::in_memory()?);
         let new = match self.file().map(Path::to_owned) {
             Some(path) => {
                 let rebuilt = new.path.clone();
-                if !new.settle()? {
+                if !new.try_sync()? {
                     return Err(at(&rebuilt, corrupt("it cannot be synced".to_owned())));
                 }
                 drop(new);
@@ -130,20 +131,23 @@ impl<T: Table> Recovery for SqliteStore<T> {
             None => new,
         };
         (self.db, self.position, self.is_withheld) = (new.db, new.position, false);
-        self.watch.replaced();
+        self.observer.on_replaced();
         Ok(())
     }
 
     fn drop_replacement(&mut self) {
         self.replacement = None;
         // A leftover file only wastes space, and the next replacement removes it.
-        drop(self.file().map(|path| remove(&with_suffix(path, REBUILT))));
+        drop(self.file().map(|path| remove(&with_suffix(path, REBUILT_SUFFIX))));
     }
 }
 
-impl<T: Table> SqliteStore<T> {
+impl<T: TierTables> SqliteStore<T> {
     /// Sets aside a file that does not open, and returns an empty store in its place.
-    pub(super) fn open_anew(path: &Path, cause: &rusqlite::Error) -> Result<Self, StoreError> {
+    pub(super) fn set_aside_and_create(
+        path: &Path,
+        cause: &rusqlite::Error,
+    ) -> Result<Self, StoreError> {
         set_aside(path).map_err(|source| StoreError::of_file(path, source))?;
         let store = Self::create(path)?;
         store.findings.found(StoredPart::Store, format!("{}: {cause}", path.display()));
@@ -151,7 +155,7 @@ impl<T: Table> SqliteStore<T> {
     }
 
     fn create(path: &Path) -> Result<Self, StoreError> {
-        let made = remove(path).and_then(|()| private::prepare(path));
+        let made = remove(path).and_then(|()| private::ensure_file(path));
         made.map_err(|source| StoreError::of_file(path, source))?;
         Self::open_intact(path)
     }
@@ -163,19 +167,22 @@ impl<T: Table> SqliteStore<T> {
 }
 
 /// Recomputes the derived tables and resets all checksums to the current rows.
-pub(super) fn reindex<T: Table>(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
+pub(super) fn reindex<T: TierTables>(
+    tx: &Transaction<'_>,
+    damaged: &[&str],
+) -> rusqlite::Result<()> {
     T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(tx))?;
     T::reindex(tx, damaged)?;
     reset_checksums::<T>(tx)
 }
 
-pub(super) fn reset_checksums<T: Table>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
+pub(super) fn reset_checksums<T: TierTables>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     T::CHECKSUMMED.iter().try_for_each(|table| table.reset(tx).and_then(|()| table.track(tx)))?;
     super::checksums::set_position(tx, position(tx)?)
 }
 
 /// Verifies every page, record and row.
-fn examine<T: Table>(db: &Connection, path: &Path) -> rusqlite::Result<Option<StoreFault>> {
+fn examine<T: TierTables>(db: &Connection, path: &Path) -> rusqlite::Result<Option<StoreFault>> {
     let verdict: String = db.query_row("PRAGMA main.integrity_check(1)", [], |row| row.get(0))?;
     if verdict != "ok" {
         return Err(corrupt(verdict));
@@ -212,21 +219,21 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-fn unless_missing(done: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(done: io::Result<()>) -> io::Result<()> {
     done.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    let remove = |suffix| unless_missing(fs::remove_file(with_suffix(path, suffix)));
+    let remove = |suffix| ignore_not_found(fs::remove_file(with_suffix(path, suffix)));
     ["-wal", "-shm", ""].into_iter().try_for_each(remove)
 }
 
 /// Renames a database to `*.damaged`. The WAL moves first, because it would corrupt another database at the same path.
 fn set_aside(path: &Path) -> io::Result<()> {
-    let aside = with_suffix(path, DAMAGED);
+    let aside = with_suffix(path, DAMAGED_SUFFIX);
     remove(&aside)?;
     for suffix in ["-wal", ""] {
-        unless_missing(fs::rename(with_suffix(path, suffix), with_suffix(&aside, suffix)))?;
+        ignore_not_found(fs::rename(with_suffix(path, suffix), with_suffix(&aside, suffix)))?;
     }
     remove(path)
 }

@@ -7,8 +7,8 @@
 //!
 //! Requests run on a dedicated thread, so that signing and encryption cannot delay lease renewals.
 
-use super::{BucketSettings, Credentials};
-use crate::tiers::cold::storage::{ObjectInfo, PART_BYTES, Storage, found};
+use super::{BucketCredentials, BucketSettings};
+use crate::tiers::cold::storage::{ObjectInfo, PART_BYTES, Storage, none_if_not_found};
 use async_trait::async_trait;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::segments::Owner;
@@ -30,18 +30,18 @@ use tokio_util::sync::CancellationToken;
 use tracing::instrument::WithSubscriber;
 use tracing::subscriber::NoSubscriber;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The slowest link on which uploads still succeed, about 0.5 Mbit/s. The S3 client reports no upload progress.
 const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 64 << 10;
 /// How long transient errors are retried.
-const RETRY_WITHIN: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRIES_MAX: usize = 3;
 /// Timeout of one request, including its retries.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of a listing, which needs one request per thousand objects.
-const LIST_WITHIN: Duration = Duration::from_secs(120);
+const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long startup waits for the bucket. Short, because the other tiers do not need it.
-const START_WITHIN: Duration = Duration::from_secs(3);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Name of the object that identifies the only worker allowed to write to a folder.
 const OWNER: &str = "owner";
@@ -55,7 +55,7 @@ pub struct Bucket {
     root: String,
     owner: String,
     owner_region: String,
-    is_proven: AtomicBool,
+    is_claimed: AtomicBool,
     /// `None` only during drop.
     runtime: Option<Runtime>,
     stop: CancellationToken,
@@ -79,7 +79,7 @@ impl Bucket {
             address,
             owner: format!("{:032x}\n", u128::from_be_bytes(owner.0)),
             owner_region: format!("{}\n", settings.worker_region),
-            is_proven: AtomicBool::new(false),
+            is_claimed: AtomicBool::new(false),
             runtime: Some(
                 Builder::new_multi_thread()
                     .worker_threads(1)
@@ -89,8 +89,8 @@ impl Bucket {
             ),
             stop: CancellationToken::new(),
         };
-        match bucket.prove(START_WITHIN) {
-            Err(error) if is_final(&error) => return Err(error),
+        match bucket.ensure_claimed(STARTUP_TIMEOUT) {
+            Err(error) if is_permanent(&error) => return Err(error),
             Err(error) => {
                 tracing::error!(address = bucket.address, %error, "cannot reach the bucket yet");
             }
@@ -100,21 +100,26 @@ impl Bucket {
     }
 
     /// Verifies that the store honors conditional writes, and claims the folder for this worker. Caches success.
-    fn prove(&self, within: Duration) -> io::Result<()> {
-        if self.is_proven.load(Ordering::Relaxed) {
+    fn ensure_claimed(&self, time_limit: Duration) -> io::Result<()> {
+        if self.is_claimed.load(Ordering::Relaxed) {
             return Ok(());
         }
         // Create the marker up to twice: a correct store rejects the second attempt. The bytes are the same, so an
         // overwrite is harmless.
         for _ in 0..2 {
-            if self.put(self.owner.clone().into(), OWNER, PutMode::Create, within)? {
+            if self.put(self.owner.clone().into(), OWNER, PutMode::Create, time_limit)? {
                 continue;
             }
-            self.verify_claim(OWNER, &self.owner, within)?;
-            if !self.put(self.owner_region.clone().into(), OWNER_REGION, PutMode::Create, within)? {
-                self.verify_claim(OWNER_REGION, &self.owner_region, within)?;
+            self.verify_claim(OWNER, &self.owner, time_limit)?;
+            if !self.put(
+                self.owner_region.clone().into(),
+                OWNER_REGION,
+                PutMode::Create,
+                time_limit,
+            )? {
+                self.verify_claim(OWNER_REGION, &self.owner_region, time_limit)?;
             }
-            self.is_proven.store(true, Ordering::Relaxed);
+            self.is_claimed.store(true, Ordering::Relaxed);
             return Ok(());
         }
         let text = "the object store ignores `If-None-Match: *`, so two writers could overwrite each other's \
@@ -122,8 +127,8 @@ impl Bucket {
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 
-    fn verify_claim(&self, name: &str, expected: &str, within: Duration) -> io::Result<()> {
-        if self.get(name, None, within)? == expected.as_bytes() {
+    fn verify_claim(&self, name: &str, expected: &str, time_limit: Duration) -> io::Result<()> {
+        if self.get(name, None, time_limit)? == expected.as_bytes() {
             return Ok(());
         }
         let text = format!(
@@ -136,7 +141,7 @@ impl Bucket {
 
     /// Returns the client and the key for `name`, after ensuring that the folder is claimed.
     fn object(&self, name: &str) -> io::Result<(AmazonS3, Key)> {
-        self.prove(ANSWER_WITHIN)?;
+        self.ensure_claimed(REQUEST_TIMEOUT)?;
         Ok((self.store.clone(), self.key(name)))
     }
 
@@ -145,25 +150,25 @@ impl Bucket {
     }
 
     /// Runs a request on the S3 thread, and blocks until it finishes, times out or is cancelled.
-    fn ask<T: Send + 'static>(
+    fn run_request<T: Send + 'static>(
         &self,
-        within: Duration,
-        question: impl Future<Output = object_store::Result<T>> + Send + 'static,
+        time_limit: Duration,
+        request: impl Future<Output = object_store::Result<T>> + Send + 'static,
     ) -> io::Result<T> {
-        let ((tell, told), stop) = (mpsc::channel(), self.stop.clone());
+        let ((result_tx, result_rx), stop) = (mpsc::channel(), self.stop.clone());
         let bounded = async move {
-            let answer = async { tokio::time::timeout(within, question).await };
-            let _ = tell.send(stop.run_until_cancelled(answer).await);
+            let answer = async { tokio::time::timeout(time_limit, request).await };
+            let _ = result_tx.send(stop.run_until_cancelled(answer).await);
         };
         // Suppress the library's log line for each retry; the caller reports the outcome.
         let bounded = bounded.with_subscriber(NoSubscriber::default());
         if let Some(runtime) = &self.runtime {
             runtime.spawn(bounded);
         }
-        match told.recv() {
+        match result_rx.recv() {
             Ok(Some(Ok(answer))) => Ok(answer?),
             Ok(Some(Err(_))) => {
-                let text = format!("{} did not respond within {within:?}", self.address);
+                let text = format!("{} did not respond within {time_limit:?}", self.address);
                 Err(io::Error::new(io::ErrorKind::TimedOut, text))
             }
             Ok(None) | Err(_) => Err(io::Error::other("the worker is stopping")),
@@ -171,9 +176,15 @@ impl Bucket {
     }
 
     /// Writes an object. Returns `false` if it already exists and `mode` forbids overwriting.
-    fn put(&self, bytes: Vec<u8>, name: &str, mode: PutMode, within: Duration) -> io::Result<bool> {
+    fn put(
+        &self,
+        bytes: Vec<u8>,
+        name: &str,
+        mode: PutMode,
+        time_limit: Duration,
+    ) -> io::Result<bool> {
         let (store, key) = (self.store.clone(), self.key(name));
-        self.ask(within + upload_time(bytes.len()), async move {
+        self.run_request(time_limit + upload_time(bytes.len()), async move {
             match store.put_opts(&key, bytes.into(), mode.into()).await {
                 Err(Error::AlreadyExists { .. }) => Ok(false),
                 put => put.map(|_| true),
@@ -181,25 +192,31 @@ impl Bucket {
         })
     }
 
-    fn get(&self, name: &str, range: Option<GetRange>, within: Duration) -> io::Result<Vec<u8>> {
+    fn get(
+        &self,
+        name: &str,
+        range: Option<GetRange>,
+        time_limit: Duration,
+    ) -> io::Result<Vec<u8>> {
         let (store, key) = (self.store.clone(), self.key(name));
         let how = GetOptions { range, ..GetOptions::default() };
-        let mut body =
-            self.ask(within, async move { store.get_opts(&key, how).await })?.into_stream();
+        let mut body = self
+            .run_request(time_limit, async move { store.get_opts(&key, how).await })?
+            .into_stream();
         // The timeout applies to each chunk, so that a slow link is not mistaken for a stalled one.
         let mut bytes = Vec::new();
         loop {
             let next = async move { Ok((body.try_next().await?, body)) };
-            let (Some(chunk), rest) = self.ask(within, next)? else { return Ok(bytes) };
+            let (Some(chunk), rest) = self.run_request(time_limit, next)? else { return Ok(bytes) };
             bytes.extend_from_slice(&chunk);
             body = rest;
         }
     }
 
     fn upload(&self, staged: &Path, name: &str, mode: PutMode) -> io::Result<bool> {
-        self.prove(ANSWER_WITHIN)?;
+        self.ensure_claimed(REQUEST_TIMEOUT)?;
         let is_done = if staged.metadata()?.len() <= PART_BYTES as u64 {
-            self.put(fs::read(staged)?, name, mode, ANSWER_WITHIN)?
+            self.put(fs::read(staged)?, name, mode, REQUEST_TIMEOUT)?
         } else if mode == PutMode::Create && self.len(name)?.is_some() {
             false
         } else {
@@ -217,17 +234,20 @@ impl Bucket {
     fn upload_parts(&self, staged: File, name: &str) -> io::Result<()> {
         let (store, key) = self.object(name)?;
         let begun = async move { store.put_multipart(&key).await };
-        let mut upload = self.ask(ANSWER_WITHIN, begun)?;
+        let mut upload = self.run_request(REQUEST_TIMEOUT, begun)?;
         let mut send = || loop {
             let mut part = Vec::with_capacity(PART_BYTES);
             (&staged).take(PART_BYTES as u64).read_to_end(&mut part)?;
             if part.is_empty() {
                 return Ok(());
             }
-            self.ask(ANSWER_WITHIN + upload_time(part.len()), upload.put_part(part.into()))?;
+            self.run_request(
+                REQUEST_TIMEOUT + upload_time(part.len()),
+                upload.put_part(part.into()),
+            )?;
         };
         let sent: io::Result<()> = send();
-        let ended = self.ask(ANSWER_WITHIN, async move {
+        let ended = self.run_request(REQUEST_TIMEOUT, async move {
             let ended = match sent.is_ok() {
                 true => upload.complete().await.map(drop),
                 false => Ok(()),
@@ -253,14 +273,14 @@ impl Storage for Bucket {
 
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
         let (store, key) = self.object(name)?;
-        let head = self.ask(ANSWER_WITHIN, async move { store.head(&key).await });
-        Ok(found(head)?.map(|object| object.size))
+        let head = self.run_request(REQUEST_TIMEOUT, async move { store.head(&key).await });
+        Ok(none_if_not_found(head)?.map(|object| object.size))
     }
 
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
-        self.prove(ANSWER_WITHIN)?;
+        self.ensure_claimed(REQUEST_TIMEOUT)?;
         let range = GetRange::Bounded(from..from.saturating_add(max as u64));
-        match self.get(name, Some(range), ANSWER_WITHIN) {
+        match self.get(name, Some(range), REQUEST_TIMEOUT) {
             // S3 rejects a range that starts at or after the end of the object.
             Err(error) if error.kind() == io::ErrorKind::Other => match self.len(name)? {
                 Some(len) if len <= from => Ok(Vec::new()),
@@ -273,10 +293,14 @@ impl Storage for Bucket {
     fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
         let (store, key) = self.object(folder)?;
         let list = async move { store.list(Some(&key)).try_collect::<Vec<ObjectMeta>>().await };
-        let listed = self.ask(LIST_WITHIN, list)?.into_iter().filter_map(|object| {
+        let listed = self.run_request(LIST_TIMEOUT, list)?.into_iter().filter_map(|object| {
             let name = object.location.as_ref().strip_prefix(&self.root)?.strip_prefix('/')?;
             let at = u64::try_from(object.last_modified.timestamp_millis()).unwrap_or_default();
-            Some(ObjectInfo { name: name.to_owned(), bytes: object.size, at: WallTime(at) })
+            Some(ObjectInfo {
+                name: name.to_owned(),
+                bytes: object.size,
+                modified_at: WallTime(at),
+            })
         });
         Ok(listed.collect())
     }
@@ -291,7 +315,10 @@ impl Storage for Bucket {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let (store, key) = self.object(name)?;
-        found(self.ask(ANSWER_WITHIN, async move { store.delete(&key).await })).map(drop)
+        none_if_not_found(
+            self.run_request(REQUEST_TIMEOUT, async move { store.delete(&key).await }),
+        )
+        .map(drop)
     }
 
     fn close(&self) {
@@ -302,7 +329,7 @@ impl Storage for Bucket {
 /// Lists the top level of the worker's prefix, which tests the credentials without writing.
 pub async fn check(settings: &BucketSettings) -> io::Result<()> {
     let (store, prefix) = (client(settings)?, Key::from(settings.prefix.as_str()));
-    tokio::time::timeout(START_WITHIN, store.list_with_delimiter(Some(&prefix))).await??;
+    tokio::time::timeout(STARTUP_TIMEOUT, store.list_with_delimiter(Some(&prefix))).await??;
     Ok(())
 }
 
@@ -311,7 +338,7 @@ fn upload_time(bytes: usize) -> Duration {
 }
 
 /// Returns whether the error persists until an operator changes the settings or the store.
-fn is_final(error: &io::Error) -> bool {
+fn is_permanent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::ResourceBusy)
 }
 
@@ -322,11 +349,11 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
     let is_plain = endpoint.as_ref().is_some_and(|it| it.url.starts_with("http://"));
     let mut options = ClientOptions::new()
         .with_allow_http(is_plain)
-        .with_connect_timeout(CONNECT_WITHIN)
+        .with_connect_timeout(CONNECT_TIMEOUT)
         // `Bucket::run_request` sets each request's timeout according to its size.
         .with_timeout_disabled();
     if let Some(path) = &settings.ca {
-        let read = fs::read(path).map_err(|error| named(path, error))?;
+        let read = fs::read(path).map_err(|error| error_with_path(path, error))?;
         for authority in Certificate::from_pem_bundle(&read)? {
             options = options.with_root_certificate(authority);
         }
@@ -334,9 +361,9 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
     // Always set credentials explicitly: without any, the library queries the instance metadata service.
     let with_keys = match &settings.credentials {
-        Credentials::Instance => AmazonS3Builder::from_env(),
-        Credentials::Environment => {
-            let keys = keys_of(|name| std::env::var(name.to_uppercase()).ok()).ok_or_else(|| {
+        BucketCredentials::Instance => AmazonS3Builder::from_env(),
+        BucketCredentials::Environment => {
+            let keys = credentials_from(|name| std::env::var(name.to_uppercase()).ok()).ok_or_else(|| {
                 io::Error::other(
                     "there are no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a file that has \
                      them as `cold.s3.credentials`",
@@ -345,7 +372,7 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
             let keys = object_store::StaticCredentialProvider::new(keys);
             AmazonS3Builder::new().with_credentials(Arc::new(keys))
         }
-        Credentials::File(path) => {
+        BucketCredentials::File(path) => {
             let file = KeyFile(path.clone());
             file.read()?;
             AmazonS3Builder::new().with_credentials(Arc::new(file))
@@ -355,7 +382,7 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
         .with_bucket_name(&settings.bucket)
         .with_region(&settings.region)
         .with_client_options(options)
-        .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_WITHIN })
+        .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT })
         // Not every S3-compatible store supports bulk deletes.
         .with_disable_bulk_delete(true);
     if let Some(key) = &settings.kms_key {
@@ -390,7 +417,7 @@ fn endpoint(
     }
     let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
     let url = names.into_iter().filter_map(variable).find(|url| !url.is_empty());
-    let url = url.filter(|_| matches!(settings.credentials, Credentials::Instance))?;
+    let url = url.filter(|_| matches!(settings.credentials, BucketCredentials::Instance))?;
     Some(Endpoint { has_bucket: url.contains(&format!("://{}.", settings.bucket)), url })
 }
 
@@ -400,18 +427,18 @@ struct KeyFile(PathBuf);
 
 impl KeyFile {
     fn read(&self) -> io::Result<AwsCredential> {
-        let text = fs::read_to_string(&self.0).map_err(|error| named(&self.0, error))?;
+        let text = fs::read_to_string(&self.0).map_err(|error| error_with_path(&self.0, error))?;
         let profile = text.lines().map(str::trim).skip_while(|line| *line != "[default]").skip(1);
         let lines: Vec<(&str, &str)> = profile
             .take_while(|line| !line.starts_with('['))
             .filter_map(|line| line.split_once('='))
             .map(|(name, value)| (name.trim(), value.trim()))
             .collect();
-        let of = |asked: &str| {
-            let line = lines.iter().find(|(name, _)| *name == asked);
+        let of = |key_name: &str| {
+            let line = lines.iter().find(|(name, _)| *name == key_name);
             line.map(|(_, value)| (*value).to_owned())
         };
-        keys_of(of).ok_or_else(|| {
+        credentials_from(of).ok_or_else(|| {
             let text = format!(
                 "{} has no aws_access_key_id and aws_secret_access_key below [default]",
                 self.0.display()
@@ -432,7 +459,7 @@ impl CredentialProvider for KeyFile {
 }
 
 /// Builds credentials from named values. Returns `None` if the key id or the secret is missing.
-fn keys_of(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
+fn credentials_from(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
     let value = |name: &str| value(name).filter(|value| !value.is_empty());
     Some(AwsCredential {
         key_id: value("aws_access_key_id")?,
@@ -441,7 +468,7 @@ fn keys_of(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
     })
 }
 
-fn named(path: &Path, error: io::Error) -> io::Error {
+fn error_with_path(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -450,14 +477,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_from_the_environment_gets_the_bucket_in_its_paths() {
+    fn environment_endpoint_is_path_style_unless_host_names_the_bucket() {
         let instance = BucketSettings {
             bucket: "history".to_owned(),
             prefix: "east".to_owned(),
             region: "us-east-1".to_owned(),
             endpoint: None,
             ca: None,
-            credentials: Credentials::Instance,
+            credentials: BucketCredentials::Instance,
             kms_key: None,
             worker_region: "us-east-1".into(),
         };
@@ -473,7 +500,7 @@ mod tests {
         let configured =
             BucketSettings { endpoint: Some("https://own.example".to_owned()), ..instance.clone() };
         assert_eq!(with(&configured, "https://s3.example"), at("https://own.example", false));
-        let with_keys = BucketSettings { credentials: Credentials::Environment, ..instance };
+        let with_keys = BucketSettings { credentials: BucketCredentials::Environment, ..instance };
         assert_eq!(with(&with_keys, "https://s3.example"), None);
     }
 }

@@ -2,7 +2,7 @@
 
 mod fake_store;
 
-use super::{BucketSettings, Credentials};
+use super::{BucketCredentials, BucketSettings};
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::storage::PART_BYTES;
 use cryptorun_archive::version::DataFile;
@@ -51,9 +51,9 @@ fn serve() -> Server {
     };
     write!(stream, "PUT /{BUCKET} HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: 0\r\n\r\n")
         .unwrap();
-    let mut said = String::new();
-    BufReader::new(stream).read_line(&mut said).unwrap();
-    assert!(said.contains(" 200 "), "{said}");
+    let mut message = String::new();
+    BufReader::new(stream).read_line(&mut message).unwrap();
+    assert!(message.contains(" 200 "), "{message}");
     server
 }
 
@@ -69,7 +69,7 @@ fn settings(dir: &Path, port: u16) -> BucketSettings {
         region: "us-east-1".to_owned(),
         endpoint: Some(format!("http://127.0.0.1:{port}")),
         ca: None,
-        credentials: Credentials::File(keys),
+        credentials: BucketCredentials::File(keys),
         kms_key: None,
         worker_region: "us-east-1".into(),
     }
@@ -77,7 +77,7 @@ fn settings(dir: &Path, port: u16) -> BucketSettings {
 
 fn open(dir: &TempDir, port: u16, owner: Owner) -> io::Result<Folder> {
     let storage = settings(dir.path(), port).open(Path::new("cold-global"), owner)?;
-    Folder::over(dir.path(), storage)
+    Folder::with_storage(dir.path(), storage)
 }
 
 /// Runs `test` on an empty folder in a bucket, for tests that apply to every storage backend.
@@ -89,11 +89,11 @@ pub fn with_folder(test: impl Fn(&Folder)) {
 
 #[test]
 #[ignore = "needs moto_server on the PATH"]
-fn files_of_many_parts_come_and_go_whole_and_nobody_else_writes_beside_them() {
+fn multipart_files_round_trip_and_other_workers_are_rejected() {
     let server = serve();
     let dir = tempfile::tempdir().unwrap();
     let folder = open(&dir, server.port, OWN).unwrap();
-    assert_eq!(folder.table("trades"), "s3://history/trial/east/cold-global/trades");
+    assert_eq!(folder.table_address("trades"), "s3://history/trial/east/cold-global/trades");
     // Test a size slightly over two upload parts, and exactly two parts.
     for len in [(16 << 20) + 5, 16 << 20] {
         let bytes: Vec<u8> = (0..len).map(|at: u32| (at / 3) as u8).collect();
@@ -122,7 +122,7 @@ fn files_of_many_parts_come_and_go_whole_and_nobody_else_writes_beside_them() {
 }
 
 #[test]
-fn a_store_that_overwrites_what_is_there_is_refused_by_its_cause() {
+fn store_without_conditional_writes_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let refused =
         open(&dir, FakeStore::start(Behaviour::Overwrites).port, OWN).err().unwrap().to_string();
@@ -130,7 +130,7 @@ fn a_store_that_overwrites_what_is_there_is_refused_by_its_cause() {
 }
 
 #[test]
-fn no_answer_is_no_word_that_a_file_is_gone_and_holds_up_no_end() {
+fn unresponsive_store_returns_errors_and_does_not_block_close() {
     let dir = tempfile::tempdir().unwrap();
     // This listener never accepts, so requests to it hang.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -139,20 +139,20 @@ fn no_answer_is_no_word_that_a_file_is_gone_and_holds_up_no_end() {
     let file =
         DataFile { date, hash, bytes: 1, rows: 1, first_us: 1, last_us: 2, ..DataFile::default() };
     thread::scope(|scope| {
-        let asked = scope.spawn(|| folder.has("trades", &file));
+        let request = scope.spawn(|| folder.has("trades", &file));
         folder.close();
-        assert!(asked.join().unwrap().is_err());
+        assert!(request.join().unwrap().is_err());
     });
     assert!(folder.missing("trades", vec![file]).is_err());
 }
 
 #[test]
-fn keys_that_are_not_there_are_named_at_the_start() {
+fn missing_credentials_are_reported_on_open() {
     let dir = tempfile::tempdir().unwrap();
     let settings = settings(dir.path(), 9);
     std::fs::write(dir.path().join("keys"), "[default]\naws_access_key_id = half\n").unwrap();
-    let said = settings.open(Path::new("cold-global"), OWN).err().unwrap().to_string();
-    assert!(said.contains("keys has no aws_access_key_id"), "{said}");
+    let message = settings.open(Path::new("cold-global"), OWN).err().unwrap().to_string();
+    assert!(message.contains("keys has no aws_access_key_id"), "{message}");
 }
 
 #[test]

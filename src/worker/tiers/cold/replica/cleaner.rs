@@ -10,11 +10,11 @@
 
 use super::{ReplicaError, TableReplica};
 use crate::replication::protocol::{self, POSITION, PositionRequest};
-use crate::storage::fenced_log::sqlite::RECORDS_KEPT;
+use crate::storage::fenced_log::sqlite::RECORD_RETENTION;
 use crate::storage::fenced_log::store::{Store as _, StoreError};
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::settled;
-use crate::tiers::cold::versions::entries;
+use crate::tiers::cold::last_replicated_seq;
+use crate::tiers::cold::versions::decode_record_entries;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::WallTime;
@@ -22,24 +22,24 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Newer files are not deleted, because a pending version may reference them. A shorter retention overrides this.
-const GUARD: Duration = Duration::from_secs(24 * 60 * 60);
+const MIN_FILE_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Crashes leave a few unreferenced files. If they exceed both this number and half of the needed files, none is
 /// deleted.
 const STRAYS_MAX: usize = 100;
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const POSITION_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl TableReplica {
     pub(in crate::tiers::cold) async fn clean(&self) -> Result<(), ReplicaError> {
-        let Some(seq) = self.everywhere().await? else { return Ok(()) };
+        let Some(seq) = self.last_seq_in_all_members().await? else { return Ok(()) };
         // Keep the files of forks, which are needed to merge them.
-        let records = self.sink.cut_off().await;
-        let forked = records.iter().filter_map(|record| entries(record).ok());
+        let records = self.sink.fork_records().await;
+        let forked = records.iter().filter_map(|record| decode_record_entries(record).ok());
         let forked: BTreeSet<String> = forked
             .flat_map(|(_, entries)| entries)
             .flat_map(|entry| entry.version.files)
             .map(|file| file.path())
             .collect();
-        for table in self.copier.versions.ask(|store| store.tables()).await? {
+        for table in self.copier.versions.run_query(|store| store.tables()).await? {
             self.clean_table(&table, seq, &forked).await?;
         }
         Ok(())
@@ -52,10 +52,10 @@ impl TableReplica {
         forked: &BTreeSet<String>,
     ) -> Result<(), ReplicaError> {
         let (of, now) = (table.to_owned(), self.clock.wall());
-        let needed = self.copier.versions.ask(move |store| {
-            let Some(last) = store.last_of(&of, seq)? else { return Ok(None) };
+        let needed = self.copier.versions.run_query(move |store| {
+            let Some(last) = store.last_up_to_seq(&of, seq)? else { return Ok(None) };
             let now = last.version.at.min(now);
-            let reach = store.reach(&last, now)?;
+            let reach = store.retained_range(&last, now)?;
             store.verify_files(&of)?;
             Ok(Some((now, reach, store.files(&of, reach.since)?)))
         });
@@ -63,18 +63,18 @@ impl TableReplica {
         let mut needed: BTreeSet<String> = files.iter().map(|kept| kept.file.path()).collect();
         needed.extend(forked.iter().cloned());
 
-        let before = WallTime(now.0.saturating_sub(millis(GUARD))).max(reach.since);
+        let before = WallTime(now.0.saturating_sub(millis(MIN_FILE_AGE))).max(reach.since);
         let (of, count) = (table.to_owned(), needed.len());
-        let old = move |folder: &Folder| folder.others(&of, &needed, before);
+        let old = move |folder: &Folder| folder.unreferenced_files(&of, &needed, before);
         let old = self.copier.in_folder(old).await?;
         let of = table.to_owned();
         let (replaced, strays) = self
             .copier
             .versions
-            .ask(move |store| {
+            .run_query(move |store| {
                 let (mut replaced, mut strays) = (Vec::new(), Vec::new());
                 for file in old {
-                    let is_known = store.is_named(&of, &file)?;
+                    let is_known = store.is_referenced(&of, &file)?;
                     if is_known { &mut replaced } else { &mut strays }.push(file);
                 }
                 Ok((replaced, strays))
@@ -89,13 +89,13 @@ impl TableReplica {
             unneeded.extend(strays);
         }
         if reach.first > 0 {
-            let _one = self.showing.lock().await;
+            let _one = self.publish_lock.lock().await;
             self.ensure_checkpoint(table, reach.first, false).await?;
         }
         let (of, files) = (table.to_owned(), unneeded.len());
         let remove = move |folder: &Folder| {
             unneeded.iter().try_for_each(|file: &DataFile| folder.remove(&of, file))?;
-            folder.cut_log(&of, reach.first)
+            folder.prune_log(&of, reach.first)
         };
         let entries = self.copier.in_folder(remove).await?;
         if files + entries > 0 {
@@ -105,20 +105,21 @@ impl TableReplica {
     }
 
     /// Returns the last record that every member has, or `None` if any member's position is unknown or diverges.
-    async fn everywhere(&self) -> Result<Option<u64>, ReplicaError> {
+    async fn last_seq_in_all_members(&self) -> Result<Option<u64>, ReplicaError> {
         let scope = self.sink.scope().clone();
         let Some(others) = self.live_members() else { return Ok(None) };
-        let mut seq = settled(&self.sink, &self.session);
+        let mut seq = last_replicated_seq(&self.sink, &self.session);
         for region in &others {
-            let asked = protocol::ask(&PositionRequest { scope: scope.clone() });
+            let request = protocol::encode_request(&PositionRequest { scope: scope.clone() });
             let regions = &self.copier.regions;
-            let answer = regions.ask(&scope, region, POSITION, asked, ANSWER_WITHIN).await;
+            let answer =
+                regions.call(&scope, region, POSITION, request, POSITION_REQUEST_TIMEOUT).await;
             let Some(end) =
-                answer.ok().and_then(|body| Some(protocol::answered(&body).ok()?.0.end))
+                answer.ok().and_then(|body| Some(protocol::decode_response(&body).ok()?.0.end))
             else {
                 return Ok(None);
             };
-            let known = self.copier.versions.ask(move |store| store.hash_at(end.seq)).await?;
+            let known = self.copier.versions.run_query(move |store| store.hash_at(end.seq)).await?;
             if end.seq > 0 && known != Some(end.hash) {
                 return Ok(None); // The peer is ahead, or on a fork that will be rolled back.
             }
@@ -134,17 +135,17 @@ impl TableReplica {
         Some(directive.peers.into_iter().map(|peer| peer.region).collect())
     }
 
-    /// Records the `live` regions as members, and returns the other regions that were members within [`RECORDS_KEPT`].
+    /// Records the `live` regions as members, and returns the other regions that were members within [`RECORD_RETENTION`].
     /// A region that is absent for longer gets a snapshot of the tables, as does a new worker in this region.
     async fn known_members(
         &self,
         mut live: Vec<RegionName>,
     ) -> Result<Vec<RegionName>, StoreError> {
         live.retain(|region| region != self.sink.region());
-        let (now, away) = (self.clock.wall(), millis(RECORDS_KEPT));
-        let known = self.copier.versions.ask(move |store| {
-            store.heard_of(&live, now)?;
-            store.heard_since(WallTime(now.0.saturating_sub(away)))
+        let (now, away) = (self.clock.wall(), millis(RECORD_RETENTION));
+        let known = self.copier.versions.run_query(move |store| {
+            store.record_members(&live, now)?;
+            store.members_since(WallTime(now.0.saturating_sub(away)))
         });
         known.await
     }

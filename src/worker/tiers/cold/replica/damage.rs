@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Damage counts against the integrity SLO for this many scan intervals: one hour by default.
-const LOOKS_COUNTED: u32 = 12;
+const SLO_WINDOW_SCANS: u32 = 12;
 
 pub struct DamageLog {
     scope: ScopeId,
@@ -37,12 +37,12 @@ pub struct DamageTotals {
 }
 
 impl DamageLog {
-    pub fn new(scope: ScopeId, clock: Arc<dyn Clock>, look_every: Duration) -> Self {
+    pub fn new(scope: ScopeId, clock: Arc<dyn Clock>, scan_interval: Duration) -> Self {
         let (state, changed, rescan) = Default::default();
         Self {
             scope,
             clock,
-            counted_for: look_every.saturating_mul(LOOKS_COUNTED),
+            counted_for: scan_interval.saturating_mul(SLO_WINDOW_SCANS),
             state,
             changed,
             rescan,
@@ -50,7 +50,7 @@ impl DamageLog {
     }
 
     /// Records a damaged file. A file that is already awaiting repair is not logged or counted again.
-    pub fn found(&self, table: &str, file: &DataFile) {
+    pub fn record_damage(&self, table: &str, file: &DataFile) {
         let (mut state, path) = (self.state(), file.path());
         let known =
             state.files.insert((table.to_owned(), path.clone()), (self.clock.boot(), false));
@@ -63,7 +63,7 @@ impl DamageLog {
     }
 
     /// Marks a file as repaired. Returns whether it was awaiting repair.
-    pub fn repaired(&self, table: &str, file: &DataFile) -> bool {
+    pub fn record_repair(&self, table: &str, file: &DataFile) -> bool {
         let (mut state, path) = (self.state(), file.path());
         let known = state.files.get_mut(&(table.to_owned(), path.clone()));
         let is_repair = known.is_some_and(|(_, is_repaired)| !std::mem::replace(is_repaired, true));

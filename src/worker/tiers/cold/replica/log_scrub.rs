@@ -8,7 +8,7 @@ use crate::storage::findings::StoredPart;
 use crate::storage::scrub_pace::rest_after;
 use crate::tiers::cold::checkpoints::{self, LogListing};
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::versions::Entry;
+use crate::tiers::cold::versions::VersionEntry;
 use cryptorun_archive::version::Version;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
@@ -36,8 +36,12 @@ impl TableReplica {
         let parts = [StoredPart::TableLog, StoredPart::Checkpoint];
         let is_local = self.copier.folder.is_local();
         loop {
-            tokio::time::sleep(if is_local { FOLDER_INTERVAL.min(self.every) } else { self.every })
-                .await;
+            tokio::time::sleep(if is_local {
+                FOLDER_INTERVAL.min(self.scan_interval)
+            } else {
+                self.scan_interval
+            })
+            .await;
             let is_damaged = parts.iter().any(|part| self.sink.findings().damage(*part).is_some());
             if !is_local && !is_damaged {
                 continue; // For a bucket, the periodic scan already scrubs the log.
@@ -56,7 +60,7 @@ impl TableReplica {
 
     /// Verifies and repairs the logs of all tables.
     pub async fn scrub_logs(&self, depth: LogDepth) -> Result<(), ReplicaError> {
-        let tables: Vec<String> = self.seen().keys().cloned().collect();
+        let tables: Vec<String> = self.inventories().keys().cloned().collect();
         for table in tables {
             self.scrub_log(&table, depth).await?;
         }
@@ -65,7 +69,7 @@ impl TableReplica {
 
     pub(super) async fn scrub_log(&self, table: &str, depth: LogDepth) -> Result<(), ReplicaError> {
         let (listing, shown) = {
-            let _one = self.showing.lock().await;
+            let _one = self.publish_lock.lock().await;
             let of = table.to_owned();
             let listing = self.copier.in_folder(move |folder| folder.list_log(&of)).await?;
             let Some(shown) = self.remove_strays(table, &listing).await? else { return Ok(()) };
@@ -73,7 +77,7 @@ impl TableReplica {
         };
         let (of, first) = (table.to_owned(), self.retained(table, shown).await?.start);
         let lengths =
-            self.copier.versions.ask(move |store| store.lengths(&of, first, shown)).await?;
+            self.copier.versions.run_query(move |store| store.lengths(&of, first, shown)).await?;
         let compared_from = match depth {
             LogDepth::Newest => checkpoints::last(shown).unwrap_or(0),
             LogDepth::All | LogDepth::Paced => first,
@@ -83,14 +87,14 @@ impl TableReplica {
         };
         let suspects: Vec<u64> = lengths.into_iter().filter(is_suspect).map(|it| it.0).collect();
         // Restore the newest entries first, in small batches so that publishing is not blocked for long.
-        for numbers in suspects.rchunks(checkpoints::EVERY as usize) {
+        for numbers in suspects.rchunks(checkpoints::CHECKPOINT_INTERVAL as usize) {
             self.paced(depth, self.restore_entries(table, numbers, shown)).await?;
         }
         self.skipped().remove(table);
 
         let mut numbers: BTreeSet<u64> = checkpoints::last(shown).into_iter().collect();
         if depth != LogDepth::Newest {
-            numbers.extend(checkpoints::wanted(first, shown));
+            numbers.extend(checkpoints::required_versions(first, shown));
             numbers.extend(listing.checkpoints.range(first..shown.max(first)));
             let is_kept = |(of, number): &(String, u64)| {
                 of != table || *number >= shown || numbers.contains(number)
@@ -108,7 +112,7 @@ impl TableReplica {
         depth: LogDepth,
         step: impl Future<Output = Result<(), ReplicaError>>,
     ) -> Result<(), ReplicaError> {
-        let one = self.showing.lock().await;
+        let one = self.publish_lock.lock().await;
         let begun = self.clock.boot();
         step.await?;
         drop(one);
@@ -125,11 +129,11 @@ impl TableReplica {
         shown: u64,
     ) -> Result<std::ops::Range<u64>, ReplicaError> {
         let of = table.to_owned();
-        let first = self.copier.versions.ask(move |store| match store.last(&of)? {
-            Some(last) => Ok(store.reach(&last, last.version.at)?.first),
+        let first = self.copier.versions.run_query(move |store| match store.last(&of)? {
+            Some(last) => Ok(store.retained_range(&last, last.version.at)?.first),
             None => Ok(0),
         });
-        Ok(first.await?..shown.min(self.seen().get(table).map_or(0, |seen| seen.versions)))
+        Ok(first.await?..shown.min(self.inventories().get(table).map_or(0, |seen| seen.versions)))
     }
 
     async fn restore_entries(
@@ -145,7 +149,7 @@ impl TableReplica {
         let (findings, skipped) =
             (self.sink.findings().clone(), self.skipped().get(table).copied().unwrap_or(0));
         let restore = move |folder: &Folder| {
-            for entry in folder.without(entries, |entry| folder.shows(entry))? {
+            for entry in folder.filter_out(entries, |entry| folder.is_published(entry))? {
                 // Entries that a lagging region skipped to publish the newest versions first are not damage.
                 let is_damage = entry.version.number >= skipped;
                 if is_damage {
@@ -169,10 +173,12 @@ impl TableReplica {
         shown: u64,
     ) -> Result<(), ReplicaError> {
         let retained = self.retained(table, shown).await?;
-        let shown = self.seen().get(table).map_or(0, |seen| seen.versions);
+        let shown = self.inventories().get(table).map_or(0, |seen| seen.versions);
         // An optional checkpoint may have been deleted since it was listed.
-        let (of, is_wanted) =
-            (table.to_owned(), checkpoints::wanted(retained.start, shown).contains(&number));
+        let (of, is_wanted) = (
+            table.to_owned(),
+            checkpoints::required_versions(retained.start, shown).contains(&number),
+        );
         let exists =
             move |folder: &Folder| Ok(is_wanted || folder.checkpoint(&of, number)?.is_some());
         if retained.contains(&number) && self.copier.in_folder(exists).await? {
@@ -189,8 +195,10 @@ impl TableReplica {
         listing: &LogListing,
     ) -> Result<Option<u64>, ReplicaError> {
         let of = table.to_owned();
-        let last = self.copier.versions.ask(move |store| store.last(&of)).await?;
-        let Some(seen) = self.seen().get(table).map(|seen| seen.versions) else { return Ok(None) };
+        let last = self.copier.versions.run_query(move |store| store.last(&of)).await?;
+        let Some(seen) = self.inventories().get(table).map(|seen| seen.versions) else {
+            return Ok(None);
+        };
         let shown = seen.min(last.map_or(0, |last| last.version.number + 1));
         let before = match shown.checked_sub(1) {
             Some(number) => self.version(table, number).await?,
@@ -206,7 +214,8 @@ impl TableReplica {
                 }
             }
             for name in listing.strays(shown) {
-                let cause = format!("{} belongs to no version of the table", folder.table(&name));
+                let cause =
+                    format!("{} belongs to no version of the table", folder.table_address(&name));
                 findings.found(StoredPart::TableLog, cause);
                 folder.set_stray_aside(&name)?;
                 findings.repaired(StoredPart::TableLog, "moved to .stage");
@@ -216,7 +225,7 @@ impl TableReplica {
         if !self.copier.in_folder(remove).await? {
             return Ok(None);
         }
-        if let Some(seen) = self.seen().get_mut(table).filter(|seen| seen.versions > shown) {
+        if let Some(seen) = self.inventories().get_mut(table).filter(|seen| seen.versions > shown) {
             (seen.versions, seen.ahead, seen.at) = (shown, 0, WallTime::default());
         }
         // A stray entry may have blocked the publication of a version.
@@ -232,7 +241,7 @@ fn continues_log(
     folder: &Folder,
     table: &str,
     number: u64,
-    known: Option<&Entry>,
+    known: Option<&VersionEntry>,
 ) -> io::Result<bool> {
     let read = |number| {
         let parsed = |bytes: Vec<u8>| Some((Version::parse(number, &bytes).ok()?, bytes));

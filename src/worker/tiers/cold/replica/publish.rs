@@ -1,13 +1,13 @@
 //! Publishes table versions to readers in order, and writes checkpoints so that a table opens quickly however old it
 //! is.
 
-use super::{Inventory, ReplicaError, TOGETHER, TableReplica};
+use super::{FETCH_BATCH_BYTES, Inventory, ReplicaError, TableReplica};
 use crate::storage::findings::StoredPart;
 use crate::tiers::cold::checkpoints::{self, checkpoint_name, pointer_name};
 use crate::tiers::cold::copier::{CopyError, MissingFile};
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::versions::{Entry, entries};
-use crate::tiers::cold::{TABLES, settled};
+use crate::tiers::cold::versions::{VersionEntry, decode_record_entries};
+use crate::tiers::cold::{TABLES, last_replicated_seq};
 use bytes::Bytes;
 use cryptorun_archive::checkpoint;
 use cryptorun_archive::version::DataFile;
@@ -27,44 +27,50 @@ pub(super) struct WrittenCheckpoint {
 impl TableReplica {
     /// Publishes newly replicated versions, and unpublishes rolled-back ones. Returns whether older log entries were
     /// skipped, which [`TableReplica::scan`] then writes.
-    pub(super) async fn show(&self) -> Result<bool, ReplicaError> {
-        let mut has_read_folder = self.showing.lock().await;
-        let (upto, mut has_gaps) = (settled(&self.sink, &self.session), false);
+    pub(super) async fn publish(&self) -> Result<bool, ReplicaError> {
+        let mut has_read_folder = self.publish_lock.lock().await;
+        let (upto, mut has_gaps) = (last_replicated_seq(&self.sink, &self.session), false);
         // A fork can remove all of a table's versions from the store while they are still published.
-        let mut tables: BTreeSet<String> = self.seen().keys().cloned().collect();
-        tables.extend(self.copier.versions.ask(|store| store.tables()).await?);
+        let mut tables: BTreeSet<String> = self.inventories().keys().cloned().collect();
+        tables.extend(self.copier.versions.run_query(|store| store.tables()).await?);
         if !*has_read_folder {
             tables.extend(self.versions_ahead().await?.into_keys().map(str::to_owned));
         }
         for table in tables {
             let of = table.clone();
-            let ends = self.copier.versions.ask(move |store| {
-                Ok((store.last(&of)?, store.last_of(&of, upto)?.map(|last| last.version.number)))
+            let ends = self.copier.versions.run_query(move |store| {
+                Ok((
+                    store.last(&of)?,
+                    store.last_up_to_seq(&of, upto)?.map(|last| last.version.number),
+                ))
             });
             let (last, settled) = ends.await?;
             let count = last.map_or(0, |last| last.version.number + 1);
-            let (known, of) = (self.seen().get(&table).map(|seen| seen.versions), table.clone());
+            let (known, of) =
+                (self.inventories().get(&table).map(|seen| seen.versions), table.clone());
             let mut shown = match known {
                 Some(shown) => shown,
-                None => self.copier.in_folder(move |folder| folder.shown(&of, count)).await?,
+                None => {
+                    self.copier.in_folder(move |folder| folder.published_count(&of, count)).await?
+                }
             };
-            while shown > count && self.was_cut(&table, shown - 1).await {
+            while shown > count && self.was_rolled_back(&table, shown - 1).await {
                 let (of, number) = (table.clone(), shown - 1);
-                self.copier.in_folder(move |folder| folder.hide(&of, number)).await?;
+                self.copier.in_folder(move |folder| folder.unpublish(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
                 shown = number;
                 self.checkpoints().retain(|(of, _), _| *of != table);
-                self.seen().entry(table.clone()).or_default().followed = None;
+                self.inventories().entry(table.clone()).or_default().verified_chain = None;
             }
             self.set_ahead(&table, shown.saturating_sub(count));
             let done = match settled.filter(|last| *last >= shown) {
-                Some(last) => self.show_new(&table, &mut shown, last, upto).await,
+                Some(last) => self.publish_new(&table, &mut shown, last, upto).await,
                 None => Ok(false),
             };
             let is_uncounted =
-                self.seen().get(&table).is_some_and(|seen| seen.at == WallTime::default());
+                self.inventories().get(&table).is_some_and(|seen| seen.at == WallTime::default());
             if known != Some(shown) || is_uncounted {
-                self.count(&table, shown).await?;
+                self.update_totals(&table, shown).await?;
             }
             has_gaps |= done?;
             if let Some(number) = checkpoints::last(shown) {
@@ -80,16 +86,20 @@ impl TableReplica {
 
     /// Returns whether a version was rolled back into a fork. Any other published version that the store lacks is newer
     /// than this worker's state, and stays published.
-    async fn was_cut(&self, table: &str, number: u64) -> bool {
-        let forked =
-            self.sink.cut_off().await.into_iter().filter_map(|record| entries(&record).ok());
+    async fn was_rolled_back(&self, table: &str, number: u64) -> bool {
+        let forked = self
+            .sink
+            .fork_records()
+            .await
+            .into_iter()
+            .filter_map(|record| decode_record_entries(&record).ok());
         forked
             .flat_map(|(_, entries)| entries)
             .any(|it| it.table == table && it.version.number == number)
     }
 
     fn set_ahead(&self, table: &str, versions: u64) {
-        let mut seen = self.seen();
+        let mut seen = self.inventories();
         if versions > 0 || seen.contains_key(table) {
             let before =
                 std::mem::replace(&mut seen.entry(table.to_owned()).or_default().ahead, versions);
@@ -104,9 +114,10 @@ impl TableReplica {
     pub async fn versions_ahead(&self) -> Result<BTreeMap<&'static str, Range<u64>>, ReplicaError> {
         let mut ahead = BTreeMap::new();
         for table in TABLES {
-            let last = self.copier.versions.ask(move |store| store.last(table)).await?;
+            let last = self.copier.versions.run_query(move |store| store.last(table)).await?;
             let known = last.map_or(0, |last| last.version.number + 1);
-            let shown = self.copier.in_folder(move |folder| folder.shown(table, known)).await?;
+            let shown =
+                self.copier.in_folder(move |folder| folder.published_count(table, known)).await?;
             ahead.extend((shown > known).then_some((table, known..shown)));
         }
         Ok(ahead)
@@ -114,20 +125,20 @@ impl TableReplica {
 
     /// Unpublishes the versions returned by [`Self::versions_ahead`]. Their entries are moved to `.stage`.
     pub async fn roll_back(&self) -> Result<(), ReplicaError> {
-        let one = self.showing.lock().await;
+        let one = self.publish_lock.lock().await;
         for (table, versions) in self.versions_ahead().await? {
             let hide = move |folder: &Folder| {
-                versions.rev().try_for_each(|number| folder.hide(table, number))
+                versions.rev().try_for_each(|number| folder.unpublish(table, number))
             };
             self.copier.in_folder(hide).await?;
-            self.seen().remove(table);
+            self.inventories().remove(table);
             self.checkpoints().retain(|(of, _), _| of != table);
         }
         drop(one);
-        self.show().await.map(drop)
+        self.publish().await.map(drop)
     }
 
-    async fn show_new(
+    async fn publish_new(
         &self,
         table: &str,
         shown: &mut u64,
@@ -136,7 +147,8 @@ impl TableReplica {
     ) -> Result<bool, ReplicaError> {
         let mut has_gaps = false;
         // When far behind, publish the newest versions first. With a checkpoint, readers need no earlier entries.
-        let begins = checkpoints::last(last + 1).filter(|it| *it >= *shown + checkpoints::EVERY);
+        let begins = checkpoints::last(last + 1)
+            .filter(|it| *it >= *shown + checkpoints::CHECKPOINT_INTERVAL);
         if let Some(number) = begins
             && let Some(entry) = self.version(table, number).await?
         {
@@ -145,7 +157,7 @@ impl TableReplica {
             self.copier.fetch_missing(files, None).await?;
             self.ensure_checkpoint(table, number, true).await?;
             self.skipped().insert(table.to_owned(), number);
-            self.copier.in_folder(move |folder| folder.show(&entry)).await?;
+            self.copier.in_folder(move |folder| folder.publish(&entry)).await?;
             (*shown, has_gaps) = (number + 1, true);
         }
         loop {
@@ -158,43 +170,43 @@ impl TableReplica {
                 let (entry, needed) = self
                     .copier
                     .versions
-                    .ask(move |store| store.needed(&entry).map(|files| (entry, files)))
+                    .run_query(move |store| store.needed_files(&entry).map(|files| (entry, files)))
                     .await?;
                 bytes += needed.iter().map(|file| file.bytes).sum::<u64>();
                 files.extend(needed.into_iter().map(|file| MissingFile::new(table, file)));
                 ready.push(entry);
-                if bytes >= TOGETHER {
+                if bytes >= FETCH_BATCH_BYTES {
                     let ready = std::mem::take(&mut ready);
-                    self.show_whole(shown, ready, std::mem::take(&mut files)).await?;
+                    self.fetch_and_publish(shown, ready, std::mem::take(&mut files)).await?;
                     bytes = 0;
                 }
             }
-            self.show_whole(shown, ready, files).await?;
+            self.fetch_and_publish(shown, ready, files).await?;
         }
     }
 
     /// Fetches `files`, then publishes `entries` in order, stopping at the first entry with a missing file.
-    async fn show_whole(
+    async fn fetch_and_publish(
         &self,
         shown: &mut u64,
-        entries: Vec<Entry>,
+        entries: Vec<VersionEntry>,
         files: Vec<MissingFile>,
     ) -> Result<(), ReplicaError> {
         let missing = self.copier.fetch_missing(files, None).await.err();
-        let lacks = |entry: &Entry| {
+        let lacks = |entry: &VersionEntry| {
             let lacking = missing.iter().flat_map(|CopyError(missing)| missing);
             lacking.into_iter().any(|it| entry.version.files.contains(&it.file))
         };
         for entry in entries.into_iter().take_while(|entry| !lacks(entry)) {
             let number = entry.version.number;
-            self.copier.in_folder(move |folder| folder.show(&entry)).await?;
+            self.copier.in_folder(move |folder| folder.publish(&entry)).await?;
             *shown = number + 1;
         }
         missing.map_or(Ok(()), |missing| Err(missing.into()))
     }
 
     /// Recomputes a table's inventory totals for `shown` published versions.
-    async fn count(&self, table: &str, shown: u64) -> Result<(), ReplicaError> {
+    async fn update_totals(&self, table: &str, shown: u64) -> Result<(), ReplicaError> {
         let mut now = Inventory { versions: shown, ..Inventory::default() };
         if let Some(number) = shown.checked_sub(1)
             && let Some(last) = self.version(table, number).await?
@@ -202,7 +214,7 @@ impl TableReplica {
             (now.head, now.at) = (last.head(), last.version.at);
             self.files_of(&last).await?.iter().for_each(|(file, _)| now.add(file));
         }
-        let mut seen = self.seen();
+        let mut seen = self.inventories();
         let seen = seen.entry(table.to_owned()).or_default();
         let Inventory { versions, head, at, files, rows, bytes, .. } = now;
         (seen.versions, seen.head, seen.at) = (versions, head, at);
@@ -211,10 +223,13 @@ impl TableReplica {
     }
 
     /// Returns the files of a version, each with the time at which it was added.
-    async fn files_of(&self, entry: &Entry) -> Result<Vec<(DataFile, WallTime)>, ReplicaError> {
+    async fn files_of(
+        &self,
+        entry: &VersionEntry,
+    ) -> Result<Vec<(DataFile, WallTime)>, ReplicaError> {
         let (table, at) = (entry.table.clone(), entry.version.at);
-        let files = self.copier.versions.ask(move |store| store.files(&table, at)).await?;
-        let files = files.into_iter().filter(|kept| kept.is_in(at));
+        let files = self.copier.versions.run_query(move |store| store.files(&table, at)).await?;
+        let files = files.into_iter().filter(|kept| kept.is_live_at(at));
         Ok(files.map(|kept| (kept.file, kept.since)).collect())
     }
 
@@ -263,7 +278,7 @@ impl TableReplica {
         let damaged = is_damaged.then(|| checkpoint_name(table, number));
         let damaged = damaged.or(is_pointer_damaged.then(|| pointer_name(table)));
         if let Some(name) = &damaged {
-            let cause = format!("{} is damaged or missing", self.copier.folder.table(name));
+            let cause = format!("{} is damaged or missing", self.copier.folder.table_address(name));
             self.sink.findings().found(StoredPart::Checkpoint, cause);
         }
         let written =
@@ -274,7 +289,7 @@ impl TableReplica {
                 folder.put_checkpoint(&of, number, &bytes)?;
             }
             match is_last && found_pointer.is_none_or(|found| found != pointer) {
-                true => folder.point_to(&of, number, &pointer),
+                true => folder.put_checkpoint_pointer(&of, number, &pointer),
                 false => Ok(()),
             }
         };
@@ -288,11 +303,11 @@ impl TableReplica {
 
     /// Returns whether a checkpoint differs only because another release wrote it or one of its files was later lost.
     async fn is_outdated(&self, table: &str, found: Bytes) -> Result<bool, ReplicaError> {
-        if checkpoint::is_of_other_release(found.clone()) {
+        if checkpoint::is_from_other_release(found.clone()) {
             return Ok(true);
         }
         let (of, files) = (table.to_owned(), checkpoint::files(found).unwrap_or_default());
-        Ok(self.copier.versions.ask(move |store| store.is_any_lost(&of, &files)).await?)
+        Ok(self.copier.versions.run_query(move |store| store.is_any_lost(&of, &files)).await?)
     }
 
     /// Builds the contents of a version's checkpoint and of the `_last_checkpoint` file that points to it.
@@ -303,16 +318,18 @@ impl TableReplica {
     ) -> Result<Option<(Vec<u8>, Vec<u8>)>, ReplicaError> {
         let Some(entry) = self.version(table, number).await? else { return Ok(None) };
         let of = table.to_owned();
-        self.copier.versions.ask(move |store| store.verify_files(&of)).await?;
+        self.copier.versions.run_query(move |store| store.verify_files(&of)).await?;
         let (files, at, of) = (self.files_of(&entry).await?, entry.version.at, table.to_owned());
-        let told = self
+        let metadata = self
             .copier
             .versions
-            .ask(move |store| Ok(store.settings(&of, at)?.zip(store.schema(&of, at)?)));
-        let Some((settings, schema)) = told.await? else { return Ok(None) };
-        let (of, since) =
-            (table.to_owned(), WallTime(at.0.saturating_sub(settings.keep_s.saturating_mul(1000))));
-        let kept = self.copier.versions.ask(move |store| store.files(&of, since)).await?;
+            .run_query(move |store| Ok(store.settings(&of, at)?.zip(store.schema(&of, at)?)));
+        let Some((settings, schema)) = metadata.await? else { return Ok(None) };
+        let (of, since) = (
+            table.to_owned(),
+            WallTime(at.0.saturating_sub(settings.retention_s.saturating_mul(1000))),
+        );
+        let kept = self.copier.versions.run_query(move |store| store.files(&of, since)).await?;
         let live: BTreeSet<&DataFile> = files.iter().map(|(file, _)| file).collect();
         let removed = kept
             .into_iter()

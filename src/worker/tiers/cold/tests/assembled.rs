@@ -1,8 +1,8 @@
 //! Cold tier tests on fully assembled workers.
 
-use crate::app::assembly::testkit::{EAST, EU, Lab, WEST, cold};
-use crate::app::run::StartError;
-use crate::tiers::cold::import::{BatchImportError, Work};
+use crate::app::assembly::testkit::{EAST, EU, TestWorkers, WEST, cold};
+use crate::app::run::WorkerError;
+use crate::tiers::cold::import::{BatchImportError, ImportJob};
 use crate::tiers::cold::replica::damage::DamageTotals;
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::report::ScopeReport;
@@ -13,15 +13,15 @@ use std::path::{Path, PathBuf};
 const BTC: &str = "BTC/USD";
 
 #[tokio::test(start_paused = true)]
-async fn the_scrub_finds_a_flipped_bit_and_the_damage_counts_against_the_slo() {
-    let lab = Lab::three([BTC; 3]);
+async fn scrub_finds_flipped_bit_and_counts_it_against_the_slo() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(70, &[BTC]).await;
     let west = lab.site(WEST);
     let oldest = west
         .tables()
         .copier
         .versions
-        .ask(|store| store.live_files("trades"))
+        .run_query(|store| store.live_files("trades"))
         .await
         .unwrap()
         .remove(0);
@@ -30,7 +30,7 @@ async fn the_scrub_finds_a_flipped_bit_and_the_damage_counts_against_the_slo() {
     bytes[100] ^= 1;
     disk::replace(&west.disk, &path, &bytes).unwrap();
     lab.run(20, &[]).await;
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
     assert_eq!(west.tables().damage.totals(), DamageTotals { damaged: 1, repaired: 1 });
     assert_eq!(
         (lab.errors(WEST, "corrupt"), lab.check(WEST, &cold(), Check::Files)),
@@ -49,8 +49,8 @@ async fn the_scrub_finds_a_flipped_bit_and_the_damage_counts_against_the_slo() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_without_followers_shows_nothing_new_and_acknowledges_no_import() {
-    let lab = Lab::three([BTC; 3]);
+async fn holder_without_followers_publishes_nothing_and_rejects_imports() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(12, &[BTC]).await;
     [WEST, EU].iter().for_each(|region| lab.kill(region));
     lab.run(8, &[]).await;
@@ -60,51 +60,57 @@ async fn a_holder_without_followers_shows_nothing_new_and_acknowledges_no_import
     assert_eq!(east.tables().inventory()["trades"].rows, shown);
     let (sink, work) = (
         &east.handle(&cold()).sink,
-        Work::Batch(super::imports::batch(1, super::imports::numbered(1..9))),
+        ImportJob::Batch(super::imports::batch(1, super::imports::group_with_ids(1..9))),
     );
     let imported =
         east.tables().copier.submit(sink, &east.shared.session, work, async || Ok(())).await;
-    assert!(matches!(imported, Err(BatchImportError::OneCopy)), "{imported:?}");
+    assert!(matches!(imported, Err(BatchImportError::NotReplicated)), "{imported:?}");
     lab.run(6, &[]).await;
     let mut report = ScopeReport::default();
-    east.handle(&cold()).validator.as_ref().unwrap().amend(&mut report).await;
+    east.handle(&cold()).validator.as_ref().unwrap().extend_report(&mut report).await;
     assert_eq!(report.rows, 24, "possible loss is counted in trades");
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_import_whose_audit_entry_fails_changes_nothing() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(3, &[]).await;
     let east = lab.site(EAST);
     let (sink, work) = (
         &east.handle(&cold()).sink,
-        Work::Batch(super::imports::batch(1, super::imports::numbered(1..9))),
+        ImportJob::Batch(super::imports::batch(1, super::imports::group_with_ids(1..9))),
     );
     let audit = async || Err("no quorum".to_owned());
     let imported = east.tables().copier.submit(sink, &east.shared.session, work, audit).await;
     assert!(matches!(imported, Err(BatchImportError::Unaudited(_))), "{imported:?}");
     lab.run(10, &[]).await;
     assert!(
-        east.tables().copier.versions.ask(|store| store.ids("trades")).await.unwrap().is_empty()
+        east.tables()
+            .copier
+            .versions
+            .run_query(|store| store.ids("trades"))
+            .await
+            .unwrap()
+            .is_empty()
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_learns_of_workers_that_join_after_it() {
-    let lab = Lab::new();
+    let lab = TestWorkers::new();
     lab.start(EAST, BTC);
     lab.grant(&cold(), EAST);
     lab.run(7, &[BTC]).await;
     lab.start(WEST, BTC);
     lab.run(3, &[BTC]).await;
-    assert_eq!(lab.site(EAST).shared.regions.with_scope(&cold()), [WEST.into()]);
+    assert_eq!(lab.site(EAST).shared.regions.regions_of(&cold()), [WEST.into()]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn tables_that_are_newer_than_the_state_make_the_holder_read_only_until_an_admin_decides() {
-    let before = Lab::three([BTC; 3]);
+async fn tables_newer_than_state_make_holder_read_only_until_rollback() {
+    let before = TestWorkers::three([BTC; 3]);
     before.run(22, &[BTC]).await;
-    let (lab, log) = (Lab::new(), Path::new("cold-global/trades/_delta_log"));
+    let (lab, log) = (TestWorkers::new(), Path::new("cold-global/trades/_delta_log"));
     [EAST, WEST].iter().for_each(|region| lab.start(region, BTC));
     let (old, east) = (before.site(EAST).disk, lab.site(EAST));
     east.disk.create_dir_all(log).unwrap();
@@ -116,7 +122,7 @@ async fn tables_that_are_newer_than_the_state_make_the_holder_read_only_until_an
     lab.run(20, &[BTC]).await;
     let read_only = || east.handle(&cold()).read_only(east.shared.platform.clock.boot());
     assert!(read_only().unwrap().contains("table trades shows 4 versions"), "{:?}", read_only());
-    assert_eq!(east.shared.facts(east.handle(&cold())).authority, "degraded");
+    assert_eq!(east.shared.provenance(east.handle(&cold())).authority, "degraded");
     assert_eq!(east.disk.list(log).unwrap(), newer);
 
     east.tables().roll_back().await.unwrap();
@@ -125,8 +131,8 @@ async fn tables_that_are_newer_than_the_state_make_the_holder_read_only_until_an
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_whose_folder_is_emptied_acknowledges_nothing_more_and_stops() {
-    let lab = Lab::three([BTC; 3]);
+async fn replica_stops_when_its_log_folder_is_emptied() {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(12, &[BTC]).await;
     let (west, log) = (lab.site(WEST), Path::new("cold-global/log"));
     west.disk.list(log).unwrap().iter().for_each(|name| west.disk.remove(&log.join(name)).unwrap());
@@ -134,5 +140,5 @@ async fn a_replica_whose_folder_is_emptied_acknowledges_nothing_more_and_stops()
     lab.run(12, &[BTC]).await;
     assert_eq!(west.handle(&cold()).sink.view().end, end);
     let mut running = lab.state().running.remove(WEST).unwrap();
-    assert!(matches!(running.failure().await, StartError::Failed { what: "the data folder", .. }));
+    assert!(matches!(running.failure().await, WorkerError::Failed { what: "the data folder", .. }));
 }

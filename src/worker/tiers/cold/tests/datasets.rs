@@ -1,7 +1,7 @@
 //! Seeded tests that compare longer candles with their minutes, and tests of tables written by other releases.
 
 use super::*;
-use crate::storage::fenced_log::fence::tests::{Host, Kept};
+use crate::storage::fenced_log::fence::tests::{CandleSink, Host};
 use crate::storage::fenced_log::store::Store as _;
 use crate::tiers::cold::closed::ClosedCandles;
 use crate::tiers::warm::batch::tests::{batch, row};
@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 
 const SYMBOLS: [&str; 2] = ["BTC/USD", "XRP/USD"];
 /// Each interval's name and length in minutes.
-const INTERVALS_OF: [(&str, u64); 5] =
+const INTERVAL_LENGTHS: [(&str, u64); 5] =
     [("5m", 5), ("15m", 15), ("1h", 60), ("4h", 240), ("1d", 1440)];
 /// The start time in minutes since the Unix epoch: two hours before midnight.
-const BEGIN: u64 = 29_433_600 - 120;
+const START_MINUTE: u64 = 29_433_600 - 120;
 
 /// Candles by symbol and minute.
 type Minutes = BTreeMap<(&'static str, u64), Candle>;
@@ -24,12 +24,12 @@ type Minutes = BTreeMap<(&'static str, u64), Candle>;
 /// A warm scope that is filled with random candles.
 struct Market {
     random: SeededRandom,
-    warm: Kept,
+    warm: CandleSink,
     epoch: u64,
     now: u64,
     minutes: Minutes,
     /// The log position, time and candles after each record, used for rollbacks.
-    before: Vec<(Position, u64, Minutes)>,
+    snapshots: Vec<(Position, u64, Minutes)>,
     /// If false, the watermark stays at zero, as when one pair never receives data.
     has_watermark: bool,
 }
@@ -39,9 +39,9 @@ impl Market {
         let warm = Host::new(EAST).open().unwrap();
         let start = Position::START;
         warm.acknowledge(vec![epoch_of(1, EAST, start)]).await.unwrap();
-        let (random, minutes, before) = (SeededRandom::new(seed), BTreeMap::new(), Vec::new());
+        let (random, minutes, snapshots) = (SeededRandom::new(seed), BTreeMap::new(), Vec::new());
         let has_watermark = seed.is_multiple_of(2);
-        Self { random, warm, epoch: 1, now: BEGIN, minutes, before, has_watermark }
+        Self { random, warm, epoch: 1, now: START_MINUTE, minutes, snapshots, has_watermark }
     }
 
     fn candle(&self, symbol: &str, minute: u64, revision: u32) -> Candle {
@@ -65,7 +65,7 @@ impl Market {
     async fn write(&mut self, rows: Vec<Candle>) {
         let token = token(self.epoch);
         let is_new = self.warm.view().last.is_none_or(|last| last.token != token);
-        let kind = if is_new { Kind::EpochStart } else { Kind::Data };
+        let kind = if is_new { BatchKind::EpochStart } else { BatchKind::Data };
         let closed = if self.has_watermark { self.now * 60_000 + 5_000 } else { 0 };
         let make = move |prev| {
             let mut made = batch(token, prev, kind, rows);
@@ -73,7 +73,7 @@ impl Market {
             made
         };
         self.warm.sink.write(token, make, Arc::new(|| true)).await.unwrap();
-        self.before.push((self.warm.view().end, self.now, self.minutes.clone()));
+        self.snapshots.push((self.warm.view().end, self.now, self.minutes.clone()));
     }
 
     /// Writes a complete candle of the first symbol for each minute before `minute`.
@@ -82,35 +82,35 @@ impl Market {
         let rows = (self.now..minute).map(candle).collect();
         self.now = minute;
         self.write(rows).await;
-        self.warm.is_elsewhere(self.warm.view().end);
+        self.warm.record_peer_position(self.warm.view().end);
     }
 
     /// Returns a table writer that archives this warm scope's candles.
     fn writer(&self, site: &Site) -> TableWriter {
         let sources = SYMBOLS.map(|symbol| row(symbol, 0, 0).source).into();
-        let Kept { sink, candles } = &self.warm;
+        let CandleSink { sink, candles } = &self.warm;
         let minutes = ClosedCandles::new(sink.clone(), candles.clone(), session(), sources);
-        let consumer = site.queue.consumer("cold/global").unwrap();
+        let consumer = site.event_log.consumer("cold/global").unwrap();
         let (copier, clock) = (site.copier.clone(), site.platform.clock.clone());
         TableWriter::new(consumer, [source()].into(), copier, clock, Some(minutes), KEEP)
     }
 
     /// Takes a random step: advances time, revises a candle for a late trade, or rolls back to an earlier record.
-    async fn go_on(&mut self) {
+    async fn random_step(&mut self) {
         let mut rows = Vec::new();
         match self.random.below(20) {
-            0 if self.before.len() > 6 => {
+            0 if self.snapshots.len() > 6 => {
                 let back = 1 + self.random.below(5) as usize;
-                self.before.truncate(self.before.len() - back);
-                let (end, now, minutes) = self.before.last().cloned().unwrap();
+                self.snapshots.truncate(self.snapshots.len() - back);
+                let (end, now, minutes) = self.snapshots.last().cloned().unwrap();
                 (self.epoch, self.now, self.minutes) = (self.epoch + 1, now, minutes);
                 self.warm.seal(token(self.epoch)).await.unwrap();
                 let epochs = vec![epoch_of(self.epoch, EAST, end)];
                 self.warm.acknowledge(epochs).await.unwrap();
             }
-            1..5 if self.now > BEGIN => {
+            1..5 if self.now > START_MINUTE => {
                 let symbol = SYMBOLS[self.random.below(2) as usize];
-                let minute = self.now - 1 - self.random.below((self.now - BEGIN).min(1_800));
+                let minute = self.now - 1 - self.random.below((self.now - START_MINUTE).min(1_800));
                 let old = self.minutes.get(&(symbol, minute));
                 let candle = self.candle(symbol, minute, old.map_or(1, |old| old.revision + 1));
                 rows.push(candle);
@@ -118,7 +118,7 @@ impl Market {
             _ => {
                 for _ in 0..=self.random.below(90) {
                     let traded = [
-                        self.now == BEGIN || self.random.below(20) > 0,
+                        self.now == START_MINUTE || self.random.below(20) > 0,
                         self.random.below(40) == 0,
                     ];
                     let traded = SYMBOLS.iter().zip(traded).filter(|(_, traded)| *traded);
@@ -133,20 +133,22 @@ impl Market {
         }
         self.write(rows).await;
         if self.random.below(4) > 0 {
-            self.warm.is_elsewhere(self.warm.view().end);
+            self.warm.record_peer_position(self.warm.view().end);
         }
     }
 }
 
 /// A candle's values: open, high, low, close, volume and quote volume; the trade count; and the `complete` flag.
-type Numbers = ([i128; 6], i64, bool);
+type CandleValues = ([i128; 6], i64, bool);
 /// The highest revision of each candle, by symbol, interval and first minute.
-type Rows = BTreeMap<(String, String, u64), (i32, Numbers)>;
+type Rows = BTreeMap<(String, String, u64), (i32, CandleValues)>;
 
 impl Site {
     async fn rows(&self, table: &'static str) -> Rows {
         let mut rows = Rows::new();
-        for kept in self.copier.versions.ask(move |store| store.live_files(table)).await.unwrap() {
+        for kept in
+            self.copier.versions.run_query(move |store| store.live_files(table)).await.unwrap()
+        {
             let path = self.folder.path().join(table).join(kept.file.path());
             let file = SerializedFileReader::new(std::fs::File::open(path).unwrap()).unwrap();
             for row in file.get_row_iter(None).unwrap().map(Result::unwrap) {
@@ -193,7 +195,7 @@ impl Site {
         let (all, mut longer) = (self.rows(CANDLES).await, self.rows(INTERVALS).await);
         let mut found = 0;
         for symbol in SYMBOLS {
-            let minutes: BTreeMap<u64, Numbers> = all
+            let minutes: BTreeMap<u64, CandleValues> = all
                 .iter()
                 .filter(|((of, ..), _)| of == symbol)
                 .map(|((.., minute), (_, numbers))| (*minute, *numbers))
@@ -201,7 +203,7 @@ impl Site {
             let Some((first, last)) = minutes.keys().next().zip(minutes.keys().last()) else {
                 continue;
             };
-            for (interval, span) in INTERVALS_OF {
+            for (interval, span) in INTERVAL_LENGTHS {
                 let begins: BTreeSet<u64> = minutes.keys().map(|it| it - it % span).collect();
                 for begin in begins {
                     let name = format!("{symbol} {interval} {begin}");
@@ -211,7 +213,7 @@ impl Site {
                         continue;
                     };
                     assert!(begin + span <= closed.1.max(last + 1), "{name} is not over");
-                    let parts: Vec<&Numbers> =
+                    let parts: Vec<&CandleValues> =
                         minutes.range(begin..begin + span).map(|(_, part)| part).collect();
                     let column = |at: usize| parts.iter().map(move |part| part.0[at]);
                     let sums = [
@@ -240,24 +242,24 @@ impl Site {
 }
 
 #[tokio::test]
-async fn longer_candles_are_the_sum_of_their_minutes_whoever_wrote_them() {
+async fn longer_candles_match_their_minutes_across_holder_changes() {
     for seed in 0..4 {
         println!("seed {seed}");
-        let (site, mut market) = (site(EAST, NOBODY), Market::new(seed).await);
+        let (site, mut market) = (site(EAST, NO_PEER), Market::new(seed).await);
         let (mut epoch, mut closed, mut found) = (1, (0, 0), 0);
         site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
         let mut writer = market.writer(&site);
         writer.begin().await.unwrap();
         for step in 0..40 {
-            market.go_on().await;
+            market.random_step().await;
             let ready = writer.drain(WallTime(0), token(epoch)).await.unwrap();
             if site.write_as(token(epoch), ready).await > 0 {
                 let known = market.warm.view().replicated;
-                let read = market.before.iter().rev().find(|(end, ..)| end.seq <= known);
+                let read = market.snapshots.iter().rev().find(|(end, ..)| end.seq <= known);
                 let now = read.filter(|_| market.has_watermark).map_or(0, |(_, now, _)| *now);
                 closed = (now, closed.1.max(now));
             }
-            let ready = writer.tidy(token(epoch)).await.unwrap();
+            let ready = writer.next_maintenance_write(token(epoch)).await.unwrap();
             site.write_as(token(epoch), ready).await;
             if step % 5 == 4 {
                 found = site.compare(closed).await;
@@ -266,7 +268,7 @@ async fn longer_candles_are_the_sum_of_their_minutes_whoever_wrote_them() {
             if market.random.below(12) == 0 {
                 // Switch to a new holder, which may lack the last few records.
                 let seq = site.sink.view().end.seq.saturating_sub(market.random.below(5));
-                let hash = site.copier.versions.ask(move |store| store.hash_at(seq)).await;
+                let hash = site.copier.versions.run_query(move |store| store.hash_at(seq)).await;
                 let start = Position { seq, hash: hash.unwrap().unwrap() };
                 epoch += 1;
                 site.sink.seal(token(epoch)).await.unwrap();
@@ -281,22 +283,23 @@ async fn longer_candles_are_the_sum_of_their_minutes_whoever_wrote_them() {
 }
 
 #[tokio::test]
-async fn candles_wait_for_a_lost_file_until_it_is_given_up_and_say_that_minutes_are_missing() {
+async fn rollup_waits_for_lost_file_then_marks_candles_incomplete() {
     for is_lost in [false, true] {
-        let (site, mut market) = (site(EAST, NOBODY), Market::new(0).await);
+        let (site, mut market) = (site(EAST, NO_PEER), Market::new(0).await);
         site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
         let mut writer = market.writer(&site);
         writer.begin().await.unwrap();
-        market.trade_until(BEGIN + 3).await;
+        market.trade_until(START_MINUTE + 3).await;
         assert_eq!(site.commit(&mut writer).await, 1);
-        market.trade_until(BEGIN + 5).await;
+        market.trade_until(START_MINUTE + 5).await;
         if is_lost {
-            let files = site.copier.versions.ask(|store| store.live_files(CANDLES)).await.unwrap();
+            let files =
+                site.copier.versions.run_query(|store| store.live_files(CANDLES)).await.unwrap();
             let path = files[0].file.path();
             std::fs::remove_file(site.folder.path().join(CANDLES).join(&path)).unwrap();
             assert_eq!(site.commit(&mut writer).await, 0, "candles wait for the missing file");
-            site.replica.give_up(&path).await.unwrap();
-            let ready = writer.tidy(token(1)).await.unwrap();
+            site.replica.mark_lost(&path).await.unwrap();
+            let ready = writer.next_maintenance_write(token(1)).await.unwrap();
             assert_eq!(site.write(ready).await, 1);
         }
         assert_eq!(site.commit(&mut writer).await, 2, "minutes, and one candle of five");
@@ -308,11 +311,11 @@ async fn candles_wait_for_a_lost_file_until_it_is_given_up_and_say_that_minutes_
 
 /// Writes two versions after a first version from another release, and asserts that only the first of the two restates
 /// the settings.
-async fn continue_table(first: impl FnOnce(Version) -> Entry) -> (Site, WallTime) {
-    let site = site(EAST, NOBODY);
+async fn continue_table(first: impl FnOnce(Version) -> VersionEntry) -> (Site, WallTime) {
+    let site = site(EAST, NO_PEER);
     site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
     let at = site.clock.wall();
-    let settings = Some(TableSettings { created: at, keep_s: KEEP.as_secs() });
+    let settings = Some(TableSettings { created: at, retention_s: KEEP.as_secs() });
     let (files, replaced, ids) = Default::default();
     let (token, previous) = (token(1), Hash::ZERO);
     let version = Version {
@@ -329,40 +332,47 @@ async fn continue_table(first: impl FnOnce(Version) -> Entry) -> (Site, WallTime
     let rows = first(version).encode();
     site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
 
-    let consumer = site.queue.consumer("cold/global").unwrap();
+    let consumer = site.event_log.consumer("cold/global").unwrap();
     let (copier, clock) = (site.copier.clone(), site.platform.clock.clone());
     let mut writer = TableWriter::new(consumer, [source()].into(), copier, clock, None, KEEP);
     writer.begin().await.unwrap();
     for first in [1, 10] {
-        site.hear(first..first + 9).await;
+        site.ingest_trades(first..first + 9).await;
         assert_eq!(site.commit(&mut writer).await, 1);
     }
-    let entries = site.copier.versions.ask(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
+    let entries =
+        site.copier.versions.run_query(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
     let told = entries.unwrap().into_iter().map(|entry| entry.version.settings.is_some());
     assert_eq!(told.collect::<Vec<_>>(), [true, true, false], "settings are restated once");
     (site, at)
 }
 
 #[tokio::test]
-async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lacks() {
+async fn schema_evolution_keeps_unknown_columns_and_adds_missing_ones() {
     let field = |name| format!(r#"{{"name":"{name}","type":"string","metadata":{{}}}}"#);
     let old = format!(r#"{{"fields":[{},{}]}}"#, field("venue"), field("fee"));
-    let (site, at) = continue_table(|version| Entry::with_schema(TRADES, version, &old)).await;
-    let said = |at| site.copier.versions.ask(move |store| store.schema(TRADES, at));
-    assert_eq!(said(at).await.unwrap(), Some(old), "checkpoints use the schema of their version");
-    let now = said(WallTime(u64::MAX)).await.unwrap().unwrap();
+    let (site, at) =
+        continue_table(|version| VersionEntry::with_schema(TRADES, version, &old)).await;
+    let schema_at = |at| site.copier.versions.run_query(move |store| store.schema(TRADES, at));
+    assert_eq!(
+        schema_at(at).await.unwrap(),
+        Some(old),
+        "checkpoints use the schema of their version"
+    );
+    let now = schema_at(WallTime(u64::MAX)).await.unwrap().unwrap();
     assert!(["venue", "fee", "price", "comment"].iter().all(|word| now.contains(word)), "{now}");
 }
 
 #[tokio::test]
-async fn a_table_of_an_earlier_release_gets_the_list_of_columns_with_statistics() {
+async fn table_from_earlier_release_gains_the_statistics_columns_setting() {
     const SETTING: &str = r#""delta.dataSkippingStatsColumns":"symbol,time","#;
     let (site, _) = continue_table(|version| {
-        let entry = Entry::new(TRADES, version);
+        let entry = VersionEntry::new(TRADES, version);
         let bytes = String::from_utf8_lossy(&entry.bytes).replace(SETTING, "").into_bytes();
-        Entry { bytes, ..entry }
+        VersionEntry { bytes, ..entry }
     })
     .await;
-    let stated = site.copier.versions.ask(|store| store.settings_entry(TRADES, WallTime(u64::MAX)));
+    let stated =
+        site.copier.versions.run_query(|store| store.settings_entry(TRADES, WallTime(u64::MAX)));
     assert!(String::from_utf8_lossy(&stated.await.unwrap().unwrap().bytes).contains(SETTING));
 }

@@ -1,13 +1,13 @@
 //! Tests of imports and reverts that run alongside live trades.
 
 use super::*;
-use crate::query::history::History;
-use crate::tiers::cold::import::{BatchImportError, ImportBatch, Reply, Work};
-use crate::tiers::cold::in_tables;
-use cryptorun_archive::import::batch::{Group, by_time, import_id};
+use crate::query::history::TableSnapshot;
+use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob, ImportJobResult};
+use crate::tiers::cold::to_table_scale;
+use cryptorun_archive::import::batch::{Group, import_id, synthetic_id_at};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
-use cryptorun_archive::trades::{Taker, Trade as Row};
+use cryptorun_archive::trades::{TableTrade as Row, Taker};
 use cryptorun_archive::version::ImportNote;
 use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::segments;
@@ -15,14 +15,14 @@ use proptest::prelude::*;
 use tokio::sync::oneshot;
 
 /// Returns an import group with the same trades that `Site::ingest_trades` produces.
-pub(crate) fn numbered(ids: impl IntoIterator<Item = u64>) -> Group {
+pub(crate) fn group_with_ids(ids: impl IntoIterator<Item = u64>) -> Group {
     let row = |id: u64| Row {
         venue: "kraken".into(),
         symbol: source().symbol,
         id,
         at_us: 1_766_015_990_000_000 + id * 1_000_000,
-        price: in_tables(452_811, 1),
-        quantity: in_tables(5_100, 8),
+        price: to_table_scale(452_811, 1),
+        quantity: to_table_scale(5_100, 8),
         taker: Taker::Buy,
     };
     let (venue, symbol) = ("kraken".parse().unwrap(), source().symbol);
@@ -30,13 +30,13 @@ pub(crate) fn numbered(ids: impl IntoIterator<Item = u64>) -> Group {
 }
 
 /// Returns an import group whose trades have no ids, and are identified by time.
-fn timed(ids: impl IntoIterator<Item = u64>) -> Group {
-    let mut group = numbered(ids);
+fn group_without_ids(ids: impl IntoIterator<Item = u64>) -> Group {
+    let mut group = group_with_ids(ids);
     group
         .trades
         .iter_mut()
-        .for_each(|row| (row.id, row.taker) = (by_time(row.at_us), Taker::Unknown));
-    group.covers = vec![IdSpan { first: by_time(0), last: u64::MAX }];
+        .for_each(|row| (row.id, row.taker) = (synthetic_id_at(row.at_us), Taker::Unknown));
+    group.covers = vec![IdSpan { first: synthetic_id_at(0), last: u64::MAX }];
     group
 }
 
@@ -56,14 +56,14 @@ struct Holder<'a> {
 }
 
 impl Holder<'_> {
-    async fn work(&mut self, work: Work) -> Result<Reply, BatchImportError> {
+    async fn work(&mut self, work: ImportJob) -> Result<ImportJobResult, BatchImportError> {
         let (answer, mut answered) = oneshot::channel();
         self.site.copier.imports.add(work, answer).unwrap();
         let ready = self.writer.import(self.token).await.unwrap();
         if ready.count > 0 {
             assert!(answered.try_recv().is_err(), "nothing is acknowledged before it is written");
             self.site.write_as(self.token, ready).await;
-            self.writer.written(segments::LogOffset::default());
+            self.writer.acknowledge_written(segments::LogOffset::default());
         }
         answered.await.unwrap()
     }
@@ -71,26 +71,26 @@ impl Holder<'_> {
     /// Returns the numbers of new, known and skipped rows.
     async fn import(&mut self, import: u64, group: Group) -> (u64, u64, u64) {
         let reply = self
-            .work(Work::Batch(ImportBatch { skips_conflicts: true, ..batch(import, group) }))
+            .work(ImportJob::Batch(ImportBatch { skips_conflicts: true, ..batch(import, group) }))
             .await;
         let it = reply.unwrap().rows.remove(0);
-        while self.work(Work::Rebuild).await.unwrap().has_more {}
+        while self.work(ImportJob::Rebuild).await.unwrap().has_more {}
         (it.new, it.known, it.overlapping + it.conflicting)
     }
 
     async fn revert(&mut self, import: u64) {
         while self
-            .work(Work::Revert(ImportNote { reverts: true, ..note(import) }))
+            .work(ImportJob::Revert(ImportNote { reverts: true, ..note(import) }))
             .await
             .unwrap()
             .has_more
         {}
-        while self.work(Work::Rebuild).await.unwrap().has_more {}
+        while self.work(ImportJob::Rebuild).await.unwrap().has_more {}
     }
 }
 
-fn history(site: &Site) -> History {
-    History::open(site.copier.clone(), Arc::default(), u64::MAX, None).unwrap()
+fn history(site: &Site) -> TableSnapshot {
+    TableSnapshot::open(site.copier.clone(), Arc::default(), u64::MAX, None).unwrap()
 }
 
 /// Returns the table's trades, after checking that every interval's candles count exactly the imported ones.
@@ -113,25 +113,25 @@ fn trades(site: &Site, live: u64) -> Vec<Row> {
 }
 
 #[tokio::test]
-async fn each_trade_is_stored_once_whoever_brings_it_and_whoever_writes() {
+async fn trades_are_deduplicated_across_imports_feeds_and_holders() {
     let (east, west, writer, mut follower) = pair().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
-    east.hear(100..120).await;
+    east.ingest_trades(100..120).await;
     holder.writer.drain_input().await.unwrap();
-    let as_heard = |ids| {
-        let mut group = numbered(ids);
+    let without_taker = |ids| {
+        let mut group = group_with_ids(ids);
         group.trades.iter_mut().for_each(|it| it.taker = Taker::Unknown);
         group
     };
-    assert_eq!(holder.import(1, as_heard(90..110)).await, (10, 10, 0));
+    assert_eq!(holder.import(1, without_taker(90..110)).await, (10, 10, 0));
     assert_eq!(east.commit(&mut holder.writer).await, 1, "live trades come in their own version");
-    assert_eq!(holder.import(1, as_heard(90..110)).await, (0, 20, 0));
-    assert_eq!(holder.import(2, timed(40..60)).await, (20, 0, 0));
-    level(&mut follower).await;
+    assert_eq!(holder.import(1, without_taker(90..110)).await, (0, 20, 0));
+    assert_eq!(holder.import(2, group_without_ids(40..60)).await, (20, 0, 0));
+    catch_up(&mut follower).await;
 
     // Only one region has these imports when the other takes over, so clients never got an acknowledgement.
-    assert_eq!(holder.import(3, numbered(80..90)).await, (10, 0, 0));
-    assert_eq!(holder.import(4, timed(50..70)).await, (10, 10, 0));
+    assert_eq!(holder.import(3, group_with_ids(80..90)).await, (10, 0, 0));
+    assert_eq!(holder.import(4, group_without_ids(50..70)).await, (10, 10, 0));
     let known = west.sink.view().end;
     for site in [&east, &west] {
         site.sink.seal(token(2)).await.unwrap();
@@ -139,37 +139,40 @@ async fn each_trade_is_stored_once_whoever_brings_it_and_whoever_writes() {
     }
     holder.writer.end();
     let (consumer, clock) =
-        (west.queue.consumer("cold/global").unwrap(), west.platform.clock.clone());
+        (west.event_log.consumer("cold/global").unwrap(), west.platform.clock.clone());
     let writer =
         TableWriter::new(consumer, [source()].into(), west.copier.clone(), clock, None, KEEP);
     let mut holder = Holder { site: &west, writer, token: token(2) };
     holder.writer.begin().await.unwrap();
-    assert_eq!(holder.import(3, numbered(80..90)).await, (10, 0, 0));
-    assert_eq!(holder.import(4, timed(50..70)).await, (10, 10, 0));
+    assert_eq!(holder.import(3, group_with_ids(80..90)).await, (10, 0, 0));
+    assert_eq!(holder.import(4, group_without_ids(50..70)).await, (10, 10, 0));
     holder.revert(2).await;
 
     let mut ids = west.ids().await;
     ids.sort_unstable();
     assert_eq!(
         ids,
-        (80..120).chain(timed(60..70).trades.iter().map(|it| it.id)).collect::<Vec<_>>()
+        (80..120)
+            .chain(group_without_ids(60..70).trades.iter().map(|it| it.id))
+            .collect::<Vec<_>>()
     );
-    let imports = west.copier.versions.with(|store| store.imports()).unwrap();
+    let imports = west.copier.versions.run_query_blocking(|store| store.imports()).unwrap();
     let states: Vec<_> = imports.iter().map(|it| (it.state.as_str(), it.removed)).collect();
     assert_eq!(states, [("stored", 0), ("stored", 0), ("reverted", 20), ("stored", 0)]);
 }
 
 #[tokio::test]
-async fn a_row_that_differs_is_refused_and_a_dry_run_writes_nothing() {
+async fn conflicting_row_is_rejected_and_dry_run_writes_nothing() {
     let (east, _, writer, _) = pair().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
-    holder.import(1, numbered(30..40)).await;
-    let mut other = numbered(25..45);
+    holder.import(1, group_with_ids(30..40)).await;
+    let mut other = group_with_ids(25..45);
     other.trades[8].price += 1;
-    let refused = holder.work(Work::Batch(batch(2, other))).await.unwrap_err();
+    let refused = holder.work(ImportJob::Batch(batch(2, other))).await.unwrap_err();
     assert!(refused.to_string().contains("id 33 differs"), "{refused}");
-    let dry =
-        holder.work(Work::Batch(ImportBatch { is_dry: true, ..batch(2, numbered(25..45)) })).await;
+    let dry = holder
+        .work(ImportJob::Batch(ImportBatch { is_dry: true, ..batch(2, group_with_ids(25..45)) }))
+        .await;
     assert_eq!((dry.unwrap().rows[0].new, trades(&east, 0).len()), (10, 10));
 }
 
@@ -177,17 +180,17 @@ async fn a_row_that_differs_is_refused_and_a_dry_run_writes_nothing() {
 async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
     let (east, _, writer, _) = pair().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
-    let mut old = numbered(95..110);
+    let mut old = group_with_ids(95..110);
     old.trades
         .iter_mut()
         .for_each(|it| (it.at_us, it.price) = (it.at_us - 400 * 86_400_000_000, 1));
     holder.import(1, old).await;
-    east.hear(100..120).await;
+    east.ingest_trades(100..120).await;
     east.commit(&mut holder.writer).await;
     let displaced = holder.writer.import(token(1)).await.unwrap();
     east.write(displaced).await;
     east.commit(&mut holder.writer).await;
-    holder.work(Work::Rebuild).await.unwrap();
+    holder.work(ImportJob::Rebuild).await.unwrap();
     let is_live: Vec<(u64, bool)> =
         trades(&east, 20).iter().map(|it| (it.id, it.price != 1)).collect();
     assert_eq!(is_live, (95..120).map(|id| (id, id >= 100)).collect::<Vec<_>>());
@@ -196,7 +199,7 @@ async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
 }
 
 #[tokio::test]
-async fn a_day_that_is_rebuilt_in_parts_never_has_a_partial_candle_marked_complete() {
+async fn stepwise_rebuild_never_marks_a_partial_candle_complete() {
     let (east, _west, writer, _follower) = pair().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     let five_minutes = || {
@@ -205,13 +208,17 @@ async fn a_day_that_is_rebuilt_in_parts_never_has_a_partial_candle_marked_comple
     };
     east.clock.advance(Duration::from_secs(24 * 60 * 60));
     // Id 10 is the first trade of a day. The second import fills a hole, so its last rebuild step changes no minute.
-    let first = vec![numbered((5..200).chain(210..250)), numbered(250..500), numbered(500..750)];
-    for (import, groups) in [(1, first), (2, vec![numbered(200..210)])] {
+    let first = vec![
+        group_with_ids((5..200).chain(210..250)),
+        group_with_ids(250..500),
+        group_with_ids(500..750),
+    ];
+    for (import, groups) in [(1, first), (2, vec![group_with_ids(200..210)])] {
         for group in groups {
-            holder.work(Work::Batch(batch(import, group))).await.unwrap();
+            holder.work(ImportJob::Batch(batch(import, group))).await.unwrap();
         }
         let mut parts = 1;
-        while holder.work(Work::Rebuild).await.unwrap().has_more {
+        while holder.work(ImportJob::Rebuild).await.unwrap().has_more {
             parts += 1;
             let candles = five_minutes();
             assert!(candles.iter().all(|it| !it.1 || it.0 == 300), "{candles:?}");
@@ -226,7 +233,7 @@ async fn a_revert_finds_its_rows_after_compaction() {
     let (east, _, writer, _) = pair().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };
     for id in 20..60 {
-        holder.work(Work::Batch(batch(id % 2, numbered([id])))).await.unwrap();
+        holder.work(ImportJob::Batch(batch(id % 2, group_with_ids([id])))).await.unwrap();
     }
     east.merge(&mut holder.writer).await;
     holder.revert(1).await;
@@ -234,17 +241,18 @@ async fn a_revert_finds_its_rows_after_compaction() {
 }
 
 #[tokio::test]
-async fn csv_copies_follow_the_trades_into_every_region() {
+async fn csv_copies_are_replicated_and_removed_on_revert() {
     let (east, west, writer, mut follower) = pair().await;
     let mut holder =
         Holder { site: &east, writer: writer.with_csv(Duration::ZERO), token: token(1) };
-    let mut old = numbered(20..23);
+    let mut old = group_with_ids(20..23);
     old.trades.iter_mut().for_each(|it| it.at_us -= 4_000 * 86_400_000_000);
     holder.import(1, old).await;
-    east.write(holder.writer.tidy(token(1)).await.unwrap()).await;
-    level(&mut follower).await;
-    let copies =
-        |site: &Site| site.copier.versions.with(|store| store.live_files("trades_csv")).unwrap();
+    east.write(holder.writer.next_maintenance_write(token(1)).await.unwrap()).await;
+    catch_up(&mut follower).await;
+    let copies = |site: &Site| {
+        site.copier.versions.run_query_blocking(|store| store.live_files("trades_csv")).unwrap()
+    };
     let [copy] = &copies(&west)[..] else { panic!("one copy") };
     let text = String::from_utf8(
         west.copier.folder.read("trades_csv", &copy.file.path(), 0, 999).unwrap(),
@@ -259,7 +267,7 @@ async fn csv_copies_follow_the_trades_into_every_region() {
         Some("kraken,BTC/USD,22,2015-01-05T00:00:12.000000Z,45281.1,0.000051,buy")
     );
     holder.revert(1).await;
-    east.write(holder.writer.tidy(token(1)).await.unwrap()).await;
+    east.write(holder.writer.next_maintenance_write(token(1)).await.unwrap()).await;
     assert_eq!(copies(&east), []);
 }
 
@@ -275,7 +283,7 @@ proptest! {
             let (east, _, writer, _) = pair().await;
             let (mut holder, mut before) = (Holder { site: &east, writer, token: token(1) }, Vec::new());
             for (import, (ids, has_ids, error)) in (1..).zip(files) {
-                let mut group = if has_ids { numbered(ids) } else { timed(ids) };
+                let mut group = if has_ids { group_with_ids(ids) } else { group_without_ids(ids) };
                 group.trades[0].price += error;
                 let (read, earlier) = (group.trades.clone(), trades(&east, 0));
                 let (new, known, skipped) = holder.import(import, group.clone()).await;

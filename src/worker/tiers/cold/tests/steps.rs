@@ -7,12 +7,12 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Storage that reports a full disk after `left` more writes.
-pub(super) struct Ending {
+pub(super) struct FailingStorage {
     pub disk: LocalStorage,
     pub left: Arc<AtomicUsize>,
 }
 
-impl Ending {
+impl FailingStorage {
     fn step(&self) -> io::Result<()> {
         let left = self.left.load(Ordering::Relaxed);
         self.left.store(left.saturating_sub(1), Ordering::Relaxed);
@@ -20,7 +20,7 @@ impl Ending {
     }
 }
 
-impl Storage for Ending {
+impl Storage for FailingStorage {
     fn address(&self, name: &str) -> String {
         self.disk.open().address(name)
     }
@@ -64,7 +64,7 @@ impl Storage for Ending {
 }
 
 /// Asserts that every published version's files exist with the right length.
-fn is_whole(site: &Site) {
+fn assert_published_files_exist(site: &Site) {
     let table = site.folder.path().join(TRADES);
     for entry in table.join("_delta_log").read_dir().into_iter().flatten() {
         let entry = std::fs::read(entry.unwrap().path()).unwrap();
@@ -81,11 +81,11 @@ const DAYS: u64 = 2;
 /// Advances the clock past all days, and compacts each into one file. Returns `false` if the disk fails.
 async fn merge(site: &Site, writer: &mut TableWriter) -> bool {
     site.clock.advance(Duration::from_secs(DAYS * 24 * 60 * 60));
-    while site.live().await > DAYS {
-        let Ok(ready) = writer.tidy(token(1)).await else { return false };
+    while site.live_file_count().await > DAYS {
+        let Ok(ready) = writer.next_maintenance_write(token(1)).await else { return false };
         if ready.count > 0 {
             site.write(ready).await;
-        } else if site.steps.load(Ordering::Relaxed) == 0 {
+        } else if site.writes_left.load(Ordering::Relaxed) == 0 {
             return false;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -94,11 +94,11 @@ async fn merge(site: &Site, writer: &mut TableWriter) -> bool {
 }
 
 /// Writes, replicates, publishes and compacts versions that each span two days. Returns `false` if a disk fails.
-async fn work(
+async fn run_workload(
     sites: [&Site; 2],
     writer: &mut TableWriter,
     follower: &mut Follower,
-    heard: &mut u64,
+    ingested: &mut u64,
 ) -> bool {
     loop {
         writer.drain_input().await.unwrap();
@@ -106,13 +106,13 @@ async fn work(
         if ready.count > 0 {
             sites[0].write(ready).await;
         }
-        if *heard == VERSIONS && !merge(sites[0], writer).await {
+        if *ingested == VERSIONS && !merge(sites[0], writer).await {
             return false;
         }
         loop {
-            match follower.step(&told(EAST), Some(&EAST.into())).await {
-                Step::Level => break,
-                Step::Failed(_) => return false,
+            match follower.step(&directive_with_peer(EAST), Some(&EAST.into())).await {
+                FollowStep::CaughtUp => break,
+                FollowStep::Failed(_) => return false,
                 _ => {}
             }
         }
@@ -122,30 +122,30 @@ async fn work(
                 _ => return false,
             }
         }
-        if *heard == VERSIONS {
+        if *ingested == VERSIONS {
             return true;
         }
         // Trade id 10 is at midnight.
-        sites[0].hear(8 - *heard..9 - *heard).await;
-        sites[0].hear(20 + *heard..21 + *heard).await;
-        *heard += 1;
+        sites[0].ingest_trades(8 - *ingested..9 - *ingested).await;
+        sites[0].ingest_trades(20 + *ingested..21 + *ingested).await;
+        *ingested += 1;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn whatever_step_a_disk_ends_at_readers_see_whole_versions_and_no_file_comes_twice() {
+async fn full_disk_never_exposes_partial_versions_or_resends_files() {
     for ends in [0, 1] {
         for steps in 0.. {
             let (mut east, mut west, mut writer, mut follower) = pair().await;
-            let left = [&east, &west][ends].steps.clone();
+            let left = [&east, &west][ends].writes_left.clone();
             left.store(steps, Ordering::Relaxed);
-            let (mut heard, mut has_ended) = (0, false);
-            while !work([&east, &west], &mut writer, &mut follower, &mut heard).await {
+            let (mut ingested, mut has_ended) = (0, false);
+            while !run_workload([&east, &west], &mut writer, &mut follower, &mut ingested).await {
                 assert!(!has_ended, "a write failed after the disk recovered");
                 has_ended = true;
                 left.store(usize::MAX, Ordering::Relaxed);
                 for site in [&mut east, &mut west] {
-                    is_whole(site);
+                    assert_published_files_exist(site);
                     site.replica = site.new_replica();
                     site.clock.advance(Duration::from_secs(60));
                 }
@@ -154,17 +154,17 @@ async fn whatever_step_a_disk_ends_at_readers_see_whole_versions_and_no_file_com
             }
             let mut size = 0;
             for site in [&east, &west] {
-                is_whole(site);
-                let (versions, fetched, missing) = site.look(true).await;
+                assert_published_files_exist(site);
+                let (versions, fetched, missing) = site.scan_counts(true).await;
                 assert!(versions > VERSIONS, "compaction adds a version");
                 assert_eq!((fetched, missing), (0, 0), "ended after {steps}");
-                assert_eq!(site.live().await, DAYS);
+                assert_eq!(site.live_file_count().await, DAYS);
                 let mut ids = site.ids().await;
                 ids.sort_unstable();
                 assert_eq!(ids, [6, 7, 8, 20, 21, 22]);
                 size = site.files().iter().map(|file| file.metadata().unwrap().len()).sum();
             }
-            assert_eq!(west.other.sent.load(Ordering::Relaxed) as u64, size, "after {steps}");
+            assert_eq!(west.peer_link.sent.load(Ordering::Relaxed) as u64, size, "after {steps}");
             if !has_ended {
                 assert!(steps as u64 >= 3 * VERSIONS, "each version has two files and an entry");
                 break;

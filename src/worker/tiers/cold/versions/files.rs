@@ -4,11 +4,11 @@
 //! and not replaced by then.
 
 use super::recovery::{self, SETTINGS};
-use super::{Entry, VersionTable, selected};
+use super::{VersionEntry, VersionTable, selected};
 use crate::storage::fenced_log::sqlite::SqliteStore;
 use crate::storage::fenced_log::store::StoreError;
-use crate::tiers::cold::checkpoints::KEPT_EVERY;
-use crate::tiers::cold::day;
+use crate::tiers::cold::checkpoints::RETAINED_CHECKPOINT_INTERVAL;
+use crate::tiers::cold::partition_date;
 use cryptorun_archive::schema;
 use cryptorun_archive::version::{DataFile, TableSettings, Version};
 use cryptorun_core::types::position::Hash;
@@ -72,7 +72,7 @@ pub struct RetainedRange {
 
 impl TableFile {
     /// Returns whether the file belongs to the table as of `at`.
-    pub fn is_in(&self, at: WallTime) -> bool {
+    pub fn is_live_at(&self, at: WallTime) -> bool {
         self.since <= at && self.until.is_none_or(|until| until > at)
     }
 }
@@ -105,15 +105,19 @@ pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
     tx.commit()
 }
 
-pub(super) fn put(tx: &Transaction<'_>, before: &str, entry: &Entry) -> rusqlite::Result<()> {
-    let Entry { table, version, .. } = entry;
+pub(super) fn put(
+    tx: &Transaction<'_>,
+    before: &str,
+    entry: &VersionEntry,
+) -> rusqlite::Result<()> {
+    let VersionEntry { table, version, .. } = entry;
     let Version { files, replaced, settings, .. } = version;
     let at = version.at.0.cast_signed();
-    if let Some(TableSettings { created, keep_s }) = settings {
+    if let Some(TableSettings { created, retention_s }) = settings {
         let put = format!(
             "INSERT OR REPLACE INTO {before}settings (name, since, created, keep_s) VALUES (?1, ?2, ?3, ?4)"
         );
-        let with = params![table, at, created.0.cast_signed(), keep_s.cast_signed()];
+        let with = params![table, at, created.0.cast_signed(), retention_s.cast_signed()];
         tx.prepare_cached(&put)?.execute(with)?;
     }
     // A file that is added again ends its own earlier lifetime.
@@ -144,7 +148,7 @@ pub(super) fn put(tx: &Transaction<'_>, before: &str, entry: &Entry) -> rusqlite
             date,
             hash.0,
             at,
-            version.merges(),
+            version.rewrites_files(),
             bytes,
             rows,
             first,
@@ -168,7 +172,7 @@ pub(super) fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
             selected!(),
             " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
         ))?;
-        let last = last.query_row(params![table, to.cast_signed()], super::entry);
+        let last = last.query_row(params![table, to.cast_signed()], super::read_entry_row);
         let at = last.optional()?.map_or(-1, |last| last.version.at.0.cast_signed());
         tx.execute("DELETE FROM settings WHERE name = ?1 AND since > ?2", params![table, at])?;
         let since = "DELETE FROM file WHERE name = ?1 AND until > ?2 AND since > ?2";
@@ -217,7 +221,8 @@ impl SqliteStore<VersionTable> {
         /// Upper bound for query times, in the year 2255.
         const LATEST_US: u64 = 1 << 53;
         let [start, end] = [times_us.start, times_us.end].map(|it| it.min(LATEST_US));
-        let (first_day, last_day) = (day(WallTime(start / 1000)), day(WallTime(end / 1000)));
+        let (first_day, last_day) =
+            (partition_date(WallTime(start / 1000)), partition_date(WallTime(end / 1000)));
         let at = i64::try_from(at.0).unwrap_or(NEVER - 1);
         let files = self.query(
             "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
@@ -235,7 +240,7 @@ impl SqliteStore<VersionTable> {
         let first: Option<String> = self
             .connection()
             .query_row(first, [table], |row| row.get(0))
-            .map_err(|it| self.failed(it))?;
+            .map_err(|it| self.classify_error(it))?;
         Ok(first
             .and_then(|date| WallTime::parse(&format!("{date}T00:00:00Z")).ok())
             .map(|at| at.0 * 1000))
@@ -252,10 +257,10 @@ impl SqliteStore<VersionTable> {
     }
 
     /// Returns the files added by this version that readers may still request.
-    pub fn needed(&self, entry: &Entry) -> Result<Vec<DataFile>, StoreError> {
+    pub fn needed_files(&self, entry: &VersionEntry) -> Result<Vec<DataFile>, StoreError> {
         let mut needed = Vec::new();
         for file in &entry.version.files {
-            if !self.is_over(&entry.table, file)? {
+            if !self.is_obsolete(&entry.table, file)? {
                 needed.push(file.clone());
             }
         }
@@ -263,11 +268,11 @@ impl SqliteStore<VersionTable> {
     }
 
     /// Returns whether a file is no longer needed, because it is lost or was replaced before the retention period.
-    pub fn is_over(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
+    pub fn is_obsolete(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
         match (self.end_of(table, file)?, self.last(table)?) {
             (Some((_, true)), _) => Ok(true),
             (Some((until, false)), Some(last)) if until.0 < NEVER.cast_unsigned() => {
-                Ok(until <= self.reach(&last, last.version.at)?.since)
+                Ok(until <= self.retained_range(&last, last.version.at)?.since)
             }
             _ => Ok(false),
         }
@@ -280,7 +285,7 @@ impl SqliteStore<VersionTable> {
     }
 
     /// Returns whether any version references the file.
-    pub fn is_named(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
+    pub fn is_referenced(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
         Ok(self.end_of(table, file)?.is_some())
     }
 
@@ -294,14 +299,14 @@ impl SqliteStore<VersionTable> {
         let found = self.connection().prepare_cached(last).and_then(|mut query| {
             query.query_row(params![table, file.date, file.hash.0], read).optional()
         });
-        found.map_err(|source| self.failed(source))
+        found.map_err(|source| self.classify_error(source))
     }
 
     /// Returns the table settings that were in effect at `at`.
     pub fn settings(&self, table: &str, at: WallTime) -> Result<Option<TableSettings>, StoreError> {
         let read = |row: &Row<'_>| {
             let created = WallTime(row.get::<_, i64>(0)?.cast_unsigned());
-            Ok(TableSettings { created, keep_s: row.get::<_, i64>(1)?.cast_unsigned() })
+            Ok(TableSettings { created, retention_s: row.get::<_, i64>(1)?.cast_unsigned() })
         };
         let last = "SELECT created, keep_s FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
@@ -309,7 +314,7 @@ impl SqliteStore<VersionTable> {
             SETTINGS.verify(self.connection(), None)?;
             query.query_row(params![table, i64::try_from(at.0).unwrap_or(NEVER)], read).optional()
         });
-        found.map_err(|source| self.failed(source))
+        found.map_err(|source| self.classify_error(source))
     }
 
     /// Returns the table schema that was in effect at `at`.
@@ -318,7 +323,11 @@ impl SqliteStore<VersionTable> {
     }
 
     /// Returns the version that declared the settings and schema in effect at `at`.
-    pub fn settings_entry(&self, table: &str, at: WallTime) -> Result<Option<Entry>, StoreError> {
+    pub fn settings_entry(
+        &self,
+        table: &str,
+        at: WallTime,
+    ) -> Result<Option<VersionEntry>, StoreError> {
         let last = "SELECT since FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
         let with = params![table, i64::try_from(at.0).unwrap_or(NEVER)];
@@ -326,19 +335,23 @@ impl SqliteStore<VersionTable> {
             .connection()
             .prepare_cached(last)
             .and_then(|mut query| query.query_row(with, |row| row.get::<_, i64>(0)).optional());
-        let since = since.map_err(|source| self.failed(source))?;
+        let since = since.map_err(|source| self.classify_error(source))?;
         let Some((since, last)) = since.zip(self.last(table)?) else { return Ok(None) };
         self.last_at(table, last.version.number + 1, WallTime(since.cast_unsigned()))
     }
 
     /// Returns how far back from `now` readers can go in the table whose last version is `last`.
-    pub fn reach(&self, last: &Entry, now: WallTime) -> Result<RetainedRange, StoreError> {
+    pub fn retained_range(
+        &self,
+        last: &VersionEntry,
+        now: WallTime,
+    ) -> Result<RetainedRange, StoreError> {
         let Version { at, number, .. } = last.version;
-        let keep_s = self.settings(&last.table, at)?.map_or(u64::MAX, |it| it.keep_s);
+        let keep_s = self.settings(&last.table, at)?.map_or(u64::MAX, |it| it.retention_s);
         let since = WallTime(now.0.saturating_sub(keep_s.saturating_mul(1_000)));
         let first = self.last_at(&last.table, number + 1, since)?;
         let first = first.map_or(0, |it| it.version.number);
-        Ok(RetainedRange { since, first: first - first % KEPT_EVERY })
+        Ok(RetainedRange { since, first: first - first % RETAINED_CHECKPOINT_INTERVAL })
     }
 
     fn query(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<TableFile>, StoreError> {
@@ -362,6 +375,6 @@ impl SqliteStore<VersionTable> {
             .connection()
             .prepare_cached(sql)
             .and_then(|mut query| query.query_map(with, read)?.collect());
-        found.map_err(|source| self.failed(source))
+        found.map_err(|source| self.classify_error(source))
     }
 }

@@ -1,6 +1,6 @@
 //! Queries for the ids that a table holds. Trade ids are cached in memory, because coverage checks read them often.
 
-use super::{Entry, RELEASED, VersionStore, Versions, decode_ids};
+use super::{RELEASED_PREFIX, SharedVersionStore, VersionEntry, VersionStore, decode_ids};
 use crate::ingest::ids::IdSet;
 use crate::ingest::ids::SourceIds;
 use crate::ingest::model::{IdRange, Source, Symbol};
@@ -36,8 +36,8 @@ impl TradeTotals {
     }
 }
 
-impl RowObserver<Entry> for TradeTotals {
-    fn applied(&self, rows: &[Entry], _: Position, _: Token) {
+impl RowObserver<VersionEntry> for TradeTotals {
+    fn on_applied(&self, rows: &[VersionEntry], _: Position, _: Token) {
         let Totals { ids, added } = &mut *self.totals();
         for entry in rows.iter().filter(|entry| entry.table == TRADES) {
             *added = added.map(|added| added + entry.new_trades());
@@ -52,15 +52,15 @@ impl RowObserver<Entry> for TradeTotals {
         }
     }
 
-    fn replaced(&self) {
+    fn on_replaced(&self) {
         *self.totals() = Totals::default();
     }
 }
 
-impl Entry {
+impl VersionEntry {
     /// Returns how many trades this version adds.
     pub fn new_trades(&self) -> u64 {
-        let adds = self.table == TRADES && !self.version.merges();
+        let adds = self.table == TRADES && !self.version.rewrites_files();
         self.version.files.iter().filter(|_| adds).map(|file| file.rows).sum()
     }
 
@@ -73,7 +73,7 @@ impl Entry {
 impl VersionStore {
     /// Returns the ids that a table holds, by source.
     pub fn ids(&self, table: &str) -> Result<BTreeMap<String, IdSet>, StoreError> {
-        if let Some(ids) = self.watch().totals().ids.as_ref().filter(|_| table == TRADES) {
+        if let Some(ids) = self.observer().totals().ids.as_ref().filter(|_| table == TRADES) {
             return Ok(ids.clone());
         }
         let read = || -> rusqlite::Result<_> {
@@ -86,17 +86,18 @@ impl VersionStore {
             while let Some(row) = rows.next()? {
                 let (source, ranges) =
                     (row.get_ref(0)?.as_str()?, decode_ids(row.get_ref(1)?.as_blob()?));
-                let ids = all.entry(source.trim_start_matches(RELEASED).to_owned()).or_default();
-                match source.starts_with(RELEASED) {
+                let ids =
+                    all.entry(source.trim_start_matches(RELEASED_PREFIX).to_owned()).or_default();
+                match source.starts_with(RELEASED_PREFIX) {
                     true => ranges.for_each(|range| ids.remove_range(range)),
                     false => ranges.for_each(|range| ids.insert_range(range)),
                 }
             }
             Ok(all)
         };
-        let ids = read().map_err(|source| self.failed(source))?;
+        let ids = read().map_err(|source| self.classify_error(source))?;
         if table == TRADES {
-            self.watch().totals().ids = Some(ids.clone());
+            self.observer().totals().ids = Some(ids.clone());
         }
         Ok(ids)
     }
@@ -105,13 +106,13 @@ impl VersionStore {
     pub fn trades_added(&self) -> Result<u64, StoreError> {
         let sum = "SELECT coalesce(sum(rows), 0) FROM file WHERE name = ?1 AND merged = 0";
         let added = self.connection().query_row(sum, [TRADES], |row| row.get::<_, i64>(0));
-        let added = added.map_err(|source| self.failed(source))?.cast_unsigned();
-        self.watch().totals().added = Some(added);
+        let added = added.map_err(|source| self.classify_error(source))?.cast_unsigned();
+        self.observer().totals().added = Some(added);
         Ok(added)
     }
 
     /// Returns the versions that added trades for a day.
-    pub fn writers_of(&self, date: &str) -> Result<Vec<Entry>, StoreError> {
+    pub fn versions_adding_to_day(&self, date: &str) -> Result<Vec<VersionEntry>, StoreError> {
         let read = || -> rusqlite::Result<Vec<i64>> {
             let since =
                 "SELECT DISTINCT since FROM file WHERE name = ?1 AND date = ?2 AND merged = 0";
@@ -121,21 +122,24 @@ impl VersionStore {
                 .collect()
         };
         let count = self.last(TRADES)?.map_or(0, |last| last.version.number + 1);
-        let times = read().map_err(|source| self.failed(source))?.into_iter();
+        let times = read().map_err(|source| self.classify_error(source))?.into_iter();
         let at = |since: i64| cryptorun_core::types::time::WallTime(since.cast_unsigned());
         times.filter_map(|since| self.last_at(TRADES, count, at(since)).transpose()).collect()
     }
 }
 
 #[async_trait::async_trait]
-impl StoredIds for Versions {
+impl StoredIds for SharedVersionStore {
     async fn stored_ids(&self) -> Result<SourceIds, StoreError> {
         // Skip unknown venues, which can come from imports.
         let live = |(name, ids): (String, IdSet)| {
             let (venue, symbol) = name.split_once(':')?;
-            Some((Source { venue: venue.parse().ok()?, symbol: Symbol::exact(symbol).ok()? }, ids))
+            Some((
+                Source { venue: venue.parse().ok()?, symbol: Symbol::parse_exact(symbol).ok()? },
+                ids,
+            ))
         };
-        Ok(self.ask(|store| store.ids(TRADES)).await?.into_iter().filter_map(live).collect())
+        Ok(self.run_query(|store| store.ids(TRADES)).await?.into_iter().filter_map(live).collect())
     }
 }
 

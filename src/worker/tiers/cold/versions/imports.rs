@@ -3,7 +3,7 @@
 //! This state is stored as id sets in the `ids` table, under names that no history table can have. It is therefore
 //! rolled back, settled and copied together with the versions that changed it.
 
-use super::{Entry, RELEASED, VersionStore, add_ids, ids::ranges};
+use super::{RELEASED_PREFIX, VersionEntry, VersionStore, add_ids, ids::ranges};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::storage::fenced_log::store::StoreError;
@@ -64,12 +64,12 @@ pub(super) fn put(
     tx: &Transaction<'_>,
     before: &str,
     seq: u64,
-    entry: &Entry,
+    entry: &VersionEntry,
 ) -> rusqlite::Result<()> {
     let VersionNotes { import, disowned, stale, rebuilt, .. } = &entry.version.notes;
     for (name, released) in [(OWNED, disowned), (STALE_MINUTES, rebuilt)] {
         for (key, ids) in released {
-            add_ids(tx, before, seq, (name, &format!("{RELEASED}{key}")), ranges(ids))?;
+            add_ids(tx, before, seq, (name, &format!("{RELEASED_PREFIX}{key}")), ranges(ids))?;
         }
     }
     for (source, minutes) in stale {
@@ -96,7 +96,7 @@ impl VersionStore {
     }
 
     /// Returns the minutes that are stale, plus those that the `latest` versions rebuilt.
-    pub fn stale_before(&self, latest: &[Entry]) -> Result<IdsBySource, StoreError> {
+    pub fn stale_before(&self, latest: &[VersionEntry]) -> Result<IdsBySource, StoreError> {
         let mut stale = self.ids(STALE_MINUTES)?;
         for (source, rebuilt) in latest.iter().flat_map(|it| &it.version.notes.rebuilt) {
             let minutes = stale.entry(source.clone()).or_default();
@@ -106,8 +106,8 @@ impl VersionStore {
     }
 
     /// Returns the versions that added or removed an import's rows.
-    pub fn versions_of_import(&self, id: &str) -> Result<Vec<Entry>, StoreError> {
-        self.numbered(&self.ids(VERSIONS)?.remove(id).unwrap_or_default())
+    pub fn versions_of_import(&self, id: &str) -> Result<Vec<VersionEntry>, StoreError> {
+        self.versions_by_number(&self.ids(VERSIONS)?.remove(id).unwrap_or_default())
     }
 
     /// Returns all imports, newest first.
@@ -115,7 +115,7 @@ impl VersionStore {
         let (ownership, mut all) = (self.ownership()?, Vec::new());
         for (id, numbers) in self.ids(VERSIONS)? {
             let mut status: Option<ImportStatus> = None;
-            for Entry { version, .. } in self.numbered(&numbers)? {
+            for VersionEntry { version, .. } in self.versions_by_number(&numbers)? {
                 let Some(note) = version.notes.import else { continue };
                 let status = status.get_or_insert_with(|| ImportStatus {
                     id: id.clone(),
@@ -147,7 +147,7 @@ impl VersionStore {
         Ok(all)
     }
 
-    fn numbered(&self, numbers: &IdSet) -> Result<Vec<Entry>, StoreError> {
+    fn versions_by_number(&self, numbers: &IdSet) -> Result<Vec<VersionEntry>, StoreError> {
         let mut entries = Vec::new();
         for range in numbers.ranges() {
             entries.extend(self.versions(TRADES, range.first, u64::MAX, range.count() as usize)?);

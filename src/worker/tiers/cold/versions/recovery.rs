@@ -1,7 +1,7 @@
 //! Verifies the stored versions against their hash chain, and rebuilds the derived SQLite tables from them.
 
-use super::{Entry, VersionStore, entry, put_derived, selected};
-use crate::storage::fenced_log::sqlite::{self, Checksummed, UNDO_KEPT, corrupt};
+use super::{VersionEntry, VersionStore, put_derived, read_entry_row, selected};
+use crate::storage::fenced_log::sqlite::{self, Checksummed, UNDO_RECORDS_MAX, corrupt};
 use crate::storage::fenced_log::store::StoreError;
 use cryptorun_core::types::position::Hash;
 use rusqlite::{Connection, Transaction, params};
@@ -17,13 +17,13 @@ pub(super) const CHECKSUMMED: &[Checksummed] = &[VERSION, IDS, FILE, SETTINGS, R
 pub(super) fn walk(
     db: &Connection,
     prefix: &str,
-    mut visit: impl FnMut(u64, &Entry) -> rusqlite::Result<()>,
+    mut visit: impl FnMut(u64, &VersionEntry) -> rusqlite::Result<()>,
 ) -> rusqlite::Result<()> {
     let all = format!("{}, seq FROM {prefix}version ORDER BY name, number", selected!());
     let mut query = db.prepare(&all)?;
     let (mut rows, mut last) = (query.query([])?, None::<(String, u64, Hash)>);
     while let Some(row) = rows.next()? {
-        let entry = entry(row)?;
+        let entry = read_entry_row(row)?;
         let (table, number) = (&entry.table, entry.version.number);
         let before = last.filter(|(name, ..)| name == table);
         let expected = before.map_or((0, Hash::ZERO), |(_, number, head)| (number + 1, head));
@@ -46,7 +46,7 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
         tx.execute_batch("DELETE FROM region")?;
     }
     tx.execute_batch("DELETE FROM ids; DELETE FROM file; DELETE FROM settings;")?;
-    let settled = sqlite::position(tx)?.seq.saturating_sub(UNDO_KEPT);
+    let settled = sqlite::position(tx)?.seq.saturating_sub(UNDO_RECORDS_MAX);
     walk(tx, "", |seq, entry| put_derived(tx, "", if seq <= settled { 0 } else { seq }, entry))?;
     tx.execute_batch(
         "UPDATE version SET sum = checksum(name, number, seq, entry) WHERE sum IS NULL",
@@ -56,7 +56,7 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
 impl VersionStore {
     /// Verifies the checksum of a table's file list. Call this before any irreversible action based on the list.
     pub fn verify_files(&self, table: &str) -> Result<(), StoreError> {
-        FILE.verify(self.connection(), Some(table)).map_err(|source| self.failed(source))
+        FILE.verify(self.connection(), Some(table)).map_err(|source| self.classify_error(source))
     }
 
     /// Returns the table and number of up to `limit` versions that fail their checksums.
@@ -67,7 +67,7 @@ impl VersionStore {
                 |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get::<_, i64>(1)?.cast_unsigned()));
             self.connection().prepare(damaged)?.query_map([limit], key)?.collect()
         };
-        read().map_err(|source| self.failed(source))
+        read().map_err(|source| self.classify_error(source))
     }
 
     /// Restores a version from `entry` if that matches the stored checksum. Returns whether it was restored.
@@ -87,6 +87,6 @@ impl VersionStore {
             VERSION.track(&tx)?;
             tx.commit().map(|()| restored > 0)
         };
-        restore().map_err(|source| self.failed(source))
+        restore().map_err(|source| self.classify_error(source))
     }
 }

@@ -19,24 +19,24 @@ pub(super) use regions;
 
 impl SqliteStore<VersionTable> {
     /// Records that `regions` are members of the scope at `now`.
-    pub fn heard_of(&self, regions: &[RegionName], now: WallTime) -> Result<(), StoreError> {
+    pub fn record_members(&self, regions: &[RegionName], now: WallTime) -> Result<(), StoreError> {
         let put = "INSERT OR REPLACE INTO region (name, heard) VALUES (?1, ?2)";
         let put = |region: &RegionName| {
             let with = params![region.as_str(), now.0.cast_signed()];
             self.connection().prepare_cached(put)?.execute(with)
         };
         let done = regions.iter().try_for_each(|region| put(region).map(drop));
-        done.map_err(|source| self.failed(source))
+        done.map_err(|source| self.classify_error(source))
     }
 
     /// Returns the regions that were members at any time after `at`.
-    pub fn heard_since(&self, at: WallTime) -> Result<Vec<RegionName>, StoreError> {
+    pub fn members_since(&self, at: WallTime) -> Result<Vec<RegionName>, StoreError> {
         let read = || -> rusqlite::Result<Vec<RegionName>> {
             let mut query =
                 self.connection().prepare_cached("SELECT name FROM region WHERE heard > ?1")?;
             let name = |row: &rusqlite::Row<'_>| Ok(row.get::<_, String>(0)?.into());
             query.query_map([at.0.cast_signed()], name)?.collect()
         };
-        read().map_err(|source| self.failed(source))
+        read().map_err(|source| self.classify_error(source))
     }
 }

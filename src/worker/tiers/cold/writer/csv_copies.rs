@@ -3,8 +3,8 @@
 //! The copies form a separate table, so they are replicated, verified and repaired like other files.
 
 use super::{TableWriter, WriterError};
-use crate::tiers::cold::versions::{Entry, IdsBySource, TableFile};
-use crate::tiers::cold::{TRADES, TRADES_CSV, day};
+use crate::tiers::cold::versions::{IdsBySource, TableFile, VersionEntry};
+use crate::tiers::cold::{TRADES, TRADES_CSV, partition_date};
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::model::checks::CHECKS_SINCE;
 use cryptorun_core::types::time::WallTime;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Retention of replaced CSV copies. Short, because CSV readers load every file in a folder.
-pub(super) const KEEP: Duration = Duration::from_secs(60);
+pub(super) const CSV_RETENTION: Duration = Duration::from_secs(60);
 /// Limits the work per step, because live trades wait while copies are written.
 const ROWS_PER_STEP: u64 = 1_000_000;
 const FILES_PER_STEP: usize = 100;
@@ -26,13 +26,16 @@ impl TableWriter {
     }
 
     /// Returns the version that adds missing copies and removes outdated ones.
-    pub(super) async fn csv_copies(&self, token: Token) -> Result<Option<Entry>, WriterError> {
+    pub(super) async fn build_csv_version(
+        &self,
+        token: Token,
+    ) -> Result<Option<VersionEntry>, WriterError> {
         let is_supported =
             self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
         let Some(quiet) = self.csv_after.filter(|_| is_supported) else { return Ok(None) };
         let files = self
             .versions()
-            .ask(|store| Ok((store.live_files(TRADES)?, store.live_files(TRADES_CSV)?)));
+            .run_query(|store| Ok((store.live_files(TRADES)?, store.live_files(TRADES_CSV)?)));
         let (originals, copies) = files.await?;
         let (missing, outdated) = plan(&originals, copies, self.clock.wall(), quiet);
         if missing.is_empty() && outdated.is_empty() {
@@ -52,9 +55,15 @@ impl TableWriter {
             }
         };
         let notes = VersionNotes { corrects: !outdated.is_empty(), ..VersionNotes::default() };
-        self.make_noted(TRADES_CSV, token, (IdsBySource::new(), notes), outdated, |_| Ok(files))
-            .await
-            .map(Some)
+        self.build_version_with_notes(
+            TRADES_CSV,
+            token,
+            (IdsBySource::new(), notes),
+            outdated,
+            |_| Ok(files),
+        )
+        .await
+        .map(Some)
     }
 }
 
@@ -67,7 +76,7 @@ fn plan(
 ) -> (Vec<DataFile>, Vec<DataFile>) {
     let live: BTreeSet<_> = originals.iter().map(|it| Some(it.file.hash)).collect();
     let copied: BTreeSet<_> = copies.iter().map(|it| it.file.csv_of).collect();
-    let (today, mut rows) = (day(now), 0);
+    let (today, mut rows) = (partition_date(now), 0);
     let is_over = |day: &&[TableFile]| {
         day.iter().all(|it| it.file.date < today && now.since(it.since).to_duration() >= quiet)
     };

@@ -1,11 +1,11 @@
 //! Builds versions of the tables other than `trades`: candles of all intervals, and quotes.
 
-use super::{TableWriter, WriterError, days};
-use crate::tiers::cold::closed::Closed;
+use super::{TableWriter, WriterError, write_daily_files};
+use crate::tiers::cold::closed::NewClosedCandles;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::quotes::{NewQuotes, RecentQuotes};
 use crate::tiers::cold::rollup::RollupOutput;
-use crate::tiers::cold::versions::{Entry, IMPORTED_MINUTES, IdsBySource};
+use crate::tiers::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionEntry};
 use crate::tiers::cold::{CANDLES, INTERVALS, QUOTES};
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::intervals::Interval;
@@ -26,35 +26,41 @@ impl TableWriter {
     pub(super) async fn begin_datasets(&mut self) -> Result<(), WriterError> {
         self.begin_candles().await?;
         if let Some(quotes) = &mut self.quotes {
-            quotes.begin(&self.copier.versions.ask(|store| store.ids(QUOTES)).await?);
+            quotes.resume(&self.copier.versions.run_query(|store| store.ids(QUOTES)).await?);
         }
         Ok(())
     }
 
     async fn begin_candles(&mut self) -> Result<(), WriterError> {
         let Some(closed) = &mut self.closed else { return Ok(()) };
-        let known = self.copier.versions.ask(|store| store.ids(CANDLES)).await?;
+        let known = self.copier.versions.run_query(|store| store.ids(CANDLES)).await?;
         let is_token = |name: &String| name.parse::<Token>().is_ok();
         let (records, whole) = known.into_iter().partition(|(name, _)| is_token(name));
-        closed.begin(records);
-        self.longer.begin(whole);
+        closed.resume(records);
+        self.rollup.resume(whole);
         Ok(())
     }
 
     /// Builds the pending versions of the candle and quote tables.
-    pub(super) async fn datasets(&mut self, token: Token) -> Result<Vec<Entry>, WriterError> {
-        let mut made = self.candles(token).await?;
+    pub(super) async fn build_dataset_versions(
+        &mut self,
+        token: Token,
+    ) -> Result<Vec<VersionEntry>, WriterError> {
+        let mut made = self.build_candle_versions(token).await?;
         made.extend(self.quotes(token).await?);
         Ok(made)
     }
 
-    async fn candles(&mut self, token: Token) -> Result<Vec<Entry>, WriterError> {
+    async fn build_candle_versions(
+        &mut self,
+        token: Token,
+    ) -> Result<Vec<VersionEntry>, WriterError> {
         let Some(closed) = &mut self.closed else { return Ok(Vec::new()) };
-        let Some(Closed { rows, records, reach }) = closed.take().await? else {
+        let Some(NewClosedCandles { rows, records, progress }) = closed.take().await? else {
             return Ok(Vec::new());
         };
-        let imported = self.copier.versions.ask(|store| store.ids(IMPORTED_MINUTES)).await?;
-        let summed = match self.longer.take(rows, reach, &imported, &self.copier).await {
+        let imported = self.copier.versions.run_query(|store| store.ids(IMPORTED_MINUTES)).await?;
+        let summed = match self.rollup.add_minutes(rows, progress, &imported, &self.copier).await {
             Ok(summed) => summed,
             // Retry later and let the other tables proceed. The warm scope retains its records for a week.
             Err(
@@ -67,39 +73,48 @@ impl TableWriter {
             }
             Err(error) => return Err(error),
         };
-        let RollupOutput { minutes, longer, whole } = summed;
-        self.note_seams(&minutes, &imported);
-        let ids = records.into_iter().chain(whole).collect();
+        let RollupOutput { minutes, longer, complete_minutes } = summed;
+        self.mark_boundary_minutes(&minutes, &imported);
+        let ids = records.into_iter().chain(complete_minutes).collect();
         let write = move |folder: &Folder| {
-            days(folder, CANDLES, minutes, |candle| candle.open_us, candles::write)
+            write_daily_files(folder, CANDLES, minutes, |candle| candle.open_us, candles::write)
         };
-        let mut made = vec![self.make(CANDLES, token, ids, Vec::new(), write).await?];
+        let mut made = vec![self.build_version(CANDLES, token, ids, Vec::new(), write).await?];
         if !longer.is_empty() {
             let write = move |folder: &Folder| {
-                days(folder, INTERVALS, longer, |(_, candle)| candle.open_us, intervals::write)
+                write_daily_files(
+                    folder,
+                    INTERVALS,
+                    longer,
+                    |(_, candle)| candle.open_us,
+                    intervals::write,
+                )
             };
-            made.push(self.make(INTERVALS, token, BTreeMap::new(), Vec::new(), write).await?);
+            made.push(
+                self.build_version(INTERVALS, token, BTreeMap::new(), Vec::new(), write).await?,
+            );
         }
         Ok(made)
     }
 
     /// Marks incomplete minutes near imported trades for a rebuild, because the warm tier does not have those trades.
-    fn note_seams(&mut self, minutes: &[TableCandle], imported: &IdsBySource) {
+    fn mark_boundary_minutes(&mut self, minutes: &[TableCandle], imported: &IdsBySource) {
         let Some(writing) = &mut self.writing else { return };
         for candle in minutes.iter().filter(|it| !it.complete) {
             let (source, minute) = (candle.source(), candle.open_us / Interval::Minute.micros());
             if imported.get(&source).is_some_and(|minutes| minutes.contains(minute)) {
-                writing.seams.entry(source).or_default().insert(minute);
+                writing.boundary_minutes.entry(source).or_default().insert(minute);
             }
         }
     }
 
-    async fn quotes(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {
+    async fn quotes(&mut self, token: Token) -> Result<Option<VersionEntry>, WriterError> {
         let Some((rows, seconds)) = self.quotes.as_mut().and_then(NewQuotes::take) else {
             return Ok(None);
         };
-        let write =
-            move |folder: &Folder| days(folder, QUOTES, rows, |quote| quote.at_us, quotes::write);
-        self.make(QUOTES, token, seconds, Vec::new(), write).await.map(Some)
+        let write = move |folder: &Folder| {
+            write_daily_files(folder, QUOTES, rows, |quote| quote.at_us, quotes::write)
+        };
+        self.build_version(QUOTES, token, seconds, Vec::new(), write).await.map(Some)
     }
 }

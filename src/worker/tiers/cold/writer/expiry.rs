@@ -4,8 +4,8 @@
 
 use super::{TableWriter, WriterError, spans};
 use crate::ingest::ids::IdSet;
-use crate::tiers::cold::versions::{Entry, IdsBySource};
-use crate::tiers::cold::{CANDLES, PARQUET_TABLES, TRADES, day};
+use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
+use crate::tiers::cold::{CANDLES, PARQUET_TABLES, TRADES, partition_date};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::types::time::WallTime;
@@ -24,17 +24,17 @@ impl TableWriter {
 
     /// Returns the version that removes a table's oldest expired days. Their ids are released, so that they can be
     /// imported again under a longer retention.
-    pub(super) async fn without_expired(
+    pub(super) async fn build_expiry_version(
         &mut self,
         token: Token,
-    ) -> Result<Option<Entry>, WriterError> {
+    ) -> Result<Option<VersionEntry>, WriterError> {
         let stated = self.prover.as_ref().map(|it| it.proofs().expired_before());
         let Some(before) = self.first_retained_day().min(stated) else { return Ok(None) };
         for table in PARQUET_TABLES {
             let times = 0..before.0 * 1000;
             let old = self
                 .versions()
-                .ask(move |store| store.files_during(table, WallTime(u64::MAX), &times));
+                .run_query(move |store| store.files_during(table, WallTime(u64::MAX), &times));
             let old = old.await?;
             let files = old.chunk_by(|a, b| a.date == b.date).take(DAYS_PER_STEP).flatten();
             let files: Vec<DataFile> = files.cloned().collect();
@@ -48,15 +48,20 @@ impl TableWriter {
                 writing.release(&released);
                 writing.removal = None;
             }
-            let through = day(WallTime(last_us / 1000));
+            let through = partition_date(WallTime(last_us / 1000));
             tracing::info!(scope = %self.copier.scope, table, through, "removing days past the retention");
             let notes = VersionNotes {
                 released: spans(released),
                 corrects: true,
                 ..VersionNotes::default()
             };
-            let made = self
-                .make_noted(table, token, (IdsBySource::new(), notes), files, |_| Ok(Vec::new()));
+            let made = self.build_version_with_notes(
+                table,
+                token,
+                (IdsBySource::new(), notes),
+                files,
+                |_| Ok(Vec::new()),
+            );
             return made.await.map(Some);
         }
         Ok(None)
@@ -70,7 +75,7 @@ impl TableWriter {
     /// Returns, by source, the minutes that the warm tier has supplied up to the end of the day containing `at_us`.
     async fn minutes_up_to(&self, at_us: u64) -> Result<IdsBySource, WriterError> {
         let end = Interval::Day.floor(at_us) / Interval::Minute.micros() + Interval::Day.minutes();
-        let mut all = self.versions().ask(|store| store.ids(CANDLES)).await?;
+        let mut all = self.versions().run_query(|store| store.ids(CANDLES)).await?;
         all.retain(|name, _| name.parse::<Token>().is_err());
         all.values_mut().for_each(|minutes| *minutes = minutes.within(&IdSet::span(0, end - 1)));
         Ok(all)

@@ -4,18 +4,18 @@
 //! live trades come from the warm scope's own forks.
 
 use super::imported::stale_minutes;
-use super::{TableWriter, WriterError, Writing, spans, write_trades};
+use super::{TableWriter, WriterError, WriterState, spans, write_trades};
 use crate::ingest::ids::IdSet;
 use crate::replication::forks;
-use crate::scope::ScopeParts;
+use crate::scope::ScopeContext;
 use crate::scope::tier::{ForkMergeResult, ForkMerger, TierError};
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::copier::MissingFile;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::versions::{Entry, IdsBySource, entries};
+use crate::tiers::cold::versions::{IdsBySource, VersionEntry, decode_record_entries};
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_archive::trades::Trade;
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::{ImportNote, VersionNotes};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
@@ -28,7 +28,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct ForkedVersion {
     /// The version's trades. Empty if the table already has all of them.
-    trades: Vec<Trade>,
+    trades: Vec<TableTrade>,
     ids: IdsBySource,
     import: Option<ImportNote>,
 }
@@ -37,15 +37,17 @@ pub struct ForkedVersion {
 impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
     fn gather(
         &self,
-        parts: &ScopeParts,
+        parts: &ScopeContext,
         others: Vec<RegionName>,
-        looked_at: Hash,
+        forks_digest: Hash,
     ) -> BoxFuture<'static, Result<Vec<ForkedVersion>, String>> {
         let (sink, copier) = (parts.sink.clone(), Arc::clone(&self.copier));
         let known = self.writing.as_ref().map(|writing| writing.ids.clone()).unwrap_or_default();
         Box::pin(async move {
-            let records = forks::gather(&sink, &copier.regions, &others).await.of(looked_at)?;
-            let imports = copier.versions.ask(|store| store.imports()).await;
+            let records = forks::gather(&sink, &copier.regions, &others)
+                .await
+                .into_reviewed_records(forks_digest)?;
+            let imports = copier.versions.run_query(|store| store.imports()).await;
             let imports = imports.map_err(|error| error.to_string())?.into_iter();
             let reverted = imports.filter(|it| it.reverted_by.is_some()).map(|it| it.id).collect();
             let mut found = Vec::new();
@@ -56,7 +58,9 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
                     files.clone().map(|file| MissingFile::new(TRADES, file.clone())).collect();
                 copier.fetch_missing(wanted, Some(region)).await.map_err(|it| it.to_string())?;
                 for file in files {
-                    trades.extend(copier.trades(TRADES, file).await.map_err(|it| it.to_string())?);
+                    trades.extend(
+                        copier.read_trades(TRADES, file).await.map_err(|it| it.to_string())?,
+                    );
                 }
                 let ids = entry.ids().map(|(source, ids)| (source.clone(), ids)).collect();
                 found.push(ForkedVersion {
@@ -76,7 +80,7 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
         let Some(writing) = &mut self.writing else { return Ok(ForkMergeResult::default()) };
         let mut taken = ForkMergeResult::default();
         for version in forked {
-            taken.add(match version.import {
+            taken.count_row(match version.import {
                 Some(_) => writing.merge_import(version.clone()),
                 None => writing.merge_trades(&version.trades),
             });
@@ -85,19 +89,19 @@ impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
     }
 }
 
-impl Writing {
+impl WriterState {
     /// Buffers the forked trades that the table lacks, and returns their number.
-    fn merge_trades(&mut self, trades: &[Trade]) -> u64 {
+    fn merge_trades(&mut self, trades: &[TableTrade]) -> u64 {
         let gained = trades.iter().filter(|it| self.add(&it.source(), (*it).clone())).count();
         if gained > 0 {
-            self.cover(trades);
+            self.record_time_ranges(trades);
         }
         gained as u64
     }
 
     fn merge_import(&mut self, mut version: ForkedVersion) -> u64 {
         let is_known =
-            |it: &Trade| self.ids.get(&it.source()).is_some_and(|ids| ids.contains(it.id));
+            |it: &TableTrade| self.ids.get(&it.source()).is_some_and(|ids| ids.contains(it.id));
         version.trades.retain(|trade| !is_known(trade));
         let gained = version.trades.len() as u64;
         if gained > 0 {
@@ -116,10 +120,10 @@ impl Writing {
 
 impl TableWriter {
     /// Returns the version for the next import batch from a fork merge. Each batch gets its own record.
-    pub(super) async fn merged_import(
+    pub(super) async fn build_merged_import_version(
         &mut self,
         token: Token,
-    ) -> Result<Option<Entry>, WriterError> {
+    ) -> Result<Option<VersionEntry>, WriterError> {
         let Some(writing) = &mut self.writing else { return Ok(None) };
         let Some(ForkedVersion { trades, ids, import }) =
             writing.merged_imports.as_mut().and_then(|it| it.pop_front())
@@ -128,7 +132,7 @@ impl TableWriter {
             return Ok(None);
         };
         let mut times: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-        for run in trades.chunk_by(Trade::has_source_of) {
+        for run in trades.chunk_by(TableTrade::has_same_source) {
             times.entry(run[0].source()).or_default().extend(run.iter().map(|it| it.at_us));
         }
         let rows = times.iter().map(|(source, it)| (source.clone(), it.len() as u64)).collect();
@@ -137,17 +141,19 @@ impl TableWriter {
             (import.map(|note| ImportNote { rows, ..note }), spans(stale.collect()));
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
-        self.copier.imports.come.notify_one(); // Trigger the rebuild of the batch's candles.
-        self.make_noted(TRADES, token, (ids, notes), Vec::new(), write).await.map(Some)
+        self.copier.imports.work_available.notify_one(); // Trigger the rebuild of the batch's candles.
+        self.build_version_with_notes(TRADES, token, (ids, notes), Vec::new(), write)
+            .await
+            .map(Some)
     }
 }
 
 /// Returns the result that merging these forked records would have, without merging them.
-pub fn compare(known: &IdsBySource, records: &[(RegionName, Bytes)]) -> ForkMergeResult {
+pub fn preview_fork_merge(known: &IdsBySource, records: &[(RegionName, Bytes)]) -> ForkMergeResult {
     let mut taken = ForkMergeResult::default();
     lacking_trades(known, BTreeSet::new(), records)
         .iter()
-        .for_each(|(.., lacking)| taken.add(*lacking));
+        .for_each(|(.., lacking)| taken.count_row(*lacking));
     taken
 }
 
@@ -157,17 +163,17 @@ fn lacking_trades<'a>(
     known: &IdsBySource,
     mut reverted: BTreeSet<String>,
     records: &'a [(RegionName, Bytes)],
-) -> Vec<(&'a RegionName, Entry, u64)> {
+) -> Vec<(&'a RegionName, VersionEntry, u64)> {
     let mut versions = Vec::new();
     for (region, record) in records {
-        let entries = entries(record).map(|(_, entries)| entries).unwrap_or_default();
+        let entries = decode_record_entries(record).map(|(_, entries)| entries).unwrap_or_default();
         versions.extend(entries.into_iter().filter(|it| it.table == TRADES).map(|it| (region, it)));
     }
     let notes = versions.iter().filter_map(|(_, entry)| entry.version.notes.import.as_ref());
     reverted.extend(notes.filter(|note| note.reverts).map(|note| note.id.clone()));
     let (none, count) =
         (IdSet::new(), |ids: IdSet| ids.ranges().map(|it| it.count()).fold(0, u64::saturating_add));
-    let counted = |(region, entry): (&'a RegionName, Entry)| {
+    let counted = |(region, entry): (&'a RegionName, VersionEntry)| {
         let is_reverted =
             entry.version.notes.import.as_ref().is_some_and(|it| reverted.contains(&it.id));
         let ids =

@@ -8,13 +8,15 @@ use crate::ingest::model::IdRange;
 use crate::scope::tier::PendingWrite;
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::import::{BatchImportError, ImportBatch, Reply, Work};
-use crate::tiers::cold::versions::{Entry, IdsBySource};
+use crate::tiers::cold::import::{BatchImportError, ImportBatch, ImportJob, ImportJobResult};
+use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
 use cryptorun_archive::import::batch::Group;
-use cryptorun_archive::import::compare::{Compared, MARGIN_US, Nearby, TableIds, compare};
+use cryptorun_archive::import::compare::{
+    ImportComparison, MARGIN_US, NearbyTrades, TableIds, compare,
+};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::Trade;
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -33,7 +35,7 @@ const MARGIN_MINUTES: u64 = 60;
 /// The rows and ids that an import batch adds to the table.
 #[derive(Default)]
 struct Additions {
-    trades: Vec<Trade>,
+    trades: Vec<TableTrade>,
     ids: IdsBySource,
     stale: IdsBySource,
     counts: Vec<ImportedRows>,
@@ -49,13 +51,13 @@ impl TableWriter {
             None => self.background_step(token).await,
             Some((work, answer)) => {
                 let done = match work {
-                    Work::Batch(batch) => self.import_batch(batch, token).await,
-                    Work::Revert(note) => self.revert_step(note, token).await,
-                    Work::Rebuild => self.rebuild_step(token).await.map_err(Into::into),
+                    ImportJob::Batch(batch) => self.import_batch(batch, token).await,
+                    ImportJob::Revert(note) => self.revert_step(note, token).await,
+                    ImportJob::Rebuild => self.rebuild_step(token).await.map_err(Into::into),
                 };
                 match done {
                     Ok((made, reply)) if !made.is_empty() => {
-                        self.asked = Some((answer, reply));
+                        self.pending_import_reply = Some((answer, reply));
                         made
                     }
                     // Nothing was written, so reply now. A disconnected client will retry.
@@ -66,19 +68,19 @@ impl TableWriter {
                 }
             }
         };
-        let rows = made.iter().flat_map(Entry::encode).collect();
+        let rows = made.iter().flat_map(VersionEntry::encode).collect();
         Ok(PendingWrite { rows, count: made.len() as u32, ..PendingWrite::default() })
     }
 
     pub(super) fn reply_to_import(&mut self) {
-        if let Some((answer, reply)) = self.asked.take() {
+        if let Some((answer, reply)) = self.pending_import_reply.take() {
             let _ = answer.send(Ok(reply));
         }
     }
 
     /// Removes imported rows that live trades displace, or rebuilds the candles of an import whose client has
     /// disconnected.
-    async fn background_step(&mut self, token: Token) -> Vec<Entry> {
+    async fn background_step(&mut self, token: Token) -> Vec<VersionEntry> {
         let step = match &self.writing {
             Some(writing) if !writing.displacing.is_empty() => self.displace_step(token).await,
             Some(writing) if !writing.is_importing => self.rebuild_step(token).await,
@@ -89,7 +91,7 @@ impl TableWriter {
             Default::default()
         });
         if reply.has_more {
-            self.copier.imports.come.notify_one();
+            self.copier.imports.work_available.notify_one();
         }
         made
     }
@@ -98,7 +100,7 @@ impl TableWriter {
         &mut self,
         mut batch: ImportBatch,
         token: Token,
-    ) -> Result<(Vec<Entry>, Reply), BatchImportError> {
+    ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
         let Some(writing) = &mut self.writing else { return Err(BatchImportError::NotWriter) };
         writing.is_importing = true;
         let (is_dry, note, selection) =
@@ -107,12 +109,12 @@ impl TableWriter {
             batch.groups.iter().map(Group::source).filter_map(|it| writing.ids.get_key_value(&it));
         let stored_ids: IdsBySource =
             stored_ids.map(|(source, ids)| (source.clone(), ids.clone())).collect();
-        let is_selected = |it: &&Trade| {
+        let is_selected = |it: &&TableTrade| {
             selection.times.contains(&it.at_us) && selection.has_source(&it.venue, &it.symbol)
         };
-        let unwritten: Vec<Trade> = writing.new.iter().filter(is_selected).cloned().collect();
+        let unwritten: Vec<TableTrade> = writing.new.iter().filter(is_selected).cloned().collect();
         let times = selection.times.clone();
-        let read = self.versions().ask(move |store| {
+        let read = self.versions().run_query(move |store| {
             Ok((store.files_during(TRADES, WallTime(u64::MAX), &times)?, store.ownership()?))
         });
         let (files, ownership) = read.await.map_err(WriterError::from)?;
@@ -125,22 +127,24 @@ impl TableWriter {
             additions(batch, nearby, &stored_ids, &own)
         };
         let Additions { trades, ids, mut stale, counts } =
-            self.versions().run(sift).await.ok_or(WriterError::Stopped)??;
+            self.versions().run_blocking(sift).await.ok_or(WriterError::Stopped)??;
         let added =
             counts.iter().filter(|it| it.new > 0).map(|it| (it.source.clone(), it.new)).collect();
-        let reply = Reply { rows: counts, has_more: false };
+        let reply = ImportJobResult { rows: counts, has_more: false };
         if is_dry || trades.is_empty() {
             return Ok((Vec::new(), reply));
         }
         let (is_tracked, import) =
             (note.is_some(), note.map(|note| ImportNote { rows: added, ..note }));
         self.add_neighbours(&ids, &mut stale).await?;
-        let lasts = trades.chunk_by(Trade::has_source_of).filter_map(<[Trade]>::last);
+        let lasts = trades.chunk_by(TableTrade::has_same_source).filter_map(<[TableTrade]>::last);
         let lasts: Vec<_> = lasts.map(|it| (it.source(), (it.id, it.at_us))).collect();
         let stale = if is_tracked { spans(stale) } else { BTreeMap::new() };
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
-        let made = self.make_noted(TRADES, token, (ids.clone(), notes), Vec::new(), write).await?;
+        let made = self
+            .build_version_with_notes(TRADES, token, (ids.clone(), notes), Vec::new(), write)
+            .await?;
         if let Some(writing) = &mut self.writing {
             writing.removal = None;
             writing.last_imported.extend(lasts);
@@ -171,12 +175,12 @@ fn read_nearby(
     files: &[DataFile],
     selection: &Selection,
     groups: &[Group],
-    unwritten: Vec<Trade>,
-) -> Result<BTreeMap<String, Nearby>, WriterError> {
-    let mut nearby: BTreeMap<String, Nearby> =
-        groups.iter().map(|it| (it.source(), Nearby::new(&it.trades))).collect();
-    let offer = |nearby: &mut BTreeMap<String, Nearby>, trades: &[Trade]| {
-        for run in trades.chunk_by(Trade::has_source_of) {
+    unwritten: Vec<TableTrade>,
+) -> Result<BTreeMap<String, NearbyTrades>, WriterError> {
+    let mut nearby: BTreeMap<String, NearbyTrades> =
+        groups.iter().map(|it| (it.source(), NearbyTrades::new(&it.trades))).collect();
+    let offer = |nearby: &mut BTreeMap<String, NearbyTrades>, trades: &[TableTrade]| {
+        for run in trades.chunk_by(TableTrade::has_same_source) {
             if let Some(nearby) = nearby.get_mut(&run[0].source()) {
                 run.iter().for_each(|trade| nearby.offer(trade.clone()));
                 nearby.end_of_file();
@@ -195,7 +199,7 @@ fn read_nearby(
 
 fn additions(
     batch: ImportBatch,
-    mut nearby: BTreeMap<String, Nearby>,
+    mut nearby: BTreeMap<String, NearbyTrades>,
     stored_ids: &IdsBySource,
     own: &IdsBySource,
 ) -> Result<Additions, BatchImportError> {
@@ -208,11 +212,11 @@ fn additions(
             is_own: &|id| own.is_some_and(|ids| ids.contains(id)),
             live_from_us: batch.live_from_us.get(&source).copied(),
         };
-        let nearby = nearby.remove(&source).map(Nearby::finish).unwrap_or_default();
-        let Compared { mut new, ids, counts, conflict } =
+        let nearby = nearby.remove(&source).map(NearbyTrades::finish).unwrap_or_default();
+        let ImportComparison { mut new, ids, counts, conflict } =
             compare(source.clone(), group.trades, nearby, &table);
         if let Some(why) = conflict.filter(|_| !batch.skips_conflicts) {
-            return Err(BatchImportError::OtherTrade { source_name: source, why });
+            return Err(BatchImportError::ConflictingTrade { source_name: source, why });
         }
         runs += ids.len();
         if runs > RUNS_MAX {

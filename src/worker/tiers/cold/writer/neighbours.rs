@@ -7,10 +7,10 @@ use crate::ingest::ids::IdSet;
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
 use crate::tiers::cold::versions::{IdsBySource, VersionStore};
-use cryptorun_archive::import::batch::is_timed;
+use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::Trade;
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::types::time::WallTime;
 use std::sync::Arc;
@@ -23,14 +23,14 @@ impl TableWriter {
         stale: &mut IdsBySource,
     ) -> Result<(), WriterError> {
         let (stored, mut wanted) =
-            (self.versions().ask(|store| store.ids(TRADES)).await?, IdsBySource::new());
+            (self.versions().run_query(|store| store.ids(TRADES)).await?, IdsBySource::new());
         for (source, changed) in changed {
             let beside = changed
                 .ranges()
-                .filter(|ids| !is_timed(ids.last))
+                .filter(|ids| !is_synthetic_id(ids.last))
                 .flat_map(|ids| [ids.first.wrapping_sub(1), ids.last + 1]);
             let beside = beside.filter(|id| {
-                !is_timed(*id) && stored.get(source).is_some_and(|ids| ids.contains(*id))
+                !is_synthetic_id(*id) && stored.get(source).is_some_and(|ids| ids.contains(*id))
             });
             let known = self.writing.as_ref().and_then(|it| it.last_imported.get(source));
             for id in beside {
@@ -51,7 +51,7 @@ impl TableWriter {
         let all = |store: &mut VersionStore| {
             store.files_during(TRADES, WallTime(u64::MAX), &(0..u64::MAX))
         };
-        let mut files = self.versions().ask(all).await?;
+        let mut files = self.versions().run_query(all).await?;
         files.sort_by_key(|file| {
             first
                 .saturating_sub(minute(file.last_us))
@@ -60,7 +60,7 @@ impl TableWriter {
         let folder = Arc::clone(&self.copier.folder);
         let found = self
             .versions()
-            .run(move || find(&folder, &files, wanted))
+            .run_blocking(move || find_trade_minutes(&folder, &files, wanted))
             .await
             .ok_or(WriterError::Stopped)??;
         found
@@ -71,7 +71,7 @@ impl TableWriter {
 }
 
 /// Returns the minutes of the `wanted` trades. Reads `files` in order until all are found.
-fn find(
+fn find_trade_minutes(
     folder: &Folder,
     files: &[DataFile],
     mut wanted: IdsBySource,
@@ -87,7 +87,7 @@ fn find(
         }
         let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
         while let Some(trades) = scanner.trades(&selection)? {
-            for run in trades.chunk_by(Trade::has_source_of) {
+            for run in trades.chunk_by(TableTrade::has_same_source) {
                 let Some(ids) = wanted.get_mut(&run[0].source()) else { continue };
                 for trade in run.iter().filter(|trade| ids.remove(trade.id)) {
                     minutes.entry(trade.source()).or_default().insert(minute(trade.at_us));

@@ -4,21 +4,21 @@
 //! and only once the table is proven to have all of their live trades.
 
 use super::imported::STEP_TIME;
-use super::{TableWriter, WriterError, days, spans};
+use super::{TableWriter, WriterError, spans, write_daily_files};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
-use crate::storage::fenced_log::proofs::Proof;
+use crate::storage::fenced_log::proofs::SourceProof;
 use crate::storage::fenced_log::store::StoreError;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::import::Reply;
-use crate::tiers::cold::versions::{Entry, IdsBySource, STALE_MINUTES, VersionStore};
+use crate::tiers::cold::import::ImportJobResult;
+use crate::tiers::cold::versions::{IdsBySource, STALE_MINUTES, VersionEntry, VersionStore};
 use crate::tiers::cold::{CANDLES, INTERVALS, TRADES};
 use crate::tiers::quality;
 use cryptorun_archive::candles::{self, TableCandle};
 use cryptorun_archive::intervals::{self, Interval};
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::series::{self, MinuteSum};
-use cryptorun_archive::trades::Trade;
+use cryptorun_archive::trades::TableTrade;
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
@@ -36,7 +36,7 @@ const MINUTE_US: u64 = 60_000_000;
 type IntervalKey = (Interval, String, u64);
 
 /// The stale minutes of one day, or of part of a day, with the files needed to rebuild them.
-struct Day {
+struct StaleDay {
     stale: IdsBySource,
     /// Stale minutes of the same day that are left to later parts.
     postponed: IdsBySource,
@@ -46,8 +46,8 @@ struct Day {
     longer: Vec<DataFile>,
 }
 
-struct Step {
-    days: Vec<Day>,
+struct RebuildStep {
+    days: Vec<StaleDay>,
     has_more: bool,
     stored: IdsBySource,
     imported: IdsBySource,
@@ -59,13 +59,13 @@ struct Step {
 }
 
 /// One minute's aggregate of the stored trades.
-struct Summed {
+struct MinuteAggregate {
     sum: MinuteSum,
     has_live: bool,
     has_imported: bool,
 }
 
-enum Joined {
+enum LiveMinuteRebuild {
     Ready(Box<TableCandle>),
     Waiting,
 }
@@ -80,46 +80,55 @@ impl TableWriter {
     pub(super) async fn rebuild_step(
         &mut self,
         token: Token,
-    ) -> Result<(Vec<Entry>, Reply), WriterError> {
+    ) -> Result<(Vec<VersionEntry>, ImportJobResult), WriterError> {
         let now_us = self.clock.wall().0 * 1000;
-        let seams =
-            self.writing.as_mut().map(|it| std::mem::take(&mut it.seams)).unwrap_or_default();
+        let seams = self
+            .writing
+            .as_mut()
+            .map(|it| std::mem::take(&mut it.boundary_minutes))
+            .unwrap_or_default();
         let proofs = self.prover.iter().flat_map(|prover| {
-            let proof = |(source, proof): (&Source, &Proof)| {
+            let proof = |(source, proof): (&Source, &SourceProof)| {
                 (source.to_string(), (proof.proven_to, prover.ledger().not_issued(source)))
             };
             prover.proofs().sources().map(proof).collect::<Vec<_>>()
         });
         let (proofs, again) = (proofs.collect(), seams.clone());
-        let Some(step) =
-            self.versions().ask(move |store| Step::plan(store, again, proofs, now_us)).await?
+        let Some(step) = self
+            .versions()
+            .run_query(move |store| RebuildStep::plan(store, again, proofs, now_us))
+            .await?
         else {
             return Ok(Default::default());
         };
         let folder = Arc::clone(&self.copier.folder);
-        let run = self.versions().run(move || step.run(&folder)).await;
+        let run = self.versions().run_blocking(move || step.run(&folder)).await;
         let (changes, rebuilt, has_more) = run.ok_or(WriterError::Stopped)??;
         if let Some(writing) = &mut self.writing {
             let left = seams.into_iter().map(|(source, it)| {
                 (rebuilt.get(&source).map_or(it.clone(), |done| it.without(done)), source)
             });
-            writing.seams.extend(
+            writing.boundary_minutes.extend(
                 left.filter(|(minutes, _)| !minutes.is_empty())
                     .map(|(minutes, source)| (source, minutes)),
             );
         }
         let mut made = Vec::new();
         if rebuilt.values().all(IdSet::is_empty) {
-            return Ok((made, Reply::default()));
+            return Ok((made, ImportJobResult::default()));
         }
         for (table, Change { files, replaced }) in [CANDLES, INTERVALS].into_iter().zip(changes) {
             if !files.is_empty() || !replaced.is_empty() {
                 let notes =
                     VersionNotes { corrects: !replaced.is_empty(), ..VersionNotes::default() };
                 made.push(
-                    self.make_noted(table, token, (IdsBySource::new(), notes), replaced, |_| {
-                        Ok(files)
-                    })
+                    self.build_version_with_notes(
+                        table,
+                        token,
+                        (IdsBySource::new(), notes),
+                        replaced,
+                        |_| Ok(files),
+                    )
                     .await?,
                 );
             }
@@ -127,16 +136,20 @@ impl TableWriter {
         // Record this in the `trades` table, to keep it ordered with the versions that marked the minutes stale.
         let notes = VersionNotes { rebuilt: spans(rebuilt), ..VersionNotes::default() };
         made.push(
-            self.make_noted(TRADES, token, (IdsBySource::new(), notes), Vec::new(), |_| {
-                Ok(Vec::new())
-            })
+            self.build_version_with_notes(
+                TRADES,
+                token,
+                (IdsBySource::new(), notes),
+                Vec::new(),
+                |_| Ok(Vec::new()),
+            )
             .await?,
         );
-        Ok((made, Reply { rows: Vec::new(), has_more }))
+        Ok((made, ImportJobResult { rows: Vec::new(), has_more }))
     }
 }
 
-impl Step {
+impl RebuildStep {
     fn plan(
         store: &VersionStore,
         seams: IdsBySource,
@@ -173,7 +186,7 @@ impl Step {
             };
             let end = times.end / MINUTE_US;
             next = first_from(end);
-            days.push(Day {
+            days.push(StaleDay {
                 stale: stale_in(first..end),
                 postponed: stale_in(end..day.end / MINUTE_US),
                 times,
@@ -212,7 +225,7 @@ impl Step {
     fn rebuild(
         &self,
         folder: &Folder,
-        day: &Day,
+        day: &StaleDay,
         [minutes, longer]: &mut [Change; 2],
     ) -> Result<IdsBySource, WriterError> {
         let selection = Selection::of_sources(day.stale.keys());
@@ -238,12 +251,17 @@ impl Step {
                 continue;
             }
             with_live.entry(source.clone()).or_default().insert(minute);
-            match self.join(&source, summed, &stored).filter(|_| has(&day.stale, &source, minute)) {
-                Some(Joined::Ready(candle)) => {
+            match self
+                .rebuild_live_minute(&source, summed, &stored)
+                .filter(|_| has(&day.stale, &source, minute))
+            {
+                Some(LiveMinuteRebuild::Ready(candle)) => {
                     joined.entry(source).or_default().insert(minute);
                     new.push(*candle);
                 }
-                Some(Joined::Waiting) => _ = waiting.entry(source).or_default().insert(minute),
+                Some(LiveMinuteRebuild::Waiting) => {
+                    _ = waiting.entry(source).or_default().insert(minute)
+                }
                 None => {}
             }
         }
@@ -271,7 +289,13 @@ impl Step {
                 minutes.replaced.push(file.clone());
             }
             new.sort_by(|a, b| (a.key(), a.revision).cmp(&(b.key(), b.revision)));
-            minutes.files.extend(days(folder, CANDLES, new, |it| it.open_us, candles::write)?);
+            minutes.files.extend(write_daily_files(
+                folder,
+                CANDLES,
+                new,
+                |it| it.open_us,
+                candles::write,
+            )?);
         }
         self.rebuild_longer(folder, day, &kept, changed, longer)?;
         Ok(waiting)
@@ -281,7 +305,7 @@ impl Step {
     fn rebuild_longer(
         &self,
         folder: &Folder,
-        day: &Day,
+        day: &StaleDay,
         minutes: &[TableCandle],
         mut changed: BTreeSet<IntervalKey>,
         longer: &mut Change,
@@ -327,12 +351,18 @@ impl Step {
         rows.sort_by(|(a, one), (b, other)| {
             (a.as_str(), one.key(), one.revision).cmp(&(b.as_str(), other.key(), other.revision))
         });
-        longer.files.extend(days(folder, INTERVALS, rows, |(_, it)| it.open_us, intervals::write)?);
+        longer.files.extend(write_daily_files(
+            folder,
+            INTERVALS,
+            rows,
+            |(_, it)| it.open_us,
+            intervals::write,
+        )?);
         Ok(())
     }
 
     /// Returns whether a longer candle's interval has ended and none of its minutes is postponed.
-    fn is_finished(&self, day: &Day, interval: Interval, sum: &TableCandle) -> bool {
+    fn is_finished(&self, day: &StaleDay, interval: Interval, sum: &TableCandle) -> bool {
         let (source, first) = (sum.source(), sum.open_us / MINUTE_US);
         let minutes = IdRange { first, last: first + interval.minutes() - 1 };
         let last = self.live.get(&source).and_then(IdSet::last);
@@ -342,12 +372,12 @@ impl Step {
 
     /// Rebuilds a minute with live trades, or defers it until it is proven. Returns `None` if no import affects or
     /// affected it.
-    fn join(
+    fn rebuild_live_minute(
         &self,
         source: &str,
-        Summed { sum, has_imported, .. }: Summed,
+        MinuteAggregate { sum, has_imported, .. }: MinuteAggregate,
         stored: &[TableCandle],
-    ) -> Option<Joined> {
+    ) -> Option<LiveMinuteRebuild> {
         let ids = sum.id_range().map(|(first, last)| IdRange { first, last });
         let candle = sum.finish(|_| false);
         let old =
@@ -365,7 +395,7 @@ impl Step {
         let (proven_to, not_issued) =
             self.proofs.get(source).map_or((WallTime(0), &none), |(to, ids)| (*to, ids));
         if self.proofs.contains_key(source) && proven_to.0 * 1000 < end_us {
-            return is_touched.then_some(Joined::Waiting);
+            return is_touched.then_some(LiveMinuteRebuild::Waiting);
         }
         let held = self
             .stored
@@ -377,19 +407,20 @@ impl Step {
         let candle = TableCandle { complete, revision: old.map_or(0, |it| it.revision), ..candle };
         let revision = candle.revision + u32::from(old.is_some_and(|old| *old != candle));
         (is_touched || was_touched)
-            .then(|| Joined::Ready(Box::new(TableCandle { revision, ..candle })))
+            .then(|| LiveMinuteRebuild::Ready(Box::new(TableCandle { revision, ..candle })))
     }
 
     /// Sums the selected trades by source and minute.
     fn sum_trades(
         &self,
         folder: &Folder,
-        day: &Day,
+        day: &StaleDay,
         selection: &Selection,
-    ) -> Result<BTreeMap<(String, u64), Summed>, WriterError> {
-        let mut sums = BTreeMap::<(String, u64), Summed>::new();
-        let together =
-            |a: &Trade, b: &Trade| a.at_us / MINUTE_US == b.at_us / MINUTE_US && a.has_source_of(b);
+    ) -> Result<BTreeMap<(String, u64), MinuteAggregate>, WriterError> {
+        let mut sums = BTreeMap::<(String, u64), MinuteAggregate>::new();
+        let together = |a: &TableTrade, b: &TableTrade| {
+            a.at_us / MINUTE_US == b.at_us / MINUTE_US && a.has_same_source(b)
+        };
         for file in day.trades.iter().filter(|file| selection.may_be_in_file(file)) {
             let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
             while let Some(trades) = scanner.trades(selection)? {
@@ -399,7 +430,7 @@ impl Step {
                     let count = imported
                         .map_or(0, |ids| run.iter().filter(|it| ids.contains(it.id)).count());
                     let summed = sums.entry((source, minute)).and_modify(|it| it.sum.add(&run[0]));
-                    let summed = summed.or_insert_with(|| Summed {
+                    let summed = summed.or_insert_with(|| MinuteAggregate {
                         sum: MinuteSum::new(&run[0]),
                         has_live: false,
                         has_imported: false,

@@ -7,11 +7,11 @@ use super::imported::{STEP_TIME, stale_minutes};
 use super::{TableWriter, WriterError, spans};
 use crate::tiers::cold::TRADES;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::import::{BatchImportError, Reply};
-use crate::tiers::cold::versions::{Entry, IdsBySource};
-use cryptorun_archive::import::batch::is_timed;
+use crate::tiers::cold::import::{BatchImportError, ImportJobResult};
+use crate::tiers::cold::versions::{IdsBySource, VersionEntry};
+use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::scan::{Scanner, Selection};
-use cryptorun_archive::trades::{self, Trade};
+use cryptorun_archive::trades::{self, TableTrade};
 use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::token::Token;
@@ -44,9 +44,9 @@ impl TableWriter {
         &mut self,
         note: ImportNote,
         token: Token,
-    ) -> Result<(Vec<Entry>, Reply), BatchImportError> {
+    ) -> Result<(Vec<VersionEntry>, ImportJobResult), BatchImportError> {
         let id = note.id.clone();
-        let read = self.versions().ask(move |store| {
+        let read = self.versions().run_query(move |store| {
             Ok((store.versions_of_import(&id)?.pop(), store.ownership()?.of(Some(&id))))
         });
         let (last, ids) = read.await.map_err(WriterError::from)?;
@@ -64,7 +64,7 @@ impl TableWriter {
     pub(super) async fn displace_step(
         &mut self,
         token: Token,
-    ) -> Result<(Vec<Entry>, Reply), WriterError> {
+    ) -> Result<(Vec<VersionEntry>, ImportJobResult), WriterError> {
         let removal = self.take_removal(None).unwrap_or_else(|| {
             let mut ids = IdsBySource::new();
             for (source, id) in self.writing.iter().flat_map(|it| it.displacing.keys()) {
@@ -84,9 +84,9 @@ impl TableWriter {
         mut removal: Removal,
         note: Option<ImportNote>,
         token: Token,
-    ) -> Result<(Vec<Entry>, Reply), WriterError> {
+    ) -> Result<(Vec<VersionEntry>, ImportJobResult), WriterError> {
         let ids = removal.ids.clone();
-        let candidates = self.versions().ask(move |store| {
+        let candidates = self.versions().run_query(move |store| {
             let (mut days, mut files) = (BTreeSet::new(), Vec::new());
             for import in BTreeSet::from_iter(store.ownership()?.owners(&ids)) {
                 let versions = store.versions_of_import(&import)?;
@@ -104,7 +104,10 @@ impl TableWriter {
         candidates
             .retain(|file| selection.may_be_in_file(file) && !removal.checked.contains(&file.hash));
         let (folder, ids) = (Arc::clone(&self.copier.folder), removal.ids.clone());
-        let run = self.versions().run(move || Removed::from_files(&folder, candidates, &ids)).await;
+        let run = self
+            .versions()
+            .run_blocking(move || Removed::from_files(&folder, candidates, &ids))
+            .await;
         let Removed { replaced, files, rows, ids, mut stale, checked, has_more } =
             run.ok_or(WriterError::Stopped)??;
         removal.checked.extend(checked.into_iter().chain(files.iter().map(|file| file.hash)));
@@ -122,7 +125,9 @@ impl TableWriter {
             ..VersionNotes::default()
         };
         let made = self
-            .make_noted(TRADES, token, (IdsBySource::new(), notes), replaced, |_| Ok(files))
+            .build_version_with_notes(TRADES, token, (IdsBySource::new(), notes), replaced, |_| {
+                Ok(files)
+            })
             .await?;
         if let Some(writing) = &mut self.writing {
             writing.release(&released);
@@ -132,7 +137,7 @@ impl TableWriter {
             });
             writing.removal = has_more.then_some(removal);
         }
-        Ok((vec![made], Reply { rows: Vec::new(), has_more }))
+        Ok((vec![made], ImportJobResult { rows: Vec::new(), has_more }))
     }
 }
 
@@ -149,13 +154,13 @@ impl Removed {
                 return Ok(Self { has_more: true, ..removed });
             }
             removed.checked.push(file.hash);
-            removed.take_from(folder, file, ids)?;
+            removed.remove_from_file(folder, file, ids)?;
         }
         Ok(removed)
     }
 
     /// Rewrites a file without the rows that have these ids, if it has any.
-    fn take_from(
+    fn remove_from_file(
         &mut self,
         folder: &Folder,
         file: DataFile,
@@ -165,11 +170,11 @@ impl Removed {
         let (mut scanner, selection) =
             (Scanner::open(input.clone())?, Selection::of_sources(ids.keys()));
         while let Some(trades) = scanner.trades(&selection)? {
-            for run in trades.chunk_by(Trade::has_source_of) {
+            for run in trades.chunk_by(TableTrade::has_same_source) {
                 let source = run[0].source();
                 let found =
                     run.iter().filter(|it| ids.get(&source).is_some_and(|ids| ids.contains(it.id)));
-                let found: Vec<&Trade> = found.collect();
+                let found: Vec<&TableTrade> = found.collect();
                 if found.is_empty() {
                     continue;
                 }
@@ -183,12 +188,12 @@ impl Removed {
                 let released = self.ids.entry(source).or_default();
                 found
                     .iter()
-                    .filter(|it| !is_timed(it.id))
+                    .filter(|it| !is_synthetic_id(it.id))
                     .for_each(|it| _ = released.insert(it.id));
             }
         }
         if count > 0 && count < file.rows {
-            let is_removed = |it: &Trade| {
+            let is_removed = |it: &TableTrade| {
                 selection.has_source(&it.venue, &it.symbol)
                     && ids.get(&it.source()).is_some_and(|ids| ids.contains(it.id))
             };

@@ -1,16 +1,16 @@
 //! Builds versions that change existing rows, by removing lost files or replacing corrected trades.
 
-use super::{TableWriter, WriterError, days, row, spans};
+use super::{TableWriter, WriterError, spans, to_table_trade, write_daily_files};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::scope::conflict::Conflict;
 use crate::tiers::cold::folder::Folder;
-use crate::tiers::cold::versions::{Entry, TableFile};
-use crate::tiers::cold::{TABLES, TRADES, day};
+use crate::tiers::cold::versions::{TableFile, VersionEntry};
+use crate::tiers::cold::{TABLES, TRADES, partition_date};
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
-use cryptorun_archive::import::batch::is_timed;
-use cryptorun_archive::trades::{self, Trade};
+use cryptorun_archive::import::batch::is_synthetic_id;
+use cryptorun_archive::trades::{self, TableTrade};
 use cryptorun_archive::version::{DataFile, VersionNotes};
 use cryptorun_core::model::checks::CHECKS_SINCE;
 use cryptorun_core::types::position::Hash;
@@ -23,12 +23,12 @@ type Ids = BTreeMap<String, IdSet>;
 
 impl TableWriter {
     /// Returns the version that removes the files marked as lost, and releases their trade ids.
-    pub(super) async fn without_lost(
+    pub(super) async fn build_lost_files_version(
         &mut self,
         token: Token,
-    ) -> Result<Option<Entry>, WriterError> {
+    ) -> Result<Option<VersionEntry>, WriterError> {
         for table in TABLES {
-            let lost = self.copier.lost(table).await?;
+            let lost = self.copier.pending_lost_files(table).await?;
             if lost.is_empty() {
                 continue;
             }
@@ -39,7 +39,9 @@ impl TableWriter {
             self.writing.iter_mut().for_each(|writing| writing.release(&released));
             let notes = VersionNotes { released: spans(released), ..VersionNotes::default() };
             return self
-                .make_noted(table, token, (Ids::new(), notes), lost, |_| Ok(Vec::new()))
+                .build_version_with_notes(table, token, (Ids::new(), notes), lost, |_| {
+                    Ok(Vec::new())
+                })
                 .await
                 .map(Some);
         }
@@ -49,10 +51,10 @@ impl TableWriter {
     /// Returns the ids that were added for the days of the `lost` files and that no remaining file contains.
     pub(super) async fn ids_only_in(&self, lost: &[DataFile]) -> Result<Ids, WriterError> {
         let lost: BTreeSet<DataFile> = lost.iter().cloned().collect();
-        let read = self.versions().ask(move |store| {
+        let read = self.versions().run_query(move |store| {
             let (mut writers, mut remaining) = (Vec::new(), Vec::new());
             for date in lost.iter().map(|file| &file.date).collect::<BTreeSet<_>>() {
-                writers.extend(store.writers_of(date)?);
+                writers.extend(store.versions_adding_to_day(date)?);
             }
             let files = writers.iter().flat_map(|entry| &entry.version.files);
             for date in files.map(|file| &file.date).collect::<BTreeSet<_>>() {
@@ -79,16 +81,21 @@ impl TableWriter {
             ids.retain(|_, ids| !ids.is_empty());
             ids
         };
-        self.versions().run(subtract).await.ok_or(WriterError::Stopped)
+        self.versions().run_blocking(subtract).await.ok_or(WriterError::Stopped)
     }
 
     /// Returns the version that replaces the next stored row whose payload lost a conflict.
-    pub(super) async fn corrected(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {
+    pub(super) async fn build_correction_version(
+        &mut self,
+        token: Token,
+    ) -> Result<Option<VersionEntry>, WriterError> {
         while let Some(Conflict { kept, other, .. }) = self.corrections.last().cloned() {
             let times = [kept.at_us, other.at_us];
-            let files = self.versions().ask(move |store| {
+            let files = self.versions().run_query(move |store| {
                 let mut files = Vec::new();
-                for date in BTreeSet::from(times.map(|at_us| day(WallTime(at_us / 1000)))) {
+                for date in
+                    BTreeSet::from(times.map(|at_us| partition_date(WallTime(at_us / 1000))))
+                {
                     files.extend(store.live_files_of(TRADES, &date)?);
                 }
                 Ok(files)
@@ -98,21 +105,27 @@ impl TableWriter {
             };
             let files: Vec<DataFile> =
                 files.await?.into_iter().filter(spans).map(|kept| kept.file).collect();
-            let (right, folder) = (row(&kept), Arc::clone(&self.copier.folder));
+            let (right, folder) = (to_table_trade(&kept), Arc::clone(&self.copier.folder));
             let rewrite = move || {
                 files
                     .into_iter()
                     .find_map(|it| rewrite(&folder, it, &right).transpose())
                     .transpose()
             };
-            match self.versions().run(rewrite).await.ok_or(WriterError::Stopped)? {
+            match self.versions().run_blocking(rewrite).await.ok_or(WriterError::Stopped)? {
                 Ok(None) => drop(self.corrections.pop()),
                 Ok(Some((wrong, files))) => {
                     tracing::info!(source = %kept.source, id = kept.id, "trade corrected in its table");
                     let notes = VersionNotes { corrects: true, ..VersionNotes::default() };
                     // The correction stays queued until a later pass finds the stored row correct.
                     return self
-                        .make_noted(TRADES, token, (Ids::new(), notes), vec![wrong], |_| Ok(files))
+                        .build_version_with_notes(
+                            TRADES,
+                            token,
+                            (Ids::new(), notes),
+                            vec![wrong],
+                            |_| Ok(files),
+                        )
                         .await
                         .map(Some);
                 }
@@ -130,16 +143,17 @@ impl TableWriter {
 fn rewrite(
     folder: &Folder,
     file: DataFile,
-    right: &Trade,
+    right: &TableTrade,
 ) -> Result<Option<(DataFile, Vec<DataFile>)>, WriterError> {
-    let is_wrong = |it: &Trade| {
+    let is_wrong = |it: &TableTrade| {
         (it.id, &it.symbol, &it.venue) == (right.id, &right.symbol, &right.venue) && it != right
     };
     let (bytes, rows) = trades::filter(folder.open_file(TRADES, &file)?, |trade| !is_wrong(trade))?;
     if rows == file.rows {
         return Ok(None);
     }
-    let mut files = days(folder, TRADES, vec![right.clone()], |trade| trade.at_us, trades::write)?;
+    let mut files =
+        write_daily_files(folder, TRADES, vec![right.clone()], |trade| trade.at_us, trades::write)?;
     if rows > 0 {
         let rest =
             DataFile { hash: Hash::of(&bytes), bytes: bytes.len() as u64, rows, ..file.clone() };
@@ -155,9 +169,9 @@ fn read(folder: &Folder, file: &DataFile) -> Result<Bytes, FileError> {
         .into())
 }
 
-fn ids_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Ids {
+fn ids_of<'a>(entries: impl Iterator<Item = &'a VersionEntry>) -> Ids {
     let mut all = Ids::new();
-    for (source, ids) in entries.flat_map(Entry::ids) {
+    for (source, ids) in entries.flat_map(VersionEntry::ids) {
         all.entry(source.clone()).or_default().insert_all(&ids);
     }
     all
@@ -166,11 +180,13 @@ fn ids_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Ids {
 /// Returns the trade ids in a file. Imported rows without ids cover the whole time range from the first to the last.
 fn ids_in(folder: &Folder, file: &DataFile) -> Result<Ids, FileError> {
     let mut all = Ids::new();
-    trades::read_in_parts(read(folder, file)?, file.hash, |trades| {
+    trades::read_row_groups(read(folder, file)?, file.hash, |trades| {
         for trade in trades {
             let ids = all.entry(trade.source()).or_default();
-            let near =
-                ids.last().filter(|last| is_timed(*last) && is_timed(trade.id)).unwrap_or(trade.id);
+            let near = ids
+                .last()
+                .filter(|last| is_synthetic_id(*last) && is_synthetic_id(trade.id))
+                .unwrap_or(trade.id);
             ids.insert_range(IdRange { first: near.min(trade.id), last: near.max(trade.id) });
         }
         Ok(())

@@ -3,12 +3,12 @@
 use crate::ingest::decimal::render;
 use crate::ingest::model::{IdRange, Trade};
 use crate::scope::conflict::{self, Decider};
-use crate::tiers::hot::Hot;
+use crate::tiers::hot::HotTier;
 use cryptorun_archive::export::text::exact_time;
 use cryptorun_core::types::region::RegionName;
 
 /// A description of a conflict. It may be shown wherever the trades themselves may.
-pub type Conflict = String;
+pub type ConflictDescription = String;
 
 /// Chooses between two versions of a trade when the venue's history cannot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,8 +23,8 @@ pub enum ConflictPolicy {
 
 pub struct Resolution {
     /// The winning version; `None` if each region keeps its own.
-    pub leads: Option<Trade>,
-    pub conflict: Conflict,
+    pub winner: Option<Trade>,
+    pub conflict: ConflictDescription,
 }
 
 /// Returns whether two trades are equal, ignoring decimal scale and within the venue's time precision.
@@ -44,9 +44,14 @@ pub fn is_same(a: &Trade, b: &Trade) -> bool {
         && a.at_us.abs_diff(b.at_us) <= a.source.venue.time_tolerance_us()
 }
 
-impl Hot {
+impl HotTier {
     /// Chooses the version that the venue lists, or else applies the policy, and records the conflict.
-    pub(super) async fn settle(&self, own: Trade, other: Trade, region: &RegionName) -> Resolution {
+    pub(super) async fn resolve_conflict(
+        &self,
+        own: Trade,
+        other: Trade,
+        region: &RegionName,
+    ) -> Resolution {
         let (source, id, here) = (&own.source, own.id, &self.parts.region);
         let times_us = own.at_us.min(other.at_us)..=own.at_us.max(other.at_us);
         let listed = self
@@ -72,20 +77,20 @@ impl Hot {
                 (Decider::Timestamp, later.clone(), "the later one counts:")
             }
         };
-        let leads = Some(kept.clone()).filter(|_| decided_by != Decider::ManualReview);
-        let outcome = leads
-            .as_ref()
-            .map_or("both are kept for review".to_owned(), |it| format!("{by} {}", shown(it)));
+        let winner = Some(kept.clone()).filter(|_| decided_by != Decider::ManualReview);
+        let outcome = winner.as_ref().map_or("both are kept for review".to_owned(), |it| {
+            format!("{by} {}", format_trade(it))
+        });
         let conflict = format!(
             "{source} {id} is {} in {here} and {} in {region}; {outcome}",
-            shown(&own),
-            shown(&other)
+            format_trade(&own),
+            format_trade(&other)
         );
         let other = if is_same(&kept, &other) { own } else { other };
         let found_at = self.parts.session.cluster_time();
         self.ledger.add_conflict(conflict::Conflict { kept, other, decided_by, found_at });
         self.conflict_found.notify_one();
-        Resolution { leads, conflict }
+        Resolution { winner, conflict }
     }
 }
 
@@ -95,7 +100,7 @@ fn is_later(a: &Trade, b: &Trade) -> bool {
     key(a) > key(b)
 }
 
-fn shown(trade: &Trade) -> String {
+fn format_trade(trade: &Trade) -> String {
     let (price, qty) =
         (render(trade.price.into(), trade.price_scale), render(trade.qty.into(), trade.qty_scale));
     format!("{} {qty} at {price}, {}", trade.taker.as_str(), exact_time(trade.at_us))

@@ -5,38 +5,38 @@ use crate::ingest::model::{IdRange, Side, Trade};
 use std::collections::BTreeMap;
 
 /// Number of consecutive ids covered by one checksum.
-const BLOCK: u64 = 64;
+const BLOCK_IDS: u64 = 64;
 /// Number of subranges into which a differing range is split.
-const PARTS: u64 = 64;
+const SPLIT_FACTOR: u64 = 64;
 
 #[derive(Debug, Default)]
-pub struct Digest {
+pub struct TradeDigest {
     ids: IdSet,
     /// The sum of the trades' hashes, by block number.
     sums: BTreeMap<u64, u64>,
     /// Ids that were stored more than once.
-    again: IdSet,
+    duplicates: IdSet,
 }
 
-impl Digest {
+impl TradeDigest {
     /// Adds a trade. For a duplicate id the first version counts, until [`Self::replace`] is called.
-    pub fn take(&mut self, trade: &Trade) {
+    pub fn add(&mut self, trade: &Trade) {
         if self.ids.insert(trade.id) {
-            let sum = self.sums.entry(trade.id / BLOCK).or_default();
+            let sum = self.sums.entry(trade.id / BLOCK_IDS).or_default();
             *sum = sum.wrapping_add(hash(trade));
         } else {
-            self.again.insert(trade.id);
+            self.duplicates.insert(trade.id);
         }
     }
 
     /// Replaces a trade's contribution with that of another version with the same id.
     pub fn replace(&mut self, before: &Trade, now: &Trade) {
-        let sum = self.sums.entry(now.id / BLOCK).or_default();
+        let sum = self.sums.entry(now.id / BLOCK_IDS).or_default();
         *sum = sum.wrapping_sub(hash(before)).wrapping_add(hash(now));
     }
 
-    pub fn again(&self) -> &IdSet {
-        &self.again
+    pub fn duplicates(&self) -> &IdSet {
+        &self.duplicates
     }
 
     pub fn ids(&self) -> &IdSet {
@@ -45,23 +45,31 @@ impl Digest {
 
     /// Returns the checksum of a whole range, or of a subrange from [`split_range`].
     pub fn sum(&self, part: IdRange) -> u64 {
-        let blocks = self.sums.range(part.first / BLOCK..=part.last / BLOCK);
+        let blocks = self.sums.range(part.first / BLOCK_IDS..=part.last / BLOCK_IDS);
         blocks.fold(0, |all, (_, sum)| all.wrapping_add(*sum))
     }
 }
 
 /// Splits a range into block-aligned subranges. Returns none if the range is within one block.
-pub fn parts(span: IdRange) -> Vec<IdRange> {
-    let (first, last) = (span.first / BLOCK, span.last / BLOCK);
+pub fn split_range(span: IdRange) -> Vec<IdRange> {
+    let (first, last) = (span.first / BLOCK_IDS, span.last / BLOCK_IDS);
     if first == last {
         return Vec::new();
     }
-    let blocks = (last - first + 1).div_ceil(PARTS);
+    let blocks = (last - first + 1).div_ceil(SPLIT_FACTOR);
     let part = |from: u64| IdRange {
-        first: (from * BLOCK).max(span.first),
-        last: from.saturating_add(blocks).saturating_mul(BLOCK).saturating_sub(1).min(span.last),
+        first: (from * BLOCK_IDS).max(span.first),
+        last: from
+            .saturating_add(blocks)
+            .saturating_mul(BLOCK_IDS)
+            .saturating_sub(1)
+            .min(span.last),
     };
-    (0..PARTS).map(|at| first + at * blocks).take_while(|from| *from <= last).map(part).collect()
+    (0..SPLIT_FACTOR)
+        .map(|at| first + at * blocks)
+        .take_while(|from| *from <= last)
+        .map(part)
+        .collect()
 }
 
 fn hash(trade: &Trade) -> u64 {
@@ -84,43 +92,43 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_span_is_the_sum_of_its_parts_and_one_trade_that_differs_is_found() {
+    fn splitting_ranges_locates_a_single_differing_trade() {
         let span = IdRange { first: 70, last: 70_000 };
-        let (mut ours, mut theirs) = (Digest::default(), Digest::default());
+        let (mut ours, mut theirs) = (TradeDigest::default(), TradeDigest::default());
         for id in (70..=70_000).rev() {
-            ours.take(&trade(id));
-            ours.take(&trade(id)); // As after a crash, each trade is stored twice.
+            ours.add(&trade(id));
+            ours.add(&trade(id)); // As after a crash, each trade is stored twice.
         }
         for id in 70..=70_000 {
             let price = trade(id).price + i64::from(id == 4711);
-            theirs.take(&Trade { price, ..trade(id) });
+            theirs.add(&Trade { price, ..trade(id) });
         }
-        let (mut differs, mut looked) = (vec![span], 0);
-        while !parts(differs[0]).is_empty() {
-            let all: Vec<IdRange> = differs.iter().flat_map(|it| parts(*it)).collect();
-            looked += all.len();
+        let (mut differs, mut checked) = (vec![span], 0);
+        while !split_range(differs[0]).is_empty() {
+            let all: Vec<IdRange> = differs.iter().flat_map(|it| split_range(*it)).collect();
+            checked += all.len();
             let sum = |sum: u64, part: &IdRange| sum.wrapping_add(ours.sum(*part));
             assert_eq!(all.iter().fold(0, sum), ours.sum(differs[0]));
             differs = all.into_iter().filter(|it| ours.sum(*it) != theirs.sum(*it)).collect();
             assert_eq!(differs.len(), 1);
         }
-        assert!(differs[0].contains(4711) && differs[0].count() <= BLOCK && looked < 130);
+        assert!(differs[0].contains(4711) && differs[0].count() <= BLOCK_IDS && checked < 130);
     }
 
     proptest! {
         #[test]
         fn parts_are_the_whole_span_and_never_share_a_block(first in 0u64..=u64::MAX, more in 0u64..1 << 40) {
             let span = IdRange { first, last: first.saturating_add(more) };
-            let parts = parts(span);
+            let parts = split_range(span);
             if let (Some(a), Some(b)) = (parts.first(), parts.last()) {
                 prop_assert_eq!((a.first, b.last), (span.first, span.last));
-                prop_assert!(parts.len() <= PARTS as usize);
+                prop_assert!(parts.len() <= SPLIT_FACTOR as usize);
             } else {
-                prop_assert_eq!(span.first / BLOCK, span.last / BLOCK);
+                prop_assert_eq!(span.first / BLOCK_IDS, span.last / BLOCK_IDS);
             }
             for pair in parts.windows(2) {
                 prop_assert_eq!(pair[0].last + 1, pair[1].first);
-                prop_assert_eq!(pair[1].first % BLOCK, 0);
+                prop_assert_eq!(pair[1].first % BLOCK_IDS, 0);
             }
         }
     }

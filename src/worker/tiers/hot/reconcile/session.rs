@@ -3,13 +3,13 @@
 //! Both ends first exchange their id ranges and missing trades. The initiator then locates the trades that differ and
 //! resolves each conflict.
 
-use super::conflict::{Conflict, Resolution, is_same};
-use super::digest::{Digest, parts};
+use super::conflict::{ConflictDescription, Resolution, is_same};
+use super::digest::{TradeDigest, split_range};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade, VenueId};
 use crate::ingest::region_updates::Update;
 use crate::storage::codec::{decode, encode};
-use crate::tiers::hot::Hot;
+use crate::tiers::hot::HotTier;
 use crate::tiers::hot::catch_up::CatchUpCursor;
 use bytes::Bytes;
 use cryptorun_core::types::region::RegionName;
@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 /// Newer trades are not compared, because they may still be in flight or being fetched.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 /// Pause between 1 MB reads of the event log, which limits the scan to half a core.
-const READ_EVERY: Duration = Duration::from_millis(25);
+const READ_PAUSE: Duration = Duration::from_millis(25);
 /// Maximum trades per message.
 const TRADES_MAX: usize = 2_000;
 /// Send rate limit, so that live trades have priority on the network.
@@ -30,9 +30,9 @@ const BYTES_PER_SECOND: f64 = 1_000_000.0;
 /// Maximum differing subranges examined per round. The next comparison finds the rest.
 const DIFFERING_MAX: usize = 1_024;
 /// Must allow the peer to read an event log of the maximum size twice before it sends anything.
-const WORD_WITHIN: Duration = Duration::from_secs(30 * 60);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How long to wait for received trades to reach the disk.
-const STORED_WITHIN: Duration = Duration::from_secs(30);
+const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Variants are sent by index, so add new ones only at the end.
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,11 +53,11 @@ enum CompareMessage {
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
     #[error("it is unreachable, or its program does not support comparisons")]
-    Gone,
+    Unreachable,
     #[error("cannot decode its message: {0}")]
     Unreadable(String),
     #[error("it sent an unexpected message")]
-    OutOfTurn,
+    UnexpectedMessage,
     #[error("the event log here cannot be read")]
     Disk,
     #[error("the received trades are not stored yet")]
@@ -71,56 +71,60 @@ pub struct CompareProgress {
     pub received: u64,
     pub sent: u64,
     pub bytes: u64,
-    pub conflicts: Vec<Conflict>,
+    pub conflicts: Vec<ConflictDescription>,
 }
 
 type Trades = BTreeMap<(Source, u64), Trade>;
 
 pub struct CompareSession<'a> {
-    hot: &'a Hot,
+    hot: &'a HotTier,
     region: &'a RegionName,
-    tally: &'a watch::Sender<CompareProgress>,
-    says: Outbound<'a>,
-    hears: Inbound<'a>,
+    progress: &'a watch::Sender<CompareProgress>,
+    outbound: Outbound<'a>,
+    inbound: Inbound<'a>,
     spans: Vec<(Source, IdRange)>,
-    digests: Vec<Digest>,
+    digests: Vec<TradeDigest>,
     /// The last version of each trade that was stored more than once, by range index and id.
-    again: BTreeMap<(usize, u64), Trade>,
+    duplicates: BTreeMap<(usize, u64), Trade>,
 }
 
 impl<'a> CompareSession<'a> {
     pub fn new(
-        hot: &'a Hot,
+        hot: &'a HotTier,
         region: &'a RegionName,
         duplex: Duplex,
-        tally: &'a watch::Sender<CompareProgress>,
+        progress: &'a watch::Sender<CompareProgress>,
     ) -> Self {
         Self {
             hot,
             region,
-            tally,
-            says: Outbound { hot, region, tally, tx: duplex.tx },
-            hears: Inbound { tally, rx: duplex.rx },
+            progress,
+            outbound: Outbound { hot, region, progress, tx: duplex.tx },
+            inbound: Inbound { progress, rx: duplex.rx },
             spans: Vec::new(),
             digests: Vec::new(),
-            again: BTreeMap::new(),
+            duplicates: BTreeMap::new(),
         }
     }
 
     /// Runs the comparison to its end. Exactly one side must be the initiator.
-    pub async fn run(mut self, asks: bool) -> Result<(), CompareError> {
-        self.agree().await?;
+    pub async fn run(mut self, is_initiator: bool) -> Result<(), CompareError> {
+        self.agree_on_ranges().await?;
         self.read_log().await?;
-        self.fill_up().await?;
-        if asks { self.ask().await } else { self.answer().await }
+        self.exchange_missing().await?;
+        if is_initiator {
+            self.resolve_as_initiator().await
+        } else {
+            self.resolve_as_responder().await
+        }
     }
 
     /// Exchanges id ranges with the peer, and keeps their intersection.
-    async fn agree(&mut self) -> Result<(), CompareError> {
+    async fn agree_on_ranges(&mut self) -> Result<(), CompareError> {
         let own = self.hot.spans_for(self.region, SETTLED_AFTER).await.ok_or(CompareError::Disk)?;
-        self.says.word(&CompareMessage::Spans(own.clone())).await?;
-        let CompareMessage::Spans(theirs) = self.hears.word().await? else {
-            return Err(CompareError::OutOfTurn);
+        self.outbound.send(&CompareMessage::Spans(own.clone())).await?;
+        let CompareMessage::Spans(theirs) = self.inbound.receive().await? else {
+            return Err(CompareError::UnexpectedMessage);
         };
         let theirs: BTreeMap<Source, IdRange> = theirs.into_iter().collect();
         let common = own.into_iter().filter_map(|(source, own)| {
@@ -133,23 +137,23 @@ impl<'a> CompareSession<'a> {
     }
 
     async fn read_log(&mut self) -> Result<(), CompareError> {
-        self.digests = self.spans.iter().map(|_| Digest::default()).collect();
-        let mut log = Reading::of(self.hot, &self.spans, self.spans.iter().map(whole).collect());
+        self.digests = self.spans.iter().map(|_| TradeDigest::default()).collect();
+        let mut log = LogScan::of(self.hot, &self.spans, self.spans.iter().map(span_ids).collect());
         while let Some(trades) = log.next().await? {
-            for (place, trade) in &trades {
-                self.digests[*place].take(trade);
+            for (index, trade) in &trades {
+                self.digests[*index].add(trade);
             }
-            self.tally.send_modify(|tally| tally.compared += trades.len() as u64);
+            self.progress.send_modify(|progress| progress.compared += trades.len() as u64);
         }
         let compared = self.digests.iter().map(|digest| digest.ids().count()).sum();
-        self.tally.send_modify(|tally| tally.compared = compared);
+        self.progress.send_modify(|progress| progress.compared = compared);
         // The last version of a duplicate id counts. Duplicates are known only now, so read them in a second scan.
-        let again = self.digests.iter().map(|digest| digest.again().clone()).collect();
-        let mut log = Reading::of(self.hot, &self.spans, again);
+        let duplicates = self.digests.iter().map(|digest| digest.duplicates().clone()).collect();
+        let mut log = LogScan::of(self.hot, &self.spans, duplicates);
         while let Some(trades) = log.next().await? {
-            for (place, trade) in trades {
-                if let Some(before) = self.again.insert((place, trade.id), trade.clone()) {
-                    self.digests[place].replace(&before, &trade);
+            for (index, trade) in trades {
+                if let Some(before) = self.duplicates.insert((index, trade.id), trade.clone()) {
+                    self.digests[index].replace(&before, &trade);
                 }
             }
         }
@@ -157,47 +161,47 @@ impl<'a> CompareSession<'a> {
     }
 
     /// Exchanges the trades that only one side has.
-    async fn fill_up(&mut self) -> Result<(), CompareError> {
+    async fn exchange_missing(&mut self) -> Result<(), CompareError> {
         let found = self.digests.iter().map(|digest| digest.ids().ranges().collect());
-        self.says.word(&CompareMessage::Found(found.collect())).await?;
-        let CompareMessage::Found(theirs) = self.hears.word().await? else {
-            return Err(CompareError::OutOfTurn);
+        self.outbound.send(&CompareMessage::Found(found.collect())).await?;
+        let CompareMessage::Found(theirs) = self.inbound.receive().await? else {
+            return Err(CompareError::UnexpectedMessage);
         };
         if theirs.len() != self.spans.len() {
-            return Err(CompareError::OutOfTurn);
+            return Err(CompareError::UnexpectedMessage);
         }
         let theirs: Vec<IdSet> = theirs.into_iter().map(IdSet::from).collect();
-        let pairs = || self.digests.iter().map(Digest::ids).zip(&theirs);
-        let owed = pairs().map(|(own, theirs)| own.without(theirs)).collect();
+        let pairs = || self.digests.iter().map(TradeDigest::ids).zip(&theirs);
+        let to_send = pairs().map(|(own, theirs)| own.without(theirs)).collect();
         let lacks: Vec<IdSet> = pairs().map(|(own, theirs)| theirs.without(own)).collect();
         let stored_again: Vec<IdSet> =
-            self.digests.iter().map(|digest| digest.again().clone()).collect();
-        let Self { hot, region, tally, says, hears, spans, digests, again } = self;
+            self.digests.iter().map(|digest| digest.duplicates().clone()).collect();
+        let Self { hot, region, progress, outbound, inbound, spans, digests, duplicates } = self;
         let sending = async {
-            let mut log = Reading::of(hot, spans, owed);
+            let mut log = LogScan::of(hot, spans, to_send);
             while let Some(trades) = log.next().await? {
                 let counts =
-                    |(place, trade): (usize, Trade)| match stored_again[place].contains(trade.id) {
-                        true => again.remove(&(place, trade.id)),
+                    |(index, trade): (usize, Trade)| match stored_again[index].contains(trade.id) {
+                        true => duplicates.remove(&(index, trade.id)),
                         false => Some(trade),
                     };
                 let trades: Vec<Trade> = trades.into_iter().filter_map(counts).collect();
-                tally.send_modify(|tally| tally.sent += trades.len() as u64);
-                says.trades(trades).await?;
+                progress.send_modify(|progress| progress.sent += trades.len() as u64);
+                outbound.send_trades(trades).await?;
             }
-            says.word(&CompareMessage::End).await
+            outbound.send(&CompareMessage::End).await
         };
         let receiving = async {
-            while let Some(mut trades) = hears.trades().await? {
+            while let Some(mut trades) = inbound.receive_trades().await? {
                 trades.retain(|trade| {
-                    let place = spans.iter().position(|(source, _)| *source == trade.source);
-                    let place = place.filter(|place| lacks[*place].contains(trade.id));
-                    place.is_some_and(|place| {
-                        digests[place].take(trade);
+                    let index = spans.iter().position(|(source, _)| *source == trade.source);
+                    let index = index.filter(|index| lacks[*index].contains(trade.id));
+                    index.is_some_and(|index| {
+                        digests[index].add(trade);
                         true
                     })
                 });
-                tally.send_modify(|tally| tally.received += trades.len() as u64);
+                progress.send_modify(|progress| progress.received += trades.len() as u64);
                 hot.repair(region, trades).await?;
             }
             Ok(())
@@ -206,63 +210,63 @@ impl<'a> CompareSession<'a> {
     }
 
     /// As the initiator, locates the trades that differ and resolves each conflict.
-    async fn ask(&mut self) -> Result<(), CompareError> {
+    async fn resolve_as_initiator(&mut self) -> Result<(), CompareError> {
         let mut open: Vec<(u16, IdRange)> =
             (0..).zip(self.spans.iter().map(|(_, ids)| *ids)).collect();
         let mut differ: Vec<IdSet> = self.spans.iter().map(|_| IdSet::new()).collect();
         while !open.is_empty() {
             let sums = open
                 .iter()
-                .map(|(place, part)| (*place, *part, self.digests[usize::from(*place)].sum(*part)));
-            self.says.word(&CompareMessage::Sums(sums.collect())).await?;
-            let CompareMessage::Differ(found) = self.hears.word().await? else {
-                return Err(CompareError::OutOfTurn);
+                .map(|(index, part)| (*index, *part, self.digests[usize::from(*index)].sum(*part)));
+            self.outbound.send(&CompareMessage::Sums(sums.collect())).await?;
+            let CompareMessage::Differ(found) = self.inbound.receive().await? else {
+                return Err(CompareError::UnexpectedMessage);
             };
-            let asked: BTreeSet<(u16, IdRange)> = open.drain(..).collect();
-            for (place, part) in found.into_iter().filter(|part| asked.contains(part)) {
-                let parts = parts(part);
+            let requested: BTreeSet<(u16, IdRange)> = open.drain(..).collect();
+            for (index, part) in found.into_iter().filter(|part| requested.contains(part)) {
+                let parts = split_range(part);
                 if parts.is_empty() {
-                    differ[usize::from(place)].insert_range(part);
+                    differ[usize::from(index)].insert_range(part);
                 }
-                open.extend(parts.into_iter().map(|part| (place, part)));
+                open.extend(parts.into_iter().map(|part| (index, part)));
             }
             open.truncate(DIFFERING_MAX);
         }
-        self.says.word(&CompareMessage::Sums(Vec::new())).await?;
-        let own = self.trades(differ).await?;
-        self.says.all(own.values().cloned().collect()).await?;
-        let theirs = self.hears.all().await?;
+        self.outbound.send(&CompareMessage::Sums(Vec::new())).await?;
+        let own = self.read_trades(differ).await?;
+        self.outbound.send_all_trades(own.values().cloned().collect()).await?;
+        let theirs = self.inbound.receive_all_trades().await?;
         let mut ours = Vec::new();
         let mut for_them = Vec::new();
         for (key, other) in theirs {
             let Some(own) = own.get(&key).filter(|own| !is_same(own, &other)) else { continue };
-            let Resolution { leads, conflict } =
-                self.hot.settle(own.clone(), other.clone(), self.region).await;
-            self.tally.send_modify(|tally| tally.conflicts.push(conflict));
-            ours.extend(leads.clone().filter(|leads| leads != own));
-            for_them.extend(leads.filter(|leads| *leads != other));
+            let Resolution { winner, conflict } =
+                self.hot.resolve_conflict(own.clone(), other.clone(), self.region).await;
+            self.progress.send_modify(|progress| progress.conflicts.push(conflict));
+            ours.extend(winner.clone().filter(|winner| winner != own));
+            for_them.extend(winner.filter(|winner| *winner != other));
         }
         self.hot.repair(self.region, ours).await?;
-        self.says.all(for_them).await
+        self.outbound.send_all_trades(for_them).await
     }
 
-    async fn answer(&mut self) -> Result<(), CompareError> {
+    async fn resolve_as_responder(&mut self) -> Result<(), CompareError> {
         loop {
-            let CompareMessage::Sums(sums) = self.hears.word().await? else {
-                return Err(CompareError::OutOfTurn);
+            let CompareMessage::Sums(sums) = self.inbound.receive().await? else {
+                return Err(CompareError::UnexpectedMessage);
             };
             if sums.is_empty() {
                 break;
             }
-            let differs = |(place, part, sum): &(u16, IdRange, u64)| {
-                let digest = self.digests.get(usize::from(*place));
+            let differs = |(index, part, sum): &(u16, IdRange, u64)| {
+                let digest = self.digests.get(usize::from(*index));
                 digest.is_some_and(|digest| digest.sum(*part) != *sum)
             };
-            let differ = sums.into_iter().filter(differs).map(|(place, part, _)| (place, part));
+            let differ = sums.into_iter().filter(differs).map(|(index, part, _)| (index, part));
             let differ = differ.collect();
-            self.says.word(&CompareMessage::Differ(differ)).await?;
+            self.outbound.send(&CompareMessage::Differ(differ)).await?;
         }
-        let theirs = self.hears.all().await?;
+        let theirs = self.inbound.receive_all_trades().await?;
         let wanted = self.spans.iter().map(|(source, ids)| {
             let of = (source.clone(), ids.first)..=(source.clone(), ids.last);
             let mut wanted = IdSet::new();
@@ -271,20 +275,20 @@ impl<'a> CompareSession<'a> {
             }
             wanted
         });
-        let own = self.trades(wanted.collect()).await?;
+        let own = self.read_trades(wanted.collect()).await?;
         let other = |(key, own): &(&(Source, u64), &Trade)| {
             theirs.get(*key).is_some_and(|theirs| !is_same(own, theirs))
         };
         let differ = own.iter().filter(other).map(|(_, own)| own.clone()).collect();
-        self.says.all(differ).await?;
-        let settled = self.hears.all().await?;
+        self.outbound.send_all_trades(differ).await?;
+        let settled = self.inbound.receive_all_trades().await?;
         let known = settled.into_iter().filter(|(key, _)| own.contains_key(key));
         self.hot.repair(self.region, known.map(|(_, trade)| trade).collect()).await
     }
 
     /// Reads the wanted trades from the event log, keeping the last version of each id.
-    async fn trades(&self, wanted: Vec<IdSet>) -> Result<Trades, CompareError> {
-        let mut log = Reading::of(self.hot, &self.spans, wanted);
+    async fn read_trades(&self, wanted: Vec<IdSet>) -> Result<Trades, CompareError> {
+        let mut log = LogScan::of(self.hot, &self.spans, wanted);
         let mut found = Trades::new();
         while let Some(trades) = log.next().await? {
             found.extend(trades.into_iter().map(|(_, trade)| keyed(trade)));
@@ -295,63 +299,63 @@ impl<'a> CompareSession<'a> {
 
 /// The sending half of a comparison.
 struct Outbound<'a> {
-    hot: &'a Hot,
+    hot: &'a HotTier,
     region: &'a RegionName,
-    tally: &'a watch::Sender<CompareProgress>,
+    progress: &'a watch::Sender<CompareProgress>,
     tx: mpsc::Sender<Bytes>,
 }
 
 impl Outbound<'_> {
     /// Sends one message, and returns its size in bytes.
-    async fn word(&self, word: &CompareMessage) -> Result<usize, CompareError> {
-        let bytes = encode(word);
+    async fn send(&self, message: &CompareMessage) -> Result<usize, CompareError> {
+        let bytes = encode(message);
         let count = bytes.len();
-        self.hot.sent(self.region, count);
-        self.tally.send_modify(|tally| tally.bytes += count as u64);
-        self.tx.send(bytes).await.map_err(|_| CompareError::Gone)?;
+        self.hot.count_sent_bytes(self.region, count);
+        self.progress.send_modify(|progress| progress.bytes += count as u64);
+        self.tx.send(bytes).await.map_err(|_| CompareError::Unreachable)?;
         Ok(count)
     }
 
-    async fn trades(&self, trades: Vec<Trade>) -> Result<(), CompareError> {
+    async fn send_trades(&self, trades: Vec<Trade>) -> Result<(), CompareError> {
         for some in trades.chunks(TRADES_MAX) {
-            let bytes = self.word(&CompareMessage::Trades(some.to_vec())).await?;
+            let bytes = self.send(&CompareMessage::Trades(some.to_vec())).await?;
             tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
         }
         Ok(())
     }
 
-    async fn all(&self, trades: Vec<Trade>) -> Result<(), CompareError> {
-        self.trades(trades).await?;
-        self.word(&CompareMessage::End).await.map(drop)
+    async fn send_all_trades(&self, trades: Vec<Trade>) -> Result<(), CompareError> {
+        self.send_trades(trades).await?;
+        self.send(&CompareMessage::End).await.map(drop)
     }
 }
 
 /// The receiving half of a comparison.
 struct Inbound<'a> {
-    tally: &'a watch::Sender<CompareProgress>,
+    progress: &'a watch::Sender<CompareProgress>,
     rx: mpsc::Receiver<Bytes>,
 }
 
 impl Inbound<'_> {
-    async fn word(&mut self) -> Result<CompareMessage, CompareError> {
-        let next = tokio::time::timeout(WORD_WITHIN, self.rx.recv()).await;
-        let bytes = next.ok().flatten().ok_or(CompareError::Gone)?;
-        self.tally.send_modify(|tally| tally.bytes += bytes.len() as u64);
+    async fn receive(&mut self) -> Result<CompareMessage, CompareError> {
+        let next = tokio::time::timeout(RECEIVE_TIMEOUT, self.rx.recv()).await;
+        let bytes = next.ok().flatten().ok_or(CompareError::Unreachable)?;
+        self.progress.send_modify(|progress| progress.bytes += bytes.len() as u64);
         decode(&bytes).map_err(CompareError::Unreadable)
     }
 
     /// Receives the next batch of trades, or `None` at the end of the sequence.
-    async fn trades(&mut self) -> Result<Option<Vec<Trade>>, CompareError> {
-        match self.word().await? {
+    async fn receive_trades(&mut self) -> Result<Option<Vec<Trade>>, CompareError> {
+        match self.receive().await? {
             CompareMessage::Trades(trades) => Ok(Some(trades)),
             CompareMessage::End => Ok(None),
-            _ => Err(CompareError::OutOfTurn),
+            _ => Err(CompareError::UnexpectedMessage),
         }
     }
 
-    async fn all(&mut self) -> Result<Trades, CompareError> {
+    async fn receive_all_trades(&mut self) -> Result<Trades, CompareError> {
         let mut all = Trades::new();
-        while let Some(trades) = self.trades().await? {
+        while let Some(trades) = self.receive_trades().await? {
             all.extend(trades.into_iter().map(keyed));
         }
         Ok(all)
@@ -362,39 +366,39 @@ fn keyed(trade: Trade) -> ((Source, u64), Trade) {
     ((trade.source.clone(), trade.id), trade)
 }
 
-fn whole((_, ids): &(Source, IdRange)) -> IdSet {
+fn span_ids((_, ids): &(Source, IdRange)) -> IdSet {
     IdSet::span(ids.first, ids.last)
 }
 
 /// A scan of the event log for selected ids of each compared range.
-struct Reading<'a> {
-    hot: &'a Hot,
-    places: BTreeMap<&'a Source, usize>,
+struct LogScan<'a> {
+    hot: &'a HotTier,
+    indexes: BTreeMap<&'a Source, usize>,
     wanted: Vec<IdSet>,
-    rest: Option<CatchUpCursor>,
+    cursor: Option<CatchUpCursor>,
 }
 
-impl<'a> Reading<'a> {
-    fn of(hot: &'a Hot, spans: &'a [(Source, IdRange)], wanted: Vec<IdSet>) -> Self {
+impl<'a> LogScan<'a> {
+    fn of(hot: &'a HotTier, spans: &'a [(Source, IdRange)], wanted: Vec<IdSet>) -> Self {
         let first = |((source, _), wanted): (&(Source, IdRange), &IdSet)| {
             wanted.first().map(|first| (source.clone(), first))
         };
         let from: Vec<(Source, u64)> = spans.iter().zip(&wanted).filter_map(first).collect();
-        let places = spans.iter().map(|(source, _)| source).zip(0..).collect();
-        Self { hot, places, wanted, rest: hot.catch_up_cursor(&from) }
+        let indexes = spans.iter().map(|(source, _)| source).zip(0..).collect();
+        Self { hot, indexes, wanted, cursor: hot.catch_up_cursor(&from) }
     }
 
     /// Returns the next matching trades with their range indexes, or `None` at the end of the log.
     async fn next(&mut self) -> Result<Option<Vec<(usize, Trade)>>, CompareError> {
-        while let Some(through) = self.rest {
-            let (trades, rest) = self.hot.pass(through).await.ok_or(CompareError::Disk)?;
-            self.rest = rest;
+        while let Some(cursor) = self.cursor {
+            let (trades, rest) = self.hot.read_at_cursor(cursor).await.ok_or(CompareError::Disk)?;
+            self.cursor = rest;
             let wanted = trades.into_iter().filter_map(|trade| {
-                let place = *self.places.get(&trade.source)?;
-                self.wanted.get(place)?.contains(trade.id).then_some((place, trade))
+                let index = *self.indexes.get(&trade.source)?;
+                self.wanted.get(index)?.contains(trade.id).then_some((index, trade))
             });
             let wanted: Vec<(usize, Trade)> = wanted.collect();
-            tokio::time::sleep(READ_EVERY).await;
+            tokio::time::sleep(READ_PAUSE).await;
             if !wanted.is_empty() {
                 return Ok(Some(wanted));
             }
@@ -403,7 +407,7 @@ impl<'a> Reading<'a> {
     }
 }
 
-impl Hot {
+impl HotTier {
     /// Stores trades that the event log lacked or had wrong, and waits until they are on disk.
     async fn repair(&self, region: &RegionName, trades: Vec<Trade>) -> Result<(), CompareError> {
         let mut of_venues: BTreeMap<VenueId, Vec<Trade>> = BTreeMap::new();
@@ -412,8 +416,8 @@ impl Hot {
         }
         for (venue, trades) in of_venues {
             let last = trades.last().cloned();
-            self.told(venue, region, Update::Repaired(trades)).await;
-            if !self.has(last.as_ref(), STORED_WITHIN).await {
+            self.send_to_feed(venue, region, Update::Repaired(trades)).await;
+            if !self.wait_until_stored(last.as_ref(), STORE_TIMEOUT).await {
                 return Err(CompareError::NotStored);
             }
         }

@@ -2,22 +2,22 @@
 
 use super::*;
 use crate::ingest::feed::{FeedEvent, Via};
-use crate::ingest::history::History;
 use crate::ingest::history::ListedTrades;
+use crate::ingest::history::TradeHistory;
 use crate::ingest::model::{Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
 use crate::storage::event_log::{EventLog, EventLogSettings, MakeDriver};
-use crate::tiers::hot::HotParts;
-use crate::tiers::hot::tests::{parts, scope, source, trade};
+use crate::tiers::hot::HotTierConfig;
+use crate::tiers::hot::tests::{hot_config, scope, source, trade};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::net::{CallError, Peers};
-use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::segments::{Owner, WriterMode};
 use cryptorun_platform::spawn::TokioSpawn;
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
@@ -26,13 +26,13 @@ use tokio::sync::mpsc;
 const REGIONS: [&str; 3] = ["eu-west-1", "us-east-1", "us-west-2"];
 
 /// In-memory connections from one region to the others, which are numbered in the order of [`REGIONS`].
-struct Wires {
+struct InMemoryPeers {
     here: usize,
-    all: Arc<OnceLock<Vec<Arc<Hot>>>>,
+    all: Arc<OnceLock<Vec<Arc<HotTier>>>>,
 }
 
 #[async_trait]
-impl Peers for Wires {
+impl Peers for InMemoryPeers {
     async fn call(&self, _: u64, _: u8, _: Bytes, _: Duration) -> Result<Bytes, CallError> {
         Err(CallError::Unreachable)
     }
@@ -42,16 +42,16 @@ impl Peers for Wires {
         let other = other.ok_or(CallError::Unreachable)?.clone();
         let (near, far) = Duplex::pair(4);
         let from = RegionName::from(REGIONS[self.here]);
-        tokio::spawn(async move { other.answer(kind, &from, far).await });
+        tokio::spawn(async move { other.accept_stream(kind, &from, far).await });
         Ok(near)
     }
 }
 
 /// A fake venue history that lists these trades.
-struct Listed(Vec<Trade>);
+struct FakeHistory(Vec<Trade>);
 
 #[async_trait]
-impl History for Listed {
+impl TradeHistory for FakeHistory {
     async fn trades(&self, _: &Source, from_us: u64, to_us: u64) -> Result<Vec<Trade>, String> {
         let within = |trade: &&Trade| (from_us..to_us).contains(&trade.at_us);
         Ok(self.0.iter().filter(within).cloned().collect())
@@ -69,22 +69,22 @@ impl History for Listed {
 }
 
 struct Site {
-    hot: Arc<Hot>,
+    hot: Arc<HotTier>,
     log: EventLog,
-    told: mpsc::UnboundedReceiver<ComparedTrades>,
+    results: mpsc::UnboundedReceiver<ComparedTrades>,
 }
 
 /// Starts three regions whose logs hold the trades that `has(region, id)` returns, the first ten of them twice.
-async fn three(
+async fn three_regions(
     count: u64,
     listed: Vec<Trade>,
     has: impl Fn(usize, u64) -> Option<Trade>,
 ) -> Vec<Site> {
     let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
-    let history: Arc<dyn History> = Arc::new(Listed(listed));
+    let history: Arc<dyn TradeHistory> = Arc::new(FakeHistory(listed));
     let (all, mut sites) = (Arc::new(OnceLock::new()), Vec::new());
     for (here, region) in REGIONS.into_iter().enumerate() {
-        let driver: MakeDriver = Arc::new(|| Driver::Task {
+        let driver: MakeDriver = Arc::new(|| WriterMode::Task {
             spawn: Arc::new(TokioSpawn),
             sync_delay: Arc::new(|| Duration::ZERO),
         });
@@ -95,21 +95,21 @@ async fn three(
         let events: Vec<_> = (1..=count).filter_map(|id| has(here, id)).map(own).collect();
         log.append(&events).await.unwrap();
         log.append(&events[..10]).await.unwrap();
-        let (updates, mut news) = mpsc::channel::<RegionUpdate>(8);
+        let (updates, mut updates_rx) = mpsc::channel::<RegionUpdate>(8);
         let feed = Feed { report: watch::Sender::default().subscribe(), updates };
-        let peers = Arc::new(Wires { here, all: all.clone() });
+        let peers = Arc::new(InMemoryPeers { here, all: all.clone() });
         let regions = Regions::new(peers, clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
         for region in REGIONS {
-            regions.know(&scope(), &peer(region));
+            regions.register(&scope(), &peer(region));
         }
-        let (compared, told) = mpsc::unbounded_channel();
+        let (compared, results) = mpsc::unbounded_channel();
         let feeds = BTreeMap::from([(VenueId::Kraken, feed)]);
-        let usual = parts(&clock, region, None, feeds);
-        let parts = HotParts { regions, history: history.clone(), compared, ..usual };
-        let hot = Hot::open(parts, &log).unwrap();
+        let usual = hot_config(&clock, region, None, feeds);
+        let parts = HotTierConfig { regions, history: history.clone(), compared, ..usual };
+        let hot = HotTier::open(parts, &log).unwrap();
         let (stored, to) = (hot.clone(), log.clone());
         tokio::spawn(async move {
-            while let Some(RegionUpdate { region, update }) = news.recv().await {
+            while let Some(RegionUpdate { region, update }) = updates_rx.recv().await {
                 let Update::Repaired(trades) = update else { panic!("only repairs are expected") };
                 let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
                 let events: Vec<_> = trades.into_iter().map(via).collect();
@@ -117,7 +117,7 @@ async fn three(
                 stored.on_stored(&events);
             }
         });
-        sites.push(Site { hot, log, told });
+        sites.push(Site { hot, log, results });
     }
     assert!(all.set(sites.iter().map(|site| site.hot.clone()).collect()).is_ok());
     tokio::time::sleep(Duration::from_secs(11)).await; // Wait until the trades are old enough to be compared.
@@ -126,7 +126,7 @@ async fn three(
 
 impl Site {
     /// Returns the trades in the event log, with the last version of each id.
-    fn has(&self) -> BTreeMap<u64, Trade> {
+    fn stored_trades(&self) -> BTreeMap<u64, Trade> {
         let (mut all, mut at) = (BTreeMap::new(), Default::default());
         loop {
             let (events, next) = self.log.read(at).unwrap();
@@ -145,31 +145,31 @@ impl Site {
     async fn compare(&mut self) -> ComparedTrades {
         self.hot.begin_comparing();
         self.hot.begin_comparing(); // No effect: a run is in progress.
-        self.told.recv().await.unwrap()
+        self.results.recv().await.unwrap()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn whatever_each_disk_lost_all_end_with_everything_and_a_second_time_moves_nothing() {
-    all_end_with_everything::<6_000>().await;
+async fn comparison_fills_all_gaps_and_a_repeat_sends_nothing() {
+    assert_regions_converge::<6_000>().await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "with --release: a million trades"]
 async fn a_million_trades_cost_no_more_to_compare() {
-    all_end_with_everything::<1_000_000>().await;
+    assert_regions_converge::<1_000_000>().await;
 }
 
-async fn all_end_with_everything<const COUNT: u64>() {
+async fn assert_regions_converge<const COUNT: u64>() {
     // Ten gaps of 100 ids rotate through the regions, and one trade exists only in the last region.
     let has = |at: usize, id: u64| {
         let lost = id < COUNT && id % (COUNT / 10) < 100 && id / (COUNT / 10) % 3 == at as u64;
         (!lost && (id != COUNT / 4 * 3 || at == 2)).then(|| trade(id))
     };
-    let mut sites = three(COUNT, vec![], has).await;
+    let mut sites = three_regions(COUNT, vec![], has).await;
     let found = sites[0].compare().await;
     for site in &sites {
-        let has = site.has();
+        let has = site.stored_trades();
         let missing: Vec<u64> = (1..=COUNT).filter(|id| !has.contains_key(id)).collect();
         assert_eq!(missing, [0u64; 0], "{}", site.hot.parts.region);
     }
@@ -185,50 +185,51 @@ async fn all_end_with_everything<const COUNT: u64>() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_trades_with_one_id_the_one_that_the_venue_lists_counts_everywhere() {
-    let bent = |id| Trade { price: 7, at_us: trade(id).at_us + 1, ..trade(id) };
+async fn venue_version_wins_a_conflict_in_every_region() {
+    let corrupted = |id| Trade { price: 7, at_us: trade(id).at_us + 1, ..trade(id) };
     // The venue lists trade 500 but not trade 900, for which the later version wins.
     let has = |at: usize, id: u64| {
-        Some(if at == 1 && [500, 900].contains(&id) { bent(id) } else { trade(id) })
+        Some(if at == 1 && [500, 900].contains(&id) { corrupted(id) } else { trade(id) })
     };
-    let mut sites = three(1_000, vec![trade(500)], has).await;
+    let mut sites = three_regions(1_000, vec![trade(500)], has).await;
     let found = sites[0].compare().await;
     assert_eq!((found.received, found.sent), (0, 0), "nothing was missing");
-    assert!(found.conflicts >= 2 && found.fits(), "{found}");
+    assert!(found.conflicts >= 2 && found.is_within_limits(), "{found}");
     assert!(found.named[0].contains("500") && found.named[0].contains("us-east-1"), "{found}");
     let again = sites[0].compare().await;
     let third = sites[1].compare().await;
     assert_eq!((again.conflicts, third.conflicts), (0, 0), "{again} {third}");
     for site in &sites {
-        let all = site.has();
+        let all = site.stored_trades();
         assert_eq!(
             (&all[&500], &all[&900]),
-            (&trade(500), &bent(900)),
+            (&trade(500), &corrupted(900)),
             "{}",
             site.hot.parts.region
         );
         let last = site.hot.read(&source(), Some(899), 1).unwrap().trades.remove(0).trade;
-        assert_eq!(last, bent(900));
+        assert_eq!(last, corrupted(900));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn regions_compare_by_themselves_and_one_that_is_gone_is_named() {
-    let mut sites = three(100, vec![], |at, id| (at != 1 || id != 50).then(|| trade(id))).await;
+async fn each_pair_of_regions_compares_once_per_interval() {
+    let mut sites =
+        three_regions(100, vec![], |at, id| (at != 1 || id != 50).then(|| trade(id))).await;
     let stop = CancellationToken::new();
     for site in &sites {
         tokio::spawn(site.hot.clone().run_anti_entropy(stop.clone()));
     }
     tokio::time::sleep(EVERY + EVERY / 4).await;
-    assert_eq!(sites[0].told.try_recv().unwrap().sent, 1);
-    let second = sites[1].told.try_recv().unwrap();
+    assert_eq!(sites[0].results.try_recv().unwrap().sent, 1);
+    let second = sites[1].results.try_recv().unwrap();
     assert_eq!(
         second.with,
         [RegionName::from("us-west-2")],
         "the first has compared with it already"
     );
-    assert!(sites[2].told.try_recv().is_err());
+    assert!(sites[2].results.try_recv().is_err());
     stop.cancel();
-    let lone = Wires { here: 0, all: Arc::default() };
+    let lone = InMemoryPeers { here: 0, all: Arc::default() };
     assert!(lone.stream(1, 0).await.is_err());
 }

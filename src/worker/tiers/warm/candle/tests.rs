@@ -10,7 +10,7 @@ fn aggregator() -> Aggregator {
     Aggregator::new(CandleSettings::default())
 }
 
-fn fed(trades: impl IntoIterator<Item = Trade>) -> Aggregator {
+fn aggregator_with(trades: impl IntoIterator<Item = Trade>) -> Aggregator {
     let mut aggregator = aggregator();
     for trade in trades {
         aggregator.apply(&trade).expect("small numbers");
@@ -25,7 +25,7 @@ fn closed(mut aggregator: Aggregator) -> Vec<Candle> {
 }
 
 /// Reference implementation: sorts and deduplicates the trades by id, then sums each minute.
-fn by_hand(trades: &[Trade]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
+fn reference_candles(trades: &[Trade]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
     let mut unique: BTreeMap<u64, &Trade> = BTreeMap::new();
     trades.iter().for_each(|trade| {
         unique.insert(trade.id, trade);
@@ -49,7 +49,7 @@ fn by_hand(trades: &[Trade]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
         .collect()
 }
 
-fn shown(candles: &[Candle]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
+fn candle_values(candles: &[Candle]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
     let show = |c: &Candle| {
         (c.open_us, [c.open, c.high, c.low, c.close], c.volume, c.quote_volume, c.trades)
     };
@@ -57,8 +57,8 @@ fn shown(candles: &[Candle]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
 }
 
 #[test]
-fn a_candle_closes_when_the_watermark_is_past_its_end_by_the_lateness() {
-    let mut aggregator = fed((0..90).map(trade));
+fn candle_closes_once_the_watermark_exceeds_the_lateness() {
+    let mut aggregator = aggregator_with((0..90).map(trade));
     aggregator.advance(&source(), MINUTE + LATENESS - 1);
     assert_eq!(aggregator.drain(false), []);
     aggregator.advance(&source(), MINUTE + LATENESS);
@@ -74,8 +74,8 @@ fn a_candle_closes_when_the_watermark_is_past_its_end_by_the_lateness() {
 }
 
 #[test]
-fn a_late_trade_revises_and_says_so() {
-    let mut aggregator = fed((0..60).filter(|id| *id != 30).map(trade));
+fn late_trade_produces_a_new_revision() {
+    let mut aggregator = aggregator_with((0..60).filter(|id| *id != 30).map(trade));
     aggregator.advance(&source(), 2 * MINUTE);
     aggregator.set_proof(&source(), IdSet::new(), WallTime(2 * MINUTE / 1000));
     let before = aggregator.drain(false);
@@ -83,8 +83,8 @@ fn a_late_trade_revises_and_says_so() {
     assert_eq!(before[0].holes, [IdRange { first: 30, last: 30 }]);
     assert_eq!(aggregator.missing(&source()), before[0].holes);
 
-    assert_eq!(aggregator.apply(&trade(30)), Ok(Outcome::Revises));
-    assert_eq!(aggregator.apply(&trade(30)), Ok(Outcome::Duplicate));
+    assert_eq!(aggregator.apply(&trade(30)), Ok(ApplyOutcome::Revises));
+    assert_eq!(aggregator.apply(&trade(30)), Ok(ApplyOutcome::Duplicate));
     let after = aggregator.drain(false);
     assert_eq!((after[0].revision, after[0].state), (1, CandleState::Revised));
     assert_eq!((after[0].trades, after[0].complete), (60, true));
@@ -92,19 +92,19 @@ fn a_late_trade_revises_and_says_so() {
 }
 
 #[test]
-fn a_trade_in_a_minute_that_was_taken_for_empty_is_a_revision_too() {
-    let mut aggregator = fed([trade(1)]);
+fn late_trade_in_an_empty_minute_is_a_revision() {
+    let mut aggregator = aggregator_with([trade(1)]);
     aggregator.advance(&source(), 5 * MINUTE);
     aggregator.drain(false);
     let late = Trade { at_us: 2 * MINUTE, ..trade(2) };
-    assert_eq!(aggregator.apply(&late), Ok(Outcome::Revises));
+    assert_eq!(aggregator.apply(&late), Ok(ApplyOutcome::Revises));
     let candles = aggregator.drain(false);
     assert_eq!((candles[0].state, candles[0].revision), (CandleState::Revised, 1));
 }
 
 #[test]
-fn an_open_candle_is_shown_only_when_asked_for_and_closes_without_a_revision() {
-    let mut aggregator = fed((0..10).map(trade));
+fn open_candle_is_drained_on_request_and_closes_unrevised() {
+    let mut aggregator = aggregator_with((0..10).map(trade));
     assert_eq!(aggregator.drain(false), []);
     assert_eq!(aggregator.drain(true)[0].state, CandleState::Open);
     assert_eq!(aggregator.drain(true), [], "nothing changed since");
@@ -114,15 +114,15 @@ fn an_open_candle_is_shown_only_when_asked_for_and_closes_without_a_revision() {
 }
 
 #[test]
-fn the_first_candle_of_a_feed_that_joined_in_the_middle_is_not_complete() {
-    let candles = closed(fed((1_000..1_200).map(trade)));
+fn first_candle_of_a_late_starting_feed_is_incomplete() {
+    let candles = closed(aggregator_with((1_000..1_200).map(trade)));
     let complete: Vec<bool> = candles.iter().map(|candle| candle.complete).collect();
     assert_eq!(complete, [false, true, true, false], "a watermark does not prove the last one");
 }
 
 #[test]
-fn a_proof_completes_the_newest_candle_until_a_hole_opens_after_it() {
-    let mut aggregator = fed((0..60).map(trade));
+fn proof_completes_the_newest_candle_until_a_later_hole() {
+    let mut aggregator = aggregator_with((0..60).map(trade));
     let mut flags = |change: &dyn Fn(&mut Aggregator)| {
         change(&mut aggregator);
         aggregator.drain(false).iter().map(|candle| candle.complete).collect::<Vec<_>>()
@@ -137,16 +137,16 @@ fn a_proof_completes_the_newest_candle_until_a_hole_opens_after_it() {
 
 #[test]
 fn a_gap_between_two_candles_leaves_neither_complete() {
-    let candles = closed(fed((0..120).filter(|id| !(59..61).contains(id)).map(trade)));
+    let candles = closed(aggregator_with((0..120).filter(|id| !(59..61).contains(id)).map(trade)));
     assert!(candles.iter().all(|candle| candle.holes.is_empty() && !candle.complete));
 }
 
 #[test]
-fn a_successor_counts_nothing_twice() {
-    let whole = closed(fed((0..200).map(trade)));
+fn new_holder_counts_no_trade_twice() {
+    let whole = closed(aggregator_with((0..200).map(trade)));
 
     // The first holder stored three minutes. The last one is open and has a gap.
-    let mut first = fed((0..150).filter(|id| *id != 140).map(trade));
+    let mut first = aggregator_with((0..150).filter(|id| *id != 140).map(trade));
     first.advance(&source(), 2 * MINUTE + LATENESS);
     let stored = first.drain(true);
     assert_eq!(stored.len(), 3);
@@ -162,7 +162,7 @@ fn a_successor_counts_nothing_twice() {
     let mut added = 0;
     for id in 0..200 {
         let outcome = successor.apply(&trade(id)).expect("small numbers");
-        added += usize::from(outcome == Outcome::Added);
+        added += usize::from(outcome == ApplyOutcome::Added);
     }
     assert_eq!(added, 51, "id 140 and the fifty after 149");
     successor.advance(&source(), u64::MAX);
@@ -174,16 +174,16 @@ fn a_successor_counts_nothing_twice() {
 }
 
 #[test]
-fn a_trade_older_than_what_was_seeded_begins_no_second_candle() {
-    let stored = closed(fed((120..240).map(trade)));
+fn trade_older_than_the_seed_starts_no_candle() {
+    let stored = closed(aggregator_with((120..240).map(trade)));
     let mut successor = aggregator();
     successor.seed(stored).expect("sound");
-    assert_eq!(successor.apply(&trade(119)), Ok(Outcome::Forgotten { open_us: MINUTE }));
+    assert_eq!(successor.apply(&trade(119)), Ok(ApplyOutcome::Evicted { open_us: MINUTE }));
     assert_eq!(successor.drain(true), []);
 }
 
 #[test]
-fn a_forgotten_candle_is_called_back_from_the_store() {
+fn evicted_candle_can_be_reloaded_and_revised() {
     let settings = CandleSettings { keep: 1, ..CandleSettings::default() };
     let mut aggregator = Aggregator::new(settings);
     for id in (0..180).filter(|id| *id != 7) {
@@ -191,19 +191,19 @@ fn a_forgotten_candle_is_called_back_from_the_store() {
     }
     aggregator.advance(&source(), u64::MAX);
     let stored = aggregator.drain(false);
-    assert_eq!(aggregator.apply(&trade(8)), Ok(Outcome::Duplicate));
-    assert_eq!(aggregator.apply(&trade(7)), Ok(Outcome::Forgotten { open_us: 0 }));
+    assert_eq!(aggregator.apply(&trade(8)), Ok(ApplyOutcome::Duplicate));
+    assert_eq!(aggregator.apply(&trade(7)), Ok(ApplyOutcome::Evicted { open_us: 0 }));
     aggregator.seed(vec![stored[0].clone()]).expect("sound");
-    assert_eq!(aggregator.apply(&trade(7)), Ok(Outcome::Revises));
+    assert_eq!(aggregator.apply(&trade(7)), Ok(ApplyOutcome::Revises));
     let revised = aggregator.drain(false);
     assert_eq!((revised[0].open_us, revised[0].trades, revised[0].revision), (0, 60, 1));
 }
 
 #[test]
-fn a_stored_candle_that_contradicts_itself_is_refused() {
-    let sound = closed(fed((0..60).map(trade))).remove(0);
+fn inconsistent_stored_candle_is_rejected() {
+    let valid = closed(aggregator_with((0..60).map(trade))).remove(0);
     let refuse = |change: fn(&mut Candle)| {
-        let mut candle = sound.clone();
+        let mut candle = valid.clone();
         change(&mut candle);
         aggregator().seed(vec![candle]).expect_err("it contradicts itself").to_string()
     };
@@ -213,20 +213,20 @@ fn a_stored_candle_that_contradicts_itself_is_refused() {
     assert!(refuse(|c| c.first_trade_id = c.last_trade_id + 1).contains("above its last"));
     assert!(refuse(|c| c.holes = vec![IdRange { first: 0, last: 3 }]).contains("hole"));
 
-    let shifted = Candle { open_us: MINUTE, ..sound.clone() };
-    let both = aggregator().seed(vec![sound.clone(), shifted]);
+    let shifted = Candle { open_us: MINUTE, ..valid.clone() };
+    let both = aggregator().seed(vec![valid.clone(), shifted]);
     assert!(matches!(both, Err(SeedError::Overlap { .. })));
     let mut twice = aggregator();
-    twice.seed(vec![sound.clone()]).expect("sound");
-    assert!(matches!(twice.seed(vec![sound]), Err(SeedError::Known { .. })));
+    twice.seed(vec![valid.clone()]).expect("sound");
+    assert!(matches!(twice.seed(vec![valid]), Err(SeedError::Known { .. })));
 }
 
 #[test]
-fn a_finer_precision_in_the_middle_of_a_minute_is_the_same_money() {
+fn precision_change_within_a_minute_preserves_values() {
     let coarse = trade(1);
     let fine = Trade { price: coarse.price * 10 + 5, price_scale: 2, qty: 30, ..trade(2) };
     for order in [[&coarse, &fine], [&fine, &coarse]] {
-        let candle = closed(fed(order.into_iter().cloned())).remove(0);
+        let candle = closed(aggregator_with(order.into_iter().cloned())).remove(0);
         assert_eq!((candle.price_scale, candle.qty_scale), (2, 8));
         assert_eq!((candle.open, candle.close), (coarse.price * 10, fine.price));
         let quote = i128::from(coarse.price * 10) * i128::from(coarse.qty)
@@ -236,8 +236,8 @@ fn a_finer_precision_in_the_middle_of_a_minute_is_the_same_money() {
 }
 
 #[test]
-fn numbers_too_large_are_refused_and_change_nothing() {
-    let mut aggregator = fed([trade(1)]);
+fn overflowing_trade_is_rejected_and_changes_nothing() {
+    let mut aggregator = aggregator_with([trade(1)]);
     let huge = Trade { price: i64::MAX, price_scale: 0, ..trade(2) };
     assert!(aggregator.apply(&huge).is_err());
     let candle = closed(aggregator).remove(0);
@@ -246,7 +246,7 @@ fn numbers_too_large_are_refused_and_change_nothing() {
 
 #[test]
 fn sums_survive_json_as_text() {
-    let candle = closed(fed((0..3).map(trade))).remove(0);
+    let candle = closed(aggregator_with((0..3).map(trade))).remove(0);
     let candle = Candle { quote_volume: i128::MAX, ..candle };
     let text = serde_json::to_string(&candle).expect("it serialises");
     assert!(text.contains(&format!("\"{}\"", i128::MAX)));
@@ -285,9 +285,9 @@ fn delivered() -> impl Strategy<Value = (Vec<Trade>, Vec<Trade>)> {
 proptest! {
     #[test]
     fn order_and_repetition_change_nothing((trades, delivered) in delivered()) {
-        let in_order = closed(fed(trades.clone()));
-        prop_assert_eq!(shown(&in_order), by_hand(&trades));
-        prop_assert_eq!(closed(fed(delivered)), in_order);
+        let in_order = closed(aggregator_with(trades.clone()));
+        prop_assert_eq!(candle_values(&in_order), reference_candles(&trades));
+        prop_assert_eq!(closed(aggregator_with(delivered)), in_order);
     }
 
     /// Closing candles early causes revisions, but the final values are the same.
@@ -307,14 +307,14 @@ proptest! {
         }
         aggregator.advance(&source(), u64::MAX);
         last.extend(aggregator.drain(true).into_iter().map(|candle| (candle.open_us, candle)));
-        prop_assert_eq!(shown(&last.into_values().collect::<Vec<_>>()), by_hand(&trades));
+        prop_assert_eq!(candle_values(&last.into_values().collect::<Vec<_>>()), reference_candles(&trades));
     }
 
     /// No trade counts twice, whenever a new holder takes over and however many trades it reads again.
     #[test]
     fn a_takeover_anywhere_changes_nothing((trades, delivered) in delivered(), at in any::<prop::sample::Index>()) {
         let at = at.index(delivered.len());
-        let mut first = fed(delivered[..at].iter().cloned());
+        let mut first = aggregator_with(delivered[..at].iter().cloned());
         let stored = first.drain(true);
         let mut second = aggregator();
         second.seed(stored.clone()).expect("the stored candles are valid");
@@ -322,12 +322,12 @@ proptest! {
         let mut forgotten = 0;
         for trade in &delivered {
             let outcome = second.apply(trade).expect("small numbers");
-            forgotten += usize::from(matches!(outcome, Outcome::Forgotten { .. }));
+            forgotten += usize::from(matches!(outcome, ApplyOutcome::Evicted { .. }));
         }
         second.advance(&source(), u64::MAX);
         last.extend(second.drain(false).into_iter().map(|candle| (candle.open_us, candle)));
-        let result = shown(&last.into_values().collect::<Vec<_>>());
-        let wanted = by_hand(&trades);
+        let result = candle_values(&last.into_values().collect::<Vec<_>>());
+        let wanted = reference_candles(&trades);
         if forgotten == 0 {
             prop_assert_eq!(result, wanted);
         } else {

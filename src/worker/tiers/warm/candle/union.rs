@@ -15,7 +15,7 @@ use cryptorun_core::model::reconcile::Fates;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnionResult {
     /// The new current candle, if the merge changed it.
-    pub becomes: Option<Candle>,
+    pub merged: Option<Candle>,
     /// The number of fork rows with each outcome.
     pub fates: Fates,
     /// The number of trades that the merge added.
@@ -36,62 +36,66 @@ pub fn of_trades(trades: &[Trade]) -> Option<Candle> {
 
 /// Merges fork rows into the current candle; their order does not affect the result. `history` is the candle built from
 /// the venue's history, if that was fetched.
-pub fn settle(leads: Option<&Candle>, history: Option<Candle>, rows: Vec<Candle>) -> UnionResult {
+pub fn merge_candles(
+    current: Option<&Candle>,
+    history: Option<Candle>,
+    rows: Vec<Candle>,
+) -> UnionResult {
     let mut all: Vec<&Candle> = history.iter().chain(&rows).collect();
     all.sort_by_cached_key(|row| (std::cmp::Reverse(row.trades), encode_row(row)));
-    let mut now = leads.cloned();
+    let mut now = current.cloned();
     for row in all {
         match &now {
             None if row.checked_ids(row.interval_us).is_ok() => now = Some(row.clone()),
-            Some(standing) => now = standing.with(row).or(now),
+            Some(existing) => now = existing.union_with(row).or(now),
             None => {}
         }
     }
-    let mut settled = UnionResult::default();
-    let fates = &mut settled.fates;
+    let mut result = UnionResult::default();
+    let fates = &mut result.fates;
     for row in rows {
-        match (now.as_ref().is_some_and(|now| now.holds(&row)), leads) {
+        match (now.as_ref().is_some_and(|now| now.includes(&row)), current) {
             (false, _) => {
                 fates.quarantined += 1;
-                settled.quarantined.push(row);
+                result.quarantined.push(row);
             }
-            (true, Some(leads)) if leads.holds(&row) => match leads.trades == row.trades {
+            (true, Some(current)) if current.includes(&row) => match current.trades == row.trades {
                 true => fates.duplicate += 1,
                 false => fates.superseded += 1,
             },
             (true, _) => fates.merged += 1,
         }
     }
-    settled.quarantined.sort_by_cached_key(encode_row);
-    let before = leads.map_or(0, |leads| leads.trades);
-    settled.gained = now.as_ref().map_or(0, |now| now.trades) - before;
-    settled.becomes = now.filter(|_| settled.gained > 0);
-    settled
+    result.quarantined.sort_by_cached_key(encode_row);
+    let before = current.map_or(0, |current| current.trades);
+    result.gained = now.as_ref().map_or(0, |now| now.trades) - before;
+    result.merged = now.filter(|_| result.gained > 0);
+    result
 }
 
 impl Candle {
     /// Returns the union of two candles, or `None` if `other` adds nothing or the union cannot be computed.
-    fn with(&self, other: &Self) -> Option<Self> {
-        let (own, theirs, here, there) = self.beside(other)?;
-        match (without(&theirs, &own), without(&own, &theirs)) {
-            (1.., 0) if there.covers(&here) => Some(there),
-            (new @ 1.., 1..) if new == theirs.count() => here.plus(&there, own, &theirs),
+    fn union_with(&self, other: &Self) -> Option<Self> {
+        let (own, theirs, here, there) = self.align_with(other)?;
+        match (count_missing(&theirs, &own), count_missing(&own, &theirs)) {
+            (1.., 0) if there.can_contain(&here) => Some(there),
+            (new @ 1.., 1..) if new == theirs.count() => here.add_disjoint(&there, own, &theirs),
             _ => None,
         }
     }
 
     /// Returns whether this candle has all trades of `other`, with consistent values.
-    fn holds(&self, other: &Self) -> bool {
-        let Some((own, theirs, here, there)) = self.beside(other) else { return false };
-        match (without(&theirs, &own), without(&own, &theirs)) {
-            (0, 0) => here.says(&there),
-            (0, 1..) => here.covers(&there),
+    fn includes(&self, other: &Self) -> bool {
+        let Some((own, theirs, here, there)) = self.align_with(other) else { return false };
+        match (count_missing(&theirs, &own), count_missing(&own, &theirs)) {
+            (0, 0) => here.has_same_values(&there),
+            (0, 1..) => here.can_contain(&there),
             _ => false,
         }
     }
 
     /// Returns the trade ids of both candles, and both candles at a common scale.
-    fn beside(&self, other: &Self) -> Option<(IdSet, IdSet, Self, Self)> {
+    fn align_with(&self, other: &Self) -> Option<(IdSet, IdSet, Self, Self)> {
         let price = self.price_scale.max(other.price_scale);
         let qty = self.qty_scale.max(other.qty_scale);
         let own = self.checked_ids(self.interval_us).ok()?;
@@ -100,19 +104,19 @@ impl Candle {
     }
 
     /// Returns whether two candles at the same scale have equal prices, volumes and trade counts.
-    fn says(&self, other: &Self) -> bool {
+    fn has_same_values(&self, other: &Self) -> bool {
         let numbers =
             |c: &Self| (c.open, c.high, c.low, c.close, c.volume, c.quote_volume, c.trades);
         numbers(self) == numbers(other)
     }
 
     /// Returns whether `part`'s prices and volume are possible for a subset of this candle's trades.
-    fn covers(&self, part: &Self) -> bool {
+    fn can_contain(&self, part: &Self) -> bool {
         part.high <= self.high && part.low >= self.low && part.volume <= self.volume
     }
 
     /// Adds two candles that have no trade in common.
-    fn plus(&self, other: &Self, mut ids: IdSet, theirs: &IdSet) -> Option<Self> {
+    fn add_disjoint(&self, other: &Self, mut ids: IdSet, theirs: &IdSet) -> Option<Self> {
         theirs.ranges().for_each(|range| ids.insert_range(range));
         let (first, last) = (ids.first()?, ids.last()?);
         let opens = if self.first_trade_id == first { self } else { other };
@@ -136,7 +140,7 @@ impl Candle {
 }
 
 /// Returns the number of ids in `set` that `other` lacks.
-fn without(set: &IdSet, other: &IdSet) -> u64 {
+fn count_missing(set: &IdSet, other: &IdSet) -> u64 {
     set.ranges().flat_map(|range| other.missing_in(range)).map(|range| range.count()).sum()
 }
 
@@ -167,25 +171,25 @@ mod tests {
     proptest! {
         /// Merging in any order gives the candle of all trades, unless rows partly overlap.
         #[test]
-        fn rows_come_to_the_candle_of_all_their_trades(
+        fn union_equals_the_candle_of_all_trades(
             leads in prop::collection::btree_set(0u64..40, 0..20),
             forks in prop::collection::vec(prop::collection::btree_set(0u64..40, 1..20), 0..5),
             turn in 0usize..5,
         ) {
             let standing = of(&leads);
             let mut rows: Vec<Candle> = forks.iter().filter_map(of).collect();
-            let settled = settle(standing.as_ref(), None, rows.clone());
+            let settled = merge_candles(standing.as_ref(), None, rows.clone());
             prop_assert_eq!(settled.fates.rows(), rows.len() as u64, "every row has one outcome");
             let forked = rows.clone();
             if !rows.is_empty() {
                 let turn = turn % rows.len();
                 rows.rotate_left(turn);
             }
-            prop_assert_eq!(&settle(standing.as_ref(), None, rows.clone()), &settled, "the order does not matter");
+            prop_assert_eq!(&merge_candles(standing.as_ref(), None, rows.clone()), &settled, "the order does not matter");
 
-            let now = settled.becomes.clone().or(standing.clone());
-            let again = settle(now.as_ref(), None, rows);
-            prop_assert_eq!(again.becomes, None, "a second time changes nothing");
+            let now = settled.merged.clone().or(standing.clone());
+            let again = merge_candles(now.as_ref(), None, rows);
+            prop_assert_eq!(again.merged, None, "a second time changes nothing");
             if settled.fates.quarantined == 0 {
                 let all: BTreeSet<u64> = forks.iter().flatten().chain(&leads).copied().collect();
                 let whole = of(&all);
@@ -198,18 +202,20 @@ mod tests {
             }
             // With the venue's history, no row is quarantined.
             let all: BTreeSet<u64> = (0..40).collect();
-            let told = settle(standing.as_ref(), of(&all), forked);
-            prop_assert_eq!((told.fates.quarantined, told.becomes.map(|c| c.trades)), (0, Some(40)));
+            let told = merge_candles(standing.as_ref(), of(&all), forked);
+            prop_assert_eq!((told.fates.quarantined, told.merged.map(|c| c.trades)), (0, Some(40)));
         }
     }
 
     #[test]
-    fn the_same_trades_with_other_numbers_are_left_to_people() {
-        let leads = of(&[1, 2, 3].into()).unwrap();
-        let lies = Candle { close: leads.high, volume: leads.volume + 1, ..leads.clone() };
-        let broken = Candle { trades: 7, ..leads.clone() };
-        let settled = settle(Some(&leads), None, vec![lies, leads.clone(), broken]);
-        assert_eq!((settled.fates.duplicate, settled.fates.quarantined), (1, 2));
-        assert_eq!(settled.becomes, None);
+    fn same_ids_with_different_values_are_quarantined() {
+        let current = of(&[1, 2, 3].into()).unwrap();
+        let conflicting =
+            Candle { close: current.high, volume: current.volume + 1, ..current.clone() };
+        let broken = Candle { trades: 7, ..current.clone() };
+        let result =
+            merge_candles(Some(&current), None, vec![conflicting, current.clone(), broken]);
+        assert_eq!((result.fates.duplicate, result.fates.quarantined), (1, 2));
+        assert_eq!(result.merged, None);
     }
 }

@@ -5,7 +5,7 @@ use crate::ingest::ids::SourceIds;
 use crate::ingest::model::{IdRange, Source, Trade};
 use crate::scope::conflict::Conflict;
 use crate::tiers::coverage::StoredIds;
-use crate::tiers::warm::candle::{Aggregator, Candle, CandleState, Outcome};
+use crate::tiers::warm::candle::{Aggregator, ApplyOutcome, Candle, CandleState};
 use crate::tiers::warm::extent;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::time::WallTime;
@@ -16,14 +16,14 @@ const RELEASED_MAX: usize = 50_000;
 
 impl Feeder {
     /// Adds trades to their candles, whether those are in memory or only in the store.
-    pub(super) async fn count_all(
+    pub(super) async fn add_trades(
         &mut self,
         trades: Vec<Trade>,
         add: AddTrade,
     ) -> Result<(), FeederError> {
         let mut old = Vec::new();
         for trade in trades {
-            old.extend(self.count(trade, add)?);
+            old.extend(self.add_trade(trade, add)?);
         }
         self.add_old(old).await
     }
@@ -51,17 +51,17 @@ impl Feeder {
         let mut around = Vec::new();
         for ((source, open_us), trades) in minutes {
             let of = source.clone();
-            let near = self.stored.ask(move |store| {
+            let near = self.stored.query(move |store| {
                 let mut near = store.candles_latest(&of, 0, open_us, 1)?;
                 near.extend(store.candles(&of, open_us, u64::MAX, 2)?);
-                Ok((near, store.watch().damage.has(&of, open_us)))
+                Ok((near, store.observer().damage.has(&of, open_us)))
             });
             let (near, is_damaged) = near.await?;
             let (own, others): (Vec<_>, Vec<_>) =
                 near.into_iter().partition(|it| it.open_us == open_us);
             around.extend(others);
             let base = self
-                .past
+                .old_revisions
                 .remove(&(source.clone(), open_us))
                 .or(own.into_iter().next().map(revised));
             let is_new = base.is_none();
@@ -71,15 +71,20 @@ impl Feeder {
             }
             if let Some(candle) = Candle::with_trades(base, &trades, interval_us)? {
                 let state = if is_new { CandleState::Closed } else { candle.state };
-                self.past.insert((source, open_us), Candle { state, ..candle });
+                self.old_revisions.insert((source, open_us), Candle { state, ..candle });
             }
         }
-        for candle in self.past.values() {
+        for candle in self.old_revisions.values() {
             ids.entry(candle.source.clone()).or_default().insert_all(&candle.ids());
         }
         let Some(candles) = &mut self.candles else { return Ok(()) };
         for (source, ids) in &mut ids {
-            if self.past.range((source.clone(), 0)..=(source.clone(), u64::MAX)).next().is_some() {
+            if self
+                .old_revisions
+                .range((source.clone(), 0)..=(source.clone(), u64::MAX))
+                .next()
+                .is_some()
+            {
                 *ids = candles.extend_ids(source, ids);
             }
         }
@@ -91,12 +96,12 @@ impl Feeder {
         };
         for candle in around.into_iter().filter(|it| !it.complete && is_enclosed(it)) {
             if candles.current(&candle.source, candle.open_us).is_none() {
-                self.past
+                self.old_revisions
                     .entry((candle.source.clone(), candle.open_us))
                     .or_insert_with(|| revised(candle));
             }
         }
-        self.past.values_mut().for_each(|candle| candle.complete = is_enclosed(candle));
+        self.old_revisions.values_mut().for_each(|candle| candle.complete = is_enclosed(candle));
         Ok(())
     }
 
@@ -109,7 +114,7 @@ impl Feeder {
         for (source, ids) in skipped {
             let (of, not_issued) = (source.clone(), self.prover.ledger().not_issued(&source));
             let around =
-                self.stored.ask(move |store| extent::candles_around(store, &of, ids)).await?;
+                self.stored.query(move |store| extent::candles_around(store, &of, ids)).await?;
             let Some((candles, held)) = self.candles.as_ref().zip(held.get(&source)) else {
                 continue;
             };
@@ -119,7 +124,7 @@ impl Feeder {
                 .filter(|it| candles.current(&source, it.open_us).is_none())
             {
                 if !candle.complete && candle.is_proven(held, &not_issued, WallTime(0)) {
-                    self.past
+                    self.old_revisions
                         .entry((source.clone(), candle.open_us))
                         .or_insert_with(|| revised(candle))
                         .complete = true;
@@ -136,11 +141,12 @@ impl Feeder {
         mut trades: Vec<Trade>,
     ) -> Result<(), FeederError> {
         let (interval_us, kept) = (self.interval_us(), conflict.kept.clone());
-        let stored = self.stored.ask(move |store| store.holding(&conflict)).await?;
+        let stored = self.stored.query(move |store| store.candle_of_conflict(&conflict)).await?;
         let minute = self.minute_of(&kept);
         let Some((candles, stored)) = self.candles.as_mut().zip(stored) else { return Ok(()) };
         let key = (stored.source.clone(), stored.open_us);
-        let pending = candles.current(&key.0, key.1).or_else(|| self.past.get(&key).cloned());
+        let pending =
+            candles.current(&key.0, key.1).or_else(|| self.old_revisions.get(&key).cloned());
         let has_moved = minute != key;
         trades.extend((!has_moved).then(|| kept.clone()));
         let rebuilt = Candle::with_trades(None, &trades, interval_us)?;
@@ -155,9 +161,9 @@ impl Feeder {
         tracing::info!(source = %kept.source, id = kept.id, "candle corrected");
         if let Some(old) = candles.put(rebuilt)? {
             let Candle { state, revision, complete, .. } = revised(stored);
-            self.past.insert(key, Candle { state, revision, complete, ..old });
+            self.old_revisions.insert(key, Candle { state, revision, complete, ..old });
         }
-        if has_moved && matches!(candles.restore(&kept)?, Outcome::Forgotten { .. }) {
+        if has_moved && matches!(candles.restore(&kept)?, ApplyOutcome::Evicted { .. }) {
             let ids = self.stored.stored_ids().await?;
             self.revise_old(vec![kept], ids).await?;
         }
@@ -165,19 +171,19 @@ impl Feeder {
     }
 
     /// Reloads the candles that have been repaired, and adds the trades that were held back for them.
-    pub(super) async fn continue_repaired(&mut self) -> Result<(), FeederError> {
+    pub(super) async fn reload_repaired(&mut self) -> Result<(), FeederError> {
         for (source, open_us) in self.awaiting_repair.keys().cloned().collect::<Vec<_>>() {
             let of = source.clone();
-            let repaired = self.stored.ask(move |store| {
+            let repaired = self.stored.query(move |store| {
                 let row = store.candles(&of, open_us, open_us + 1, 1)?.pop();
-                Ok((!store.watch().damage.has(&of, open_us)).then_some(row))
+                Ok((!store.observer().damage.has(&of, open_us)).then_some(row))
             });
             let (Some(row), Some(candles)) = (repaired.await?, &mut self.candles) else { continue };
             if let Some(row) = row.filter(|_| candles.current(&source, open_us).is_none()) {
                 candles.seed(vec![row])?;
             }
             let waiting = self.awaiting_repair.remove(&(source, open_us)).unwrap_or_default();
-            self.count_all(waiting, Aggregator::apply).await?;
+            self.add_trades(waiting, Aggregator::apply).await?;
         }
         Ok(())
     }
@@ -189,9 +195,9 @@ impl Feeder {
         else {
             return Ok(());
         };
-        for candle in self.stored.ask(|store| store.quarantined(RELEASED_MAX)).await? {
-            if !candles.touch(&candle.source, candle.open_us) {
-                self.past
+        for candle in self.stored.query(|store| store.quarantined(RELEASED_MAX)).await? {
+            if !candles.mark_dirty(&candle.source, candle.open_us) {
+                self.old_revisions
                     .entry((candle.source.clone(), candle.open_us))
                     .or_insert_with(|| revised(candle));
             }

@@ -53,7 +53,7 @@ pub(super) fn rebuild(tx: &Transaction<'_>, rows: &str, table: &str) -> rusqlite
     all.iter().try_for_each(|(source, ids)| change(tx, table, source, &IdSet::new(), ids))
 }
 
-pub(super) fn positioned(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
+pub(super) fn record_position(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
     let put = "INSERT OR REPLACE INTO ids_position (one, hash) VALUES (1, ?1)";
     tx.prepare_cached(put)?.execute([at.hash.0]).map(drop)
 }
@@ -62,10 +62,10 @@ pub(super) fn change(
     tx: &Transaction<'_>,
     table: &str,
     source: &Source,
-    gone: &IdSet,
-    came: &IdSet,
+    removed: &IdSet,
+    added: &IdSet,
 ) -> rusqlite::Result<()> {
-    if gone == came {
+    if removed == added {
         return Ok(());
     }
     let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
@@ -74,8 +74,8 @@ pub(super) fn change(
     let known: Option<Vec<u8>> =
         get.query_row(params![venue, symbol], |row| row.get(0)).optional()?;
     let mut ids =
-        known.and_then(|bytes| decode::<IdSet>(&bytes).ok()).unwrap_or_default().without(gone);
-    ids.insert_all(came);
+        known.and_then(|bytes| decode::<IdSet>(&bytes).ok()).unwrap_or_default().without(removed);
+    ids.insert_all(added);
     let put = format!("INSERT OR REPLACE INTO {table} (venue, symbol, ids) VALUES (?1, ?2, ?3)");
     tx.prepare_cached(&put)?.execute(params![venue, symbol, &encode(&ids)[..]]).map(drop)
 }
@@ -93,6 +93,6 @@ impl CandleStore {
                 self.connection().prepare_cached("SELECT venue, symbol, ids FROM ids")?;
             query.query_map([], entry)?.filter_map(Result::transpose).collect()
         };
-        read().map_err(|source| self.failed(source))
+        read().map_err(|source| self.classify_error(source))
     }
 }

@@ -21,20 +21,20 @@ const COLUMNS: [&str; 9] =
 pub type MinuteDigests = BTreeMap<u64, (u32, i64)>;
 
 /// The digests and faults of one time bucket at one position.
-pub struct Scan {
+pub struct BucketScan {
     pub at: Position,
     pub digests: MinuteDigests,
-    pub faults: Vec<Fault>,
+    pub faults: Vec<RowFault>,
 }
 
 /// Damaged or missing rows of one source.
 #[derive(Clone, Debug)]
-pub struct Fault {
+pub struct RowFault {
     pub source: Source,
     pub times: Range<u64>,
     pub flaw: Flaw,
     /// Ids that the store's id table lists but no row holds.
-    pub gone: IdSet,
+    pub missing_ids: IdSet,
 }
 
 /// Replacement rows by source and open time. `None` deletes the row.
@@ -53,9 +53,9 @@ impl CandleStore {
     }
 
     /// Verifies every row that opens within `times`.
-    pub fn scan(&self, times: Range<u64>) -> Result<Scan, StoreError> {
+    pub fn scan(&self, times: Range<u64>) -> Result<BucketScan, StoreError> {
         let mut scan =
-            Scan { at: self.position(), digests: MinuteDigests::new(), faults: Vec::new() };
+            BucketScan { at: self.position(), digests: MinuteDigests::new(), faults: Vec::new() };
         let counted = self.ids()?;
         for source in
             self.sources()?.into_iter().chain(counted.keys().cloned()).collect::<BTreeSet<_>>()
@@ -70,33 +70,33 @@ impl CandleStore {
                         candle.check_structure().err().map(|_| Flaw::Malformed)
                     }
                     Err(damaged) => {
-                        self.watch().damage.add(damaged.clone());
+                        self.observer().damage.add(damaged.clone());
                         Some(damaged.flaw)
                     }
                 };
                 let times = open_time(row)..open_time(row) + 1;
-                scan.faults.extend(flaw.map(|flaw| Fault {
+                scan.faults.extend(flaw.map(|flaw| RowFault {
                     source: source.clone(),
                     times,
                     flaw,
-                    gone: IdSet::new(),
+                    missing_ids: IdSet::new(),
                 }));
             }
             if let Some(counted) = counted.get(&source).filter(|_| scan.faults.len() == faults) {
-                scan.faults.extend(self.gone(&source, &times, rows, counted)?);
+                scan.faults.extend(self.find_missing_rows(&source, &times, rows, counted)?);
             }
         }
         Ok(scan)
     }
 
     /// Finds ids that the id table lists between the rows around a bucket, but that no row holds.
-    fn gone(
+    fn find_missing_rows(
         &self,
         source: &Source,
         times: &Range<u64>,
         inside: Vec<StoredRow>,
         counted: &IdSet,
-    ) -> Result<Option<Fault>, StoreError> {
+    ) -> Result<Option<RowFault>, StoreError> {
         let before = self.range(LATEST, source, 0..times.start, NEIGHBOURS)?;
         let after = self.range(EARLIEST, source, times.end..u64::MAX, NEIGHBOURS)?;
         // A damaged neighbour's ids are unknown. The scan of its own bucket reports that row.
@@ -111,14 +111,14 @@ impl CandleStore {
         let last = after.first().map_or(u64::MAX, |it| it.first_trade_id);
         let held =
             before.iter().chain(&inside).chain(&after).flat_map(|it| Vec::from(it.ids())).collect();
-        let gone = counted.within(&IdSet::span(first, last)).without(&held);
+        let missing_ids = counted.within(&IdSet::span(first, last)).without(&held);
         let times = before.first().map_or(0, |it| it.open_us)
             ..after.first().map_or(u64::MAX, |it| it.open_us);
-        Ok((!gone.is_empty()).then(|| Fault {
+        Ok((!missing_ids.is_empty()).then(|| RowFault {
             source: source.clone(),
             times,
             flaw: Flaw::Gone,
-            gone,
+            missing_ids,
         }))
     }
 
@@ -150,20 +150,20 @@ impl CandleStore {
         }
         let commit = || {
             let tx = self.connection().unchecked_transaction()?;
-            if let Some((source, gone)) = released {
-                ids::change(&tx, ids::CURRENT, source, gone, &IdSet::new())?;
+            if let Some((source, missing_ids)) = released {
+                ids::change(&tx, ids::CURRENT, source, missing_ids, &IdSet::new())?;
             }
             for ((source, open_us), row) in patch {
                 replace(&tx, source, *open_us, row.as_ref().map(|row| (0, row)))?;
             }
             tx.commit()
         };
-        commit().map_err(|source| self.failed(source))?;
-        self.findings().count(StoredPart::Candle, patch.len().max(1) as u64);
-        patch
-            .keys()
-            .for_each(|(source, open_us)| self.watch().damage.clear(source, *open_us..open_us + 1));
-        self.watch().replaced();
+        commit().map_err(|source| self.classify_error(source))?;
+        self.findings().count_repairs(StoredPart::Candle, patch.len().max(1) as u64);
+        patch.keys().for_each(|(source, open_us)| {
+            self.observer().damage.clear(source, *open_us..open_us + 1)
+        });
+        self.observer().on_replaced();
         Ok(true)
     }
 
@@ -173,7 +173,7 @@ impl CandleStore {
             if !self
                 .connection()
                 .column_exists(None, "candle", column)
-                .map_err(|it| self.failed(it))?
+                .map_err(|it| self.classify_error(it))?
             {
                 return Ok(Some(format!("table candle has no column {column}")));
             }

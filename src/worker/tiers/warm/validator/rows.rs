@@ -5,13 +5,13 @@
 
 use super::CandleValidator;
 use crate::ingest::model::Source;
-use crate::scope::validation::Answer;
+use crate::scope::validation::ComparisonResponse;
 use crate::storage::fenced_log::store::{Store, StoreError};
 use crate::tiers::warm::batch::{decode_row, encode_row};
 use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::damage::Flaw;
 use crate::tiers::warm::store::CandleStore;
-use crate::tiers::warm::store::scan::{Fault, MinuteDigests, Patch, Scan};
+use crate::tiers::warm::store::scan::{BucketScan, MinuteDigests, Patch, RowFault};
 use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::time::WallTime;
@@ -21,9 +21,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// Maximum scans of a bucket per check. A repair or an in-flight record requires another scan.
-const ATTEMPTS: usize = 3;
+const SCAN_ATTEMPTS_MAX: usize = 3;
 /// Delay before the next scan, so that an in-flight record can arrive.
-const CATCH_UP: Duration = Duration::from_millis(150);
+const CATCH_UP_DELAY: Duration = Duration::from_millis(150);
 /// Maximum rows per source in one response.
 const ROWS_MAX: usize = 20_000;
 /// Maximum faults, and maximum differing minutes, repaired per attempt. Each takes a round trip.
@@ -56,7 +56,7 @@ pub(super) struct Response {
 }
 
 impl Request {
-    pub(super) fn answer(self, store: &CandleStore) -> Result<(Position, Response), StoreError> {
+    pub(super) fn execute(self, store: &CandleStore) -> Result<(Position, Response), StoreError> {
         let mut response = Response::default();
         match self {
             Self::Digests(times) => response.digests = store.scan(times)?.digests,
@@ -76,7 +76,7 @@ type Rows = BTreeMap<(Source, u64), Candle>;
 
 /// The result of comparing rows with other regions.
 #[derive(Default)]
-struct Compared {
+struct RowComparison {
     patch: Patch,
     /// An intact row that differs between regions, with no majority for either value.
     disputed: Option<(Source, u64)>,
@@ -89,7 +89,7 @@ impl CandleValidator {
         let (mut work, mut has_findings) = (Duration::ZERO, false);
         for attempt in 1.. {
             let (begun, of) = (self.platform.clock.boot(), times.clone());
-            let scan = self.candles.ask(move |store| store.scan(of)).await?;
+            let scan = self.candles.query(move |store| store.scan(of)).await?;
             work += self.platform.clock.boot() - begun;
             let cause = |is_schema: bool| {
                 scan.faults
@@ -112,7 +112,7 @@ impl CandleValidator {
                 false => self.compare_digests(&scan, &times, &mut is_repaired).await?,
             };
             has_findings |= !scan.faults.is_empty() || digest.is_failure();
-            if attempt >= ATTEMPTS || !(is_repaired || is_catching_up) {
+            if attempt >= SCAN_ATTEMPTS_MAX || !(is_repaired || is_catching_up) {
                 return Ok(BucketResult {
                     schema,
                     structure,
@@ -123,7 +123,7 @@ impl CandleValidator {
                 });
             }
             if !is_repaired {
-                tokio::time::sleep(CATCH_UP).await;
+                tokio::time::sleep(CATCH_UP_DELAY).await;
             }
         }
         Err(StoreError::Stopped)
@@ -133,7 +133,7 @@ impl CandleValidator {
     /// impossible because a region is at another position.
     async fn compare_digests(
         &self,
-        scan: &Scan,
+        scan: &BucketScan,
         times: &Range<u64>,
         is_repaired: &mut bool,
     ) -> Result<(CheckResult, bool), StoreError> {
@@ -141,20 +141,20 @@ impl CandleValidator {
         for region in self.others.reachable() {
             match self
                 .others
-                .ask::<Response>(&region, &Request::Digests(times.clone()), scan.at)
+                .compare::<Response>(&region, &Request::Digests(times.clone()), scan.at)
                 .await
             {
-                Answer::Comparable(other) if other.digests == scan.digests => {
+                ComparisonResponse::Comparable(other) if other.digests == scan.digests => {
                     return Ok((CheckResult::Pass, false));
                 }
-                Answer::Comparable(Response { digests, .. }) => {
+                ComparisonResponse::Comparable(Response { digests, .. }) => {
                     let minutes = digests.keys().chain(scan.digests.keys());
                     differing.extend(
                         minutes.filter(|it| digests.get(it) != scan.digests.get(it)).copied(),
                     );
                 }
-                Answer::OtherPosition => is_catching_up = true,
-                Answer::Silent => {}
+                ComparisonResponse::OtherPosition => is_catching_up = true,
+                ComparisonResponse::NoResponse => {}
             }
         }
         if differing.is_empty() {
@@ -162,7 +162,7 @@ impl CandleValidator {
         }
         let mut result = CheckResult::Inconclusive("the other region's copy lacks rows".to_owned());
         for minute in differing.into_iter().take(REPAIRS_MAX) {
-            let Compared { patch, disputed, .. } =
+            let RowComparison { patch, disputed, .. } =
                 self.compare_rows(scan.at, None, minute..minute + 1).await?;
             if let Some((source, open_us)) = patch.keys().next().or(disputed.as_ref()) {
                 let at = WallTime(open_us / 1000);
@@ -178,8 +178,8 @@ impl CandleValidator {
 
     /// Repairs a fault with rows from another region. If no region has them, their trades become a hole that the holder
     /// refills.
-    async fn repair_fault(&self, at: Position, fault: &Fault) -> Result<bool, StoreError> {
-        let Compared { mut patch, is_exhaustive, .. } =
+    async fn repair_fault(&self, at: Position, fault: &RowFault) -> Result<bool, StoreError> {
+        let RowComparison { mut patch, is_exhaustive, .. } =
             self.compare_rows(at, Some(fault.source.clone()), fault.times.clone()).await?;
         let is_unrepairable = patch.is_empty() && is_exhaustive;
         if is_unrepairable && fault.flaw != Flaw::Gone {
@@ -192,16 +192,20 @@ impl CandleValidator {
         &self,
         at: Position,
         patch: Patch,
-        given_up: Option<Fault>,
+        given_up: Option<RowFault>,
     ) -> Result<bool, StoreError> {
         if patch.is_empty() && given_up.is_none() {
             return Ok(false);
         }
         let (rows, is_given_up) = (patch.len(), given_up.is_some());
         let repair = move |store: &mut CandleStore| {
-            store.repair(at, &patch, given_up.as_ref().map(|fault| (&fault.source, &fault.gone)))
+            store.repair(
+                at,
+                &patch,
+                given_up.as_ref().map(|fault| (&fault.source, &fault.missing_ids)),
+            )
         };
-        let (is_done, scope) = (self.candles.ask(repair).await?, &self.others.scope);
+        let (is_done, scope) = (self.candles.query(repair).await?, &self.others.scope);
         match (is_done, is_given_up) {
             (true, false) => tracing::warn!(%scope, rows, "candles repaired from another region"),
             (true, true) => {
@@ -218,7 +222,7 @@ impl CandleValidator {
         at: Position,
         source: Option<Source>,
         times: Range<u64>,
-    ) -> Result<Compared, StoreError> {
+    ) -> Result<RowComparison, StoreError> {
         let keyed = |rows: Vec<Vec<u8>>| -> Rows {
             let rows = rows.iter().filter_map(|row| decode_row(row).ok());
             rows.map(|row| ((row.source.clone(), row.open_us), row)).collect()
@@ -226,16 +230,16 @@ impl CandleValidator {
         let request = Request::Rows(source, times);
         let mut others = Vec::new();
         for region in self.others.reachable() {
-            if let Answer::Comparable(other) =
-                self.others.ask::<Response>(&region, &request, at).await
+            if let ComparisonResponse::Comparable(other) =
+                self.others.compare::<Response>(&region, &request, at).await
             {
                 others.push(keyed(other.rows));
             }
         }
-        let own = keyed(self.candles.ask(move |store| request.answer(store)).await?.1.rows);
-        let mut compared = Compared {
+        let own = keyed(self.candles.query(move |store| request.execute(store)).await?.1.rows);
+        let mut compared = RowComparison {
             is_exhaustive: self.others.count().is_some_and(|it| it <= others.len()),
-            ..Compared::default()
+            ..RowComparison::default()
         };
         // A response with the maximum number of rows may be truncated, so ignore keys beyond its last row.
         let full = others.iter().chain([&own]).filter(|rows| rows.len() >= ROWS_MAX);
@@ -265,8 +269,8 @@ impl CandleValidator {
     }
 }
 
-fn describe(Fault { source, times, flaw, gone }: &Fault) -> String {
-    match gone.first() {
+fn describe(RowFault { source, times, flaw, missing_ids }: &RowFault) -> String {
+    match missing_ids.first() {
         Some(id) => format!("the candle with trade {id} of {source} {flaw}"),
         None => format!("the candle of {source} at {} {flaw}", WallTime(times.start / 1000)),
     }

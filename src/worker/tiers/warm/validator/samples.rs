@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 const RECOMPUTED_MAX: usize = 200;
 const CACHED_SOURCES_MAX: usize = 8;
 /// Number of newest candles sampled per source. The last of them is usually still open.
-const NEWEST: usize = 3;
+const SAMPLED_PER_SOURCE: usize = 3;
 /// Two venues disagree when their price ranges in one minute are further apart than this.
 const ANOMALY_BASIS_POINTS: f64 = 50.0;
 /// With fewer trades, a minute's range says little about the market.
@@ -32,9 +32,9 @@ impl CandleValidator {
             for (source, open_us) in suspects {
                 again.extend(store.candles(&source, open_us, open_us + 1, 1)?);
             }
-            Ok((store.newest(NEWEST)?, again, check_cache(store, turn)?))
+            Ok((store.newest(SAMPLED_PER_SOURCE)?, again, check_cache(store, turn)?))
         };
-        let (mut newest, again, cache) = self.candles.ask(read).await?;
+        let (mut newest, again, cache) = self.candles.query(read).await?;
         newest.retain(|candle| candle.state != CandleState::Open);
         let sample = newest.iter().cycle().skip(turn * RECOMPUTED_MAX % newest.len().max(1));
         let sample = sample.take(RECOMPUTED_MAX.min(newest.len())).chain(&again);
@@ -59,7 +59,7 @@ impl CandleValidator {
                 continue;
             }
             compared += 1;
-            self.hot.ledger().correct(&mut trades);
+            self.hot.ledger().apply_corrections(&mut trades);
             let own = Candle::with_trades(None, &trades, candle.interval_us.max(1)).ok().flatten();
             if !own.is_some_and(|own| own.has_same_numbers(candle)) {
                 differing.insert((candle.source.clone(), candle.open_us));
@@ -87,11 +87,11 @@ impl CandleValidator {
 
 /// Compares some cached series with the store, under the store's lock, and empties the cache if one differs.
 fn check_cache(store: &CandleStore, turn: usize) -> Result<CheckResult, StoreError> {
-    let cache = &store.watch().cache;
+    let cache = &store.observer().cache;
     for cached in cache.sample(turn * CACHED_SOURCES_MAX, CACHED_SOURCES_MAX) {
         let Some(first) = cached.first() else { continue };
         if store.candles(&first.source, first.open_us, u64::MAX, cached.len() + 1)? != cached {
-            cache.replaced();
+            cache.on_replaced();
             return Ok(CheckResult::Fail(format!(
                 "cached candles of {} differ from the stored ones",
                 first.source

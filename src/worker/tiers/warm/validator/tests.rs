@@ -1,4 +1,6 @@
-use crate::app::assembly::testkit::{EAST, EU, Lab, REGIONS, START_MS, WEST, cold, source, warm};
+use crate::app::assembly::testkit::{
+    EAST, EU, REGIONS, START_MS, TestWorkers, WEST, cold, source, warm,
+};
 use crate::tiers::warm::batch::encode_row;
 use crate::tiers::warm::candle::Candle;
 use crate::tiers::warm::store::CandleStore;
@@ -9,8 +11,8 @@ use std::sync::atomic::Ordering;
 
 const BTC: &str = "BTC/USD";
 
-async fn five_minutes() -> Lab {
-    let lab = Lab::three([BTC; 3]);
+async fn lab_after_five_minutes() -> TestWorkers {
+    let lab = TestWorkers::three([BTC; 3]);
     lab.run(310, &[BTC]).await;
     lab
 }
@@ -20,27 +22,33 @@ fn minute(number: i64) -> u64 {
 }
 
 /// Modifies a region's store directly, as a user with `sqlite3` would.
-async fn edit(lab: &Lab, region: &str, sql: &'static str, number: i64, row: Option<Vec<u8>>) {
+async fn edit(
+    lab: &TestWorkers,
+    region: &str,
+    sql: &'static str,
+    number: i64,
+    row: Option<Vec<u8>>,
+) {
     let change = move |store: &mut CandleStore| {
         let mut statement = store.connection().prepare(sql).unwrap();
         statement.raw_bind_parameter(1, minute(number).cast_signed()).unwrap();
         row.into_iter().for_each(|row| statement.raw_bind_parameter(2, row).unwrap());
         Ok(statement.raw_execute().unwrap())
     };
-    assert!(lab.site(region).candles().ask(change).await.unwrap() > 0);
+    assert!(lab.site(region).candles().query(change).await.unwrap() > 0);
 }
 
-async fn candle(lab: &Lab, number: i64) -> Candle {
+async fn candle(lab: &TestWorkers, number: i64) -> Candle {
     let read =
         move |store: &mut CandleStore| store.candles(&source(BTC), minute(number), u64::MAX, 1);
-    lab.site(EAST).candles().ask(read).await.unwrap().remove(0)
+    lab.site(EAST).candles().query(read).await.unwrap().remove(0)
 }
 
 const SET_ROW: &str = "UPDATE candle SET row = ?2 WHERE open_us = ?1";
 
 #[tokio::test(start_paused = true)]
 async fn a_healthy_copy_passes_every_check_that_has_evidence() {
-    let lab = five_minutes().await;
+    let lab = lab_after_five_minutes().await;
     for (scope, expected) in [
         (warm(), "11 pass; anomaly inconclusive (no symbol has a busy minute at two venues)"),
         (cold(), "9 pass"),
@@ -55,11 +63,17 @@ async fn a_healthy_copy_passes_every_check_that_has_evidence() {
 
 #[tokio::test(start_paused = true)]
 async fn an_edited_row_is_withheld_until_another_region_supplies_it() {
-    let lab = five_minutes().await;
-    let right = candle(&lab, 2).await;
+    let lab = lab_after_five_minutes().await;
+    let original = candle(&lab, 2).await;
     lab.state().cut_off.insert(WEST);
-    edit(&lab, WEST, SET_ROW, 2, Some(encode_row(&Candle { close: right.close * 10, ..right })))
-        .await;
+    edit(
+        &lab,
+        WEST,
+        SET_ROW,
+        2,
+        Some(encode_row(&Candle { close: original.close * 10, ..original })),
+    )
+    .await;
     edit(&lab, WEST, "DELETE FROM candle WHERE open_us = ?1", 4, None).await;
     let (rows, withheld) = lab.read(WEST, BTC).await;
     assert_eq!((rows.len(), withheld), (3, vec![minute(2)]));
@@ -75,7 +89,7 @@ async fn an_edited_row_is_withheld_until_another_region_supplies_it() {
 
     lab.state().cut_off.clear();
     lab.run(75, &[]).await;
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
     assert_eq!(lab.read(WEST, BTC).await, lab.read(EAST, BTC).await);
     for check in [Check::Structure, Check::Digest] {
         assert_eq!(lab.check(WEST, &warm(), check), CheckResult::Pass);
@@ -88,14 +102,14 @@ async fn an_edited_row_is_withheld_until_another_region_supplies_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_plausible_row_without_a_checksum_is_outvoted_by_two_regions() {
-    let lab = five_minutes().await;
-    let right = candle(&lab, 1).await;
-    let wrong = encode_row(&Candle { volume: right.volume + 1, ..right.clone() });
+    let lab = lab_after_five_minutes().await;
+    let original = candle(&lab, 1).await;
+    let wrong = encode_row(&Candle { volume: original.volume + 1, ..original.clone() });
     edit(&lab, WEST, "UPDATE candle SET row = ?2, sum = NULL WHERE open_us = ?1", 1, Some(wrong))
         .await;
     edit(&lab, EU, SET_ROW, 3, Some(b"no candle".to_vec())).await;
     lab.run(75, &[]).await;
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
     assert_eq!(
         (lab.errors(WEST, "digest"), lab.errors(EU, "schema"), lab.errors(EAST, "digest")),
         (1, 1, 0)
@@ -111,45 +125,54 @@ async fn a_plausible_row_without_a_checksum_is_outvoted_by_two_regions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_row_that_is_damaged_everywhere_is_computed_again_from_trades() {
-    let lab = five_minutes().await;
+async fn row_damaged_everywhere_is_recomputed_from_trades() {
+    let lab = lab_after_five_minutes().await;
     for region in REGIONS {
         edit(&lab, region, SET_ROW, 2, Some(b"no candle".to_vec())).await;
     }
     lab.run(120, &[]).await;
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
     assert_eq!(lab.read(EU, BTC).await.0.len(), 6);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_holder_with_a_damaged_row_goes_on_writing() {
-    let lab = five_minutes().await;
-    let right = candle(&lab, 3).await;
-    edit(&lab, WEST, SET_ROW, 3, Some(encode_row(&Candle { close: right.close * 10, ..right })))
-        .await;
+async fn new_holder_with_a_damaged_row_keeps_writing() {
+    let lab = lab_after_five_minutes().await;
+    let original = candle(&lab, 3).await;
+    edit(
+        &lab,
+        WEST,
+        SET_ROW,
+        3,
+        Some(encode_row(&Candle { close: original.close * 10, ..original })),
+    )
+    .await;
     lab.grant(&warm(), WEST);
     lab.run(60, &[BTC]).await;
     lab.run(70, &[]).await;
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
     assert_eq!(lab.read(EU, BTC).await.0.len(), 7);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_holder_does_not_replace_its_damaged_open_candle_with_the_later_trades() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn new_holder_does_not_overwrite_a_damaged_open_candle() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     lab.run(80, &[BTC]).await;
-    let right = candle(&lab, 1).await;
+    let original = candle(&lab, 1).await;
     lab.kill(EAST);
     lab.run(5, &[BTC]).await;
-    let damaged = encode_row(&Candle { close: right.close * 10, ..right.clone() });
+    let damaged = encode_row(&Candle { close: original.close * 10, ..original.clone() });
     edit(&lab, WEST, SET_ROW, 1, Some(damaged)).await;
     lab.grant(&warm(), WEST);
     for _ in 0..15 {
         lab.run(1, &[BTC]).await;
-        let stored =
-            lab.site(EU).candles().ask(|it| it.candles(&source(BTC), minute(1), u64::MAX, 1)).await;
+        let stored = lab
+            .site(EU)
+            .candles()
+            .query(|it| it.candles(&source(BTC), minute(1), u64::MAX, 1))
+            .await;
         let stored = stored.unwrap().remove(0);
-        assert_eq!(stored.first_trade_id, right.first_trade_id, "{stored:?}");
+        assert_eq!(stored.first_trade_id, original.first_trade_id, "{stored:?}");
     }
     lab.run(30, &[BTC]).await;
     assert_eq!(lab.incomplete_candles(EU, BTC).await, 0);
@@ -157,8 +180,8 @@ async fn a_new_holder_does_not_replace_its_damaged_open_candle_with_the_later_tr
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_trade_does_not_replace_a_damaged_candle_that_has_left_the_memory() {
-    let lab = Lab::seldom_scrubbed([BTC; 3]);
+async fn late_trade_does_not_overwrite_a_damaged_evicted_candle() {
+    let lab = TestWorkers::three_with_hourly_scrub([BTC; 3]);
     let deliver = |minutes: std::ops::Range<i64>| {
         let mut state = lab.state();
         let trades: Vec<_> = minutes.map(|it| state.issue(source(BTC), minute(it))).collect();
@@ -166,16 +189,16 @@ async fn a_late_trade_does_not_replace_a_damaged_candle_that_has_left_the_memory
     };
     deliver(-200..0);
     lab.run(20, &[BTC]).await;
-    let right = candle(&lab, -195).await;
-    let damaged = encode_row(&Candle { close: right.close * 10, ..right.clone() });
+    let original = candle(&lab, -195).await;
+    let damaged = encode_row(&Candle { close: original.close * 10, ..original.clone() });
     edit(&lab, EAST, SET_ROW, -195, Some(damaged)).await;
     deliver(-195..-194);
     let mut trades = 0;
     for _ in 0..20 {
         lab.run(1, &[BTC]).await;
         let read = |store: &mut CandleStore| store.candles(&source(BTC), minute(-195), u64::MAX, 1);
-        let stored = lab.site(EU).candles().ask(read).await.unwrap().remove(0);
-        assert!(stored.ids().contains(right.first_trade_id), "{stored:?}");
+        let stored = lab.site(EU).candles().query(read).await.unwrap().remove(0);
+        assert!(stored.ids().contains(original.first_trade_id), "{stored:?}");
         trades = stored.trades;
     }
     assert_eq!(trades, 2);
@@ -183,9 +206,13 @@ async fn a_late_trade_does_not_replace_a_damaged_candle_that_has_left_the_memory
 
 #[tokio::test(start_paused = true)]
 async fn a_cache_that_differs_from_the_store_is_emptied() {
-    let lab = five_minutes().await;
-    let (site, right) = (lab.site(WEST), candle(&lab, 0).await);
-    site.candles().cache().fill(&source(BTC), &[Candle { close: 1, ..right }], Default::default());
+    let lab = lab_after_five_minutes().await;
+    let (site, original) = (lab.site(WEST), candle(&lab, 0).await);
+    site.candles().cache().fill(
+        &source(BTC),
+        &[Candle { close: 1, ..original }],
+        Default::default(),
+    );
     lab.run(35, &[]).await;
     assert_eq!(
         (lab.errors(WEST, "cache"), lab.check(WEST, &warm(), Check::Cache)),
@@ -201,8 +228,8 @@ async fn a_cache_that_differs_from_the_store_is_emptied() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rows_are_flagged_under_drift_and_withheld_beyond_ten_seconds_until_the_clock_is_right() {
-    let lab = Lab::three([BTC; 3]);
+async fn clock_drift_flags_rows_and_large_skew_withholds_them() {
+    let lab = TestWorkers::three([BTC; 3]);
     let offset = lab.site(EAST).clock_offset_ms;
     offset.store(2_000, Ordering::Relaxed);
     lab.run(80, &[BTC]).await;
@@ -215,7 +242,7 @@ async fn rows_are_flagged_under_drift_and_withheld_beyond_ten_seconds_until_the_
         .tables()
         .copier
         .versions
-        .ask(|store| store.last("trades"))
+        .run_query(|store| store.last("trades"))
         .await
         .unwrap()
         .unwrap();
@@ -226,5 +253,5 @@ async fn rows_are_flagged_under_drift_and_withheld_beyond_ten_seconds_until_the_
     lab.run(60, &[]).await;
     let (rows, withheld) = lab.read(WEST, BTC).await;
     assert_eq!((rows.len(), withheld.len(), rows[1].clock), (3, 0, ClockState::Ok));
-    lab.assert_whole(BTC).await;
+    lab.assert_matches_venue(BTC).await;
 }
