@@ -70,6 +70,7 @@ use crate::model::schedule::Scheduled;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::feature::COMMAND_ENCODING_SINCE;
 use crate::types::name::Name;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
@@ -435,7 +436,8 @@ impl Machine {
         let renamed = || format!("{:?}", entry.command).replace("Rung {", "EscalationLevel {");
         let same = earlier.command == LEGACY_COMMAND_HASH
             || earlier.command == self.hash_of(&entry.command)
-            || (!self.has_cluster_version(3) && earlier.command == Hash::of(renamed().as_bytes()));
+            || (!self.has_cluster_version(COMMAND_ENCODING_SINCE)
+                && earlier.command == Hash::of(renamed().as_bytes()));
         Some(match same {
             true => earlier.answer.clone(),
             false => Err(Refusal::KeyReused { key: key.key.clone() }),
@@ -445,7 +447,7 @@ impl Machine {
     /// Hashes a command, to detect the reuse of an idempotency key. Before cluster version 3 the hash covers the
     /// command's `Debug` text, so that text must not change for any type inside a command.
     fn hash_of(&self, command: &Command) -> Hash {
-        match self.has_cluster_version(3) {
+        match self.has_cluster_version(COMMAND_ENCODING_SINCE) {
             true => codec::hash(command),
             false => Hash::of(format!("{command:?}").as_bytes()),
         }

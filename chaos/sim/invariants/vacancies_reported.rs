@@ -6,8 +6,8 @@
 use super::{Event, FirstApply, Invariant};
 use crate::tally::Tally;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::model::config::LIVENESS_SINCE;
 use cryptorun_core::model::scope::{Scope, ScopeId};
+use cryptorun_core::types::feature::LIVENESS_SINCE;
 use cryptorun_core::types::region::Link;
 use cryptorun_core::types::time::{LogTime, Millis};
 use std::collections::BTreeMap;

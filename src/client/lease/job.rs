@@ -8,7 +8,7 @@ use super::standing::ChangeWatcher;
 use super::{Candidate, LeaseError, Tenure};
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::application::JobState;
-use cryptorun_core::model::config::LIVENESS_SINCE;
+use cryptorun_core::types::feature::LIVENESS_SINCE;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;

@@ -12,6 +12,7 @@ use cryptorun_core::model::record::RequestKey;
 use cryptorun_core::model::refusal::Refusal;
 use cryptorun_core::model::session::worker_name;
 use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::feature::{COMMAND_ENCODING_SINCE, SEVERAL_WORKERS_SINCE};
 use cryptorun_core::wire::Accepted;
 use cryptorun_platform::boxed;
 use std::time::Duration;
@@ -110,7 +111,8 @@ impl Api {
         if !is_forwardable(&proposal.command) {
             return Err(self.redirect_to_leader(leader));
         }
-        let use_log_encoding = self.read_machine(|machine, _| machine.has_cluster_version(3));
+        let use_log_encoding =
+            self.read_machine(|machine, _| machine.has_cluster_version(COMMAND_ENCODING_SINCE));
         peer_rpc::propose(&*self.deps().log, leader, proposal, use_log_encoding).await.map_err(
             |error| match error {
                 ApiError::NotLeader { node, .. } => self.redirect_to_leader(node),
@@ -145,7 +147,11 @@ fn application_actor(caller: &Caller, command: &Command) -> Option<Actor> {
 /// Returns the actor to write to the log. Before cluster version 3 it has no region, because older nodes would treat
 /// the region as part of a worker's id.
 fn actor_for_log(machine: &Machine, caller: &Caller) -> Actor {
-    if machine.has_cluster_version(3) { qualified_actor(caller) } else { caller.actor.clone() }
+    if machine.has_cluster_version(SEVERAL_WORKERS_SINCE) {
+        qualified_actor(caller)
+    } else {
+        caller.actor.clone()
+    }
 }
 
 fn request_key(caller: &Caller, key: &str) -> Result<RequestKey, ApiError> {

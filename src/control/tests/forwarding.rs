@@ -12,6 +12,7 @@ use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::report::{RegionReport, WorkerReport};
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::feature::COMMAND_ENCODING_SINCE;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
@@ -254,7 +255,10 @@ async fn proposals_are_forwarded_in_both_encodings() {
             leader.raise_version().await;
             catch_up(&leader, &follower);
         }
-        assert_eq!(follower.log.machine().0.has_cluster_version(3), version == 3);
+        assert_eq!(
+            follower.log.machine().0.has_cluster_version(COMMAND_ENCODING_SINCE),
+            version == 3
+        );
         let pause = r#"{"tier":"warm","reason":"new disks","for_ms":60000}"#;
         let (status, _): (u16, Accepted) =
             follower.json(&person("eve"), "POST", "/v1/pauses", pause).await;

@@ -11,7 +11,7 @@ use cryptorun_core::model::scope::{Phase, Scope, ScopeId, Tier};
 use cryptorun_core::model::session::{Session, SessionKey};
 use cryptorun_core::model::slo::Level;
 use cryptorun_core::model::users::OperatorId;
-use cryptorun_core::types::quality::PROOFS_SINCE;
+use cryptorun_core::types::feature::PROOFS_SINCE;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Candidate, ForkStatus, ScopeStatus, SinkStatus};

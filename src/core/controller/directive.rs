@@ -12,6 +12,7 @@ use crate::model::promotion::{Promotion, PromotionId, State};
 use crate::model::reconcile::Order;
 use crate::model::scope::{Epoch, PartitionWrites, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey, WorkerAddresses};
+use crate::types::feature::SEVERAL_WORKERS_SINCE;
 use crate::types::position::Position;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
@@ -234,7 +235,9 @@ fn peers(machine: &Machine, scope: &Scope, own: &Session) -> Vec<DirectivePeer> 
         return Vec::new();
     }
     // Before cluster version 3, a worker has no peers in its own region.
-    let others = |region: &&RegionName| machine.has_cluster_version(3) || **region != own.region;
+    let others = |region: &&RegionName| {
+        machine.has_cluster_version(SEVERAL_WORKERS_SINCE) || **region != own.region
+    };
     let members = scope.policy.members.iter().filter(others);
     let worker = |region| {
         let mut all = machine.sink_sessions(region, scope);
@@ -257,7 +260,7 @@ fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
         };
     }
     let mut workers = machine.sink_sessions(&session.region, scope);
-    if !machine.has_cluster_version(3)
+    if !machine.has_cluster_version(SEVERAL_WORKERS_SINCE)
         && workers.next().is_none_or(|newest| newest.key != session.key)
     {
         return Want::Idle; // Another session of the region keeps the sink.

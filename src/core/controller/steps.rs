@@ -23,6 +23,7 @@ use crate::model::promotion::{Kind, Promotion, State, StepRecord, StepState};
 use crate::model::scope::{Mode, Phase, Reservation, Role, Scope};
 use crate::model::session::{Session, SessionKey};
 use crate::model::users::Actor;
+use crate::types::feature::RECEIPTS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::sync::Arc;
@@ -502,7 +503,7 @@ impl<'a> StepRun<'a> {
     /// because the scope has already moved.
     fn redirect(&self) -> Option<Command> {
         // Cluster version 1 cannot record that a driver has redirected.
-        let cluster = self.machine.cluster().filter(|cluster| cluster.version >= 2);
+        let cluster = self.machine.cluster().filter(|cluster| cluster.version >= RECEIPTS_SINCE);
         let drivers = cluster.map_or(0, |cluster| cluster.config.traffic.len());
         if drivers == 0 {
             return Some(self.skip("no driver is configured"));

@@ -2,10 +2,10 @@
 
 use crate::machine::Machine;
 use crate::model::application::{IDLE, JobState};
-use crate::model::config::LIVENESS_SINCE;
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Scope, ScopeId};
+use crate::types::feature::LIVENESS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::LogTime;
 

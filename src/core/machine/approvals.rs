@@ -10,6 +10,7 @@ use crate::model::promotion::{self, BoundFacts, Promotion, PromotionId, State};
 use crate::model::refusal::Refusal;
 use crate::model::scope::ScopeId;
 use crate::model::users::{OperatorId, Role};
+use crate::types::feature::{ALL_MEMBERS_ROLE_SINCE, SUPERSEDING_SINCE};
 use crate::types::region::RegionName;
 
 impl Machine {
@@ -96,7 +97,9 @@ impl Machine {
                     hint: "it runs already".to_owned(),
                 });
             }
-            State::Ended(promotion::Outcome::Superseded { by }) if self.has_cluster_version(3) => {
+            State::Ended(promotion::Outcome::Superseded { by })
+                if self.has_cluster_version(SUPERSEDING_SINCE) =>
+            {
                 return Err(over(format!("superseded by {by}")));
             }
             State::Ended(outcome) => return Err(over(outcome.as_str().to_owned())),
@@ -134,7 +137,8 @@ impl Machine {
     ) -> Result<(), Refusal> {
         self.require_role(operator, role, scope, None)?;
         // Before cluster version 3, a role for one target region is enough.
-        let members = self.scopes.get(scope).filter(|_| self.has_cluster_version(3));
+        let members =
+            self.scopes.get(scope).filter(|_| self.has_cluster_version(ALL_MEMBERS_ROLE_SINCE));
         let mut regions = members.iter().flat_map(|scope| &scope.policy.members);
         regions.try_for_each(|region| self.require_role(operator, role, scope, Some(region)))
     }

@@ -2,8 +2,9 @@
 
 use crate::machine::Machine;
 use crate::model::config::ClusterConfig;
-use crate::model::config::market::{Assignment, MARKET_SINCE};
+use crate::model::config::market::Assignment;
 use crate::model::scope::ScopeId;
+use crate::types::feature::MARKET_SINCE;
 use crate::types::region::RegionName;
 use std::collections::BTreeSet;
 

@@ -7,6 +7,7 @@ use crate::model::config::edit::format_duration;
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::users::{Actor, Role};
+use crate::types::feature::EXACT_DURATIONS_SINCE;
 use crate::types::position::Hash;
 use crate::types::time::Millis;
 
@@ -17,7 +18,11 @@ impl Machine {
     /// Formats a duration as users type it. Refusals are hashed into the audit chain, so the older format is kept
     /// before cluster version 3.
     pub(super) fn format_duration(&self, span: Millis) -> String {
-        if self.has_cluster_version(3) { format_duration(span) } else { span.to_string() }
+        if self.has_cluster_version(EXACT_DURATIONS_SINCE) {
+            format_duration(span)
+        } else {
+            span.to_string()
+        }
     }
 
     /// Appends an audit entry for the actor of the current log entry.

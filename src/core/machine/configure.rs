@@ -8,6 +8,7 @@ use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::rules::{RuleChange, RuleId};
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::feature::MASKED_SECRETS_SINCE;
 
 impl Machine {
     /// Returns the configuration that the edits would produce.
@@ -56,7 +57,7 @@ impl Machine {
             cluster.config = config;
         }
         context.touch(RecordKey::Cluster);
-        let masks = self.has_cluster_version(3); // Older releases audit addresses with their secrets.
+        let masks = self.has_cluster_version(MASKED_SECRETS_SINCE); // Older releases audit addresses with their secrets.
         let shown =
             |edit: &Edit| if masks { edit.redacted_for_rule(rule).lines() } else { edit.lines() };
         for line in edits.iter().flat_map(shown) {

@@ -1,12 +1,13 @@
 //! Audit entries about the data plane: validation results, and destructive requests to workers.
 
 use super::{ApplyContext, Machine};
-use crate::model::checks::{CHECKS_SINCE, Check};
+use crate::model::checks::Check;
 use crate::model::command::{AuditDataAct, CommandResult, Outcome};
 use crate::model::data_act::DataAct;
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::ScopeId;
+use crate::types::feature::CHECKS_SINCE;
 use crate::types::region::RegionName;
 
 const ACTIONS: [&str; 4] = ["import", "revert_import", "mark_lost", "roll_back"];

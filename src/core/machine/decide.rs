@@ -18,6 +18,7 @@ use crate::model::promotion::{Kind, Promotion, PromotionId};
 use crate::model::refusal::Refusal;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId};
+use crate::types::feature::{POLICY_FINGERPRINT_SINCE, PROMOTION_IN_PLACE_SINCE};
 use crate::types::region::RegionName;
 use view::View;
 
@@ -133,7 +134,7 @@ fn evaluate_predicates(machine: &Machine, scope: &Scope, request: &MoveRequest) 
     predicates.extend(view.drain());
     let version = match machine.cluster() {
         // The release of cluster version 1 binds the plan to the version of the whole configuration.
-        Some(cluster) if cluster.version < 2 => cluster.config.version,
+        Some(cluster) if cluster.version < POLICY_FINGERPRINT_SINCE => cluster.config.version,
         _ => scope.policy.fingerprint().into(),
     };
     let plan =
@@ -243,7 +244,9 @@ fn is_in_place(machine: &Machine, scope: &Scope, request: &MoveRequest) -> bool 
         Some(id) => machine.promotions().get(&id).is_some_and(|it| it.from == it.to),
         None => request.by.person().is_some() && machine.live_lease(&scope.id).is_none(),
     };
-    machine.has_cluster_version(4) && scope.assigned == request.to && is_requested
+    machine.has_cluster_version(PROMOTION_IN_PLACE_SINCE)
+        && scope.assigned == request.to
+        && is_requested
 }
 
 /// Returns whether the holder has a live lease and a fresh report, and can write a barrier.

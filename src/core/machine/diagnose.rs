@@ -30,6 +30,7 @@ use crate::model::promotion::PromotionId;
 use crate::model::report::RegionRecord;
 use crate::model::scope::ScopeId;
 use crate::model::severity::Severity;
+use crate::types::feature::OVERDUE_REPORTS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
@@ -328,7 +329,8 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
 fn overdue_promotions(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
     let now = machine.now().log;
     // Older clients cannot read this class.
-    let open = machine.open_promotions().filter(|_| machine.has_cluster_version(4));
+    let open =
+        machine.open_promotions().filter(|_| machine.has_cluster_version(OVERDUE_REPORTS_SINCE));
     open.filter_map(move |promotion| {
         let (step, due) = promotion.overdue(now, machine.session_expiry())?;
         let (deadline, scope) = (step.deadline(machine.session_expiry()), promotion.scope.clone());

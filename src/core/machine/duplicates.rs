@@ -9,6 +9,7 @@ use crate::model::command::OpenSession;
 use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::session::{Session, SessionKey};
+use crate::types::feature::DUPLICATE_WORKERS_SINCE;
 use crate::types::time::Millis;
 
 /// How long a refused process is remembered after its last attempt.
@@ -21,7 +22,7 @@ impl Machine {
         context: &mut ApplyContext,
         open: &OpenSession,
     ) -> Result<(), Refusal> {
-        if !self.has_cluster_version(4) {
+        if !self.has_cluster_version(DUPLICATE_WORKERS_SINCE) {
             return Ok(());
         }
         let is_own = |session: &&Session| session.key.instance() == open.session.instance();
@@ -53,7 +54,11 @@ impl Machine {
     /// If `refused` records the recent attempts of a duplicate process, returns the live session that blocked them.
     pub fn original_of(&self, refused: &Session) -> Option<&Session> {
         let is_recent = self.clock.now.log.since(refused.renewed_at) < DUPLICATE_RETENTION;
-        if !self.has_cluster_version(4) || !refused.barred || refused.renew_seq > 0 || !is_recent {
+        if !self.has_cluster_version(DUPLICATE_WORKERS_SINCE)
+            || !refused.barred
+            || refused.renew_seq > 0
+            || !is_recent
+        {
             return None;
         }
         self.sessions_of(&refused.key).find(|other| {

@@ -15,6 +15,7 @@ use crate::model::record::{RecordKey, Request, RequestKey, Review};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
 use crate::model::users::Actor;
+use crate::types::feature::SEVERAL_WORKERS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Millis};
 use std::collections::{BTreeMap, BTreeSet};
@@ -248,7 +249,7 @@ impl Machine {
             // Before cluster version 3, the newest session keeps all scopes of its region.
             false => (
                 self.index.sink_sessions.get(region),
-                self.has_cluster_version(3) && self.has_several_workers(region),
+                self.has_cluster_version(SEVERAL_WORKERS_SINCE) && self.has_several_workers(region),
             ),
         };
         let there = |key| self.live_session(key).filter(|session| session.region == *region);

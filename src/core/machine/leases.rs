@@ -8,13 +8,16 @@ use super::index::session_sort_key;
 use super::{ApplyContext, Machine};
 use crate::machine::diagnose;
 use crate::model::command::{CommandResult, Grant, Handover, Outcome, Release, Reserve, Rollback};
-use crate::model::config::LIVENESS_SINCE;
 use crate::model::plan::Step;
 use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepState};
 use crate::model::refusal::Refusal;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Epoch, HISTORY_MAX, Lease, Phase, Reservation, Scope, ScopeId};
 use crate::model::session::{Session, SessionKey};
+use crate::types::feature::LIVENESS_SINCE;
+use crate::types::feature::{
+    PROMOTION_IN_PLACE_SINCE, RELEASE_POSITION_SINCE, RELEASE_TIME_SINCE, SUPERSEDING_SINCE,
+};
 use crate::types::position::Position;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, Stamp};
@@ -179,7 +182,7 @@ impl Machine {
     }
 
     fn was_released(&self, scope: &Scope) -> bool {
-        self.has_cluster_version(4) && scope.kept_until.is_some()
+        self.has_cluster_version(RELEASE_TIME_SINCE) && scope.kept_until.is_some()
     }
 
     /// Returns whether a session of the assigned region may be granted a scope without approval: its sink is intact, it
@@ -279,7 +282,7 @@ impl Machine {
             let has = promotion.barrier.unwrap_or_default();
             return Err(Refusal::TailMissing { has: has.seq, needs: handover.end.seq });
         }
-        if self.has_cluster_version(4) {
+        if self.has_cluster_version(RELEASE_TIME_SINCE) {
             let now = context.now();
             self.change_scope(context, &promotion.scope, |scope| scope.kept_until = Some(now));
         }
@@ -350,7 +353,8 @@ impl Machine {
         let before = self.scopes.get(id).map(|scope| scope.assigned.clone());
         let follows_crash = self.scopes.get(id).is_some_and(|scope| !self.was_released(scope))
             && self.sessions.get(&candidate).is_none_or(|it| !self.has_not_crashed(it, id));
-        let resets_regrants = promotion.is_some() && self.has_cluster_version(4);
+        let resets_regrants =
+            promotion.is_some() && self.has_cluster_version(PROMOTION_IN_PLACE_SINCE);
         self.change_scope(context, id, |scope| {
             if resets_regrants {
                 scope.regrants.clear();
@@ -393,7 +397,7 @@ impl Machine {
         self.append_audit(context, "grant", &audit_subject(id, promotion), &detail);
         if let Some((before, promotion)) = before.zip(promotion) {
             self.update_drains_after_move(context, id, &before, promotion);
-            if self.has_cluster_version(3) {
+            if self.has_cluster_version(SUPERSEDING_SINCE) {
                 self.supersede_waiting_promotions(context, id, promotion);
             }
         }
@@ -428,8 +432,8 @@ impl Machine {
             return Err(wrong_token(scope, release.token, lease.token));
         }
         let kept = release.keep_for.map(|span| context.now() + span.min(MAX_KEEP_AFTER_RELEASE));
-        let records_end = self.has_cluster_version(3) && kept.is_none();
-        let kept = kept.or(self.has_cluster_version(4).then(|| context.now()));
+        let records_end = self.has_cluster_version(RELEASE_POSITION_SINCE) && kept.is_none();
+        let kept = kept.or(self.has_cluster_version(RELEASE_TIME_SINCE).then(|| context.now()));
         self.change_scope(context, &release.scope, |scope| {
             scope.kept_until = kept;
             // Another worker of the region may take over, but only if it has every record that was written.

@@ -14,6 +14,7 @@ use crate::model::refusal::Refusal;
 use crate::model::scope::{Mode, Scope};
 use crate::model::users::Role;
 use crate::model::users::{Actor, OperatorId};
+use crate::types::feature::SHARED_PAGE_SINCE;
 use crate::types::region::Link;
 use crate::types::time::Millis;
 
@@ -186,7 +187,7 @@ pub fn shares_page(machine: &Machine, promotion: &Promotion) -> bool {
         // The controller marks the region as isolated right after it has opened the requests.
         _ => region_lost(machine, region).is_some_and(|found| found.confirmed),
     };
-    machine.has_cluster_version(4)
+    machine.has_cluster_version(SHARED_PAGE_SINCE)
         && promotion.state == State::Waiting
         && promotion.requester == Actor::Controller
         && machine.silencing_drain(region).is_none()

@@ -4,11 +4,10 @@ use super::leases::finish_step;
 use super::{ApplyContext, Machine};
 use crate::machine::decide::{self, MoveRequest, Requester};
 use crate::model::audit::sentence;
-use crate::model::checks::{self, CHECKS_SINCE};
+use crate::model::checks;
 use crate::model::command::{
     Cancel, CommandResult, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
 };
-use crate::model::config::LIVENESS_SINCE;
 use crate::model::decision::Decision;
 use crate::model::plan::Step;
 use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepRecord, StepState};
@@ -16,6 +15,8 @@ use crate::model::record::RecordKey;
 use crate::model::refusal::Refusal;
 use crate::model::scope::{Mode, Phase, Scope};
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::feature::CHECKS_SINCE;
+use crate::types::feature::LIVENESS_SINCE;
 use crate::types::position::Hash;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;

@@ -11,6 +11,7 @@ use crate::model::refusal::Refusal;
 use crate::model::restore::Progress;
 use crate::model::rules::{self, Change, RuleChange, RuleId, State};
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::feature::{COMMAND_ENCODING_SINCE, MASKED_SECRETS_SINCE, SUPERSEDING_SINCE};
 use std::collections::BTreeMap;
 
 /// Maximum number of rule changes in the state machine. Older ended ones remain only in the audit log.
@@ -46,7 +47,7 @@ impl Machine {
 
     /// Returns a change as the audit log shows it. Before cluster version 3, secrets in addresses are not masked.
     fn audited_change(&self, rule: &RuleChange) -> Change {
-        match self.has_cluster_version(3) {
+        match self.has_cluster_version(MASKED_SECRETS_SINCE) {
             true => rule.change.redacted(rule.id),
             false => rule.change.clone(),
         }
@@ -210,7 +211,7 @@ impl Machine {
         for id in expired {
             self.end_rule(context, id, rules::Outcome::Expired);
         }
-        if self.has_cluster_version(3) {
+        if self.has_cluster_version(SUPERSEDING_SINCE) {
             let waiting = self.rules.values().filter(|rule| rule.is_open());
             let dead = waiting
                 .filter_map(|rule| Some((rule.id, self.outcome_if_inapplicable(context, rule)?)));
@@ -354,7 +355,7 @@ impl Machine {
             &version.to_string(),
             &format!("was {before}"),
         );
-        if before < 3 && version >= 3 {
+        if before < COMMAND_ENCODING_SINCE && version >= COMMAND_ENCODING_SINCE {
             for request in self.requests.values_mut() {
                 request.command = LEGACY_COMMAND_HASH;
                 context.touch(RecordKey::Request(request.key.clone()));

@@ -9,6 +9,7 @@ use crate::model::rules::{self, RuleChange, RuleId};
 use crate::model::schedule::{ATTEMPT_WINDOW, SCHEDULE_AHEAD_MAX, Scheduled};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::feature::SCHEDULE_OUTCOMES_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::WallTime;
 use std::collections::BTreeMap;
@@ -116,7 +117,7 @@ impl Machine {
             &format!("{scope} stays where it is"),
         );
         self.unschedule(context, &scope);
-        if self.has_cluster_version(3) {
+        if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
             self.record_scheduled_outcome(
                 context,
                 rule,
@@ -142,7 +143,7 @@ impl Machine {
             }
             let detail = format!("{} did not go to {} at {}", it.scope, it.to, it.at);
             self.append_timed_audit(context, "missed", &it.rule.to_string(), &detail);
-            if self.has_cluster_version(3) {
+            if self.has_cluster_version(SCHEDULE_OUTCOMES_SINCE) {
                 self.record_scheduled_outcome(
                     context,
                     it.rule,

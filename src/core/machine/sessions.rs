@@ -3,7 +3,7 @@
 use super::actual_loss::may_reveal_loss;
 use super::{ApplyContext, Machine};
 use crate::machine::lease_expiry;
-use crate::model::application::{APPLICATIONS_SINCE, IDLE};
+use crate::model::application::IDLE;
 use crate::model::command::{
     CommandResult, EndSession, Extended, OpenSession, Outcome, Renew, Renewed,
 };
@@ -14,6 +14,8 @@ use crate::model::report::{ScopeReport, WorkerReport};
 use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
 use crate::model::session::{Session, SessionKey, Stall, split_worker_name};
 use crate::model::users::{Actor, Role};
+use crate::types::feature::APPLICATIONS_SINCE;
+use crate::types::feature::{RELEASE_TIME_SINCE, SEVERAL_WORKERS_SINCE};
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Timing};
 
@@ -58,7 +60,9 @@ impl Machine {
         let siblings: Vec<SessionKey> = self
             .sessions_of(&open.session)
             // Before cluster version 3, the id alone identifies a worker, in any region.
-            .filter(|session| session.region == open.region || !self.has_cluster_version(3))
+            .filter(|session| {
+                session.region == open.region || !self.has_cluster_version(SEVERAL_WORKERS_SINCE)
+            })
             .map(|session| session.key.clone())
             .collect();
         for key in siblings {
@@ -186,7 +190,7 @@ impl Machine {
         region: Option<&RegionName>,
     ) -> Result<(), Refusal> {
         let own = match context.actor {
-            Actor::Worker(name) if self.has_cluster_version(3) => {
+            Actor::Worker(name) if self.has_cluster_version(SEVERAL_WORKERS_SINCE) => {
                 *split_worker_name(name).1 == *session.worker
                     && region.is_none_or(|region| is_actor_in_region(context, region))
             }
@@ -253,7 +257,7 @@ impl Machine {
         let held: Vec<ScopeId> = self.index.held(&end.session).cloned().collect();
         let now = context.now();
         for id in held {
-            if self.is_newly_granted(&id, now) && self.has_cluster_version(4) {
+            if self.is_newly_granted(&id, now) && self.has_cluster_version(RELEASE_TIME_SINCE) {
                 self.change_scope(context, &id, |scope| scope.kept_until = Some(now));
             }
             let detail = self.release_lease(context, &id);

@@ -8,7 +8,7 @@ use crate::model::command::{
     ClaimReview, CommandResult, DecideReview, OpenReview, Outcome, PauseScope, Report, SetLink,
     Unpause,
 };
-use crate::model::config::{CLUSTER_VERSION, LIVENESS_SINCE};
+use crate::model::config::CLUSTER_VERSION;
 use crate::model::decision::Predicate;
 use crate::model::decision::{PredicateName, Verdict};
 use crate::model::promotion::{self, Difference, Promotion, PromotionId, State};
@@ -17,6 +17,8 @@ use crate::model::refusal::Refusal;
 use crate::model::scope::{Mode, PAUSE_MAX, Pause, Scope, ScopeId};
 use crate::model::session::SessionKey;
 use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::feature::LIVENESS_SINCE;
+use crate::types::feature::REVIEW_LIMIT_SINCE;
 use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 
@@ -393,7 +395,8 @@ impl Machine {
             self.promotions.remove(&id);
             context.touch(RecordKey::Promotion(id));
         }
-        while self.has_cluster_version(3) && self.reviews.len() > MAX_REVIEWS_KEPT {
+        while self.has_cluster_version(REVIEW_LIMIT_SINCE) && self.reviews.len() > MAX_REVIEWS_KEPT
+        {
             let decided = self.reviews.iter().find(|(_, review)| review.decided.is_some());
             let Some((&id, _)) = decided else { break };
             self.reviews.remove(&id);

@@ -15,8 +15,6 @@ use crate::types::name::Name;
 use crate::types::time::LogTime;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first cluster version with application scopes.
-pub const APPLICATIONS_SINCE: u32 = 4;
 /// Shown instead of an application scope's data age and loss.
 pub const NOT_TRACKED: &str = "not tracked";
 /// The name of the check that reports a failing program.

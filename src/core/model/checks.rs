@@ -7,15 +7,10 @@ use crate::model::decision::Verdict;
 use crate::model::plan::Step;
 use crate::model::promotion::{Kind, PromotionId};
 use crate::model::report::ScopeReport;
+use crate::types::feature::{CHECKS_SINCE, STORAGE_CHECKS_SINCE};
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
-/// The cluster version from which nodes know which failed checks block a promotion.
-pub const CHECKS_SINCE: u32 = 4;
-
-/// The cluster version from which nodes know [`Check::Storage`], [`Check::EventLog`] and enhanced alerting.
-pub const STORAGE_CHECKS_SINCE: u32 = 5;
 
 /// The maximum length of a cause. It is bounded because every renewal writes the causes to the Raft log.
 const CAUSE_BYTES_MAX: usize = 200;

@@ -8,7 +8,7 @@ pub mod codec;
 
 use crate::model::config::edit::Edit;
 use crate::model::config::{ClusterConfig, ClusterId};
-use crate::model::incident::{CloseIncident, INCIDENTS_SINCE, OpenIncident};
+use crate::model::incident::{CloseIncident, OpenIncident};
 use crate::model::notify::{CallKey, Receipt};
 use crate::model::plan::Step;
 use crate::model::promotion::{Kind, PromotionId};
@@ -21,6 +21,7 @@ use crate::model::scope::{ScopeId, Withheld};
 use crate::model::session::{SessionKey, WorkerAddresses};
 use crate::model::trade_comparison::ComparedTrades;
 use crate::model::users::Actor;
+use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::position::{Hash, Position};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{LogTime, Millis, Stamp};

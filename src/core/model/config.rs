@@ -13,8 +13,9 @@ pub mod timeline;
 use crate::model::application::ServiceGrants;
 use crate::model::notify::{Driver, Notify};
 use crate::model::scope::{ScopeId, ScopePolicy};
-use crate::model::users::BACKUP_ROLE_SINCE;
 use crate::model::users::{OperatorId, Person};
+use crate::types::feature::BACKUP_ROLE_SINCE;
+use crate::types::feature::{LIVENESS_SINCE, RETENTION_SINCE};
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, Timing};
@@ -161,7 +162,7 @@ impl ClusterConfig {
             _ if !self.retention.is_empty() => RETENTION_SINCE,
             _ if self.people.values().any(Person::has_backup_role) => BACKUP_ROLE_SINCE,
             true => CLUSTER_VERSION_MIN,
-            false => market::MARKET_SINCE,
+            false => crate::types::feature::MARKET_SINCE,
         };
         version.max(self.notify.min_cluster_version())
     }
@@ -193,13 +194,6 @@ pub const CLUSTER_VERSION: u32 = 5;
 
 /// The lowest `cluster_version` that this program supports.
 pub const CLUSTER_VERSION_MIN: u32 = 1;
-
-/// The first cluster version that distinguishes outages and clean releases from crashes, requests approval when a limit
-/// stops the controller, and supports jobs and per-scope detection times.
-pub const LIVENESS_SINCE: u32 = 5;
-
-/// The first cluster version in which a scope may have a retention.
-pub const RETENTION_SINCE: u32 = 5;
 
 /// The minimum retention of a scope. The event log, from which a tier is refilled, keeps one day of data.
 pub const RETENTION_MIN: Millis = Millis::days(2);

@@ -8,8 +8,6 @@ use crate::types::name::Name;
 use crate::types::time::{Millis, Stamp};
 use serde::{Deserialize, Serialize};
 
-/// The first cluster version that records incidents.
-pub const INCIDENTS_SINCE: u32 = 5;
 /// The controller may request a failover this long before its incident is recorded. No notice is sent in between.
 const RECORDED_WITHIN: Millis = Millis::secs(2);
 

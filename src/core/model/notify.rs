@@ -10,9 +10,9 @@
 //!  3. A notice older than [`NOTICE_AGE_MAX`] is not sent, because a page about the past is of no use.
 
 use crate::model::config::CLUSTER_VERSION_MIN;
-use crate::model::incident::INCIDENTS_SINCE;
 use crate::model::promotion::Kind;
 use crate::model::scope::ScopeId;
+use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::{LogTime, WallTime};

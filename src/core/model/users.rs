@@ -7,12 +7,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// The first cluster version in which health routes and metrics on the API ports need a role.
-pub const HEALTH_ROLE_SINCE: u32 = 5;
-
-/// The first cluster version with [`Role::Backup`].
-pub const BACKUP_ROLE_SINCE: u32 = 5;
-
 /// A user name, such as `ana`. One person has one name, whatever certificates they hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]

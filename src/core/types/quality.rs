@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The first cluster version in which every warm and cold record states the time up to which each source is proven.
-pub const PROOFS_SINCE: u32 = 5;
-
 /// The state of a span of one source's trades, from best to worst. A derived value has the worst state of its inputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -6,9 +6,9 @@ use crate::tiers::cold::replica::{Inventory, ReplicaError, ScanOptions, TableRep
 use axum::Json;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::model::checks::CHECKS_SINCE;
 use cryptorun_core::model::data_act::DataAct;
 use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{ColdTable, LostFile};
 use cryptorun_platform::net::Peer;

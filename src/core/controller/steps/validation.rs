@@ -1,11 +1,13 @@
 //! The promotion steps that concern data: validation before the drain and after the activation, and cache invalidation.
 
 use super::StepRun;
-use crate::model::checks::{self, CHECKS_SINCE};
+use crate::model::checks;
 use crate::model::command::Command;
 use crate::model::promotion::Kind;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Role, Tier};
+use crate::types::feature::CACHE_INVALIDATION_SINCE;
+use crate::types::feature::CHECKS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 
@@ -36,7 +38,7 @@ impl StepRun<'_> {
 
     /// Confirms that every reachable region has dropped the cache entries of earlier tokens.
     pub(super) fn invalidate_caches(&self) -> Option<Command> {
-        if !self.machine.has_cluster_version(3) {
+        if !self.machine.has_cluster_version(CACHE_INVALIDATION_SINCE) {
             return Some(self.skip("no cache is configured"));
         }
         if self.scope.id.tier != Tier::Warm {

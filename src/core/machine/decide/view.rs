@@ -6,8 +6,7 @@ use crate::machine::Machine;
 use crate::machine::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::model::application::NOT_TRACKED;
 use crate::model::change::{Change, ChangeAlternatives};
-use crate::model::checks::CHECKS_SINCE;
-use crate::model::config::{LIVENESS_SINCE, Limits};
+use crate::model::config::Limits;
 use crate::model::decision::{Predicate, PredicateName, Verdict};
 use crate::model::loss::{Loss, rows_of};
 use crate::model::promotion::{Kind, Promotion};
@@ -15,6 +14,9 @@ use crate::model::refusal::Refusal;
 use crate::model::report::{COVERS_PREFIX, ScopeReport};
 use crate::model::scope::{Mode, Scope, Tier};
 use crate::model::users::Actor;
+use crate::types::feature::CHECKS_SINCE;
+use crate::types::feature::LIVENESS_SINCE;
+use crate::types::feature::{LOSS_UNITS_SINCE, SYMBOL_CHECKS_SINCE, UNLIMITED_HOT_MOVES_SINCE};
 use crate::types::region::{Link, RegionName};
 use crate::types::time::Millis;
 
@@ -365,7 +367,7 @@ impl<'a> View<'a> {
         };
         Predicate {
             value: match shown.known {
-                true if self.machine.has_cluster_version(4) => {
+                true if self.machine.has_cluster_version(LOSS_UNITS_SINCE) => {
                     format!("{}, {}", shown.span, rows_of(self.scope.id.tier, shown.rows))
                 }
                 true => format!("{}, {} rows", shown.span, shown.rows),
@@ -440,7 +442,7 @@ impl<'a> View<'a> {
             }
             _ => self.legacy_checks(),
         };
-        let stopping = if self.machine.has_cluster_version(3) {
+        let stopping = if self.machine.has_cluster_version(SYMBOL_CHECKS_SINCE) {
             self.symbols_lost_by_move()
         } else {
             Vec::new()
@@ -469,7 +471,7 @@ impl<'a> View<'a> {
     /// Returns the summary and the blocking checks as older nodes hash them into the audit chain.
     fn legacy_checks(&self) -> (String, Vec<String>) {
         let checks = self.target.map(|(_, report)| &report.checks);
-        let by_symbol = self.machine.has_cluster_version(3);
+        let by_symbol = self.machine.has_cluster_version(SYMBOL_CHECKS_SINCE);
         let with = |wanted: Verdict| -> Vec<String> {
             let all = checks.into_iter().flatten();
             all.filter(|(name, _)| !by_symbol || !name.starts_with(COVERS_PREFIX))
@@ -599,7 +601,7 @@ impl<'a> View<'a> {
     fn is_exempt_from_limits(&self) -> bool {
         self.scope.id.tier == Tier::Hot
             && self.scope.mode == Mode::Auto
-            && self.machine.has_cluster_version(4)
+            && self.machine.has_cluster_version(UNLIMITED_HOT_MOVES_SINCE)
     }
 
     /// Returns whether the limits make the controller ask for approval, instead of stopping it.

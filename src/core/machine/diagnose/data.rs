@@ -3,12 +3,12 @@
 
 use super::{Class, Diagnosis};
 use crate::machine::Machine;
-use crate::model::checks::CHECKS_SINCE;
 use crate::model::checks::Check;
 use crate::model::report::ScopeReport;
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::Session;
 use crate::model::severity::Severity;
+use crate::types::feature::CHECKS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 
 use super::{Class, Diagnosis, clocks, fresh_regions, other_regions, region_report_age};
 use crate::machine::Machine;
-use crate::model::config::LIVENESS_SINCE;
 use crate::model::report::RegionRecord;
 use crate::model::scope::{Mode, Phase, Scope};
 use crate::model::severity::Severity;
+use crate::types::feature::LIVENESS_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 

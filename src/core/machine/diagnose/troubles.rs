@@ -10,6 +10,7 @@ use crate::model::report::{DiskState, RegionFault, RegionRecord, RegionReport};
 use crate::model::scope::{Scope, ScopeId};
 use crate::model::session::{Session, Stall};
 use crate::model::severity::Severity;
+use crate::types::feature::OVERDUE_REPORTS_SINCE;
 use crate::types::link_stats::Reach;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
@@ -260,7 +261,7 @@ fn diagnose_stall(machine: &Machine, session: &Session, scope: &ScopeId) -> Opti
         return None;
     }
     let lasting = machine.now().log.since(since);
-    let waiting = if machine.has_cluster_version(4) {
+    let waiting = if machine.has_cluster_version(OVERDUE_REPORTS_SINCE) {
         "a batch is overdue".to_owned()
     } else {
         // Older programs hash this text into the audit chain.

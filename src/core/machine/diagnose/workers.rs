@@ -6,6 +6,7 @@ use crate::machine::Machine;
 use crate::model::report::RegionRecord;
 use crate::model::session::Session;
 use crate::model::severity::Severity;
+use crate::types::feature::WORKER_DOWN_SINCE;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ const CONFIRMED_AFTER: Millis = Millis::secs(10);
 
 /// Returns the regions whose node reports, but where no worker renews or is reachable from other regions.
 pub(super) fn down_workers(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
-    let records = fresh_regions(machine).filter(|_| machine.has_cluster_version(4));
+    let records = fresh_regions(machine).filter(|_| machine.has_cluster_version(WORKER_DOWN_SINCE));
     records.filter_map(|record| Some((&record.name, worker_down(machine, record)?))).collect()
 }
 

@@ -13,6 +13,7 @@ use crate::model::promotion::{Outcome, Promotion, State};
 use crate::model::rules::RuleChange;
 use crate::model::schedule::Scheduled;
 use crate::model::users::more_people;
+use crate::types::feature::{OVERDUE_REPORTS_SINCE, RECEIPTS_SINCE};
 use crate::types::name::Name;
 use crate::types::region::{Link, RegionName};
 use crate::types::time::{Millis, Stamp};
@@ -46,7 +47,7 @@ pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
             found.extend(own.filter(|it| !(shares_page && it.key.event == Event::Asked)));
         }
     }
-    if machine.has_cluster_version(4) {
+    if machine.has_cluster_version(OVERDUE_REPORTS_SINCE) {
         found.extend(machine.open_promotions().filter_map(|it| overdue_notice(machine, it)));
     }
     found
@@ -261,7 +262,7 @@ pub(crate) fn calls_for_promotions(
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     let notify = &cluster.config.notify;
     // Cluster version 1 cannot record that a call was delivered.
-    if cluster.version < 2 {
+    if cluster.version < RECEIPTS_SINCE {
         return Vec::new();
     }
     let mut due: Vec<PendingDelivery> = traffic::calls(machine).collect();

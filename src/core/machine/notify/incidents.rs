@@ -2,14 +2,13 @@
 
 use crate::machine::Machine;
 use crate::machine::SHARED_PAGE_WITHIN;
-use crate::model::incident::{
-    INCIDENTS_SINCE, IncidentRecord, OpenIncident, is_automatic_failover,
-};
+use crate::model::incident::{IncidentRecord, OpenIncident, is_automatic_failover};
 use crate::model::notify::{Audience, Event, Notice, NoticeKey};
 use crate::model::promotion::Outcome;
 use crate::model::promotion::{Kind, Promotion, State};
 use crate::model::scope::ScopeId;
 use crate::model::users::more_people;
+use crate::types::feature::INCIDENTS_SINCE;
 use crate::types::time::Stamp;
 
 /// Returns the page for an incident, which escalates until the incident ends.

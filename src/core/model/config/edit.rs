@@ -4,15 +4,17 @@
 //! changes are therefore detected, and the inverse of an edit reverts it. [`Edit::lines`] is hashed into the audit
 //! chain.
 
-use super::RETENTION_SINCE;
-use super::market::{Listing, MARKET_SINCE, SymbolMaps};
-use super::{ClusterConfig, LIVENESS_SINCE, Limits, RegionConfig};
-use crate::model::application::APPLICATIONS_SINCE;
+use super::market::{Listing, SymbolMaps};
+use super::{ClusterConfig, Limits, RegionConfig};
 use crate::model::notify::OnSilence;
 use crate::model::notify::{Driver, Notify, Way};
 use crate::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy};
-use crate::model::users::BACKUP_ROLE_SINCE;
 use crate::model::users::{Grant, OperatorId, Person};
+use crate::types::feature::APPLICATIONS_SINCE;
+use crate::types::feature::BACKUP_ROLE_SINCE;
+use crate::types::feature::LIVENESS_SINCE;
+use crate::types::feature::MARKET_SINCE;
+use crate::types::feature::RETENTION_SINCE;
 use crate::types::name::Name;
 use crate::types::region::RegionName;
 use crate::types::time::Millis;

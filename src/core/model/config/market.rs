@@ -9,8 +9,6 @@ use crate::types::symbol::Symbol;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The cluster version that replicates symbols, retires scopes and changes regions.
-pub const MARKET_SINCE: u32 = 4;
 /// The names of the supported venues. The first is the default.
 pub const VENUES: [&str; 4] = ["kraken", "binance", "coinbase", "okx"];
 

@@ -14,9 +14,10 @@ use crate::tiers::cold::versions::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::model::checks::{CHECKS_SINCE, Check, CheckResult};
+use cryptorun_core::model::checks::{Check, CheckResult};
 use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_platform::clock::Clock;
 use std::cmp::Reverse;

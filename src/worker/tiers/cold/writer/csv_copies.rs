@@ -6,7 +6,7 @@ use super::{TableWriter, WriterError};
 use crate::tiers::cold::versions::{IdsBySource, TableFile, VersionEntry};
 use crate::tiers::cold::{TRADES, TRADES_CSV, partition_date};
 use cryptorun_archive::version::{DataFile, VersionNotes};
-use cryptorun_core::model::checks::CHECKS_SINCE;
+use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;

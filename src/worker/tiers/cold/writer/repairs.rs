@@ -12,7 +12,7 @@ use cryptorun_archive::file::FileError;
 use cryptorun_archive::import::batch::is_synthetic_id;
 use cryptorun_archive::trades::{self, TableTrade};
 use cryptorun_archive::version::{DataFile, VersionNotes};
-use cryptorun_core::model::checks::CHECKS_SINCE;
+use cryptorun_core::types::feature::CHECKS_SINCE;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
