@@ -5,6 +5,7 @@
 mod bad_input;
 mod deploy;
 mod given_files;
+mod layers;
 mod manual;
 mod pki;
 mod printed_commands;

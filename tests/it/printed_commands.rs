@@ -65,7 +65,7 @@ fn invalid_advice_is_detected() {
     }
 }
 
-fn source_files(folder: &Path) -> Vec<PathBuf> {
+pub fn source_files(folder: &Path) -> Vec<PathBuf> {
     let paths = folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let product = paths.filter(|path| path.file_stem().is_some_and(|it| it != "tests"));
     let all = product.flat_map(|path| if path.is_dir() { source_files(&path) } else { vec![path] });
