@@ -24,10 +24,10 @@ static SELECTED_DECODER: OnceLock<Decoder> = OnceLock::new();
 
 fn choose() {
     let name = std::env::var("CRYPTORUN_DECODER").unwrap_or_default();
-    match all().find(|(known, _)| *known == name) {
-        Some((_, decoder)) => drop(CHOSEN.set(decoder)),
+    match all_decoders().find(|(known, _)| *known == name) {
+        Some((_, decoder)) => drop(SELECTED_DECODER.set(decoder)),
         None => {
-            all().for_each(|(name, _)| println!("{name}"));
+            all_decoders().for_each(|(name, _)| println!("{name}"));
             std::process::exit(if name.is_empty() { 0 } else { 2 });
         }
     }
@@ -35,7 +35,7 @@ fn choose() {
 
 // Select the decoder before fuzzing starts, because libFuzzer treats any later exit as a crash.
 fuzz_target!(init: choose(), |bytes: &[u8]| -> Corpus {
-    if let Some(decoder) = CHOSEN.get() {
+    if let Some(decoder) = SELECTED_DECODER.get() {
         decoder(bytes);
     }
     Corpus::Keep

@@ -134,7 +134,7 @@ impl Nemesis {
                 heal_disk(cluster, address);
             }
             Undo::ReconnectVenue(region_id) => {
-                drop(world.state().venue.disconnected_regions.remove(&region_id))
+                world.state().venue.disconnected_regions.remove(&region_id);
             }
             Undo::Streams => world.state().venue.are_streams_silent = false,
             Undo::History => world.state().venue.is_history_down = false,
@@ -581,7 +581,7 @@ impl Nemesis {
         self.world.trace(format_args!("disk of {address} fails: {fault:?} after {after} changes"));
         let full = (fault == DiskFault::Full).then_some(disk.changes() + after);
         let span = self.world.random_ms(300, 4000);
-        self.world.emit(&Event::DiskFails { address: address });
+        self.world.emit(&Event::DiskFails { address });
         cluster.faulty_disks.insert(address);
         self.schedule(span, Undo::Disk(address, full));
     }
@@ -817,7 +817,7 @@ fn disk_of(cluster: &Cluster, address: u64) -> Option<&SimDisk> {
 
 fn heal_disk(cluster: &mut Cluster, address: u64) {
     cluster.faulty_disks.remove(&address);
-    cluster.world.emit(&Event::DiskWorks { address: address });
+    cluster.world.emit(&Event::DiskWorks { address });
     if let Some(disk) = disk_of(cluster, address) {
         disk.heal();
     }

@@ -1,7 +1,7 @@
 //! Publishes to Apache Kafka. Kafka does not deduplicate by message id, so after connecting and after every failure,
 //! the topic's newest messages are read, and those are not sent again.
 
-use crate::{Broker, KafkaSettings, Message};
+use crate::{Broker, BrokerMessage, KafkaSettings};
 use async_trait::async_trait;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -30,7 +30,7 @@ struct Kafka {
     config: ClientConfig,
     topic: String,
     producer: FutureProducer,
-    stored_ids: Mutex<Known>,
+    stored_ids: Mutex<StoredIds>,
 }
 
 /// The ids already in the topic that upcoming messages may duplicate.
@@ -46,7 +46,7 @@ pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String
     let mut config = ClientConfig::new();
     config.set("client.id", "cryptorun");
     if let Some(path) = &settings.properties {
-        for (name, value) in properties(path)? {
+        for (name, value) in read_properties(path)? {
             config.set(name, value);
         }
     }
@@ -55,8 +55,8 @@ pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String
     config.set("enable.idempotence", "true");
     let producer = config.create().map_err(|error: KafkaError| error.to_string())?;
     let topic = settings.topic.clone();
-    let kafka = Kafka { config, topic, producer, known: Mutex::new(Known::Unread) };
-    kafka.ask(&mut *kafka.known.lock().await).await?;
+    let kafka = Kafka { config, topic, producer, stored_ids: Mutex::new(StoredIds::Unknown) };
+    kafka.load_stored_ids(&mut *kafka.stored_ids.lock().await).await?;
     Ok(Arc::new(kafka))
 }
 
@@ -77,10 +77,11 @@ fn read_properties(path: &Path) -> Result<Vec<(String, String)>, String> {
 
 impl Kafka {
     /// Loads the ids of the topic's newest messages, if they are unknown.
-    async fn load_stored_ids(&self, stored_ids: &mut Known) -> Result<(), String> {
-        if let Known::Unread = stored_ids {
+    async fn load_stored_ids(&self, stored_ids: &mut StoredIds) -> Result<(), String> {
+        if let StoredIds::Unknown = stored_ids {
             let (config, topic) = (self.config.clone(), self.topic.clone());
-            let newest = tokio::task::spawn_blocking(move || newest(&config, &topic)).await;
+            let newest =
+                tokio::task::spawn_blocking(move || read_newest_ids(&config, &topic)).await;
             let newest = newest.map_err(|error| error.to_string())?;
             let unreadable = |error: KafkaError| {
                 let hint = match error.rdkafka_error_code() {
@@ -96,10 +97,10 @@ impl Kafka {
         Ok(())
     }
 
-    async fn send(&self, messages: &[&Message]) -> Result<(), String> {
+    async fn send(&self, messages: &[&BrokerMessage]) -> Result<(), String> {
         let mut stored = Vec::with_capacity(messages.len());
-        for Message { id, subject, headers, body } in messages {
-            let id = Header { key: ID, value: Some(id) };
+        for BrokerMessage { id, subject, headers, body } in messages {
+            let id = Header { key: ID_HEADER, value: Some(id) };
             let mut all = OwnedHeaders::new_with_capacity(headers.len() + 1).insert(id);
             for (key, value) in headers {
                 all = all.insert(Header { key, value: Some(value) });
@@ -118,20 +119,20 @@ impl Kafka {
 
 #[async_trait]
 impl Broker for Kafka {
-    async fn publish(&self, messages: &[Message]) -> Result<(), String> {
-        let mut stored_ids = self.known.lock().await;
-        self.ask(&mut stored_ids).await?;
-        let is_new = |message: &&Message| match &*stored_ids {
+    async fn publish(&self, messages: &[BrokerMessage]) -> Result<(), String> {
+        let mut stored_ids = self.stored_ids.lock().await;
+        self.load_stored_ids(&mut stored_ids).await?;
+        let is_new = |message: &&BrokerMessage| match &*stored_ids {
             StoredIds::Ids(ids) => !ids.contains(&message.id),
-            Known::Unread | Known::Passed => true,
+            StoredIds::Unknown | StoredIds::CaughtUp => true,
         };
-        let new: Vec<&Message> = messages.iter().filter(is_new).collect();
+        let new: Vec<&BrokerMessage> = messages.iter().filter(is_new).collect();
         let has_duplicates = new.len() < messages.len();
         let sent = self.send(&new).await;
         if sent.is_err() {
-            *stored_ids = Known::Unread;
+            *stored_ids = StoredIds::Unknown;
         } else if !has_duplicates && !messages.is_empty() {
-            *stored_ids = Known::Passed;
+            *stored_ids = StoredIds::CaughtUp;
         }
         sent
     }
@@ -145,7 +146,7 @@ fn read_newest_ids(config: &ClientConfig, topic: &str) -> Result<HashSet<String>
         .set("enable.auto.commit", "false")
         .remove("enable.idempotence");
     let consumer: BaseConsumer = config.create()?;
-    let metadata = consumer.fetch_metadata(Some(topic), ANSWER_WITHIN)?;
+    let metadata = consumer.fetch_metadata(Some(topic), RESPONSE_TIMEOUT)?;
     // A topic with an error lists no partitions, which must not be taken for an empty topic.
     let errors = metadata.topics().iter().filter_map(|topic| topic.error());
     let is_absent = |code: &_| *code == RDKafkaErrorCode::UnknownTopicOrPartition;
@@ -155,9 +156,9 @@ fn read_newest_ids(config: &ClientConfig, topic: &str) -> Result<HashSet<String>
     let partitions = metadata.topics().iter().flat_map(|topic| topic.partitions());
     let (mut from, mut ends) = (TopicPartitionList::new(), BTreeMap::new());
     for partition in partitions.map(|partition| partition.id()) {
-        let (first, end) = consumer.fetch_watermarks(topic, partition, ANSWER_WITHIN)?;
+        let (first, end) = consumer.fetch_watermarks(topic, partition, RESPONSE_TIMEOUT)?;
         if first < end {
-            let offset = Offset::Offset(first.max(end - NEWEST));
+            let offset = Offset::Offset(first.max(end - DEDUP_WINDOW_MESSAGES));
             from.add_partition_offset(topic, partition, offset)?;
             ends.insert(partition, end);
         }
@@ -167,14 +168,14 @@ fn read_newest_ids(config: &ClientConfig, topic: &str) -> Result<HashSet<String>
     while !ends.is_empty() {
         // `poll` may also return `None` for an internal event, so `None` alone is not a timeout.
         let Some(message) = consumer.poll(POLL_INTERVAL) else {
-            if last_received.elapsed() > ANSWER_WITHIN {
+            if last_received.elapsed() > RESPONSE_TIMEOUT {
                 return Err(KafkaError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut));
             }
             continue;
         };
         last_received = Instant::now();
         let message = message?;
-        ids.extend(id(&message));
+        ids.extend(message_id(&message));
         if ends.get(&message.partition()).is_some_and(|end| message.offset() + 1 >= *end) {
             ends.remove(&message.partition());
         }
@@ -184,6 +185,6 @@ fn read_newest_ids(config: &ClientConfig, topic: &str) -> Result<HashSet<String>
 
 fn message_id(message: &BorrowedMessage<'_>) -> Option<String> {
     let headers = message.headers()?;
-    let id = headers.iter().find(|header| header.key == ID)?.value?;
+    let id = headers.iter().find(|header| header.key == ID_HEADER)?.value?;
     std::str::from_utf8(id).ok().map(str::to_owned)
 }

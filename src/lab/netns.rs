@@ -205,7 +205,7 @@ fn run(program: &str, words: &[&str]) -> Result<String, NetnsError> {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(NetnsError::Failed { line: format!("{program} {}", words.join(" ")), stderr: stderr })
+    Err(NetnsError::Failed { line: format!("{program} {}", words.join(" ")), stderr })
 }
 
 #[cfg(test)]

@@ -67,19 +67,16 @@ impl Model for ApprovalModel {
         for identity in 0..IDENTITIES.len() - usize::from(!twice) {
             // Users are interchangeable, so it is enough that only the first two make requests.
             if state.budget.requests > 0 && identity < 2 {
-                actions
-                    .extend((0..3).map(|to| Action::RequestSwitchover { identity: identity, to }));
+                actions.extend((0..3).map(|to| Action::RequestSwitchover { identity, to }));
             }
             for promotion in state.cluster.machine().promotions().values() {
                 let id = promotion.id.0;
                 if state.budget.approvals > 0 {
-                    actions.push(Action::Approve { identity: identity, id });
+                    actions.push(Action::Approve { identity, id });
                 }
                 if state.budget.denials > 0 {
-                    actions.extend([
-                        Action::Deny { identity: identity, id },
-                        Action::Cancel { identity: identity, id },
-                    ]);
+                    actions
+                        .extend([Action::Deny { identity, id }, Action::Cancel { identity, id }]);
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Tests against librdkafka's mock cluster, which implements the Kafka protocol and keeps messages in memory.
 
-use cryptorun_fanout::{KafkaSettings, Message, Target};
+use cryptorun_fanout::{BrokerMessage, BrokerTarget, KafkaSettings};
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::{Headers, Message as _};
@@ -15,8 +15,8 @@ const PARTITIONS: u64 = 3;
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns trades spread over as many pairs as there are partitions.
-fn trades(ids: std::ops::Range<u64>) -> Vec<Message> {
-    let trade = |id: u64| Message {
+fn trades(ids: std::ops::Range<u64>) -> Vec<BrokerMessage> {
+    let trade = |id: u64| BrokerMessage {
         id: format!("kraken:P{}/USD:{id}", id % PARTITIONS),
         subject: format!("kraken.P{}-USD", id % PARTITIONS),
         headers: vec![("Cryptorun-Region", "us-east-1".into())],
@@ -31,12 +31,12 @@ fn stored(brokers: &str) -> Vec<(String, u64)> {
     config.set("bootstrap.servers", brokers).set("group.id", "reader");
     let consumer: BaseConsumer = config.set("auto.offset.reset", "earliest").create().unwrap();
     consumer.subscribe(&["trades"]).unwrap();
-    let end = |partition| consumer.fetch_watermarks("trades", partition, PATIENCE).unwrap().1;
+    let end = |partition| consumer.fetch_watermarks("trades", partition, HANG_TIMEOUT).unwrap().1;
     let count: i64 = (0..i32::try_from(PARTITIONS).unwrap()).map(end).sum();
     let (mut all, mut last_received) = (Vec::new(), Instant::now());
     while all.len() < usize::try_from(count).unwrap() {
         let Some(message) = consumer.poll(Duration::from_millis(100)) else {
-            assert!(last_received.elapsed() < PATIENCE, "{} of {count}", all.len());
+            assert!(last_received.elapsed() < HANG_TIMEOUT, "{} of {count}", all.len());
             continue;
         };
         last_received = Instant::now();
@@ -48,11 +48,13 @@ fn stored(brokers: &str) -> Vec<(String, u64)> {
     all
 }
 
-fn cluster(properties: Option<PathBuf>) -> (MockCluster<'static, DefaultProducerContext>, Target) {
+fn cluster(
+    properties: Option<PathBuf>,
+) -> (MockCluster<'static, DefaultProducerContext>, BrokerTarget) {
     let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic("trades", i32::try_from(PARTITIONS).unwrap(), 1).unwrap();
     let brokers = vec![cluster.bootstrap_servers()];
-    (cluster, Target::Kafka(KafkaSettings { brokers, topic: "trades".into(), properties }))
+    (cluster, BrokerTarget::Kafka(KafkaSettings { brokers, topic: "trades".into(), properties }))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,12 +118,15 @@ async fn keys_are_partitioned_by_crc32_unless_the_properties_choose_murmur2() {
     assert_ne!(by_default, as_java);
     for (properties, partition) in [(None, by_default), (Some(file), as_java)] {
         let (cluster, target) = cluster(properties);
-        let message = Message { subject: "foobar".into(), ..trades(0..1).remove(0) };
+        let message = BrokerMessage { subject: "foobar".into(), ..trades(0..1).remove(0) };
         target.connect().await.unwrap().publish(&[message]).await.unwrap();
         let mut config = ClientConfig::new();
         let reader: BaseConsumer =
             config.set("bootstrap.servers", cluster.bootstrap_servers()).create().unwrap();
-        assert_eq!(reader.fetch_watermarks("trades", partition as i32, PATIENCE).unwrap(), (0, 1));
+        assert_eq!(
+            reader.fetch_watermarks("trades", partition as i32, HANG_TIMEOUT).unwrap(),
+            (0, 1)
+        );
     }
 }
 
@@ -137,7 +142,7 @@ async fn a_topic_with_zstd_batches_is_read_for_duplicates() {
     let brokers = cluster.bootstrap_servers();
     let plain =
         KafkaSettings { brokers: vec![brokers.clone()], topic: "trades".into(), properties: None };
-    Target::Kafka(plain).connect().await.unwrap().publish(&trades(600..1_000)).await.unwrap();
+    BrokerTarget::Kafka(plain).connect().await.unwrap().publish(&trades(600..1_000)).await.unwrap();
     let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
     let mut ids: Vec<u64> = all.into_iter().map(|(_, id)| id).collect();
     ids.sort_unstable();

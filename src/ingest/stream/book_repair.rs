@@ -342,7 +342,7 @@ impl Stream {
         self.report.resyncs += 1;
         // If the book is already invalid, the same gap stays open.
         if self.book.broken_since().is_none() {
-            self.book.invalidate(now, State::Broken { since: now, cause: cause });
+            self.book.invalidate(now, State::Broken { since: now, cause });
             self.report.gaps += 1;
             let (source, gap) = (self.source.clone(), FeedGap::Book(cause));
             out.push(IntakeAction::Emit(FeedEvent::GapOpened { source, gap }));
