@@ -18,3 +18,14 @@ pub mod machine;
 pub mod model;
 pub mod types;
 pub mod wire;
+
+// Programs written against `cryptorun-client` 0.3.0 had to name the types in its signatures by these paths.
+#[doc(hidden)]
+pub use {
+    controller::directive,
+    model::{
+        command, config, held_leases, promotion, refusal, report, scope, session, trade_comparison,
+        users as people,
+    },
+    types::{clock_offset as offset, position, region, time, token},
+};

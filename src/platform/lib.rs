@@ -6,25 +6,36 @@
 mod addresses;
 pub mod backoff;
 pub mod clock;
+#[cfg(feature = "server")]
 pub mod decoders;
+#[cfg(feature = "server")]
 pub mod dial;
 pub mod disk;
+#[cfg(feature = "server")]
 pub mod framed;
 pub mod https;
 pub mod identity;
+#[cfg(feature = "server")]
 pub mod listener;
 pub mod metrics;
 pub mod net;
 pub mod pem;
+#[cfg(feature = "server")]
 pub mod pki;
 pub mod random;
+#[cfg(feature = "server")]
 pub mod segments;
+#[cfg(feature = "server")]
 pub mod settings;
+#[cfg(feature = "server")]
 pub mod shutdown;
 pub mod spawn;
+#[cfg(feature = "server")]
 pub mod systemd;
+#[cfg(feature = "server")]
 pub mod telemetry;
 pub mod tls;
+#[cfg(feature = "server")]
 pub mod web;
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 mod renewal;
 
-pub use renewal::{IssuedCertificate, host_names, request_with_key};
+pub use renewal::{IssuedCertificate, request_with_key};
 
 use std::io::{self, Write as _};
 use std::net::IpAddr;

@@ -29,6 +29,8 @@ use crate::identity::SpiffeId;
 use crate::metrics::Metrics;
 
 pub use checkpoint::{SignatureError, signer};
+#[cfg(feature = "server")]
+pub(crate) use credentials::host_names;
 pub(crate) use dial::refused_by_peer;
 pub use dial::{DialError, ServerStream, TlsIo};
 pub use expect::{Expect, Mismatch};

@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_platform::https;
 use futures_util::stream::BoxStream;
 use serde::Serialize;
 use std::time::Duration;
@@ -99,12 +100,7 @@ pub struct Event {
 impl Event {
     /// Parses a body that contains a single event.
     pub fn parse(body: &str) -> Option<Self> {
-        let field = |name: &str| {
-            let lines = body.lines().filter_map(|line| line.strip_prefix(name));
-            lines.map(|value| value.strip_prefix(' ').unwrap_or(value)).collect::<Vec<_>>()
-        };
-        let data = field("data:").join("\n");
-        let name = field("event:").last().map_or("message", |name| *name).to_owned();
+        let https::Event { name, data, .. } = https::Event::parse(body)?;
         (!data.is_empty()).then_some(Self { name, data })
     }
 }

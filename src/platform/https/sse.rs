@@ -24,6 +24,15 @@ pub struct Event {
     pub data: String,
 }
 
+impl Event {
+    /// Parses the first event of a complete body. The final blank line may be missing.
+    pub fn parse(body: &str) -> Option<Self> {
+        let mut parser = Parser::default();
+        parser.feed(body.as_bytes()).and_then(|()| parser.feed(b"\n\n")).ok()?;
+        parser.ready.pop_front()
+    }
+}
+
 /// An open event stream.
 pub struct Events {
     endpoint: String,

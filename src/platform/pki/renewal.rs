@@ -9,12 +9,10 @@ use super::{
 };
 use crate::identity::SpiffeId;
 use crate::pem::{PemBlocks, PemError};
-use crate::tls::spiffe_of;
+use crate::tls::{host_names, spiffe_of};
 use rcgen::{KeyPair, SubjectPublicKeyInfo};
 use rustls::pki_types::CertificateDer;
-use std::net::IpAddr;
 use std::path::Path;
-use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The parts of a certificate that a renewal needs.
@@ -87,21 +85,4 @@ pub fn request_with_key(key: &Path, id: &SpiffeId, hosts: &[&str]) -> Result<Str
     Ok(leaf_params(id, subject_alt_names_for(hosts)?)?
         .serialize_request(&KeyPair::try_from(first)?)?
         .pem()?)
-}
-
-/// Returns the DNS names and IP addresses in a certificate.
-pub fn host_names(der: &CertificateDer<'_>) -> Vec<String> {
-    let Ok((_, parsed)) = X509Certificate::from_der(der) else { return Vec::new() };
-    let names = parsed.subject_alternative_name().ok().flatten();
-    let text = |name: &GeneralName<'_>| match *name {
-        GeneralName::DNSName(name) => Some(name.to_owned()),
-        GeneralName::IPAddress(bytes) => {
-            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-                .ok()
-                .map(|ip| ip.to_string())
-        }
-        _ => None,
-    };
-    names.iter().flat_map(|names| &names.value.general_names).filter_map(text).collect()
 }

@@ -4,8 +4,10 @@
 //! CAs are distinguished by key identifier, because a new CA often has the same name as the old one.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
+use x509_parser::extensions::GeneralName;
 
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
@@ -108,7 +110,7 @@ impl TlsStore {
 
     /// Returns the DNS names and IP addresses in this process's certificate.
     pub fn host_names(&self) -> Vec<String> {
-        self.current.load().leaf().map(|leaf| crate::pki::host_names(leaf)).unwrap_or_default()
+        self.current.load().leaf().map(|leaf| host_names(leaf)).unwrap_or_default()
     }
 }
 
@@ -179,4 +181,21 @@ pub(super) fn now() -> WallTime {
 
 fn wall(at: ASN1Time) -> WallTime {
     WallTime(u64::try_from(at.timestamp()).unwrap_or(0).saturating_mul(1000))
+}
+
+/// Returns the DNS names and IP addresses in a certificate.
+pub(crate) fn host_names(der: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = X509Certificate::from_der(der) else { return Vec::new() };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    let text = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+                .ok()
+                .map(|ip| ip.to_string())
+        }
+        _ => None,
+    };
+    names.iter().flat_map(|names| &names.value.general_names).filter_map(text).collect()
 }
