@@ -5,6 +5,8 @@ use crate::BenchError;
 use crate::failover::{ATTEMPT_TIMEOUT, Probe};
 use crate::load::{Client, ConnectionMode, LoadRequest, ServerEndpoint};
 use crate::streams::{RequestEncoding, SharedConnection, encode_grpc};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cryptorun_lab::demo::layout::Lab;
 use cryptorun_lab::ports::PortBlock;
@@ -112,7 +114,7 @@ impl Etcd {
 
     /// Returns clients that cycle through the keys, putting `value` bytes under each.
     pub fn writers(&self, count: usize, value: usize) -> Vec<Client> {
-        let value = base64(&vec![b'v'; value]);
+        let value = STANDARD.encode(vec![b'v'; value]);
         self.clients(count, "/v3/kv/put", move |key| json!({"key": key, "value": value}))
     }
 
@@ -184,7 +186,7 @@ fn plain_key(n: u64) -> String {
 }
 
 fn key(n: u64) -> String {
-    base64(plain_key(n).as_bytes())
+    STANDARD.encode(plain_key(n).as_bytes())
 }
 
 fn member_settings(
@@ -240,7 +242,7 @@ async fn wait_for_leader(members: &[(String, SocketAddr)]) -> Result<SocketAddr,
 }
 
 async fn put_until_done(addr: SocketAddr) {
-    let put = json!({"key": key(1), "value": base64(b"v")}).to_string();
+    let put = json!({"key": key(1), "value": STANDARD.encode(b"v")}).to_string();
     loop {
         let put = post(addr, "/v3/kv/put", &put);
         if let Ok(Ok(done)) = tokio::time::timeout(ATTEMPT_TIMEOUT, put).await
@@ -265,30 +267,4 @@ async fn post(
         .body(Full::new(Bytes::copy_from_slice(body.as_bytes())))?;
     let body = sender.send_request(request).await?.into_body().collect().await?.to_bytes();
     Ok(serde_json::from_slice(&body)?)
-}
-
-/// Encodes `bytes` as base64, which etcd's JSON gateway requires for keys and values.
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or(0));
-        let group = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for place in 0..4 {
-            let digit = DIGITS[(group >> (18 - 6 * place) & 63) as usize];
-            text.push(if place <= chunk.len() { digit as char } else { '=' });
-        }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::base64;
-
-    #[test]
-    fn base64_pads_every_input_length() {
-        let texts = ["", "f", "fo", "foo", "foob"].map(|text| base64(text.as_bytes()));
-        assert_eq!(texts, ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]);
-    }
 }

@@ -1,5 +1,7 @@
 //! Parses venue timestamps into microseconds since 1970. Finer digits are truncated, not rounded.
 
+use cryptorun_core::types::time::days_since_epoch;
+
 const DAY_US: u64 = 86_400_000_000;
 
 /// Parses an RFC 3339 time in UTC with any number of decimals, such as `2023-09-24T14:10:23.799685Z`.
@@ -13,13 +15,7 @@ pub fn rfc3339_us(text: &str) -> Option<u64> {
     let (year, month, day) = (field(0, 4)?, field(5, 7)?, field(8, 10)?);
     let (hour, minute, second) = (field(11, 13)?, field(14, 16)?, field(17, 19)?);
     // Second 60 is a leap second, which is clamped to the last microsecond of the day.
-    let valid = (1970..=9999).contains(&year)
-        && (1..=12).contains(&month)
-        && (1..=days_in(year, month)).contains(&day)
-        && hour < 24
-        && minute < 60
-        && second <= 60;
-    if !valid {
+    if hour > 23 || minute > 59 || second > 60 {
         return None;
     }
     let rest = &bytes[19..];
@@ -30,7 +26,7 @@ pub fn rfc3339_us(text: &str) -> Option<u64> {
     };
     let seconds = (hour * 60 + minute) * 60 + second;
     let in_day = (seconds * 1_000_000 + fraction).min(DAY_US - 1);
-    Some(days_since_1970(year, month, day) * DAY_US + in_day)
+    Some(days_since_epoch(year, month, day)? * DAY_US + in_day)
 }
 
 /// Parses decimal seconds since 1970, such as `1616663618.1234567`.
@@ -58,27 +54,10 @@ fn micros(digits: &[u8]) -> Option<u64> {
     Some(number(kept)? * 10u64.pow(6 - kept.len() as u32))
 }
 
-fn is_leap(year: u64) -> bool {
-    year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-}
-
-fn days_in(year: u64, month: u64) -> u64 {
-    match month {
-        2 => 28 + u64::from(is_leap(year)),
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-fn days_since_1970(year: u64, month: u64, day: u64) -> u64 {
-    let leaps_before = |year: u64| (year - 1) / 4 - (year - 1) / 100 + (year - 1) / 400;
-    let years = (year - 1970) * 365 + leaps_before(year) - leaps_before(1970);
-    years + (1..month).map(|month| days_in(year, month)).sum::<u64>() + day - 1
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use cryptorun_core::types::time::WallTime;
     use proptest::prelude::*;
 
     #[test]
@@ -115,15 +94,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn days_follow_each_other(day in 0u64..100_000) {
-            // Compute the expected date by counting days from 1970.
-            let (mut year, mut month, mut date) = (1970, 1, 1);
-            for _ in 0..day {
-                date += 1;
-                if date > days_in(year, month) { date = 1; month += 1; }
-                if month > 12 { month = 1; year += 1; }
-            }
-            prop_assert_eq!(days_since_1970(year, month, date), day);
+        fn formatted_times_parse_back(ms in 0u64..8_640_000_000_000) {
+            prop_assert_eq!(rfc3339_us(&WallTime(ms).to_string()), Some(ms * 1000));
         }
 
         #[test]

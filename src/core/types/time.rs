@@ -7,6 +7,7 @@
 //! and the cluster lengthens its wait by ρ ([`Timing::expiry`]), so a successor starts at least the guard interval
 //! after the holder stopped. `docs/safety.md` has the proof.
 
+use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -137,17 +138,10 @@ impl WallTime {
         let (hour, minute, second) = (next()?, next()?, next()?);
         number(fraction)?;
         let millis = number(&format!("{fraction:0<3}")[..3])?;
-        if year < 1970
-            || !(1..=12).contains(&month)
-            || day < 1
-            || day > days_in_month(year, month)
-            || hour > 23
-            || minute > 59
-            || second > 59
-        {
+        if hour > 23 || minute > 59 || second > 59 {
             return Err(wrong());
         }
-        let days = days_from_civil(year, month, day);
+        let days = days_since_epoch(year, month, day).ok_or_else(wrong)?;
         let local = (((days * 24 + hour) * 60 + minute) * 60 + second) * 1000 + millis;
         local.checked_add_signed(-ahead_ms).map(Self).ok_or_else(wrong)
     }
@@ -171,7 +165,7 @@ impl fmt::Display for WallTime {
     /// Formats the time as RFC 3339 in UTC, with milliseconds unless they are zero.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (secs, millis) = (self.0 / 1000, self.0 % 1000);
-        let (year, month, day) = civil_from_days(secs / 86_400);
+        let (year, month, day) = civil_date(secs / 86_400);
         let (hour, minute, second) = (secs / 3600 % 24, secs / 60 % 60, secs % 60);
         write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}")?;
         if millis > 0 {
@@ -201,41 +195,6 @@ fn offset_ms(zone: &str) -> Option<i64> {
     };
     let (hours, minutes) = (two(hours)?, two(if minutes.is_empty() { "00" } else { minutes })?);
     (hours < 24 && minutes < 60).then_some(sign * (hours * 60 + minutes) * 60_000)
-}
-
-fn is_leap_year(year: u64) -> bool {
-    year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-}
-
-fn days_in_month(year: u64, month: u64) -> u64 {
-    match month {
-        4 | 6 | 9 | 11 => 30,
-        2 if is_leap_year(year) => 29,
-        2 => 28,
-        _ => 31,
-    }
-}
-
-/// Returns the number of days from 1970-01-01 to a Gregorian date.
-fn days_from_civil(year: u64, month: u64, day: u64) -> u64 {
-    let years = |y: u64| y * 365 + y / 4 - y / 100 + y / 400;
-    let to_year = years(year - 1) - years(1969);
-    let to_month: u64 = (1..month).map(|m| days_in_month(year, m)).sum();
-    to_year + to_month + day - 1
-}
-
-fn civil_from_days(mut days: u64) -> (u64, u64, u64) {
-    let mut year = 1970 + days / 366;
-    while days_from_civil(year + 1, 1, 1) <= days {
-        year += 1;
-    }
-    days -= days_from_civil(year, 1, 1);
-    let mut month = 1;
-    while days >= days_in_month(year, month) {
-        days -= days_in_month(year, month);
-        month += 1;
-    }
-    (year, month, days + 1)
 }
 
 /// The times that the leader stamps on each log entry.
@@ -429,10 +388,34 @@ impl Timing {
     }
 }
 
+const EPOCH: Date = Date::constant(1970, 1, 1);
+/// The Gregorian calendar repeats after 400 years.
+const DAYS_IN_400_YEARS: u64 = 146_097;
+
+/// Returns the number of days from 1970-01-01 to a date, or `None` if the date is invalid or earlier.
+pub fn days_since_epoch(year: u64, month: u64, day: u64) -> Option<u64> {
+    let date = Date::new(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?);
+    u64::try_from(date.ok()?.duration_since(EPOCH).as_hours() / 24).ok()
+}
+
+/// Returns the year, month and day that is `days` after 1970-01-01, also beyond jiff's last year, 9999.
+fn civil_date(days: u64) -> (u64, i8, i8) {
+    let date =
+        EPOCH.saturating_add(std::time::Duration::from_secs(days % DAYS_IN_400_YEARS * 86_400));
+    let year = days / DAYS_IN_400_YEARS * 400 + u64::from(date.year().unsigned_abs());
+    (year, date.month(), date.day())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn times_beyond_the_year_9999_are_formatted() {
+        assert_eq!(WallTime(253_402_300_800_000).to_string(), "10000-01-01T00:00:00Z");
+        assert_eq!(WallTime(u64::MAX).to_string(), "584556019-04-03T14:25:51.615Z");
+    }
 
     #[test]
     fn every_profile_supports_its_maximum_round_trip() {

@@ -1,58 +1,24 @@
 //! Formats Unix timestamps in microseconds as the venues do.
 
+use jiff::Timestamp;
+
 /// Formats a time such as `2026-11-23T15:02:31.742599Z`.
 pub fn rfc3339(us: u64) -> String {
-    let (year, month, day) = civil_from_days(us / 86_400_000_000);
-    let second = us / 1_000_000 % 86_400;
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        second / 3600,
-        second / 60 % 60,
-        second % 60,
-        us % 1_000_000
-    )
+    format!("{:.6}", timestamp(us))
 }
 
 /// Formats a time such as `Mon, 23 Nov 26 15:02:31 +0000`.
 pub fn rfc1123(us: u64) -> String {
-    with_weekday(us, 100, "+0000")
+    timestamp(us).strftime("%a, %d %b %y %T +0000").to_string()
 }
 
 /// Formats a time such as `Mon, 23 Nov 2026 15:02:31 GMT`.
 pub fn http_date(us: u64) -> String {
-    with_weekday(us, 10_000, "GMT")
+    timestamp(us).strftime("%a, %d %b %Y %T GMT").to_string()
 }
 
-fn with_weekday(us: u64, year_modulus: u64, zone: &str) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"]; // 1970-01-01 was a Thursday.
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let days = us / 86_400_000_000;
-    let (year, month, day) = civil_from_days(days);
-    let second = us / 1_000_000 % 86_400;
-    format!(
-        "{}, {day:02} {} {:02} {:02}:{:02}:{:02} {zone}",
-        DAYS[(days % 7) as usize],
-        MONTHS[(month - 1) as usize],
-        year % year_modulus,
-        second / 3600,
-        second / 60 % 60,
-        second % 60
-    )
-}
-
-/// Converts days since 1970-01-01 to (year, month, day), using 400-year cycles that start in March.
-fn civil_from_days(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
+fn timestamp(us: u64) -> Timestamp {
+    Timestamp::from_microsecond(us.try_into().unwrap_or(i64::MAX)).unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]
