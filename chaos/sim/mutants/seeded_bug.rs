@@ -17,7 +17,7 @@ thread_local! {
 /// Returns whether the named bug is enabled on this thread or in this process.
 #[inline]
 pub fn is(name: &str) -> bool {
-    ASKED.with(|asked| asked.get() == name) || *OF_PROCESS == name
+    ASKED.with(|asked| asked.get() == name) || *PROCESS_BUG == name
 }
 
 /// Enables the named bug on this thread. An empty name disables it.
