@@ -38,7 +38,7 @@ facts! {
     GrantWithUnsealedSink = "a failover while a sink could not be sealed",
     WriteTurnedAway = "a write turned away by a sink",
     ApprovalRefused = "an approval that was refused",
-    ApprovalExpired = "a request that nobody agreed to in time",
+    ApprovalExpired = "a request that expired without approval",
     HolderWentOn = "a drained holder that went on",
 }
 

@@ -85,7 +85,7 @@ impl NotificationSender for Pager {
         let flaky = world.theme == Theme::All;
         if world.state().failing_drivers.contains(&name) || (flaky && world.random_below(4) == 0) {
             world.tally("pager_failed");
-            return Err("nobody answers there".to_owned().into());
+            return Err("the pager is unreachable".to_owned().into());
         }
         self.check_not_resent(&name, notice);
         let (at, id) = (world.now(), notice.id.clone());

@@ -7,7 +7,7 @@ use crate::commands::{
 use clap::{Args, Subcommand};
 use cryptorun_view::args::ClientArgs;
 
-/// What an operator can ask the cluster; the program's other processes stand beside these.
+/// The commands that act as a client of the cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Show the holder of each scope, the age of each copy, and what to do next

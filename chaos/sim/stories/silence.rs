@@ -65,7 +65,7 @@ pub(super) async fn run(run: &mut Run<'_>) {
         run.result.occurred = true;
     } else {
         run.check_unmoved_for(PROMOTION_TIMEOUT).await;
-        run.count(if fits { "nobody said yes" } else { "too much to lose" }, 1);
+        run.count(if fits { "no approval" } else { "too much to lose" }, 1);
         run.approve_as_both(other_regions(holder)[0], &request).await;
         check_completed(run, &request).await;
     }

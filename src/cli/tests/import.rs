@@ -30,7 +30,7 @@ fn cluster() -> (MockCluster, Arc<Mutex<Vec<Group>>>) {
     };
     let former = async || {
         let kind = "https://cryptorun.dev/problems/not_the_writer".to_owned();
-        let detail = "somebody else writes now".to_owned();
+        let detail = "another region writes now".to_owned();
         (StatusCode::CONFLICT, Json(Problem { kind, detail, status: 409, ..Problem::default() }))
     };
     let list = received.clone();

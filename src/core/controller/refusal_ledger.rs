@@ -116,7 +116,7 @@ pub struct RefusedSpan {
     pub since: WallTime,
     /// The end of the period.
     pub until: WallTime,
-    /// What was wrong with the scope then.
+    /// The scope's fault during the period.
     pub because: String,
     /// The last decision of the period.
     pub decision: Decision,

@@ -339,11 +339,11 @@ mod tests {
         report.set_check(Check::Digest, &CheckResult::Fail(format!("a: b\n{}", "é".repeat(200))));
         let (check, cause) = report.failures().next().unwrap();
         assert_eq!((check, &cause[..5], cause.len()), (Check::Digest, "a: b ", 199));
-        report.set_check(Check::Digest, &CheckResult::Inconclusive("nobody answers".into()));
+        report.set_check(Check::Digest, &CheckResult::Inconclusive("no peer answers".into()));
         report.set_check(Check::Cache, &CheckResult::Pass);
         report.set_validated(ValidationProgress { round: 7, is_current: true });
         report.set_cache_token("0.3".parse().unwrap());
-        assert_eq!(report.summary(), "1 pass; digest inconclusive (nobody answers)");
+        assert_eq!(report.summary(), "1 pass; digest inconclusive (no peer answers)");
         assert_eq!(report.validated(), Some(ValidationProgress { round: 7, is_current: true }));
         assert_eq!(report.cache_token(), "0.3".parse().ok());
     }

@@ -13,6 +13,6 @@ pub struct DataAct {
     pub action: String,
     /// The person or service that asked the worker.
     pub by: String,
-    /// What will change.
+    /// A description of the change.
     pub detail: String,
 }

@@ -209,7 +209,7 @@ pub enum Refusal {
         promotion: PromotionId,
         /// The step it has passed.
         step: String,
-        /// What to do instead.
+        /// The suggested alternative.
         hint: String,
     },
     /// The approved facts have changed.

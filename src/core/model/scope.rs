@@ -112,7 +112,7 @@ impl FromStr for ScopeId {
 
 crate::types::text::text_serde!(ScopeId);
 
-/// What the controller may do without approval.
+/// The actions that the controller may take without approval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -199,7 +199,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// What a primary does when its region loses the quorum.
+/// The behaviour of a primary whose region loses the quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -228,11 +228,11 @@ pub struct ScopePolicy {
     pub primary: RegionName,
     /// The regions that keep a sink of it, the primary among them.
     pub members: Vec<RegionName>,
-    /// What the controller may do without approval.
+    /// The actions that the controller may take without approval.
     pub mode: Mode,
     /// The number of distinct approvers that a promotion needs.
     pub people: u32,
-    /// What its primary does without a quorum.
+    /// The behaviour of its primary without a quorum.
     pub partition_writes: PartitionWrites,
     /// The region its data may not leave, if any.
     pub residency: Option<RegionName>,

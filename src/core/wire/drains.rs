@@ -24,6 +24,6 @@ pub struct DrainStatus {
     pub region: RegionName,
     /// The active drain, or one whose scopes have not returned yet.
     pub drain: Option<Drain>,
-    /// What the region holds now, and where each scope would go.
+    /// The scopes that the region holds now, and the target of each.
     pub moves: Vec<Move>,
 }

@@ -20,7 +20,7 @@ pub struct NoticeSent {
     pub cluster: String,
     /// Its id.
     pub cluster_id: ClusterId,
-    /// What happened: `asked`, `approved`, `expiring`, `ended`, `isolated`, `still_isolated`,
+    /// The event: `asked`, `approved`, `expiring`, `ended`, `isolated`, `still_isolated`,
     /// `long_pause`, `test`, `alone`, `leads`, `moving`, `overdue`, `incident`, `resolved`.
     pub event: String,
     /// The subject: a promotion such as `P-3`, a region or a scope.
@@ -33,7 +33,7 @@ pub struct NoticeSent {
     pub urgent: bool,
     /// A one-sentence summary, which chat tools display.
     pub text: String,
-    /// What may be lost.
+    /// The possible data loss.
     pub loss: Option<String>,
     /// The command to run.
     pub command: Option<String>,

@@ -55,7 +55,7 @@ pub struct DryRun {
     pub executed: bool,
     /// The kind it would be.
     pub kind: Kind,
-    /// What would be decided, with every predicate.
+    /// The decision that would be made, with every predicate.
     pub decision: Decision,
     /// The plan.
     pub plan: Plan,
@@ -107,7 +107,7 @@ pub struct ReasonRequest {
 pub struct Explanation {
     /// Metadata of the read.
     pub at: ReadAt,
-    /// What would be decided.
+    /// The decision that would be made.
     pub decision: Decision,
     /// The promotion that waits for this, if one does.
     pub waiting: Option<PromotionId>,

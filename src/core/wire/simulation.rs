@@ -47,7 +47,7 @@ pub struct Incident {
     pub days: BTreeMap<String, Vec<String>>,
 }
 
-/// What a simulation found.
+/// The result of a simulation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Simulation {
@@ -94,11 +94,11 @@ pub struct SimulatedAsk {
     pub reason: String,
     /// The possible loss.
     pub loss: Loss,
-    /// What actually happened afterwards.
+    /// The events that actually followed.
     pub then: Afterwards,
 }
 
-/// What actually happened afterwards.
+/// The events that actually followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -138,7 +138,7 @@ pub struct LateReports {
 pub struct SimulatedMoment {
     /// The time.
     pub at: WallTime,
-    /// What would have been decided.
+    /// The decision that would have been made.
     pub decision: Decision,
     /// The promotion that was opened then, where history shows one.
     pub opened: Option<PromotionId>,

@@ -44,7 +44,7 @@ pub struct Status {
 pub struct ScopeStatus {
     /// Its name.
     pub scope: ScopeId,
-    /// What the controller may do without approval.
+    /// The actions that the controller may take without approval.
     pub mode: Mode,
     /// The phase of a scope.
     pub phase: Phase,

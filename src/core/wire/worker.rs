@@ -149,7 +149,7 @@ pub struct ReconciliationPlan {
     pub forks: Vec<ForkStatus>,
     /// The digest that identifies these forks in a merge request.
     pub digest: Hash,
-    /// What would become of their rows.
+    /// The outcome that a merge would have for their rows.
     pub fates: Fates,
     /// Trades that are missing.
     pub trades: u64,

@@ -253,6 +253,6 @@ fn an_error_is_reported_once_and_stops_the_log() {
 fn appends_fail_after_the_writer_task_is_dropped() {
     let disk = SimDisk::new();
     let log = block_on(async { open(&disk, &settings(SyncMode::FdataSync, 4096)).unwrap().0 });
-    let error = block_on(log.append_durable(1, b"nobody writes this")).unwrap_err();
+    let error = block_on(log.append_durable(1, b"never written")).unwrap_err();
     assert!(error.to_string().contains("log stopped"), "{error}");
 }

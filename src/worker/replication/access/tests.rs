@@ -91,13 +91,17 @@ fn users_are_denied_with_a_reason_before_first_cluster_contact() {
     let (session, ana) = (session(), id(Class::Person, "ana"));
     let access = access(&session, None);
     assert_eq!(access.check_read(&ana, None), Err(Denied::NoUserTable(None)));
-    assert!(session.in_trouble("nobody listens on h:7400".to_owned()));
+    assert!(session.in_trouble("nothing listens on h:7400".to_owned()));
     assert!(
-        !session.in_trouble("nobody listens on h:7400".to_owned()),
+        !session.in_trouble("nothing listens on h:7400".to_owned()),
         "the same error is reported once"
     );
     assert!(
-        access.check_read(&ana, None).unwrap_err().to_string().contains("nobody listens on h:7400")
+        access
+            .check_read(&ana, None)
+            .unwrap_err()
+            .to_string()
+            .contains("nothing listens on h:7400")
     );
     // A node of an older release opens sessions but sends no user table.
     open_session(&session);

@@ -56,7 +56,7 @@ use tempfile::TempDir;
 
 const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const EAST: &str = "us-east-1";
-const NO_PEER: &str = "nobody";
+const NO_PEER: &str = "absent";
 const WEST: &str = "us-west-2";
 
 /// Fake transport that calls the other region's data service directly, once that is set.
