@@ -35,7 +35,7 @@ enum Command {
     Client(Box<cryptorun_cli::Verb>),
     /// Serve the web console on this machine, with your certificate
     Console(Box<cryptorun_console::ConsoleArgs>),
-    /// Run your own program, or answer it, under a lease
+    /// Run your own program under a lease, or hold a lease on its behalf
     Lease(Box<cryptorun_cli::commands::lease::LeaseArgs>),
     /// Back up this host's market data with the cluster's state, and restore it
     Backup(Box<backup::BackupArgs>),

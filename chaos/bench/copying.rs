@@ -65,7 +65,7 @@ pub struct Options {
     data: PathBuf,
 }
 
-/// Runs the benchmark and prints the results. Returns false if a threshold in `docs/performance.md` is missed.
+/// Runs the benchmark and prints the results. Returns false if a threshold is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     // In production each region is its own process. Here both share a runtime with one thread per core.
     let measured = std::thread::spawn(move || -> Result<bool, BoxError> {

@@ -45,7 +45,7 @@ pub struct Options {
 /// A future that retries a write on one surviving node until it is acknowledged.
 pub type Probe = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Runs the benchmarks and prints the results. Returns false if a target in `docs/performance.md` is missed.
+/// Runs the benchmarks and prints the results. Returns false if a target is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = machine::load_average();
     let mut passed = true;

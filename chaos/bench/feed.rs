@@ -51,7 +51,7 @@ pub struct Options {
     place: BenchLabArgs,
 }
 
-/// Runs the benchmark and prints the results. Returns false if a threshold in `docs/performance.md` is missed.
+/// Runs the benchmark and prints the results. Returns false if a threshold is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let before = load_average();
     let frames = frames();

@@ -46,7 +46,7 @@ pub struct Options {
     base_port: u16,
 }
 
-/// Runs the benchmark and prints the results. Returns false if the threshold in `docs/performance.md` is missed.
+/// Runs the benchmark and prints the results. Returns false if the threshold is missed.
 pub async fn run(options: Options) -> Result<bool, BenchError> {
     let config = config(&options).await?;
     let mut fixture: Vec<LeaseFixture> = options

@@ -5,7 +5,7 @@
 //! repeating them immediately.
 //!
 //! During a promotion, commands that follow from a report are proposed as soon as the report is appended, without
-//! waiting for its commit ([`ahead`]).
+//! waiting for its commit (`steps::plan_ahead`).
 
 use crate::log::{Committed, Proposal, ProposeError, ReplicatedLog, read_machine};
 use cryptorun_core::controller::steps::{advance, is_under_way, plan_ahead};

@@ -103,7 +103,7 @@ pub fn status(
     }
 }
 
-/// Returns whether a line of [`todo`] concerns an incident. Each line begins with its subject.
+/// Returns whether a line of [`todo()`] concerns an incident. Each line begins with its subject.
 fn is_about(incident: &ActiveIncident, line: &str, open: &[&Promotion]) -> bool {
     let requests =
         open.iter().filter(|it| it.kind != Kind::Switchover && incident.scopes.contains(&it.scope));

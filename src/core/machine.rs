@@ -261,7 +261,7 @@ impl Machine {
         self.audit_marks.first().map(|mark| mark.head.clone()).unwrap_or_default()
     }
 
-    /// Returns the last [`crate::model::audit::KEPT`] audit entries by sequence number.
+    /// Returns the last [`crate::model::audit::IN_MEMORY_ENTRIES_MAX`] audit entries by sequence number.
     pub fn audit(&self) -> &BTreeMap<u64, AuditEntry> {
         &self.audit
     }

@@ -1,6 +1,6 @@
 //! Periodically repeats alerts to receivers that do not persist them, and each scope's holder to traffic drivers.
 //!
-//! Active alerts follow from the state machine ([`cryptorun_core::controller::notify::firing`]), so a new leader keeps
+//! Active alerts follow from the state machine ([`cryptorun_core::machine::notify::firing`]), so a new leader keeps
 //! repeating them. It does not know the alerts resolved just before it took over, but those expire once they are not
 //! repeated. Reminders add nothing to the Raft log or the audit log.
 

@@ -53,7 +53,7 @@ pub struct Directive {
     /// Every region that keeps the scope, reachable or not. Empty from an older node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<RegionName>,
-    /// A validation round that a promotion waits for ([`crate::model::checks::round`]).
+    /// A validation round that a promotion waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validate: Option<u64>,
     /// When forks were last merged into the scope. Its copies are then checked more often.

@@ -24,9 +24,9 @@ pub struct IncidentRecord {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenIncident {
-    /// See [`ActiveIncident::subject`].
+    /// See `ActiveIncident::subject`.
     pub subject: Name,
-    /// See [`ActiveIncident::cause`].
+    /// See `ActiveIncident::cause`.
     pub cause: String,
     /// The cause in a few words.
     pub headline: String,

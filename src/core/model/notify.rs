@@ -1,7 +1,7 @@
 //! Notifications: notices for users, the drivers that deliver them, and escalation when users do not respond.
 //!
-//! There is no queue. The notices are derived from the state machine ([`crate::controller::notify::due::notices`]),
-//! deliveries are stored there as receipts, and [`crate::controller::notify::due::calls`] returns the difference. A new
+//! There is no queue. The notices are derived from the state machine ([`crate::machine::notify::due::notices`]),
+//! deliveries are stored there as receipts, and [`crate::machine::notify::due::calls`] returns the difference. A new
 //! leader therefore continues where the previous one stopped, and does not resend a notice whose delivery is recorded.
 //!
 //! Invariants:
@@ -274,7 +274,7 @@ pub struct Receipt {
     pub tries: u32,
     /// The cause of the last failure; absent after a successful delivery.
     pub failed: Option<String>,
-    /// The reason, if the receiver refused the move.
+    /// Whether the receiver refused the move.
     pub refused: bool,
 }
 

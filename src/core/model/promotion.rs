@@ -201,7 +201,7 @@ pub enum Outcome {
     },
     /// Another promotion replaced it.
     Superseded {
-        /// The user.
+        /// The promotion that took its place.
         by: PromotionId,
     },
     /// An approver denied it.

@@ -3,66 +3,66 @@
 //! Nodes of different releases must apply an entry identically during a rolling upgrade, so a change of behaviour
 //! takes effect only once the cluster has reached its version.
 
-/// Records the delivery of notifications and of traffic changes.
+/// First version that records the delivery of notifications and of traffic changes.
 pub const RECEIPTS_SINCE: u32 = 2;
-/// Binds a plan to its scope's policy instead of the whole configuration.
+/// First version that binds a plan to its scope's policy instead of the whole configuration.
 pub const POLICY_FINGERPRINT_SINCE: u32 = 2;
-/// Forwards and hashes commands in the log's encoding.
+/// First version that forwards and hashes commands in the log's encoding.
 pub const COMMAND_ENCODING_SINCE: u32 = 3;
-/// Identifies a worker by its id and region, and lets several workers share a region.
+/// First version that identifies a worker by its id and region, and lets several workers share a region.
 pub const SEVERAL_WORKERS_SINCE: u32 = 3;
-/// Waits for caches to be invalidated during a promotion.
+/// First version that waits for caches to be invalidated during a promotion.
 pub const CACHE_INVALIDATION_SINCE: u32 = 3;
-/// Ends the waiting promotions and rule changes that another one has made obsolete.
+/// First version that ends waiting promotions and rule changes once a competing one has taken effect.
 pub const SUPERSEDING_SINCE: u32 = 3;
-/// Requires a role in every member region for an action on a whole scope.
+/// First version that requires a role in every member region for an action on a whole scope.
 pub const ALL_MEMBERS_ROLE_SINCE: u32 = 3;
-/// Writes durations into refusals as users type them.
+/// First version that writes durations into refusals as users type them.
 pub const EXACT_DURATIONS_SINCE: u32 = 3;
-/// Masks the secrets in audited addresses.
+/// First version that masks the secrets in audited addresses.
 pub const MASKED_SECRETS_SINCE: u32 = 3;
-/// Checks which symbols a promotion would stop.
+/// First version that checks which symbols a promotion would stop.
 pub const SYMBOL_CHECKS_SINCE: u32 = 3;
-/// Records the end of the log at which a holder released its lease.
+/// First version that records the end of the log at which a holder released its lease.
 pub const RELEASE_POSITION_SINCE: u32 = 3;
-/// Records in its rule change that a scheduled switchover was cancelled or missed.
+/// First version that records in its rule change that a scheduled switchover was cancelled or missed.
 pub const SCHEDULE_OUTCOMES_SINCE: u32 = 3;
-/// Limits the number of decided reviews that are kept.
+/// First version that limits the number of decided reviews that are kept.
 pub const REVIEW_LIMIT_SINCE: u32 = 3;
-/// Allows a promotion to a scope's own region, and resets the regrant count with each promotion.
+/// First version that allows a promotion to a scope's own region, and resets the regrant count with each promotion.
 pub const PROMOTION_IN_PLACE_SINCE: u32 = 4;
-/// States a possible loss in trades or candles.
+/// First version that states a possible loss in trades or candles.
 pub const LOSS_UNITS_SINCE: u32 = 4;
-/// Exempts automatic moves of hot scopes from the limits.
+/// First version that exempts automatic moves of hot scopes from the limits.
 pub const UNLIMITED_HOT_MOVES_SINCE: u32 = 4;
-/// Reports overdue promotion steps and overdue batches.
+/// First version that reports overdue promotion steps and overdue batches.
 pub const OVERDUE_REPORTS_SINCE: u32 = 4;
-/// Diagnoses a region whose node runs without a worker.
+/// First version that diagnoses a region whose node runs without a worker.
 pub const WORKER_DOWN_SINCE: u32 = 4;
-/// Refuses a second process with the id of a live worker.
+/// First version that refuses a second process with the id of a live worker.
 pub const DUPLICATE_WORKERS_SINCE: u32 = 4;
-/// Records when a lease was released, so that a release does not count as a crash.
+/// First version that records when a lease was released, so that a release does not count as a crash.
 pub const RELEASE_TIME_SINCE: u32 = 4;
-/// Asks for the approval of all failovers of a lost region in one page.
+/// First version that asks for the approval of all failovers of a lost region in one page.
 pub const SHARED_PAGE_SINCE: u32 = 4;
-/// Has application scopes.
+/// First version that has application scopes.
 pub const APPLICATIONS_SINCE: u32 = 4;
-/// Knows which failed checks block a promotion.
+/// First version that knows which failed checks block a promotion.
 pub const CHECKS_SINCE: u32 = 4;
-/// Replicates symbols, retires scopes and changes regions.
+/// First version that replicates symbols, retires scopes and changes regions.
 pub const MARKET_SINCE: u32 = 4;
-/// Knows the checks of stored files and of the event log, and enhanced alerting.
+/// First version that knows the checks of stored files and of the event log, and enhanced alerting.
 pub const STORAGE_CHECKS_SINCE: u32 = 5;
-/// Distinguishes outages and clean releases from crashes, requests approval when a limit stops the controller, and
-/// supports jobs and per-scope detection times.
+/// First version that distinguishes outages and clean releases from crashes, requests approval when a limit stops the
+/// controller, and supports jobs and per-scope detection times.
 pub const LIVENESS_SINCE: u32 = 5;
-/// Lets a scope have a retention.
+/// First version that lets a scope have a retention.
 pub const RETENTION_SINCE: u32 = 5;
-/// Records incidents.
+/// First version that records incidents.
 pub const INCIDENTS_SINCE: u32 = 5;
-/// Requires a role for health routes and metrics on the API ports.
+/// First version that requires a role for health routes and metrics on the API ports.
 pub const HEALTH_ROLE_SINCE: u32 = 5;
-/// Has the role `backup`.
+/// First version that has the role `backup`.
 pub const BACKUP_ROLE_SINCE: u32 = 5;
-/// States in every warm and cold record the time up to which each source is proven.
+/// First version that states in every warm and cold record the time up to which each source is proven.
 pub const PROOFS_SINCE: u32 = 5;

@@ -51,7 +51,7 @@ pub trait Validator: Send + Sync + 'static {
     /// if a reachable region could not be compared with yet.
     async fn validate(&self) -> bool;
 
-    /// Checks all stored data once, throttled with [`rest_after`].
+    /// Checks all stored data once, throttled with `scrub_pace::rest_after`.
     async fn scrub(&self);
 
     /// Restores damaged rows of the store from the tier's other files; returns whether there were any.

@@ -35,7 +35,7 @@ fn recent_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
     found
 }
 
-/// Returns the current notices, including those that are older than [`RELEVANT`] but whose condition persists.
+/// Returns the current notices, including those that are older than [`NOTICE_AGE_MAX`] but whose condition persists.
 pub(super) fn all_notices(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
     let now = machine.now();
     let mut found = Vec::new();

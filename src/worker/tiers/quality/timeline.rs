@@ -1,4 +1,4 @@
-//! The unproven time ranges of one source in one replica, each with the reason (a [`Doubt`]).
+//! The unproven time ranges of one source in one replica, each with the reason (a [`UnprovenReason`]).
 
 use super::IdEvidence;
 use crate::ingest::ids::IdSet;
@@ -154,12 +154,12 @@ impl Timeline {
             .or(self.doubts.first().map(|(edge, _)| WallTime(edge.start / 1000)))
     }
 
-    /// Returns the worst [`Doubt`] in a range of the live period. An empty range checks the boundary at its start.
+    /// Returns the worst [`UnprovenReason`] in a range of the live period. An empty range checks the boundary at its start.
     pub fn live_doubt(&self, times: &Range<u64>) -> Option<UnprovenReason> {
         self.overlapping(times).map(|(_, doubt)| *doubt).max()
     }
 
-    /// Returns the worst [`Doubt`] in a time range. Before the live period only complete candles prove anything; set
+    /// Returns the worst [`UnprovenReason`] in a time range. Before the live period only complete candles prove anything; set
     /// `is_linked` if such a candle covers or adjoins the range.
     pub fn doubt(&self, times: Range<u64>, is_linked: bool) -> Option<UnprovenReason> {
         let is_imported =

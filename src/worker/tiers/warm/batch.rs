@@ -19,7 +19,7 @@ const HOLES_MAX: usize = 65_535;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CandleBatch {
     pub header: BatchHeader,
-    /// The encoded proofs, as in [`Record`].
+    /// The encoded proofs, as in [`BatchRecord`].
     pub proofs: Vec<u8>,
     pub rows: Vec<Candle>,
 }

@@ -79,7 +79,7 @@ impl Sink {
 }
 
 impl Inner {
-    /// Installs the staged rows. A crash leaves either the old chain with the old rows, or a state that [`catch_up`]
+    /// Installs the staged rows. A crash leaves either the old chain with the old rows, or a state that `catch_up`
     /// completes.
     async fn install_staged(
         &self,
