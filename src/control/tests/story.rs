@@ -243,14 +243,34 @@ async fn failover_is_requested_approved_executed_and_reproduced_by_simulation() 
     assert_eq!((asked.promotion.kind, asked.people_missing), (Kind::Failover, 2));
     assert_eq!(asked.promotion.requester, Actor::Controller);
     let status = story.status("ben").await;
-    assert_eq!(status.todo[0], "P-1 waits for 2 more people");
-    // These workers keep no hot scope. Each vacancy and each page has a line with a command.
-    let has_line = |start: &str| {
-        status.todo.iter().any(|line| line.starts_with(start) && line.contains("cryptorun "))
-    };
-    assert!(has_line("hot/us-west-2 has no holder: the worker in us-west-2 does not serve it"));
-    assert!(has_line("hot/us-east-1 has no holder: no worker in us-east-1 renews a session"));
-    assert!(has_line("region_lost us-east-1: restart its node"), "{:?}", status.todo);
+    // These workers serve only `warm/global`, so every other scope is listed too.
+    let subjects: Vec<_> = status.todo.iter().filter_map(|line| line.split(':').next()).collect();
+    assert_eq!(
+        subjects,
+        [
+            "P-1 waits for 2 more people",
+            "hot/eu-west-1 has no holder",
+            "hot/us-east-1 has no holder",
+            "hot/us-west-2 has no holder",
+            "warm/eu has no holder",
+            "cold/global has no holder",
+            "region_lost us-east-1",
+            "hot/eu-west-1 has no copy in us-west-2",
+            "hot/us-east-1 has no copy in eu-west-1",
+            "hot/us-east-1 has no copy in us-west-2",
+            "hot/us-west-2 has no copy in eu-west-1",
+            "cold/global has no copy in eu-west-1",
+            "cold/global has no copy in us-west-2"
+        ]
+    );
+    for (at, cause) in [
+        (2, "no worker in us-east-1 renews a session"),
+        (3, "the worker in us-west-2 does not serve it"),
+        (6, "restart its node"),
+    ] {
+        let line = &status.todo[at];
+        assert!(line.contains(cause) && line.contains("cryptorun "), "{line}");
+    }
     assert!(
         status.diagnoses.iter().any(|d| d.class.to_string().starts_with("region_lost us-east-1"))
     );
