@@ -45,12 +45,12 @@ fn break_glass_moves_a_lost_scope_and_needs_a_review() {
     let id = lose_holder_region(&mut world);
     assert!(break_glass(&mut world, "guest", id, "me").is_err());
     assert!(break_glass(&mut world, "ana", id, " ").unwrap_err().to_string().contains("reason"));
-    let response = break_glass(&mut world, "ana", id, "no approver answers");
+    let response = break_glass(&mut world, "ana", id, "nobody answers");
     assert_eq!(response, Ok(Outcome::Promotion { id, people_missing: 0 }));
     world.advance(Millis::secs(30));
     assert_ne!(world.holder(), Some(EAST.into()));
     let alert = notices(&world.machine).into_iter().find(|notice| notice.key.event == Event::Alone);
-    assert!(alert.unwrap().summary.contains("promotion by ana: no approver answers"));
+    assert!(alert.unwrap().summary.contains("promotion by ana: nobody answers"));
 
     // The same user cannot use break-glass again until another approver has reviewed the first use.
     world.lost.clear();
