@@ -1,23 +1,23 @@
 """Checks that the commands of released programs keep their exit codes and the shapes of their output.
 
-    python3 chaos/compat/compatible.py target/released/cryptorun-COMMIT... NEW_PROGRAM
+    PYTHONPATH=chaos/e2e/clients python3 chaos/compat/compatible.py target/released/cryptorun-COMMIT... NEW_PROGRAM
 
-Each program runs `released/commands` against a demo of its own. New fields are compatible. A missing field, a field
-that became null, a list that became empty and any other exit code must be listed in `released/differences.toml`.
+Each program runs `commands` against a demo of its own. New fields are compatible. A missing field, a field
+that became null, a list that became empty and any other exit code must be listed in `differences.toml`.
 """
 
 import json
 import os
 import re
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from world import demo
 
 RELEASED = Path(__file__).resolve().parent
 COMMITS = (RELEASED / "commits").read_text().split()
@@ -40,11 +40,11 @@ def main(*programs: str) -> int:
     *released, new = programs
     if not released or any(it[-7:] not in COMMITS for it in released):
         sys.exit(__doc__)
-    today = answers(new, commands(COMMITS[-1]), 22000)
+    today = answers(new, commands(COMMITS[-1]))
     problems = wrong_codes(today)
     for program in released:
         commit = program[-7:]
-        problems += compare(commit, answers(program, commands(commit), 21000), today)
+        problems += compare(commit, answers(program, commands(commit)), today)
     print(*problems, f"{len(today)} commands, {len(released)} releases, {len(problems)} problems", sep="\n")
     return 1 if problems else 0
 
@@ -109,27 +109,18 @@ def is_within(path: str, outer: str) -> bool:
     return path == outer or path.startswith((outer + ".", outer + "["))
 
 
-def answers(program: str, wanted: list[Command], port: int) -> dict[Command, Result]:
+def answers(program: str, wanted: list[Command]) -> dict[Command, Result]:
     """Runs the commands while the program's demo is held."""
-    with tempfile.TemporaryDirectory() as folder:
-        data = Path(folder, "demo")
-        Path(folder, "OLDUSD.csv").write_text("id,time,price,quantity\n1,1690000000,5.8,1\n2,1690000070,5.9,3\n")
-        # With the shipped timers, a busy machine causes no election or failover that would change the results.
-        options = ["--rtt=5/9/10", "--hold", "--setup-only", f"--base-port={port}", f"--data={data}"]
-        if "--no-history" in subprocess.check_output([program, "demo", "--help"], text=True):
-            options += ["--no-history", "--pairs=8"]
-        held = subprocess.Popen([program, "demo", *options], stdout=subprocess.DEVNULL)
-        try:
-            while not ((data / "demo.json").exists() and (data / "demo.json").stat().st_size):
-                if held.poll() is not None:
-                    sys.exit(f"{program} demo ended with {held.returncode}")
-                time.sleep(0.5)
-            begun = time.time()
-            time.sleep(HISTORY_SECONDS)
-            return {it: answer(program, it.typed, str(data), folder, begun) for it in wanted}
-        finally:
-            held.send_signal(signal.SIGINT)
-            held.wait()
+    # With the shipped timers, a busy machine causes no election or failover that would change the results.
+    options = ["--rtt=5/9/10"]
+    if "--no-history" in subprocess.check_output([program, "demo", "--help"], text=True):
+        options += ["--no-history", "--pairs=8"]
+    with demo(Path(program), *options) as world:
+        trades = "id,time,price,quantity\n1,1690000000,5.8,1\n2,1690000070,5.9,3\n"
+        (world.folder / "OLDUSD.csv").write_text(trades)
+        begun = time.time()
+        time.sleep(HISTORY_SECONDS)
+        return {it: answer(program, it.typed, str(world.data), str(world.folder), begun) for it in wanted}
 
 
 def answer(program: str, typed: str, data: str, folder: str, begun: float) -> Result:

@@ -10,9 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from world import REGIONS, REPOSITORY, Demo, check, demo, wait_for
+from world import REGIONS, REPOSITORY, Demo, check, demo, free_ports, wait_for
 
-ADDRESS = "127.0.0.1:18490"
+ADDRESS = f"127.0.0.1:{free_ports()}"
 
 
 def ask(route: str, **query: str) -> Any:

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from world import FOR_LEASES, REGIONS, SCOPE, Demo, Started, demo, signal_all, wait_for
+from world import FOR_LEASES, REGIONS, SCOPE, Demo, Started, demo, free_ports, signal_all, wait_for
 
 TTL_SECONDS = 2
 WATCHED_SECONDS = 10
-ETCD_PORT = 18480
+ETCD_PORT = free_ports()
 # Appends its name and the time to a file every 2 ms.
 HEARTBEAT = ["bash", "-c", 'exec 3<> <(:); while :; do echo "$0 $EPOCHREALTIME" >>beats; read -t 0.002 -u 3; done']
 

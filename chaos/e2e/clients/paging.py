@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from oracle.stage import Stage
-from world import REGIONS, Demo, check, demo, wait_for
+from world import REGIONS, Demo, check, demo, free_ports, wait_for
 
 EAST, WEST, EUROPE = REGIONS
-ALERTMANAGER = "127.0.0.1:18493"
+ALERTMANAGER = f"127.0.0.1:{free_ports()}"
 WORDS_MAX = 60
 # Long enough for a second, wrong page or resolve to arrive.
 SETTLE_S = 20

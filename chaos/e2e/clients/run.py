@@ -39,7 +39,7 @@ def run_oracle(options: argparse.Namespace) -> None:
     import oracle
 
     faults = None if options.faults is None else [it for it in options.faults.split(",") if it != "none"]
-    chosen = oracle.Options(options.program, options.short, faults, options.stop_early, options.plan, options.base_port)
+    chosen = oracle.Options(options.program, options.short, faults, options.stop_early, options.plan)
     oracle.run(options.seed, chosen)
 
 
@@ -54,7 +54,6 @@ def main() -> None:
     oracle.add_argument("--faults", metavar="NAME,...", help="inject these faults instead of drawn ones, or `none`")
     oracle.add_argument("--stop-early", action="store_true", help="end a seed at its first failure")
     oracle.add_argument("--plan", action="store_true", help="only print the schedules")
-    oracle.add_argument("--base-port", type=int, default=18400, help="the first of the demo's 64 ports")
     options = parser.parse_args()
     try:
         if options.part == "oracle":

@@ -11,10 +11,10 @@ from typing import Any
 import duckdb
 
 from data_api import Worker
-from world import REGIONS, Demo, Failure, check, demo, example, wait_for
+from world import REGIONS, Demo, Failure, check, demo, example, free_ports, wait_for
 
 INSTALLED = Path(sys.prefix).parent / "trino"
-PORT = 18490
+PORT = free_ports()
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 

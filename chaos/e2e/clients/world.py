@@ -1,13 +1,21 @@
-"""The processes that the scenarios run against: a demo, PostgreSQL and wrappers."""
+"""The processes that the scenarios run against: a demo, PostgreSQL and wrappers.
+
+    python3 chaos/e2e/clients/world.py PROGRAM [DEMO OPTION...] -- COMMAND...
+
+runs a command beside a demo, as ana. `DEMO` names the demo's folder, and `BASE_PORT` its first port.
+"""
 
 import http.client
 import json
 import os
+import random
 import re
 import shutil
 import signal
+import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -19,6 +27,11 @@ REGIONS = ["us-east-1", "us-west-2", "eu-west-1"]
 SCOPE = "app/scanner"
 FOR_LEASES = ["--app", "--pairs=2", "--no-history"]
 REPOSITORY = Path(__file__).resolve().parents[3]
+DEMO_PORTS = 64
+# Below the ephemeral ports, which any outgoing connection may take.
+BLOCKS = range(20_480, 32_768, DEMO_PORTS)
+# Shuffled, so that tests that run side by side rarely try the same block.
+unused_blocks = iter(random.SystemRandom().sample(BLOCKS, len(BLOCKS)))
 T = TypeVar("T")
 
 
@@ -39,6 +52,16 @@ def wait_for(what: str, probe: Callable[[], T | None], seconds: float = 30) -> T
             raise Failure(f"no {what} within {seconds} s")
         time.sleep(0.05)
     return found
+
+
+def free_ports() -> int:
+    """Returns the first of `DEMO_PORTS` free ports on loopback, which no earlier call returned."""
+    for first in unused_blocks:
+        with suppress(OSError):
+            for port in range(first, first + DEMO_PORTS):
+                socket.create_server(("127.0.0.1", port)).close()
+            return first
+    raise Failure(f"no {DEMO_PORTS} free ports in a row")
 
 
 def example(name: str, page: str = "leases.md") -> str:
@@ -97,6 +120,7 @@ class Started(subprocess.Popen[bytes]):
 class Demo:
     def __init__(self, program: Path, folder: Path) -> None:
         self.folder, self.data = folder, folder / "demo"
+        self.base_port = free_ports()
         self.environment = {**os.environ, "PATH": f"{program.parent}:{os.environ['PATH']}"}
         self.started: list[Started] = []
 
@@ -168,10 +192,10 @@ class Demo:
 
 
 @contextmanager
-def demo(program: Path, *options: str, base_port: int = 18400) -> Iterator[Demo]:
+def demo(program: Path, *options: str) -> Iterator[Demo]:
     """Runs a demo. Its folder is kept after a failure."""
     world = Demo(program.resolve(), Path(tempfile.mkdtemp()))
-    command = ["cryptorun", "demo", "--hold", "--setup-only", f"--base-port={base_port}", *options]
+    command = [str(program.resolve()), "demo", "--hold", "--setup-only", f"--base-port={world.base_port}", *options]
     driver = Started([*command, "--data", str(world.data)], world.environment, world.folder)
     try:
         wait_for("demo", lambda: (world.data / "demo.json").exists() or driver.poll() is not None, 600)
@@ -207,3 +231,15 @@ def postgres(world: Demo) -> Iterator[Callable[[str], str]]:
             yield lambda sql: run("psql", "--quiet", "--no-align", "--tuples-only", "--command", sql)
         finally:
             run("pg_ctl", "stop", "--mode=immediate")
+
+
+def main(program: str, *arguments: str) -> None:
+    split = arguments.index("--")
+    with demo(Path(program), *arguments[:split]) as world:
+        environment = {**world.identity("ana"), "DEMO": str(world.data), "BASE_PORT": str(world.base_port)}
+        if code := subprocess.call(arguments[split + 1 :], env=environment):
+            sys.exit(code)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -37,7 +37,6 @@ class Options:
     faults: list[str] | None
     stops_early: bool
     only_prints: bool
-    base_port: int
 
 
 def run(seeds: range, options: Options) -> None:
@@ -70,7 +69,7 @@ def replay(seed: int, options: Options) -> str:
 def run_seed(schedule: list[Fault], options: Options) -> list[str]:
     """Returns the faults that this machine cannot inject."""
     launched, cpu = time.time(), time.process_time()
-    with demo(options.program, "--no-history", f"--pairs={len(SYMBOLS)}", base_port=options.base_port) as world:
+    with demo(options.program, "--no-history", f"--pairs={len(SYMBOLS)}") as world:
         stage = Stage(world, launched)
         try:
             return Run(stage, schedule, options).play()
